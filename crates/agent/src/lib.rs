@@ -13,31 +13,9 @@
 //! - [`mod@overview`]: a summary per cluster of its newest restore point, estimated restore time
 //!   and verifications. [`http`] serves the summary from memory, as a dashboard and an API.
 
-pub mod alarms;
-pub mod board;
-pub mod capture;
-pub mod child;
-pub mod config;
-pub mod defragment;
-pub mod diagnostics;
-pub mod files;
-pub mod guard;
-pub mod health;
 pub mod http;
 pub mod jobs;
-pub mod lines;
-pub mod metrics;
-pub mod notify;
-pub mod overview;
-pub mod panics;
-pub mod points;
-mod priority;
-pub mod probe;
-pub mod records;
-pub mod schedule;
-pub mod snapshot;
-pub mod surroundings;
-pub mod turns;
-pub mod unattended;
-pub mod usage;
-pub mod words;
+pub mod monitor;
+pub mod state;
+pub mod supervisor;
+pub mod text;

@@ -10,48 +10,34 @@
 //! Invariants: an object is never modified, a base backup is published only after the objects that
 //! it refers to, and records are returned only after their digests were verified.
 
-mod archive;
-mod changed;
-mod compaction;
+mod buffer_pool;
+mod catalog;
 mod conflict;
-mod dispute;
-mod earlier;
+mod copy;
 mod error;
 mod forget;
-mod forks;
 pub mod format;
-mod frame;
-mod host;
-mod index;
 mod keys;
 mod log;
-mod look;
 mod names;
-mod object;
 mod plan;
 mod prune;
 mod read;
-mod spare;
-mod stand_in;
-mod stats;
-mod stock;
+pub mod stats;
 mod store;
-mod tail;
-mod transfer;
-mod users;
-mod verified;
 mod verify;
-mod witness;
 mod write;
 
-pub use archive::{Archive, BaseEntry, Listing};
+pub use catalog::dispute::Dispute;
+pub use catalog::host_files::HostFilesEntry;
+pub use catalog::verified::VerificationRecord;
+pub use catalog::witness::{MemberHash, WitnessEntry};
+pub use catalog::{Archive, BaseEntry, Listing};
 pub use conflict::{Conflict, ConsistencyReport, SkippedComparison};
-pub use dispute::Dispute;
-pub use earlier::TruncatedBase;
+pub use copy::{SkippedObject, Transfer, TransferItem, TransferSummary};
 pub use error::Error;
 pub use forget::{ForgetPlan, ForgetPoint, ForgetRequest, ForgetSummary, KeySelector, plan_forget};
 pub use format::segment::{RevisionAtTime, last_monotonic_index};
-pub use host::HostFilesEntry;
 pub use keys::{
     EncryptedHeader, EncryptionMode, Identity, KeyError, KeyUnavailableReason, Protection,
     Recipient, RekeyError, RekeyPlan, RekeyRequest, Signer, SigningKey, SnapshotEncryptor,
@@ -62,12 +48,15 @@ pub use log::{
     MergeScheduler, Merger, PendingSegment, SegmentBuilder, SourceMember, WriterActivity,
     WrittenSegment,
 };
-pub use look::{FoundRecord, KeyVersions, WriteTime};
 pub use names::Epoch;
 pub use prune::{
     GRACE_PERIOD_MS, PrunePlan, PruneRequest, PruneSummary, RetentionPolicy, RetentionReason,
     plan_prune, store_time,
 };
+pub use read::auth::{UsersDrift, UsersSource};
+pub use read::log_tail::{LogAfterBase, LogRange, Tail};
+pub use read::lookup::{FoundRecord, KeyVersions, WriteTime};
+pub use read::past_revision::TruncatedBase;
 pub use read::{BaseRecords, objects_to_read, read_base};
 pub use stats::{AgeUsage, KindUsage, Stats, dead, stats};
 pub use store::RangedObject;
@@ -75,15 +64,10 @@ pub use store::{
     ListedObject, Location, ObjectReader, Probe, ProbeFinding, Provider, Retention, RetentionMode,
     Store, StoreCapability, StoreError, StoreErrorKind, StoreOptions, Traffic, Upload,
 };
-pub use tail::{LogAfterBase, LogRange, Tail};
-pub use transfer::{SkippedObject, Transfer, TransferItem, TransferSummary};
-pub use users::{UsersDrift, UsersSource};
-pub use verified::VerificationRecord;
 pub use verify::{
     Finding, FindingKind, PointResult, Verdict, Verification, VerificationLevel, VerifyProgress,
     VerifyRequest,
 };
-pub use witness::{MemberHash, WitnessEntry};
 pub use write::{
     BaseComparison, BaseRequest, ContinuityNotice, ContinuityOptions, Contradiction,
     ContradictionKind, PreparedBase, PublishedBase, RecordCounts, SnapshotOrigin, WriteProgress,

@@ -13,22 +13,24 @@
 //! - Data that an existing or unfinished base backup may need is never deleted.
 //! - Nothing is deleted while any base backup is unreadable, because its dependencies are unknown.
 
-use crate::archive::{Archive, BaseEntry, Listing, format_time, from_json, to_json};
+use crate::catalog::inventory::Inventory;
+use crate::catalog::{
+    Archive, BaseEntry, Listing, format_time, from_json, host_files, object, to_json,
+};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::header::{MAX_HEADER_LEN, Moment};
 use crate::format::{DigestDomain, ObjectFacts, ObjectKind, TimelineId, hex};
+use crate::names;
 use crate::plan::cover::{SegmentEntry, cover_from, subtract_ranges};
+use crate::plan::log_needs::{Range, log_dependencies, restorable_log, restorable_revisions};
 use crate::plan::retain::{LogAnchors, RetentionContext, newest_first, retain};
 pub use crate::plan::retain::{RetentionPolicy, RetentionReason};
-use crate::plan::standing::{Range, log_dependencies, restorable_log, restorable_revisions};
 use crate::plan::verdict::VerificationLevel;
+use crate::read::log_tail::LogRange;
 use crate::read::read_base;
-use crate::stock::Inventory;
 use crate::store::{ListedObject, Store, StoreErrorKind};
-use crate::tail::LogRange;
 use crate::write::find_missing_in;
-use crate::{host, names, object};
 use rekindle_etcd::Revision;
 use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
@@ -196,7 +198,8 @@ pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan
     let staged = staged(archive, request)?.len();
     let files = archive.store().list(names::HOSTS)?;
     let kept = bases.iter().filter(|(_, reason)| reason.is_kept());
-    let files = host::prunable(&files, kept.map(|(base, _)| base.header.facts.state_at).min());
+    let files =
+        host_files::prunable(&files, kept.map(|(base, _)| base.header.facts.state_at).min());
     let log = look.lost_revisions(&needed_later, &stays, restorable_revisions);
     let undated = look.lost_revisions(&needed_later, &stays, |log, bases| {
         restorable_log(log, &bases.iter().map(|(_, last)| *last).collect())

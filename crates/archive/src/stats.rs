@@ -1,6 +1,6 @@
 //! Computes storage statistics from headers and base backups, without reading records.
 
-use crate::archive::Archive;
+use crate::catalog::Archive;
 use crate::error::Error;
 use crate::format::base::PartKind;
 use crate::format::header::{MAX_HEADER_LEN, Moment};

@@ -21,15 +21,15 @@
     )
 )]
 
-mod ahead;
 mod bulk;
-mod check;
+pub mod check;
 mod db;
 mod error;
 pub mod format;
 mod meta;
 mod page;
 mod pageset;
+mod read_ahead;
 mod scan;
 mod source;
 

@@ -7,12 +7,12 @@
 //! A scan returns nothing from a page until the entire page is validated, and never visits a page
 //! twice. After an error, the next call continues after the corrupt page.
 
-use crate::ahead::{Ahead, BATCH};
 use crate::db::{Bucket, Db, Root};
 use crate::error::{Damage, Error, Reason};
 use crate::format::{self, PageId, page};
 use crate::page::{Bounds, Branch, Header, Leaf, Place};
 use crate::pageset::PageSet;
+use crate::read_ahead::{Ahead, BATCH};
 use crate::source::{Piece, ReadAt};
 use std::ops::RangeInclusive;
 

@@ -5,7 +5,7 @@
 
 use crate::differences::{ChangeKind, Differences, KeyMetadata};
 use crate::digest::KeyDigest;
-use crate::wanted::KeyFilter;
+use crate::key_filter::KeyFilter;
 use rekindle_etcd::{KeyValue, RecordKey};
 
 /// Minimum number of entries before superseded ones are discarded.

@@ -1,6 +1,6 @@
 //! The differences between two keyspaces.
 
-use crate::wanted::KeyFilter;
+use crate::key_filter::KeyFilter;
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use std::collections::BTreeMap;
 use std::ops::Range;

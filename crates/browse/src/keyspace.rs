@@ -1,6 +1,6 @@
 //! The keys that exist at a revision.
 
-use crate::wanted::KeyFilter;
+use crate::key_filter::KeyFilter;
 use rekindle_etcd::{KeyValue, RecordKey};
 use std::collections::BTreeMap;
 

@@ -34,6 +34,7 @@ mod differences;
 mod digest;
 mod group;
 mod history;
+mod key_filter;
 mod keyspace;
 mod labels;
 mod put_back;
@@ -41,13 +42,13 @@ mod selection;
 mod text;
 mod tree;
 mod value;
-mod wanted;
 
 pub use changes::FieldChange;
 pub use compare::{Comparison, DifferingKeys, DigestSeed};
 pub use differences::{ChangeKind, DiffTotals, Difference, Differences, KeyMetadata, RevisionDiff};
 pub use group::{KeyGroup, KeyGrouper};
 pub use history::{KeyHistory, KeyVersion};
+pub use key_filter::KeyFilter;
 pub use keyspace::{Entry, Keyspace};
 pub use labels::{InvalidSelector, LabelSelector};
 pub use put_back::{
@@ -58,4 +59,3 @@ pub use selection::{Namespaces, Selection, Target};
 pub use text::{printable, printable_json, printable_text};
 pub use tree::{PrefixUsage, SpaceUsage, UsageTree};
 pub use value::{Content, Secrets, StoredValue};
-pub use wanted::KeyFilter;

@@ -1,7 +1,7 @@
 //! Selects Kubernetes objects as kubectl does: by name, by label or by kind.
 
+use crate::key_filter::KeyFilter;
 use crate::labels::LabelSelector;
-use crate::wanted::KeyFilter;
 use rekindle_k8s::{Decoder, Object, ObjectKey, Resource};
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! Space usage of a keyspace: keys and bytes under each prefix that ends with a slash.
 
 use crate::digest::{IdentityHasher, KeyDigest};
-use crate::wanted::KeyFilter;
+use crate::key_filter::KeyFilter;
 use rekindle_etcd::{KeyValue, RecordKey};
 use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasherDefault;

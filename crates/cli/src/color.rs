@@ -1,8 +1,7 @@
 //! Colour for errors, warnings and status words on a terminal.
 
 use anstyle::{AnsiColor, Style};
-use rekindle_agent::diagnostics::{ERROR_PREFIX, WARNING_PREFIX};
-use rekindle_agent::words::REMEDY_PREFIX;
+use rekindle_protocol::diagnostics::{ERROR_PREFIX, REMEDY_PREFIX, WARNING_PREFIX};
 use std::io::IsTerminal;
 
 /// The meaning of a highlighted word.

@@ -4,15 +4,15 @@
 //! credentials and request bodies.
 
 use crate::color::{self, Tone};
-use crate::connect::env_var;
-use crate::failure::Failure;
+use crate::ops::access::cluster::env_var;
+use crate::ops::error::Failure;
 use crate::{progress, redact_secrets};
 use clap::{Args as ClapArgs, ValueEnum};
 use jiff::Timestamp;
-use rekindle_agent::diagnostics::{
+use rekindle_agent::supervisor::{Level, LogLine};
+use rekindle_protocol::diagnostics::{
     self, Diagnostic, ERROR_PREFIX, LEVEL_VARIABLE, LogLevel, LogMessage, WARNING_PREFIX,
 };
-use rekindle_agent::guard::{Level, LogLine};
 use serde_json::json;
 use std::fmt::{self, Write as _};
 use std::io::{IsTerminal, Write as _};

@@ -17,59 +17,33 @@ macro_rules! eprint {
     };
 }
 
-mod agent;
-mod archive;
 mod args;
-mod browse;
-mod capture;
-mod check;
 mod color;
 mod command_line;
+mod commands;
 #[cfg(test)]
 mod compatibility;
-mod configured;
-mod connect;
-mod credentials;
-mod defragment;
-mod discovery;
-mod doctor;
 #[cfg(test)]
 mod documented;
-mod drill;
-mod etcdctl;
-mod failure;
-mod fetch;
-mod hashkv;
-mod host;
-mod import;
-mod init;
 mod logging;
-mod manifest;
 mod manual;
-mod member;
-mod operator;
+mod ops;
 mod output;
 mod progress;
-mod prune_snapshots;
-mod records;
-mod recover;
-mod restore;
-mod runbook;
-mod save;
+mod recovery;
 mod screen;
-mod snapshots;
-mod source;
-mod spool;
-mod status;
-mod stores;
 mod terminal;
-mod time;
-mod top;
-mod unattended;
 
 use args::{Args, Command};
 use command_line::ParseError;
-use failure::{Code, Failure};
+use commands::browse::{diff, get, history, keys};
+use commands::convert;
+use commands::etcdctl::{defrag, endpoint};
+use ops::error::Failure;
+use ops::{context, put_back};
+use recovery::member::steps;
+use recovery::{diagnose, participant, reconfigure, replace};
+use rekindle_protocol::exit::Code;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
@@ -150,59 +124,59 @@ fn run(args: Args) -> Result<(), Failure> {
     if let Command::Agent(_) | Command::Capture(_) | Command::Operator(_) | Command::Unattended(_) =
         command
     {
-        rekindle_agent::panics::on_uncaught(exit_after_panic);
+        rekindle_os::panics::on_uncaught(exit_after_panic);
     }
     if let Command::Init(args) = command {
-        return init::run(&args, config.as_deref(), config_cluster.as_deref());
+        return ops::init::run(&args, config.as_deref(), config_cluster.as_deref());
     }
     if let Command::Agent(args) = command {
-        return agent::run(&args, config.as_deref(), config_cluster.as_deref());
+        return commands::agent::run(&args, config.as_deref(), config_cluster.as_deref());
     }
     // `top` shows all clusters, so none is selected.
     if let Command::Top(args) = command {
-        return top::run(&args, config.as_deref());
+        return commands::top::run(&args, config.as_deref());
     }
     match &config {
-        Some(path) => configured::load(path, config_cluster.as_deref())?,
+        Some(path) => context::load(path, config_cluster.as_deref())?,
         None if config_cluster.is_some() => {
             return Err(Failure::usage("--config-cluster requires --config"));
         }
         None => {}
     }
     match command {
-        Command::Save(args) => save::run(&args),
-        Command::Capture(args) => capture::run(&args),
-        Command::Status(args) => status::run(&args),
-        Command::Hashkv(args) => hashkv::run(&args),
-        Command::Restore(args) => restore::run(&args),
-        Command::Keys(args) => browse::keys(&args),
-        Command::Get(args) => browse::get(&args),
-        Command::History(args) => browse::history(&args),
-        Command::Diff(args) => browse::diff(&args),
-        Command::PutBack(args) => browse::put_back(&args),
-        Command::Archive(args) => archive::run(&args.command),
-        Command::Drill(args) => drill::run(&args),
-        Command::Runbook(args) => runbook::run(&args),
-        Command::Convert(args) => import::convert(&args),
-        Command::Check(args) => check::run(&args),
-        Command::Doctor(args) => doctor::run(&args),
-        Command::Replace(args) => member::replace(&args),
-        Command::Reconfigure(args) => member::reconfigure(&args),
-        Command::Recover(args) => recover::run(&args),
-        Command::OnHost(args) => member::on_host(&args),
-        Command::Unattended(args) => unattended::run(&args),
-        Command::Defragment(args) => defragment::run(&args),
-        Command::SaveFiles(args) => host::save(&args),
-        Command::RestoreFiles(args) => host::restore(&args),
-        Command::Operator(args) => operator::run(&args),
-        Command::Records(args) => records::run(&args),
-        Command::PruneSnapshots(args) => prune_snapshots::run(&args),
-        Command::Snapshot(command) => etcdctl::snapshot(command),
-        Command::Member(command) => etcdctl::member(&command),
-        Command::Endpoint(command) => etcdctl::endpoint(&command),
-        Command::Alarm(command) => etcdctl::alarm(&command),
-        Command::Defrag(args) => etcdctl::defrag(&args),
-        Command::Version => etcdctl::version(),
+        Command::Save(args) => ops::save::run(&args),
+        Command::Capture(args) => commands::capture::run(&args),
+        Command::Status(args) => commands::status::run(&args),
+        Command::Hashkv(args) => commands::hashkv::run(&args),
+        Command::Restore(args) => ops::restore::run(&args),
+        Command::Keys(args) => keys(&args),
+        Command::Get(args) => get(&args),
+        Command::History(args) => history(&args),
+        Command::Diff(args) => diff(&args),
+        Command::PutBack(args) => put_back::run(&args),
+        Command::Archive(args) => commands::archive::run(&args.command),
+        Command::Drill(args) => ops::drill::run(&args),
+        Command::Runbook(args) => recovery::runbook::run(&args),
+        Command::Convert(args) => convert::run(&args),
+        Command::Check(args) => commands::check::run(&args),
+        Command::Doctor(args) => diagnose::run(&args),
+        Command::Replace(args) => replace::run(&args),
+        Command::Reconfigure(args) => reconfigure::run(&args),
+        Command::Recover(args) => recovery::recover::run(&args),
+        Command::OnHost(args) => steps::run(&args),
+        Command::Unattended(args) => participant::run(&args),
+        Command::Defragment(args) => commands::defragment::run(&args),
+        Command::SaveFiles(args) => commands::host_files::save(&args),
+        Command::RestoreFiles(args) => commands::host_files::restore(&args),
+        Command::Operator(args) => commands::operator::run(&args),
+        Command::Records(args) => commands::records::run(&args),
+        Command::PruneSnapshots(args) => commands::prune_snapshots::run(&args),
+        Command::Snapshot(command) => commands::etcdctl::snapshot(command),
+        Command::Member(command) => commands::etcdctl::member(&command),
+        Command::Endpoint(command) => endpoint(&command),
+        Command::Alarm(command) => commands::etcdctl::alarm(&command),
+        Command::Defrag(args) => defrag(&args),
+        Command::Version => commands::etcdctl::version(),
         Command::Completion(args) => manual::completion(&args),
         Command::Manual(args) => manual::manual(&args),
         Command::Init(_) | Command::Agent(_) | Command::Top(_) => Ok(()),

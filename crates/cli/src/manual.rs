@@ -2,7 +2,7 @@
 //! definition.
 
 use crate::command_line::definition;
-use crate::failure::Failure;
+use crate::ops::error::Failure;
 use crate::output::print;
 use clap::{Arg, Args as ClapArgs, Command};
 use clap_complete::Shell;

@@ -1,7 +1,7 @@
 //! Progress on standard error: a bar on a terminal, otherwise a line every few seconds.
 
 use crate::color;
-use crate::output::format_bytes;
+use crate::ops::text::format_bytes;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use rekindle_archive::Traffic;
 use std::sync::LazyLock;

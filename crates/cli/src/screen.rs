@@ -1,7 +1,8 @@
 //! Full-screen mode for `top`. The terminal is restored when [`Screen`] is dropped.
 
-use crate::failure::{Code, Failure};
+use crate::ops::error::Failure;
 use crate::output::print;
+use rekindle_protocol::exit::Code;
 use rustix::process::getpgrp;
 use rustix::termios::{
     LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetpgrp, tcsetattr,

@@ -1,19 +1,15 @@
 //! Interaction with the user: confirmations and Ctrl-C.
 
-use crate::failure::{Code, Failure};
+use crate::ops::calls::STOP_POLL_INTERVAL;
+use crate::ops::error::Failure;
+use rekindle_protocol::exit::Code;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::io::{BufRead, IsTerminal, Write};
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::time::Duration;
-use tokio::runtime::Runtime;
 
 pub(crate) use crate::progress::{transferring, watching};
-
-/// Interval for polling the stop flag while waiting.
-const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A flag that SIGINT, SIGTERM and SIGHUP set. A second signal exits the process immediately.
 pub(crate) fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
@@ -45,52 +41,6 @@ fn ignores_signal(status: &str, signal: i32) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0)
-}
-
-/// Runs async calls so that the stop flag interrupts them.
-pub(crate) struct CallRunner {
-    runtime: Runtime,
-    stop: Arc<AtomicBool>,
-}
-
-impl CallRunner {
-    pub(crate) fn new(stop: Arc<AtomicBool>) -> Result<Self, Failure> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| {
-            Failure::new(Code::Failed, format!("cannot start the async runtime: {error}"))
-        })?;
-        Ok(Self { runtime, stop })
-    }
-
-    /// Waits for a call's result, or fails when the stop flag is set.
-    pub(crate) fn wait<T, E>(&self, call: impl Future<Output = Result<T, E>>) -> Result<T, Failure>
-    where
-        Failure: From<E>,
-    {
-        self.runtime.block_on(async {
-            let mut call = pin!(call);
-            loop {
-                self.check_interrupted()?;
-                tokio::select! {
-                    result = &mut call => return result.map_err(Failure::from),
-                    () = tokio::time::sleep(STOP_POLL_INTERVAL) => {}
-                }
-            }
-        })
-    }
-
-    /// The stop flag.
-    pub(crate) fn stop(&self) -> &AtomicBool {
-        &self.stop
-    }
-
-    /// Fails if the stop flag is set.
-    pub(crate) fn check_interrupted(&self) -> Result<(), Failure> {
-        match self.stop.load(Ordering::Relaxed) {
-            false => Ok(()),
-            true => Err(Failure::interrupted()),
-        }
-    }
 }
 
 /// Asks for confirmation, which must be the word "yes".

@@ -13,7 +13,7 @@
 
 use crate::disk::{Disk, Lock};
 use crate::error::{At, Error};
-use crate::place::{Place, WalPlace, make_parents, parent};
+use crate::paths::{Place, WalPlace, make_parents, parent};
 use std::io;
 use std::path::{Path, PathBuf};
 

@@ -2,7 +2,7 @@
 
 use crate::disk::{Disk, Identity};
 use crate::error::{At, Error};
-use crate::place::parent;
+use crate::paths::parent;
 use crate::swap::Step;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};

@@ -14,10 +14,10 @@ mod error;
 mod fence;
 mod files;
 mod journal;
-mod place;
+mod paths;
 mod read_ahead;
 mod real;
-mod restore;
+pub mod restore;
 mod snapshot;
 mod source;
 mod swap;
@@ -25,7 +25,7 @@ mod swap;
 pub use disk::{Disk, Identity, Lock, NewFile, Stat};
 pub use error::Error;
 pub use fence::{Fence, Fenced, fence_at};
-pub use place::{Place, WalPlace};
+pub use paths::{Place, WalPlace};
 pub use real::{RealDisk, free_space};
 pub use restore::{
     Ended, Job, Progress, Restored, Target, Undo, check_resume, check_target, plan_roll_back,

@@ -7,7 +7,7 @@
 use crate::disk::{Disk, Lock, NewFile};
 use crate::error::{At, Error};
 use crate::journal::{Journal, Made, State};
-use crate::place::{Place, WalPlace, make_parents, parent};
+use crate::paths::{Place, WalPlace, make_parents, parent};
 use crate::swap::{self, Blocker, Leg, Move, check_unlocked};
 use rekindle_bolt::{Damage, Layout, ReadAt};
 use rekindle_etcd::Member;

@@ -2,7 +2,7 @@
 
 use crate::disk::{Disk, NewFile};
 use crate::error::{At, Error};
-use crate::place::{make_parents, parent};
+use crate::paths::{make_parents, parent};
 use crate::restore::{Progress, Watched};
 use rekindle_bolt::{Layout, ReadAt};
 use rekindle_etcd::restore::{Source, copy};

@@ -8,7 +8,7 @@
 
 use crate::disk::{Disk, Identity};
 use crate::error::{At, Error};
-use crate::place::parent;
+use crate::paths::parent;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 

@@ -18,7 +18,7 @@
 
 mod bundle;
 mod changes;
-mod named;
+mod file_names;
 mod packing;
 mod resources;
 mod set;
@@ -26,7 +26,7 @@ mod settings;
 
 pub use bundle::{BundleSelection, Database, SelectError};
 pub use changes::{DeltaChange, DeltaError, DeltaReader};
-pub use named::time_from_name;
+pub use file_names::time_from_name;
 pub use packing::{Codec, UnpackError, Unpacked, is_packed, unpack};
 pub use resources::{TarContents, TarEntry, TarKind, untar};
 pub use set::{ChainError, SnapshotChain, SnapshotKind, SnapshotName};

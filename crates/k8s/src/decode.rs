@@ -3,8 +3,8 @@
 use rekindle_etcd::wire::Fields;
 use serde_json::{Map, Value};
 
+use crate::conversion::as_served;
 use crate::protobuf::{Reader, text};
-use crate::served::as_served;
 use crate::{Fault, Keys, Object, ObjectKey, scalar};
 
 /// What protobuf values of Kubernetes begin with.

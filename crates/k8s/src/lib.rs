@@ -15,22 +15,22 @@
     )
 )]
 
+mod conversion;
 mod decode;
-mod fault;
+mod encryption;
+mod error;
 mod key;
 mod object;
 mod protobuf;
 mod resource;
 mod scalar;
 mod schema;
-mod sealed;
-mod served;
 mod yaml;
 
 pub use decode::Decoder;
-pub use fault::Fault;
+pub use encryption::{Keys, KeysFault};
+pub use error::Fault;
 pub use key::ObjectKey;
 pub use object::{Object, Owner};
 pub use resource::Resource;
-pub use sealed::{Keys, KeysFault};
 pub use yaml::to_yaml;

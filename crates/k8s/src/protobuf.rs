@@ -5,7 +5,7 @@
 use rekindle_etcd::wire::{Field, Fields, Value as Wire, WireFault};
 use serde_json::{Map, Value};
 
-use crate::fault::Fault;
+use crate::error::Fault;
 use crate::scalar;
 use crate::schema::{FieldType, Form, Types};
 

@@ -5,7 +5,7 @@
 //! processes. An invalid configuration does not affect the others, and its last valid version stays
 //! in effect.
 
-use crate::orders::{Archive, CONFIG_DIR, ClusterPlan, FieldError, STATE_DIR, Secrets};
+use crate::agent_config::{Archive, CONFIG_DIR, ClusterPlan, FieldError, STATE_DIR, Secrets};
 use crate::resources::EtcdBackupConfiguration;
 use crate::workloads::{self, Volumes};
 use k8s_openapi::api::core::v1::Secret;

@@ -1,13 +1,13 @@
 //! The overview of all clusters, and the merged metrics of all agents. This module does no I/O.
 
+use crate::agent_config::join_errors;
+use crate::agent_status::AgentStatuses;
 use crate::desired::{DesiredState, Verdict};
-use crate::heard::AgentStatuses;
-use crate::orders::join_errors;
 use crate::resources::{ConfigurationStatus, EtcdBackupConfiguration};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use rekindle_agent::alarms::{Alarm, AlertName, Severity};
-use rekindle_agent::overview::{ClusterView, Newest, Standing, sort_by_severity};
+use rekindle_agent::monitor::alerts::{Alarm, AlertName, Severity};
+use rekindle_agent::monitor::overview::{ClusterView, Newest, Standing, sort_by_severity};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -152,8 +152,8 @@ pub fn merge_metrics(pages: &[(String, String)]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::heard::{AgentStatus, ClusterReport};
-    use crate::orders::FieldError;
+    use crate::agent_config::FieldError;
+    use crate::agent_status::{AgentStatus, ClusterReport};
 
     fn at(minute: i64) -> Timestamp {
         Timestamp::from_second(minute * 60).unwrap()

@@ -7,14 +7,14 @@
 //!   operator is down.
 //! - No command, image or hook is ever taken from a resource.
 
+pub mod agent_config;
+pub mod agent_status;
 pub mod controller;
 pub mod desired;
 pub mod fleet;
-pub mod heard;
 pub mod manifests;
-pub mod orders;
-pub mod places;
 pub mod progress;
 pub mod report;
 pub mod resources;
+pub mod url_policy;
 pub mod workloads;

@@ -4,7 +4,7 @@
 //! created. Progress is derived only from these records, so an operator that restarts does not
 //! trigger a second backup once the first is recorded.
 
-use crate::heard::{AgentStatuses, ClusterReport};
+use crate::agent_status::{AgentStatuses, ClusterReport};
 use crate::report::{to_run, truncate_message};
 use crate::resources::{Phase, RunStatus};
 use k8s_openapi::jiff::Timestamp;
@@ -92,7 +92,7 @@ fn first_run_since<'a>(
     cluster: &'a ClusterReport,
     job: &str,
     since: Timestamp,
-) -> Option<&'a crate::heard::JobRecord> {
+) -> Option<&'a crate::agent_status::JobRecord> {
     let runs = cluster.records.iter().filter(|it| it.job == job && it.began >= since);
     runs.min_by_key(|it| it.began)
 }

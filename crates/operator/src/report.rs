@@ -1,16 +1,16 @@
 //! Computes a configuration's status from its verdict and the agents' reports. This module does no
 //! I/O.
 
+use crate::agent_config::join_errors;
+use crate::agent_status::{AgentStatus, AgentStatuses, ClusterReport, JobRecord};
 use crate::desired::Verdict;
-use crate::heard::{AgentStatus, AgentStatuses, ClusterReport, JobRecord};
-use crate::orders::join_errors;
 use crate::resources::{
     Condition, ConfigurationStatus, EtcdBackupConfiguration, RestorePoints, Run,
 };
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use rekindle_agent::alarms::{Alarm, Severity};
-use rekindle_agent::overview::How;
+use rekindle_agent::monitor::alerts::{Alarm, Severity};
+use rekindle_agent::monitor::overview::How;
 use std::collections::BTreeMap;
 
 /// Maximum number of job runs in a status.

@@ -1,7 +1,7 @@
 //! The agents' DaemonSet and Deployments, with their volumes and security settings.
 
+use crate::agent_config::{NODE_FILES_DIR, STATE_DIR};
 use crate::desired::{AGENT, PORT, Settings, Volume};
-use crate::orders::{NODE_FILES_DIR, STATE_DIR};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 

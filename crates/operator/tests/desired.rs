@@ -3,7 +3,7 @@
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
-use rekindle_agent::config::Config;
+use rekindle_config::Config;
 use rekindle_operator::desired::{
     Access, CONFIG_KEY, CurrentState, DesiredState, Settings, Volume, desired,
 };

@@ -10,11 +10,7 @@
 //! - [`unattended`] is the protocol for automatic recovery (pure).
 //! - [`host`] starts and stops this host's etcd.
 
-pub mod decide;
 pub mod doctor;
 pub mod health;
 pub mod host;
-pub mod reconfigure;
-pub mod recover;
-pub mod replace;
-pub mod unattended;
+pub mod plan;

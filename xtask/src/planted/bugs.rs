@@ -14,8 +14,8 @@ pub struct Bug {
     pub tests: &'static [&'static str],
 }
 
-const MACHINE: &str = "crates/agent/src/capture/machine.rs";
-const BASES: &str = "crates/agent/src/capture/machine/bases.rs";
+const MACHINE: &str = "crates/capture/src/machine/mod.rs";
+const BASES: &str = "crates/capture/src/machine/bases.rs";
 const FOLLOWED: &[&str] = &["--test", "machine", "--test", "simulated"];
 const DATADIR: &[&str] = &["--test", "crash"];
 const LOG: &[&str] = &["--test", "log"];
@@ -142,14 +142,14 @@ pub const BUGS: &[Bug] = &[
     },
     Bug {
         name: "a base names log that another host has written and nobody has compared",
-        file: "crates/archive/src/write/behind.rs",
+        file: "crates/archive/src/write/log_reuse.rs",
         right: "        log.timeline == timeline && behind.iter().all(is_fed)",
         wrong: "        log.timeline == timeline && (behind.iter().all(is_fed) || true)",
         tests: LOG,
     },
     Bug {
         name: "a cluster that went back goes on in its history",
-        file: "crates/archive/src/write/behind.rs",
+        file: "crates/archive/src/write/log_reuse.rs",
         right: "        Some(range) => (Behind::Known(range), followed || end <= to, stays),",
         wrong: "        Some(range) => (Behind::Known(range), true, stays),",
         tests: LOG,
@@ -205,21 +205,21 @@ pub const BUGS: &[Bug] = &[
     },
     Bug {
         name: "a clock that goes back is followed, so that a second names a later revision than it should",
-        file: "crates/archive/src/log/cut.rs",
+        file: "crates/archive/src/log/segment_builder.rs",
         right: "            Some((marked, before)) if at <= *before => {",
         wrong: "            Some((marked, before)) if at == *before => {",
         tests: &["--test", "log", "--test", "tail", "--lib"],
     },
     Bug {
         name: "a slice of a large segment is handed out without a look at its digests",
-        file: "crates/archive/src/index/mod.rs",
+        file: "crates/archive/src/catalog/index/mod.rs",
         right: "checked.map(|()| stored)",
         wrong: "checked.or(Ok(())).map(|()| stored)",
         tests: LOG,
     },
     Bug {
         name: "a signed segment is believed by its index alone",
-        file: "crates/archive/src/index/mod.rs",
+        file: "crates/archive/src/catalog/index/mod.rs",
         right: "if header.flags & FLAG_SIGNED != 0 {",
         wrong: "if false {",
         tests: LOG,
@@ -240,7 +240,7 @@ pub const BUGS: &[Bug] = &[
     },
     Bug {
         name: "whichever cluster answers is followed",
-        file: "crates/agent/src/capture/roster.rs",
+        file: "crates/capture/src/driver/cluster_choice.rs",
         right: "self.own.is_empty() || self.own.contains(endpoint)",
         wrong: "true",
         tests: &["--test", "real_capture", "does_not_take_over"],
@@ -275,7 +275,7 @@ pub const BUGS: &[Bug] = &[
     },
     Bug {
         name: "a flush between two listings is taken for a loss",
-        file: "crates/archive/src/verified.rs",
+        file: "crates/archive/src/catalog/verified.rs",
         right: "if in_log.is_some() {",
         wrong: "if false {",
         tests: LOG,
@@ -289,7 +289,7 @@ pub const BUGS: &[Bug] = &[
     },
     Bug {
         name: "times of a replaced writer hide those of the next one",
-        file: "crates/archive/src/tail.rs",
+        file: "crates/archive/src/read/log_tail.rs",
         right: "followed.chunk_by(|one, next| one.epoch == next.epoch)",
         wrong: "followed.chunk_by(|_, _| true)",
         tests: LOG,

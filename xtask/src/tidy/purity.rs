@@ -121,7 +121,7 @@ mod tests {
         check_bolt("#[cfg(test)]\nmod tests {\n    use std::fs;\n}\n", &[]);
         tests::check(check, &[("crates/bolt/tests/a.rs", "use std::fs;")], &[]);
         tests::check(check, &[("crates/datadir/src/lib.rs", "use std::fs;")], &[]);
-        tests::check(check, &[("crates/archive/src/read.rs", "use std::fs;")], &[]);
+        tests::check(check, &[("crates/archive/src/read/mod.rs", "use std::fs;")], &[]);
         let plan = &[("crates/archive/src/plan/a.rs", "use std::fs;")];
         tests::check(check, plan, &["`archive/src/plan` is pure: `std::fs`"]);
     }

@@ -1,20 +1,20 @@
 //! JSON API handlers. The dashboard pages are built from the same views.
 
 use super::Server;
-use super::asked::ApiRequest;
-use super::commands::{Command, RestoreSource};
-use super::reply::Reply;
-use crate::alarms::Alarm;
-use crate::board::{ClusterState, JobState};
-use crate::config::Archive;
-use crate::guard::JobRequest;
-use crate::health::{Member, Next};
-use crate::overview::{self, ClusterView, Standing};
-use crate::points::{ArchivePoints, Restorable, Span, Stored};
-use crate::records::{self, Outcome, Record};
-use crate::usage::DailyUsage;
-use crate::words::command_line;
+use super::request::ApiRequest;
+use super::response::Reply;
+use super::restore_commands::{Command, RestoreSource};
+use crate::jobs::records::{self, Outcome, Record};
+use crate::monitor::alerts::Alarm;
+use crate::monitor::overview::{self, ClusterView, Standing};
+use crate::state::health::{Member, Next};
+use crate::state::restore_points::{ArchivePoints, Restorable, Span, Stored};
+use crate::state::usage::DailyUsage;
+use crate::state::{ClusterState, JobState};
+use crate::supervisor::JobRequest;
+use crate::text::command_line;
 use jiff::{SignedDuration, Timestamp};
+use rekindle_config::Archive;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -327,7 +327,7 @@ pub(super) fn points(server: &Server, req: &ApiRequest) -> ApiResult {
     let limit = req.number("limit", BASES_MAX)?.unwrap_or(BASES_DEFAULT);
     let within = points.bases_within(from, to);
     let shown = within.get(within.len().saturating_sub(limit)..).unwrap_or_default();
-    let base = |it: &crate::points::BasePoint| BaseView {
+    let base = |it: &crate::state::restore_points::BasePoint| BaseView {
         at: it.at,
         revision: it.revision,
         size: it.size,
@@ -565,7 +565,7 @@ pub(super) fn storage(server: &Server, req: &ApiRequest) -> ApiResult {
 pub(super) fn metrics(server: &Server, req: &ApiRequest) -> ApiResult {
     let page = {
         let board = server.shared.lock();
-        crate::metrics::render(&board, &board.alerts, req.now)
+        crate::monitor::metrics::render(&board, &board.alerts, req.now)
     };
     // Content type of the Prometheus text format.
     Ok(Reply::bytes("text/plain; version=0.0.4; charset=utf-8", page))

@@ -1,11 +1,11 @@
 //! Live updates: sends the changed parts of a dashboard page as server-sent events.
 
 use super::Server;
-use super::asked::ApiRequest;
 use super::pages::Page;
-use super::reply::Reply;
+use super::request::ApiRequest;
+use super::response::Reply;
 use super::routes::{self, Handler, Route};
-use crate::records::now;
+use crate::jobs::records::now;
 use axum::body::Body;
 use axum::http::{Method, Uri};
 use futures_util::stream;

@@ -6,37 +6,37 @@
 //! Invariants: an anonymous request never causes a request to a cluster or a storage backend, and
 //! no request restores or deletes anything.
 
-mod access;
 mod api;
-mod asked;
-mod commands;
-mod door;
-mod inside;
+mod auth;
+mod browse;
+mod listener;
 mod live;
 mod openapi;
-mod others;
 mod pages;
-mod rate;
-mod reply;
+mod proxy;
+mod rate_limit;
+mod request;
+mod response;
+mod restore_commands;
 mod routes;
 #[cfg(test)]
 mod tests;
 
-use crate::config::{Http, Role, ServerTls};
-use crate::guard::{Level, Log, LogLine, SharedState};
-use crate::panics;
-use access::{AccessLevel, AccessRequest, AccessRules, Principal, Refusal, Sessions};
-use asked::ApiRequest;
+use crate::supervisor::{Level, Log, LogLine, SharedState};
+use auth::{AccessLevel, AccessRequest, AccessRules, Principal, Refusal, Sessions};
 use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, Method, header};
 use axum::response::Response;
-use door::{HttpListener, Peer};
-pub use inside::CommandRunner;
-pub use others::{ForwardError, ForwardFuture, RemoteAgents};
-use rate::RateLimiter;
-use reply::Reply;
+pub use browse::CommandRunner;
+use listener::{HttpListener, Peer};
+pub use proxy::{ForwardError, ForwardFuture, RemoteAgents};
+use rate_limit::RateLimiter;
+use rekindle_config::{Http, Role, ServerTls};
+use rekindle_os::panics;
+use request::ApiRequest;
+use response::Reply;
 use routes::{Handler, Route};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -102,8 +102,12 @@ struct Server {
 /// # Errors
 /// Fails if the address cannot be bound or the TLS files are invalid.
 pub fn start(settings: ServerSettings, shared: SharedState) -> io::Result<SocketAddr> {
-    let tls =
-        settings.tls.as_ref().map(door::load_tls_config).transpose().map_err(io::Error::other)?;
+    let tls = settings
+        .tls
+        .as_ref()
+        .map(listener::load_tls_config)
+        .transpose()
+        .map_err(io::Error::other)?;
     let listener = std::net::TcpListener::bind(settings.listen)?;
     listener.set_nonblocking(true)?;
     let own = listener.local_addr()?;
@@ -172,7 +176,7 @@ async fn handle(server: &Arc<Server>, peer: &Peer, request: Request) -> Reply {
         ApiRequest { peer_ip: peer.address, cookie, has_tls: peer.has_tls, is_proxied, ..req };
     server.audit(route, &req);
     let request = Request::from_parts(head, body);
-    if let Some(reply) = others::forward(server, route, &req, request).await {
+    if let Some(reply) = proxy::forward(server, route, &req, request).await {
         return reply;
     }
     match route.handler {

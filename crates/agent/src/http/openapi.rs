@@ -1,9 +1,9 @@
 //! Generates the OpenAPI 3.1 description from the route table.
 
-use super::access::AccessLevel;
 use super::api::{BASES_MAX, RECORDS_MAX};
-use super::inside::KEYS_MAX;
-use super::reply::Fault;
+use super::auth::AccessLevel;
+use super::browse::KEYS_MAX;
+use super::response::Fault;
 use super::routes::{ROUTES, ResponseType, Route, Verb};
 use schemars::generate::SchemaSettings;
 use serde_json::{Map, Value, json};

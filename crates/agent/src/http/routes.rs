@@ -1,12 +1,12 @@
 //! The table of all HTTP endpoints.
 
-use super::access::AccessLevel;
-use super::asked::ApiRequest;
-use super::reply::Reply;
-use super::{Server, api, inside, pages};
-use crate::config::Role;
-use crate::overview::ClusterView;
+use super::auth::AccessLevel;
+use super::request::ApiRequest;
+use super::response::Reply;
+use super::{Server, api, browse, pages};
+use crate::monitor::overview::ClusterView;
 use axum::http::Method;
+use rekindle_config::Role;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::Value;
 
@@ -258,50 +258,50 @@ pub(super) const ROUTES: &[Route] = &[
         "/api/v1/clusters/{cluster}/prefixes",
         "Get the number and size of the keys under each prefix that ends with a slash.",
         &["archive", "at", "prefix"],
-        ResponseType::Json(schema::<inside::Prefixes>),
-        Handler::Blocking(inside::prefixes),
+        ResponseType::Json(schema::<browse::Prefixes>),
+        Handler::Blocking(browse::prefixes),
     ),
     browse_route(
         "/api/v1/clusters/{cluster}/keys",
         "List the keys of a restore point, without values.",
         &["archive", "at", "prefix", "limit"],
-        ResponseType::Json(schema::<inside::Keys>),
-        Handler::Blocking(inside::keys),
+        ResponseType::Json(schema::<browse::Keys>),
+        Handler::Blocking(browse::keys),
     ),
     browse_route(
         "/api/v1/clusters/{cluster}/value",
         "Get a Kubernetes object as YAML, or the value of any key with secrets=shown.",
         &["archive", "at", "key", "secrets"],
         ResponseType::Text("text/plain"),
-        Handler::Blocking(inside::value),
+        Handler::Blocking(browse::value),
     ),
     browse_route(
         "/api/v1/clusters/{cluster}/history",
         "Get the change history of a key.",
         &["archive", "key", "secrets"],
-        ResponseType::Json(schema::<inside::History>),
-        Handler::Blocking(inside::history),
+        ResponseType::Json(schema::<browse::History>),
+        Handler::Blocking(browse::history),
     ),
     browse_route(
         "/api/v1/clusters/{cluster}/changes",
         "List the keys that differ between two points in time.",
         &["archive", "from", "to", "prefix"],
-        ResponseType::Json(schema::<inside::Differences>),
-        Handler::Blocking(inside::differences),
+        ResponseType::Json(schema::<browse::Differences>),
+        Handler::Blocking(browse::differences),
     ),
     browse_route(
         "/api/v1/clusters/{cluster}/restore-plan",
         "Preview a restore without performing it.",
         &["archive", "at"],
         ResponseType::Text("text/plain"),
-        Handler::Blocking(inside::restore_plan),
+        Handler::Blocking(browse::restore_plan),
     ),
     browse_route(
         "/api/v1/clusters/{cluster}/prune-plan",
         "Preview the next prune without performing it.",
         &["archive"],
-        ResponseType::Json(schema::<inside::PrunePlan>),
-        Handler::Blocking(inside::prune_plan),
+        ResponseType::Json(schema::<browse::PrunePlan>),
+        Handler::Blocking(browse::prune_plan),
     ),
     Route {
         response: ResponseType::Text("text/csv"),

@@ -1,21 +1,20 @@
 //! Tests of the HTTP server. They iterate over the route table, so new routes are covered
 //! automatically.
 
+use super::auth::AccessLevel;
 use super::routes::{ROUTES, Route, Verb};
-use super::{
-    ForwardError, ForwardFuture, RemoteAgents, ServerSettings, access::AccessLevel, start,
-};
-use crate::board::{AgentState, ArchiveListing, ClusterState, JobState};
-use crate::child::ChildOutput;
-use crate::config::{Config, Http, Role, ServerTls};
-use crate::guard::{LogLine, SharedState};
-use crate::overview::ClusterView;
-use crate::points::{ArchivePoints, BasePoint};
-use crate::records::{AgentIdentity, JobRun, Outcome, Record, now, put};
+use super::{ForwardError, ForwardFuture, RemoteAgents, ServerSettings, start};
+use crate::jobs::records::{AgentIdentity, JobRun, Outcome, Record, now, put};
+use crate::monitor::overview::ClusterView;
+use crate::state::restore_points::{ArchivePoints, BasePoint};
+use crate::state::{AgentState, ArchiveListing, ClusterState, JobState};
+use crate::supervisor::{LogLine, SharedState};
 use axum::body::Bytes;
 use axum::http::{Request, Response};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::Store;
+use rekindle_config::{Config, Http, Role, ServerTls};
+use rekindle_os::child::ChildOutput;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex};
@@ -353,9 +352,9 @@ fn live_updates_send_only_changed_parts() {
     assert!(lines.by_ref().any(|line| line.contains("text/event-stream")));
     let mut board = served.shared.lock();
     board.clusters.get_mut("prod").unwrap().paused = Some("upgrade".to_owned());
-    board.alerts = vec![crate::alarms::Alarm {
+    board.alerts = vec![crate::monitor::alerts::Alarm {
         name: "Paused",
-        severity: crate::alarms::Severity::Warning,
+        severity: crate::monitor::alerts::Severity::Warning,
         cluster: "prod".to_owned(),
         subject: String::new(),
         summary: "scheduled jobs are paused: upgrade".to_owned(),

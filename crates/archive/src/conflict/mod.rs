@@ -6,13 +6,13 @@
 mod records;
 mod sources;
 
-use crate::archive::{Archive, BaseEntry, Listing};
+use crate::catalog::index::RevisionSpan;
+use crate::catalog::{Archive, BaseEntry, Listing};
 use crate::error::Error;
 use crate::format::TimelineId;
-use crate::index::RevisionSpan;
 use crate::names;
 use crate::plan::cover::contiguous_ranges;
-use crate::tail::ErasedObjects;
+use crate::read::log_tail::ErasedObjects;
 use records::CompareOutcome;
 use rekindle_etcd::Revision;
 use sources::{Comparator, CompareTarget, ConflictCheck};

@@ -1,8 +1,8 @@
 //! Record-by-record comparison of two sources that should hold the same history.
 
+use crate::catalog::index::RevisionSpan;
 use crate::error::Error;
 use crate::format::FormatError;
-use crate::index::RevisionSpan;
 use crate::read::BaseRecords;
 use crate::verify::proof::from_records_error;
 use rekindle_etcd::{RecordKey, Records, Revision};

@@ -1,15 +1,15 @@
 //! Compares one base backup with the change log or with another base backup, reading only what they do not share.
 
 use super::records::{self, CompareOutcome, RecordCursor};
-use crate::archive::{Archive, BaseEntry};
+use crate::catalog::index::RevisionSpan;
+use crate::catalog::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::base::{Part, PartKind};
-use crate::index::RevisionSpan;
 use crate::names::Epoch;
 use crate::plan::cover::{SegmentEntry, contiguous_ranges, cover, merge_ranges, subtract_ranges};
+use crate::read::log_tail::TailSlice;
 use crate::read::{BaseRecords, read_base};
-use crate::tail::TailSlice;
 use rekindle_etcd::Revision;
 
 /// The source that a base backup is compared with.

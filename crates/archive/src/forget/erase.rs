@@ -5,7 +5,9 @@ use super::search::{
     ErasureImpact, LogRangeKey, covering_pieces, for_each_record, log_range_key, open_piece,
 };
 use super::{ForgetRequest, KeySelector};
-use crate::archive::{Archive, BaseEntry};
+use crate::catalog::inventory::Inventory;
+use crate::catalog::object::{self, OpenedRun};
+use crate::catalog::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::block::{self, BlockSettings};
@@ -13,12 +15,10 @@ use crate::format::header::{Moment, ObjectFacts};
 use crate::format::{
     FormatError, Header, LogDigest, ObjectKind, TimelineId, ValueDigester, run, segment,
 };
-use crate::frame::Frame;
 use crate::names::{self, SegmentName};
-use crate::object::{self, OpenedRun};
 use crate::plan::cover::SegmentEntry;
+use crate::read::frame::Frame;
 use crate::read::{object_matches_part, read_base};
-use crate::stock::Inventory;
 use crate::store::StoreErrorKind;
 use crate::verify::proof::compute_hash;
 use crate::write::{PACK_TARGET_BYTES, TIME_LIMIT_MS, find_missing};

@@ -1,7 +1,7 @@
 //! Computes the HashKV that a base backup must have before and after an erasure.
 
 use super::ForgetRequest;
-use crate::archive::{Archive, BaseEntry};
+use crate::catalog::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::FormatError;
 use crate::format::base::Base;

@@ -1,16 +1,16 @@
 //! Finds the records to erase in packs and segments, and the base backups that contain them.
 
 use super::{ForgetPoint, ForgetRequest, KeySelector};
-use crate::archive::{Archive, BaseEntry};
+use crate::catalog::inventory::Inventory;
+use crate::catalog::object::{self, OpenedRun};
+use crate::catalog::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::filter::{self, KeyHash};
 use crate::format::{DIGEST_LEN, FormatError, ObjectKind, TimelineId};
-use crate::object::{self, OpenedRun};
 use crate::plan::cover::{SegmentEntry, SegmentSlice, superseded};
 use crate::plan::verdict::ObjectState;
 use crate::read::{object_matches_part, read_base};
-use crate::stock::Inventory;
 use crate::store::{ListedObject, StoreErrorKind};
 use crate::verify::object_state;
 use crate::{names, prune};

@@ -31,7 +31,7 @@
 use super::block::{key, put_key};
 use super::cursor::{Cursor, EncodeExt};
 use super::digest::DIGEST_LEN;
-use super::fault::FormatError;
+use super::error::FormatError;
 use super::id::{ObjectId, TimelineId};
 use rekindle_etcd::RecordKey;
 use roaring::RoaringBitmap;

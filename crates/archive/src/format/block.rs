@@ -13,7 +13,7 @@
 
 use super::cursor::{Cursor, EncodeExt};
 use super::digest::{DIGEST_LEN, DigestDomain};
-use super::fault::FormatError;
+use super::error::FormatError;
 use super::filter::{self, KeyHash};
 use rekindle_etcd::{RecordKey, Revision};
 use std::io;

@@ -1,7 +1,7 @@
 //! Primitives for reading and writing object bodies. All integers are little-endian. A *varint* is
 //! a LEB128 number of at most 10 bytes, in its shortest form.
 
-use super::fault::FormatError;
+use super::error::FormatError;
 
 /// A bounds-checked sequential reader over a byte slice.
 #[derive(Clone, Copy)]

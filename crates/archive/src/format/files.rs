@@ -24,7 +24,7 @@
 //! in the same backup.
 
 use super::cursor::{Cursor, EncodeExt};
-use super::fault::FormatError;
+use super::error::FormatError;
 
 /// Maximum uncompressed size of one backup of host files, in bytes.
 pub const MAX_FILES_BYTES: usize = 64 << 20;

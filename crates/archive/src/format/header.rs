@@ -35,7 +35,7 @@
 
 use super::LayoutRow;
 use super::digest::{DIGEST_LEN, DigestDomain};
-use super::fault::FormatError;
+use super::error::FormatError;
 use super::id::{ArchiveId, ObjectId, TimelineId};
 use super::keys::Generation;
 use rekindle_etcd::{ClusterId, MemberId, RaftIndex, RaftTerm, Revision};

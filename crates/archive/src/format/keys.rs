@@ -27,7 +27,7 @@
 
 use super::cursor::EncodeExt;
 use super::digest::{DIGEST_LEN, DigestDomain};
-use super::fault::FormatError;
+use super::error::FormatError;
 use super::id::{ArchiveId, parse_hex, write_hex};
 use std::fmt;
 use zeroize::Zeroizing;

@@ -25,7 +25,7 @@ pub mod base;
 pub mod block;
 pub(crate) mod cursor;
 mod digest;
-mod fault;
+mod error;
 pub mod files;
 pub mod filter;
 pub mod header;
@@ -37,7 +37,7 @@ pub mod witness;
 
 pub(crate) use cursor::{Cursor, EncodeExt};
 pub use digest::{DIGEST_LEN, DigestDomain, Hasher, LogDigest, ValueDigester};
-pub use fault::FormatError;
+pub use error::FormatError;
 pub use header::{Header, ObjectFacts, ObjectKind};
 pub use id::{ArchiveId, ObjectId, TimelineId};
 pub(crate) use id::{hex, parse_hex};

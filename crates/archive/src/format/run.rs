@@ -23,7 +23,7 @@
 use super::block::{self, BlockEntry};
 use super::cursor::{Cursor, EncodeExt};
 use super::digest::{DIGEST_LEN, DigestDomain};
-use super::fault::FormatError;
+use super::error::FormatError;
 use super::header::ObjectFacts;
 use rekindle_etcd::{RecordKey, Revision};
 use std::ops::Range;

@@ -47,7 +47,7 @@
 
 use super::cursor::{Cursor, EncodeExt};
 use super::digest::{DIGEST_LEN, DigestDomain};
-use super::fault::FormatError;
+use super::error::FormatError;
 use super::header::Moment;
 use rekindle_etcd::Revision;
 

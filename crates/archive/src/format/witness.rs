@@ -8,7 +8,7 @@
 //! ```
 
 use super::cursor::{Cursor, EncodeExt};
-use super::fault::FormatError;
+use super::error::FormatError;
 
 /// The content of a witness object: one member's response to a HashKV request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

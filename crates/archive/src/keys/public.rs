@@ -2,7 +2,7 @@
 
 use super::seal::{Identity, Recipient};
 use super::sign::{Signer, SigningKey};
-use crate::archive::{FORMAT_VERSION, MAX_JSON_BYTES, format_time, from_json, to_json};
+use crate::catalog::{FORMAT_VERSION, MAX_JSON_BYTES, format_time, from_json, to_json};
 use crate::error::Error;
 use crate::format::header::{Moment, SIGNATURE_LEN};
 use crate::format::keys::{EncryptionKeys, PublicKeys};

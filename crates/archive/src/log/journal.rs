@@ -20,7 +20,8 @@
 //! 32   BLAKE3 of all preceding bytes
 //! ```
 
-use super::cut::{PendingSegment, SourceMember};
+use super::segment_builder::{PendingSegment, SourceMember};
+use crate::catalog::object;
 use crate::error::Error;
 use crate::format::cursor::Cursor;
 use crate::format::header::Moment;
@@ -28,7 +29,6 @@ use crate::format::run::RunIndex;
 use crate::format::{
     ArchiveId, DIGEST_LEN, DigestDomain, FormatError, ObjectId, TimelineId, segment,
 };
-use crate::object;
 use crate::prune::GRACE_PERIOD_MS;
 use rekindle_etcd::{ClusterId, MemberId, RaftTerm, RecordKey, Revision};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -7,12 +7,12 @@
 //! Invariants: segments of different epochs are never merged, journal data never replaces segments
 //! written by another host, and a merged segment is never removed if it is the only copy.
 
-use super::cut::{PendingSegment, SegmentBuilder, SourceMember};
 use super::journal::{JournalEntry, JournalView};
+use super::segment_builder::{PendingSegment, SegmentBuilder, SourceMember};
 use super::writer::{WriterTenure, WrittenSegment};
+use crate::catalog::index::is_large;
 use crate::error::Error;
 use crate::format::header::{Moment, ObjectFacts};
-use crate::index::is_large;
 use crate::names::Epoch;
 use crate::plan::cover::{SegmentEntry, cover, superseded};
 use crate::plan::merge;

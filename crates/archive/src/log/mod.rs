@@ -4,14 +4,14 @@
 //! Invariants: a revision is never written in part, and a segment never counts as written if
 //! another writer may have claimed the log before it appeared.
 
-mod cut;
 mod journal;
 mod merge;
 mod rows;
+mod segment_builder;
 mod writer;
 
-pub use cut::{Change, PendingSegment, SegmentBuilder, SourceMember};
 pub use journal::{Journal, JournalEntry, JournalView};
 pub use merge::{MergeJob, MergeScheduler, Merger};
 pub(crate) use rows::{LogRows, LogSource, LogSummary, ReadableLogRange, StoredSegment};
+pub use segment_builder::{Change, PendingSegment, SegmentBuilder, SourceMember};
 pub use writer::{Claim, LivenessWriter, LogEnd, LogWriter, WriterActivity, WrittenSegment};

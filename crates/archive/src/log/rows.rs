@@ -1,7 +1,8 @@
 //! Reads a range of the change log as rows for comparison with a snapshot.
 
 use super::journal::JournalEntry;
-use crate::archive::Archive;
+use crate::catalog::Archive;
+use crate::catalog::object::{self, OpenedRun};
 use crate::error::Error;
 use crate::format::base::{Part, PartKind};
 use crate::format::block::{self, BlockEntry};
@@ -11,7 +12,6 @@ use crate::format::run::RunIndex;
 use crate::format::{
     DIGEST_LEN, FormatError, LogDigest, ObjectFacts, ObjectKind, TimelineId, ValueDigester, segment,
 };
-use crate::object::{self, OpenedRun};
 use crate::plan::cover::SegmentEntry;
 use crate::write::{DigestRow, ValueHasher};
 use bytes::Bytes;

@@ -4,20 +4,20 @@
 //! previous writer finds that claim after its next segment. It must not count that segment as
 //! written, because the new writer may have listed the log before the segment appeared.
 
-use super::cut::{PendingSegment, SourceMember};
 use super::merge::Merger;
-use crate::archive::{
-    Archive, BaseEntry, FORMAT_VERSION, Listing, MAX_JSON_BYTES, format_time, from_json, to_json,
+use super::segment_builder::{PendingSegment, SourceMember};
+use crate::catalog::{
+    Archive, BaseEntry, FORMAT_VERSION, Listing, MAX_JSON_BYTES, format_time, from_json, object,
+    to_json,
 };
 use crate::error::Error;
 use crate::format::header::{Header, Moment, ObjectFacts};
 use crate::format::{ObjectId, ObjectKind, TimelineId};
 use crate::names::{self, Epoch, SegmentName};
-use crate::object;
 use crate::plan::cover::{SegmentEntry, cover_from};
 use crate::prune;
+use crate::read::log_tail::{ErasedObjects, headers};
 use crate::store::StoreErrorKind;
-use crate::tail::{ErasedObjects, headers};
 use rekindle_etcd::{ClusterId, RaftIndex, Revision};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;

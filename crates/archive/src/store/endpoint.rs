@@ -3,8 +3,8 @@
 //! Every variable that names an endpoint is resolved here and hidden from `object_store`, which would combine it with
 //! the bucket name by other rules.
 
-use super::fault::classify_error;
-use super::place::Provider;
+use super::error::classify_error;
+use super::location::Provider;
 use super::{StoreError, StoreErrorKind, StoreInner, StoreOptions};
 use futures_util::StreamExt;
 use reqwest::Url;

@@ -4,7 +4,7 @@
 //! missing object, a missing bucket or a server that is not a store. A 400 or 403 can mean expired credentials, a
 //! wrong region or a missing permission. The same request as a GET returns the documented error code.
 
-use super::fault::lacks_error_code;
+use super::error::lacks_error_code;
 use super::{StoreError, StoreInner};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};

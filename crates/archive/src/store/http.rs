@@ -7,9 +7,9 @@
 //! exception is a server that has never responded: its address is probably wrong, so the user
 //! should see the error without delay.
 
-use super::pace::RateLimiter;
+use super::insecure_tls::InsecureVerifier;
+use super::throttle::RateLimiter;
 use super::traffic;
-use super::unverified::InsecureVerifier;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};

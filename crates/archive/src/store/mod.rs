@@ -5,40 +5,40 @@
 //! complete.
 
 mod endpoint;
-mod fault;
+mod error;
 mod folders;
 mod head;
 mod http;
+mod insecure_tls;
+mod location;
 mod lock;
 mod open;
-mod pace;
-mod place;
 mod prefix;
 mod probe;
 mod ranged;
 mod reader;
 mod root;
 mod staged;
+mod throttle;
 mod traffic;
 mod typo;
-mod unverified;
 mod upload;
 mod variables;
 
-pub use fault::{StoreError, StoreErrorKind};
+pub use error::{StoreError, StoreErrorKind};
+pub use location::{Location, Provider};
 pub use lock::{Retention, RetentionMode};
 pub use open::StoreOptions;
-pub use place::{Location, Provider};
 pub use probe::{Probe, ProbeFinding, StoreCapability};
 pub use ranged::RangedObject;
 pub use reader::ObjectReader;
 pub use traffic::Traffic;
 pub use upload::Upload;
 
+use crate::buffer_pool::BufferPool;
 use crate::format::header::Moment;
-use crate::spare::BufferPool;
 use bytes::Bytes;
-use fault::classify_error;
+use error::classify_error;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;

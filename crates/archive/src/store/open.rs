@@ -1,11 +1,11 @@
 //! Opens a store from its location and connection options.
 
 use super::endpoint::Endpoint;
-use super::fault::classify_error;
+use super::error::classify_error;
 use super::http::{Connector, TrustPolicy};
+use super::location::{Location, Provider, invalid_location};
 use super::lock::{LockExtender, LockingClient};
-use super::pace::RateLimiter;
-use super::place::{Location, Provider, invalid_location};
+use super::throttle::RateLimiter;
 use super::{Retention, Store, StoreError};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};

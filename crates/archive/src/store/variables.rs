@@ -1,6 +1,6 @@
 //! The environment variables that configure each storage provider.
 
-use super::place::Provider;
+use super::location::Provider;
 use object_store::aws::AmazonS3ConfigKey;
 use object_store::azure::AzureConfigKey;
 use object_store::gcp::GoogleConfigKey;

@@ -1,7 +1,7 @@
 //! Verifies that each timeline holds one history.
 
 use super::VerifyProgress;
-use crate::archive::{Archive, BaseEntry};
+use crate::catalog::{Archive, BaseEntry};
 use crate::conflict::{ConsistencyReport, SkippedComparison, TimelineChecker};
 use crate::error::Error;
 use crate::plan::verdict::{Finding, FindingKind, Verdict};

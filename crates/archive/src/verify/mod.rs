@@ -6,26 +6,24 @@
 mod consistency;
 pub(crate) mod proof;
 pub(crate) mod reading;
-mod testimony;
+mod witness;
 
 pub use crate::plan::verdict::{Finding, FindingKind, PointResult, Verdict, VerificationLevel};
 
-use crate::archive::{Archive, BaseEntry, format_time};
+use crate::catalog::inventory::Inventory;
+use crate::catalog::{Archive, BaseEntry, format_time, object};
 use crate::error::Error;
-use crate::forks;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::header::{MAX_HEADER_LEN, Moment};
 use crate::format::{FormatError, ObjectKind, TimelineId};
 use crate::names::{self, KeyName, SegmentName};
-use crate::object;
 use crate::plan::cover::{SegmentEntry, SegmentSlice, contiguous_ranges};
 use crate::plan::verdict::{ObjectState, Observations, PointProblem, PointState, derive_verdict};
 use crate::prune;
-use crate::read::read_base;
-use crate::stand_in::{EpochScope, find_substitutes};
-use crate::stock::Inventory;
+use crate::read::fallback::{EpochScope, find_substitutes};
+use crate::read::log_tail::TailSlice;
+use crate::read::{forks, read_base};
 use crate::store::{ListedObject, StoreErrorKind};
-use crate::tail::TailSlice;
 use proof::RecordCheckResult;
 use reading::{ExpectedKind, ObjectCheck};
 use rekindle_etcd::Revision;
@@ -349,7 +347,7 @@ impl<'a> Verification<'a> {
             consistency::compare(self.archive, &self.bases, &mut verdict, progress)?;
         }
         if self.level == VerificationLevel::HashVerified {
-            testimony::compare(self.archive, &mut verdict, progress)?;
+            witness::compare(self.archive, &mut verdict, progress)?;
         }
         Ok(verdict)
     }

@@ -1,7 +1,7 @@
 //! Verifies that the keyspace assembled from a base backup has the HashKV of the original snapshot.
 
 use super::{VerifyProgress, object_state};
-use crate::archive::{Archive, BaseEntry};
+use crate::catalog::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::{Base, Part};
 use crate::plan::verdict::{FindingKind, ObjectState, PointProblem};

@@ -1,18 +1,14 @@
 //! Reads whole objects in parallel and verifies them against their expected properties.
 
 use super::VerifyProgress;
-use crate::archive::Archive;
+use crate::catalog::index::is_large;
+use crate::catalog::{Archive, host_files, object, witness};
 use crate::error::Error;
 use crate::format::base::{Base, Part};
 use crate::format::{FormatError, ObjectKind};
-use crate::host;
-use crate::index::is_large;
-use crate::keys;
-use crate::names;
-use crate::object;
 use crate::read::object_matches_part;
 use crate::store::PendingRequest;
-use crate::witness;
+use crate::{keys, names};
 use bytes::Bytes;
 use std::num::NonZero;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -74,7 +70,7 @@ impl ObjectCheck {
 
     fn fetch(&self, archive: &Archive, name: &str) -> PendingRequest<Bytes> {
         let most = match self.kind {
-            ExpectedKind::Timeline | ExpectedKind::Key => crate::archive::MAX_JSON_BYTES,
+            ExpectedKind::Timeline | ExpectedKind::Key => crate::catalog::MAX_JSON_BYTES,
             ExpectedKind::Pack(_)
             | ExpectedKind::Base
             | ExpectedKind::Witness
@@ -107,7 +103,7 @@ impl ObjectCheck {
                 }
             }
             ExpectedKind::Witness => witness::check(archive, name, bytes.clone()).map(drop),
-            ExpectedKind::Files => host::check(archive, name, bytes.clone()).map(drop),
+            ExpectedKind::Files => host_files::check(archive, name, bytes.clone()).map(drop),
             ExpectedKind::Segment => {
                 let opened =
                     object::open_run(archive, &full_name, ObjectKind::Segment, bytes.clone())?;

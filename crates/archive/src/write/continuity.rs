@@ -8,20 +8,20 @@
 //!    sizes that the snapshot gives them. An etcd that restarts from an older disk holds an election.
 //! 3. A running `capture` extends the log after the snapshot was taken.
 
-use super::behind::{self, LogComparison, compare_rows, is_from_journal, read_facts};
+use super::digest_table::DigestTable;
+use super::log_reuse::{self, LogComparison, compare_rows, is_from_journal, read_facts};
 use super::sizes::has_same_size;
-use super::table::DigestTable;
 use super::timeline::newest_base;
 use super::{BaseRequest, Contradiction, table_path};
-use crate::archive::{Archive, Listing};
+use crate::catalog::index::RevisionSpan;
+use crate::catalog::{Archive, Listing};
 use crate::error::Error;
 use crate::format::header::Moment;
 use crate::format::{ObjectFacts, TimelineId};
-use crate::index::RevisionSpan;
 use crate::log::{Journal, LogSource, ReadableLogRange, StoredSegment};
 use crate::names::Epoch;
 use crate::plan::cover::{SegmentEntry, contiguous_ranges, cover};
-use crate::tail::ErasedObjects;
+use crate::read::log_tail::ErasedObjects;
 use rekindle_bolt::ReadAt;
 use rekindle_etcd::{Backend, Revision};
 use std::collections::BTreeSet;
@@ -94,7 +94,7 @@ impl<S: ReadAt> ContinuityCheck<'_, S> {
         };
         let (base, snapshot) = (&newest.header.facts, self.backend.facts()?);
         if self.table_revision < Some(base.last)
-            && !behind::continues_base(self.continuity.reader, newest, self.backend)?
+            && !log_reuse::continues_base(self.continuity.reader, newest, self.backend)?
         {
             return Ok(ContinuityDecision::Unconfirmed);
         }
@@ -148,7 +148,7 @@ impl<S: ReadAt> ContinuityCheck<'_, S> {
         for source in [Self::read_archive, Self::read_journal] {
             let Some(records) = source(self, log, range)? else { continue };
             let first = records.first;
-            match behind::compare(self.backend, records) {
+            match log_reuse::compare(self.backend, records) {
                 Ok(LogComparison::Unreadable) | Err(Error::Journal { .. }) => {}
                 verdict => return Ok((verdict?, first)),
             }

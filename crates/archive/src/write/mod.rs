@@ -4,37 +4,38 @@
 //! thread compares the records with the cluster's last base backup and writes the new ones to packs
 //! and segments. The base backup object is written last, after everything that it refers to.
 
-mod behind;
+mod compare;
 mod continuity;
-mod join;
+mod digest_table;
+mod log_reuse;
 mod pack;
+mod same_history;
 mod sizes;
-mod table;
 mod timeline;
-mod together;
 mod walk;
 
+pub use compare::{Contradiction, ContradictionKind, RecordCounts};
 pub use continuity::{ContinuityNotice, ContinuityOptions};
-pub use join::{Contradiction, ContradictionKind, RecordCounts};
+pub(crate) use digest_table::{DigestRow, ValueHasher};
 pub(crate) use pack::PACK_TARGET_BYTES;
-pub(crate) use table::{DigestRow, ValueHasher};
 
-use crate::archive::{Archive, BaseEntry, Listing};
+use crate::catalog::inventory::Inventory;
+use crate::catalog::{Archive, BaseEntry, Listing, object};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::header::{MAX_HEADER_LEN, Moment, ObjectFacts};
 use crate::format::segment::{RevisionTimes, SegmentMeta};
 use crate::format::{Header, ObjectKind, TimelineId};
 use crate::log::JournalView;
+use crate::names;
 use crate::plan::cover::SegmentEntry;
 use crate::plan::reuse::{PreviousBase, Route, RouteTarget, routes};
-use crate::stock::Inventory;
+use crate::read::log_tail::{self, LogRange};
 use crate::store::{ListedObject, StoreErrorKind};
-use crate::tail::{self, LogRange};
-use crate::{names, object};
-use behind::{LogComparison, TailState};
+use compare::{ArchivedRows, JoinBounds, MergeJoin};
 use continuity::ContinuityDecision;
-use join::{ArchivedRows, JoinBounds, MergeJoin};
+use digest_table::{DigestTable, TableWriter};
+use log_reuse::{LogComparison, TailState};
 use pack::{PackContext, PackOutput, Packer};
 use rekindle_bolt::ReadAt;
 use rekindle_etcd::{Backend, ClusterId, MemberId, Revision, Status};
@@ -45,7 +46,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
-use table::{DigestTable, TableWriter};
 use timeline::TimelineChoice;
 use walk::{SnapshotWalker, WalkResult, WalkTotals};
 
@@ -330,7 +330,7 @@ fn relate_to_timeline<S: ReadAt>(
     let begin = from.or(newest.map(|newest| newest.header.facts.last)).unwrap_or_default();
     let range = (begin, backend.facts()?.revision());
     let (mut tail, mut goes_on, may_name) =
-        behind::inspect_tail(request, timeline, followed, range)?;
+        log_reuse::inspect_tail(request, timeline, followed, range)?;
     if from.is_none() || !may_name {
         // Without a digest table, or if the new backup will not refer to the log, the join does not
         // compare the log, so do it here.
@@ -379,7 +379,7 @@ fn relate_to_timeline<S: ReadAt>(
             }
         }
     } else if let Some(newest) = newest.filter(|_| from.is_none()) {
-        goes_on &= behind::continues_base(request.archive, newest, backend)?;
+        goes_on &= log_reuse::continues_base(request.archive, newest, backend)?;
     }
     Ok(if goes_on {
         TimelineRelation::Continues(tail)
@@ -824,7 +824,7 @@ impl PreparedBase<'_> {
         let erased: Vec<_> =
             inventory.log(facts.timeline).iter().filter(is_erased).cloned().collect();
         let came = |header: &Header| header.facts.ended_at.0 > self.started_at.0 - CLOCK_SKEW_MS;
-        let mut headers = erased.iter().zip(tail::headers(archive, &erased));
+        let mut headers = erased.iter().zip(log_tail::headers(archive, &erased));
         let erased = headers.find(|(_, header)| header.as_ref().is_ok_and(came));
         let gone = match erased {
             Some((segment, _)) => Some(segment.name.clone()),

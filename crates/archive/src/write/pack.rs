@@ -1,9 +1,9 @@
 //! Turns blocks into objects. Workers hash and compress the blocks. One thread compares them with
 //! the older base backup, and uploads the new records as packs and segments.
 
-use super::join::{MergeJoin, RecordCounts, RecordMatch};
-use super::table::{DigestRow, TableWriter, ValueHasher};
-use crate::archive::Archive;
+use super::compare::{MergeJoin, RecordCounts, RecordMatch};
+use super::digest_table::{DigestRow, TableWriter, ValueHasher};
+use crate::catalog::{Archive, object};
 use crate::error::Error;
 use crate::format::base::{Part, PartKind};
 use crate::format::block::{BlockCompressor, BlockEntry, BlockSettings, RawBlock};
@@ -12,7 +12,6 @@ use crate::format::segment::{self, SegmentMeta};
 use crate::format::{DIGEST_LEN, LogDigest, ValueDigester, run};
 use crate::log::LogSummary;
 use crate::names::{self, Epoch, SegmentName};
-use crate::object;
 use crate::plan::reuse::RouteTarget;
 use crate::store::PendingRequest;
 use rekindle_etcd::RecordKey;

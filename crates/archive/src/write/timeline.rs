@@ -1,8 +1,8 @@
 //! Chooses the timeline that a snapshot belongs to.
 
 use super::{BaseRequest, Contradiction, ContradictionKind, SnapshotOrigin};
-use crate::archive::{Archive, BaseEntry, Listing, TimelineOrigin};
-use crate::dispute::DISPUTE_REASON;
+use crate::catalog::dispute::DISPUTE_REASON;
+use crate::catalog::{Archive, BaseEntry, Listing, TimelineOrigin};
 use crate::error::Error;
 use crate::format::header::Moment;
 use crate::format::{ObjectFacts, TimelineId};

@@ -4,8 +4,8 @@
 use super::pack::BlockJob;
 use crate::error::Error;
 use crate::format::block::{self, BlockSettings};
-use crate::frame::{self, Frame};
 use crate::plan::reuse::{Route, RouteTarget};
+use crate::read::frame::{self, Frame};
 use crate::write::WriteProgress;
 use rekindle_bolt::{Damage, Pair, Part, ReadAt, Visit};
 use rekindle_etcd::{

@@ -1,9 +1,9 @@
 //! Supplies the archive argument from `--config` when the command line leaves it out.
 
 use super::tokens::Invocation;
-use crate::configured;
-use crate::failure::Failure;
-use rekindle_agent::config::is_same_location;
+use crate::ops::context;
+use crate::ops::error::Failure;
+use rekindle_config::is_same_location;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
@@ -115,7 +115,7 @@ fn is_source(argument: &OsStr) -> bool {
     let text = argument.to_string_lossy();
     let before_point = text.split('@').next().unwrap_or_default();
     text.contains("://")
-        || before_point == crate::browse::LIVE_SOURCE
+        || before_point == crate::ops::browse::open::LIVE_SOURCE
         || (text != "/" && (Path::new(argument).exists() || Path::new(before_point).exists()))
 }
 
@@ -132,7 +132,7 @@ fn only_archive(invocation: &Invocation) -> Result<Option<OsString>, Failure> {
 fn configured_archives(invocation: &Invocation) -> Result<Vec<String>, Failure> {
     let path = Path::new(invocation.value("config").unwrap_or_default());
     let name = invocation.value("config-cluster").map(OsStr::to_string_lossy);
-    let config = configured::read(path)?;
-    let cluster = configured::select_cluster(&config, path, name.as_deref())?;
+    let config = context::read(path)?;
+    let cluster = context::select_cluster(&config, path, name.as_deref())?;
     Ok(cluster.archives.iter().map(|archive| archive.place.clone()).collect())
 }

@@ -5,7 +5,7 @@
 //! reject connection flags.
 
 use super::tokens::Invocation;
-use crate::failure::Failure;
+use crate::ops::error::Failure;
 use clap::{Arg, ArgAction, Command};
 
 /// etcdctl's global flags that take a value.

@@ -8,7 +8,7 @@ mod tests;
 mod tokens;
 
 use crate::args::Args;
-use crate::failure::Failure;
+use crate::ops::error::Failure;
 use clap::{Command, CommandFactory, FromArgMatches};
 use std::ffi::OsString;
 #[cfg(test)]

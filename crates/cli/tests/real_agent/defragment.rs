@@ -2,11 +2,10 @@
 
 use crate::harness::{DEADLINE, Guarding, Place, rekindle, told};
 use jiff::SignedDuration;
-use rekindle_agent::records;
+use rekindle_agent::jobs::records;
 use rekindle_archive::Store;
-use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
-use rekindle_testkit::poll_again;
+use rekindle_testkit::{Version, poll_again};
 use serde_json::Value;
 use std::process::Output;
 use std::time::Instant;

@@ -1,12 +1,12 @@
 //! Scheduled jobs, pauses and the job history.
 
 use crate::harness::{DEADLINE, Guarding, Place, done, rekindle, told};
-use jiff::{SignedDuration, Timestamp, tz::TimeZone};
-use rekindle_agent::records;
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use rekindle_agent::jobs::records;
 use rekindle_archive::Store;
-use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
-use rekindle_testkit::poll_again;
+use rekindle_testkit::{Version, poll_again};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;

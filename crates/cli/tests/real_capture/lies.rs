@@ -2,11 +2,11 @@
 
 use crate::following::work;
 use crate::harness::{Place, archived_hash, done, hash, transaction};
-use rekindle_agent::capture::{
-    Capture, CaptureEvent, CaptureOutcome, CaptureSettings, CaptureSignals, Notice,
-};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, BaseComparison, Store};
+use rekindle_capture::{
+    Capture, CaptureEvent, CaptureOutcome, CaptureSettings, CaptureSignals, Notice,
+};
 use rekindle_client::{Client, Config};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};

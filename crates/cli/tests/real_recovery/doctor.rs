@@ -337,7 +337,7 @@ fn every_finding_has_a_test() {
     let sources = [
         include_str!("../../../recovery/src/doctor/backups.rs"),
         include_str!("../../../recovery/src/doctor/certificates.rs"),
-        include_str!("../../../recovery/src/doctor/place.rs"),
+        include_str!("../../../recovery/src/doctor/host.rs"),
         include_str!("../../../recovery/src/health/judge.rs"),
     ];
     let named = |line: &'static str| {

@@ -4,16 +4,16 @@
 
 mod compact;
 mod directory;
-mod hanging;
-mod plan;
+pub mod plan;
 mod rebuild;
+mod unknown_leases;
 
 pub use crate::records::{Records, RecordsFault};
 pub use compact::{Compactor, Survivors};
 pub use directory::{Content, Directory, PlannedFile, Root, directory};
-pub use hanging::UNKNOWN_LEASE_S;
 pub use plan::{
     AlarmFate, Bump, BumpRequest, DEFAULT_BUMP, DEFAULT_QUOTA, LeaseFate, Plan, Request,
     SourceFacts, bump_above, default_token, plan,
 };
 pub use rebuild::{RebuildError, Rebuilt, Source, copy, rebuild};
+pub use unknown_leases::UNKNOWN_LEASE_S;

@@ -14,8 +14,8 @@
 //! With [`Source::survivors`], `key` has only those records, and `meta` records the finished compaction.
 
 use super::compact::Survivors;
-use super::hanging::{Hanging, LeaseKey, UNKNOWN_LEASE_S};
 use super::plan::{AlarmFate, LeaseFate, Plan};
+use super::unknown_leases::{Hanging, LeaseKey, UNKNOWN_LEASE_S};
 use crate::backend::{Alarm, AlarmKind};
 use crate::error::{Error, RecordDamage, RecordFault};
 use crate::lease::Lease;

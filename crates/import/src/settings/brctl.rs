@@ -1,7 +1,7 @@
 //! Reads etcdbrctl's settings from its flags or from an etcd-druid `Etcd` resource.
 
 use super::{
-    Bucket, Cluster, ConvertError, Job, Note, S3_CREDENTIAL_VARS, Settings, as_text, line,
+    Bucket, Cluster, ConvertError, Job, Note, S3_CREDENTIAL_VARS, Settings, as_text, cron,
     mapping_keys, unconverted_note, value_at,
 };
 use serde_json::Value;
@@ -99,8 +99,8 @@ pub(super) fn from_druid(document: &Value) -> Result<Settings, ConvertError> {
 
 /// Reads an etcdbrctl command line, or only its flags, on one or several lines.
 pub(super) fn from_flags(text: &str) -> Option<Settings> {
-    let words = line::split_words(text);
-    let flag = |name: &str| line::flag_value(&words, name);
+    let words = cron::split_words(text);
+    let flag = |name: &str| cron::flag_value(&words, name);
     let parsed = BrctlSettings {
         schedule: flag("schedule"),
         delta_period: flag("delta-snapshot-period"),
@@ -114,11 +114,11 @@ pub(super) fn from_flags(text: &str) -> Option<Settings> {
     };
     parsed.provider.as_ref()?;
     let mut notes: Vec<_> =
-        unconverted_note(line::flag_names(&words), &CONVERTED_FLAGS).into_iter().collect();
+        unconverted_note(cron::flag_names(&words), &CONVERTED_FLAGS).into_iter().collect();
     if flag("defragmentation-schedule").is_some() {
         notes.push(Note::Agent(DEFRAGMENT_NOTE.to_owned()));
     }
-    Some(to_settings("etcdbrctl flags", parsed, line::parse_connection(&words, ""), notes))
+    Some(to_settings("etcdbrctl flags", parsed, cron::parse_connection(&words, ""), notes))
 }
 
 fn to_settings(

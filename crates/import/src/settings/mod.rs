@@ -4,11 +4,11 @@
 //! retention, and a note for each setting that was not converted. The output is written from that.
 
 mod brctl;
-mod line;
+mod cron;
 mod rancher;
+mod render;
 mod resource;
 mod resources;
-mod written;
 
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -154,7 +154,7 @@ pub fn convert(text: &str, path: &str, form: OutputForm) -> Result<String, Conve
     let mut known: Vec<_> =
         parse_documents(text).iter().filter_map(|it| from_document(it, path)).collect();
     if known.is_empty() {
-        known = line::from_crontab(text);
+        known = cron::from_crontab(text);
     }
     if known.is_empty() {
         known.push(brctl::from_flags(text).ok_or(ConvertError::Unknown));
@@ -171,7 +171,7 @@ pub fn convert(text: &str, path: &str, form: OutputForm) -> Result<String, Conve
     };
     first.notes.extend(faults.iter().map(|fault| Note::from(format!("Skipped: {fault}"))));
     Ok(match form {
-        OutputForm::Agent => written::to_yaml(&settings),
+        OutputForm::Agent => render::to_yaml(&settings),
         OutputForm::Resource => resource::to_yaml(&settings),
     })
 }
@@ -206,7 +206,7 @@ fn from_document(document: &Value, path: &str) -> Option<Result<Settings, Conver
             Some(resources::from_openshift(document))
         }
         Some("EtcdBackupConfiguration") => Some(resources::from_alauda(document)),
-        Some("CronJob") => Some(line::from_cron_job(document)),
+        Some("CronJob") => Some(cron::from_cron_job(document)),
         Some(_) => None,
         None => rancher::is_rancher_config(document).then(|| rancher::from_config(document, path)),
     }

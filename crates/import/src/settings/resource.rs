@@ -1,6 +1,6 @@
 //! Writes converted settings as resources for the operator.
 
-use super::written::{header, write_field, write_line, write_list, yaml_quote};
+use super::render::{header, write_field, write_line, write_list, yaml_quote};
 use super::{Bucket, Cluster, Job, OutputForm, Settings, indexed_name};
 
 /// Writes one `EtcdBackupConfiguration` per job. `kubectl explain ebc.spec` describes the fields.

@@ -51,7 +51,7 @@ fn rejects_unrecognized_input() {
 
 #[test]
 fn converts_shell_dates_to_name_patterns() {
-    let check = |command: &str, want: &str| assert_eq!(line::replace_date_calls(command), want);
+    let check = |command: &str, want: &str| assert_eq!(cron::replace_date_calls(command), want);
     check("/a/$(date +%F).db", "/a/%F.db");
     check("/a/`date -u \"+%Y %m\"`.db", "/a/%Y %m.db");
     check("/a/$(hostname -s)-$(date +'%F').db", "/a/$(hostname_-s)-%F.db");

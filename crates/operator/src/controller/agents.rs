@@ -1,13 +1,13 @@
 //! Polls the agents for their status. Each agent has its own task, so a hung agent does not delay
 //! the others.
 
+use crate::agent_status::{AgentStatus, AgentStatuses, ClusterReport, JobRecord};
 use crate::desired::{AGENT, Access, PORT};
-use crate::heard::{AgentStatus, AgentStatuses, ClusterReport, JobRecord};
 use crate::progress::JobTrigger;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
-use rekindle_agent::overview::ClusterView;
+use rekindle_agent::monitor::overview::ClusterView;
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, Method, RequestBuilder};
 use serde::Deserialize;

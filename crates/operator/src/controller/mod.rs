@@ -5,36 +5,36 @@
 //! controller. The controller never deletes a backup, and never requests that an agent delete one.
 
 mod agents;
-mod applied;
+mod apply;
+mod cache;
 mod dashboard;
 mod lease;
-mod watched;
-mod wishes;
+mod runs;
 
 pub use dashboard::Dashboard;
 pub use lease::Lease;
 
+use crate::agent_status::AgentStatuses;
 use crate::desired::{CurrentState, DesiredState, Settings, desired};
 use crate::fleet::Fleet;
-use crate::heard::AgentStatuses;
 use crate::report;
 use crate::resources::{Condition, ConfigurationStatus, EtcdBackupConfiguration};
 use crate::workloads::MANAGER;
 use agents::Agents;
-use applied::Applier;
+use apply::Applier;
+use cache::WatchCache;
 use futures_util::{StreamExt, stream};
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Api, Client, Resource, ResourceExt};
-use rekindle_agent::guard::{Level, Log, LogLine};
+use rekindle_agent::supervisor::{Level, Log, LogLine};
+use runs::OnDemandRequests;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-use watched::WatchCache;
-use wishes::OnDemandRequests;
 
 /// Debounce delay, so that a burst of changes causes one reconciliation.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(300);

@@ -3,11 +3,11 @@
 
 mod backups;
 mod certificates;
-mod place;
+mod host;
 
 pub use backups::{ArchiveFacts, check_archive};
 pub use certificates::{KeyPair, check_key_pair};
-pub use place::{
+pub use host::{
     DataDirFacts, FlagSource, check_data_dir, check_disk_latency, check_flag_sources,
     check_fragmentation,
 };

@@ -5,7 +5,7 @@ mod attribute;
 mod history;
 mod judge;
 mod membership;
-mod observe;
+pub mod observe;
 
 pub use history::{DebouncedState, HealthHistory, Streak, Thresholds};
 pub use judge::{Finding, Health, Severity, Verdict, evaluate};

@@ -1,17 +1,17 @@
 //! The Overview and Members pages of a cluster.
 
-use super::super::asked::ApiRequest;
-use super::super::reply::Reply;
 use super::super::{Server, api};
 use super::parts::{absolute_time, age, alert_list, command, status_class, table};
 use super::{Page, Part};
-use crate::config::Role;
-use crate::health::Member;
-use crate::overview::{ClusterView, Destination, Proof};
-use crate::records::Outcome;
-use crate::words::{bytes, group_digits};
+use crate::http::request::ApiRequest;
+use crate::http::response::Reply;
+use crate::jobs::records::Outcome;
+use crate::monitor::overview::{ClusterView, Destination, Proof};
+use crate::state::health::Member;
+use crate::text::{bytes, group_digits};
 use jiff::Timestamp;
 use maud::{Markup, html};
+use rekindle_config::Role;
 
 /// Names of the alerts that the Members page shows.
 const MEMBER_ALERTS: [&str; 6] =

@@ -1,12 +1,12 @@
 //! The start page, which lists all clusters with the most critical first.
 
 use super::super::Server;
-use super::super::asked::ApiRequest;
-use super::super::reply::Reply;
 use super::parts::{age, alert_list, capitalize, status_class, table};
 use super::{Page, Part};
-use crate::alarms::Alarm;
-use crate::overview::{ClusterView, How, Standing, headline};
+use crate::http::request::ApiRequest;
+use crate::http::response::Reply;
+use crate::monitor::alerts::Alarm;
+use crate::monitor::overview::{ClusterView, How, Standing, headline};
 use maud::{Markup, html};
 
 /// Renders the list of clusters, or redirects to the cluster if there is only one.

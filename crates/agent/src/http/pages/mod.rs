@@ -1,28 +1,28 @@
 //! Server-rendered dashboard pages. `style.css` styles them and `script.js` adds live updates. All
 //! content is available without JavaScript.
 
+mod browse;
 mod cluster;
 mod fleet;
-mod inside;
 mod parts;
 mod plans;
 mod records;
 mod storage;
 mod timeline;
 
+pub(super) use browse::{browse, differences, value};
 pub(super) use cluster::{cluster, members, run};
 pub(super) use fleet::index;
-pub(super) use inside::{browse, differences, value};
 pub(super) use plans::{prune_plan, restore_plan};
 pub(super) use records::{drills, records};
 pub(super) use storage::storage;
 pub(super) use timeline::points;
 
 use super::Server;
-use super::access::COOKIE;
-use super::asked::ApiRequest;
-use super::reply::{Fault, Reply};
-use crate::words::format_rfc3339;
+use super::auth::COOKIE;
+use super::request::ApiRequest;
+use super::response::{Fault, Reply};
+use crate::text::format_rfc3339;
 use axum::http::header;
 use maud::{DOCTYPE, Markup, html};
 use std::sync::LazyLock;
@@ -116,7 +116,7 @@ pub(super) fn render_page(server: &Server, request: &ApiRequest, page: Page) -> 
                 @for part in &page.parts { div .part id=(part.id) { (part.html) } }
             }
             footer {
-                "All times are UTC. Page loaded at " time datetime=(format_rfc3339(request.rendered_at)) { (crate::words::format_utc(request.rendered_at)) } ". "
+                "All times are UTC. Page loaded at " time datetime=(format_rfc3339(request.rendered_at)) { (crate::text::format_utc(request.rendered_at)) } ". "
                 a href="/api/openapi.json" { "API" } " · " a href="/metrics" { "Metrics" }
             }
         },
@@ -204,7 +204,7 @@ pub(super) fn start_session(server: &Server, request: &ApiRequest) -> Result<Rep
     let secret =
         super::locked(&server.sessions).start(&name, now).ok_or_else(Reply::internal_error)?;
     let text = format!("user {name} at {} signed in", request.peer_ip);
-    server.log(crate::guard::Level::Info, None, text);
+    server.log(crate::supervisor::Level::Info, None, text);
     Ok(Reply::redirect(next(request))
         .with_header(header::SET_COOKIE, cookie(&secret, request.has_tls)))
 }

@@ -1,8 +1,8 @@
 //! HTML components shared by several pages.
 
-use crate::alarms::{Alarm, Severity};
-use crate::overview::Standing;
-use crate::words::{format_age, format_rfc3339, format_utc};
+use crate::monitor::alerts::{Alarm, Severity};
+use crate::monitor::overview::Standing;
+use crate::text::{format_age, format_rfc3339, format_utc};
 use jiff::Timestamp;
 use maud::{Markup, html};
 

@@ -1,13 +1,13 @@
 //! Pages that preview a restore or the next prune. Neither operation can be run from the dashboard.
 
 use super::super::Server;
-use super::super::asked::ApiRequest;
-use super::super::inside::{ArchiveBrowser, Fate, PrunePlan, parse_output};
-use super::super::reply::Reply;
-use super::inside::inline_error;
+use super::browse::inline_error;
 use super::parts::{absolute_time, table};
 use super::{Page, Part};
-use crate::words::group_digits;
+use crate::http::browse::{ArchiveBrowser, Fate, PrunePlan, parse_output};
+use crate::http::request::ApiRequest;
+use crate::http::response::Reply;
+use crate::text::group_digits;
 use maud::{Markup, html};
 
 /// Maximum number of restore points in each of the keep and delete lists.

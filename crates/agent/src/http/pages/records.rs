@@ -1,12 +1,12 @@
 //! The Job history and Drills pages.
 
-use super::super::asked::ApiRequest;
-use super::super::reply::Reply;
 use super::super::{Server, api};
 use super::parts::{absolute_time, command, table};
 use super::{Page, Part};
-use crate::records::{Outcome, Record};
-use crate::words::{bytes, command_line as typed, format_elapsed, format_rfc3339};
+use crate::http::request::ApiRequest;
+use crate::http::response::Reply;
+use crate::jobs::records::{Outcome, Record};
+use crate::text::{bytes, command_line as typed, format_elapsed, format_rfc3339};
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -154,7 +154,7 @@ fn drill_report(report: &Value) -> Markup {
     let probes = report.get("probes").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     html! {
         dl .facts {
-            div { dt { "Revision" } dd { (number("revision").map_or("–".to_owned(), crate::words::group_digits)) } }
+            div { dt { "Revision" } dd { (number("revision").map_or("–".to_owned(), crate::text::group_digits)) } }
             div { dt { "Result" } dd { (text("verdict")) " (level: " (text("level")) ")" } }
             div { dt { "HashKV" } dd { (number("hash").map_or("–".to_owned(), |it| it.to_string())) } }
             div { dt { "Restore time" } dd { (seconds("restoreSeconds").unwrap_or_default()) } }

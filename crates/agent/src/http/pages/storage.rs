@@ -2,11 +2,11 @@
 
 use super::super::Server;
 use super::super::api::{self, Day, StorageView};
-use super::super::asked::ApiRequest;
-use super::super::reply::Reply;
 use super::parts::{command, table};
 use super::{Page, Part};
-use crate::words::{bytes, command_line as typed, group_digits};
+use crate::http::request::ApiRequest;
+use crate::http::response::Reply;
+use crate::text::{bytes, command_line as typed, group_digits};
 use maud::{Markup, html};
 
 /// Number of days in the chart and the table.

@@ -3,17 +3,17 @@
 
 use super::super::Server;
 use super::super::api::{self, MomentView};
-use super::super::asked::ApiRequest;
-use super::super::reply::Reply;
 use super::parts::{absolute_time, age, command, table};
 use super::{Page, Part};
-use crate::config::Archive;
-use crate::overview::Destination;
-use crate::points::{ArchivePoints, column};
-use crate::records::Outcome;
-use crate::words::{bytes, format_duration, format_rfc3339, format_utc, group_digits};
+use crate::http::request::ApiRequest;
+use crate::http::response::Reply;
+use crate::jobs::records::Outcome;
+use crate::monitor::overview::Destination;
+use crate::state::restore_points::{ArchivePoints, column};
+use crate::text::{bytes, format_duration, format_rfc3339, format_utc, group_digits};
 use jiff::{SignedDuration, Timestamp};
 use maud::{Markup, html};
+use rekindle_config::Archive;
 use std::collections::BTreeMap;
 
 /// Horizontal resolution of the time axis, in SVG units.
@@ -324,7 +324,7 @@ impl TimeAxis<'_> {
         let within = self.points.bases_within(self.from, self.to);
         let last = within.get(within.len().saturating_sub(LISTED_BASES_MAX)..).unwrap_or_default();
         let head = ["Time", "Revision", "Size", "Data added"];
-        let row = |base: &crate::points::BasePoint| {
+        let row = |base: &crate::state::restore_points::BasePoint| {
             let erased = if base.erased { " (some keys were erased)" } else { "" };
             vec![
                 html! { a data-soft href=(self.link(self.from, self.to, Some(base.at))) { (absolute_time(base.at)) } (erased) },

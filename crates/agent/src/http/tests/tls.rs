@@ -1,7 +1,7 @@
 //! Tests of client certificate authentication, with real TLS handshakes.
 
 use super::serve_with_tls;
-use crate::config::ServerTls;
+use rekindle_config::ServerTls;
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

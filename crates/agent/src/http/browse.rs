@@ -1,0 +1,415 @@
+//! Serves backup contents and restore and prune plans by running `rekindle` commands that read the
+//! archive.
+//!
+//! Invariants: only read-only commands run; request data is never interpreted as a flag; a user
+//! without the `readSecrets` role sees only Kubernetes objects, whose secrets the commands redact.
+
+use super::Server;
+use super::auth::Refusal;
+use super::request::ApiRequest;
+use super::response::Reply;
+use crate::jobs::{JobWork, jobs_of};
+use crate::supervisor::{Level, saved_config_path};
+use crate::text::format_rfc3339;
+use jiff::Timestamp;
+use rekindle_config::{Archive, Role};
+use rekindle_k8s::ObjectKey;
+use rekindle_os::child::{ChildOutput, OUTPUT_MAX};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::io;
+use std::sync::Arc;
+
+/// Runs a `rekindle` command with the given arguments and waits for it to exit.
+pub type CommandRunner = Arc<dyn Fn(&[String]) -> io::Result<ChildOutput> + Send + Sync>;
+
+/// Default number of keys in a response.
+const KEYS_DEFAULT: usize = 1000;
+pub(super) const KEYS_MAX: usize = 50_000;
+/// Key prefix of Kubernetes objects.
+const KUBERNETES_PREFIX: &str = "/registry";
+
+type BrowseResult = Result<Reply, Reply>;
+
+/// Number and size of the keys under a prefix and under each of its direct sub-prefixes.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct Prefixes {
+    /// Revision of the inspected restore point.
+    pub revision: i64,
+    /// The requested prefix and its sub-prefixes, largest first.
+    pub levels: Vec<Prefix>,
+}
+
+/// Totals for one key prefix that ends with a slash.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct Prefix {
+    /// The key prefix.
+    pub prefix: String,
+    /// Number of levels below the requested prefix; 0 for the requested prefix itself.
+    pub depth: u32,
+    /// Number of keys with this prefix.
+    pub keys: u64,
+    /// Total size of the keys and values with this prefix, in bytes.
+    pub bytes: u64,
+}
+
+/// A list of keys in etcdctl's JSON format, without values.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct Keys {
+    /// The listed keys.
+    pub kvs: Vec<Key>,
+    /// Whether more keys exist that were omitted because of `limit`.
+    pub more: bool,
+}
+
+/// Metadata of one key.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct Key {
+    /// The key, in base64.
+    pub key: String,
+    /// Revision of the key's last modification.
+    pub mod_revision: i64,
+    /// Number of writes to the key since it was created.
+    pub version: i64,
+    /// Size of the key and its value, in bytes.
+    pub bytes: u64,
+}
+
+/// Change history of one key.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct History {
+    /// Versions of the key, oldest first.
+    pub versions: Vec<Version>,
+}
+
+/// One version of a key.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Version {
+    /// Revision at which the version was written.
+    pub revision: i64,
+    /// Time at which the version was written, if known.
+    pub time: Option<Timestamp>,
+    /// Accuracy of `time`: `seen` (observed), `reckoned` (estimated), `notAfter` (upper bound) or
+    /// `unknown`.
+    pub time_is: String,
+    /// Whether this version is a deletion.
+    pub deleted: bool,
+    /// Number of writes to the key since it was created.
+    pub version: Option<i64>,
+    /// Fields that changed since the previous version.
+    #[serde(default)]
+    pub changes: Vec<Change>,
+}
+
+/// A changed field of a value.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct Change {
+    /// Path of the field. Empty if the change applies to the entire value.
+    pub field: String,
+    /// Value before the change.
+    pub before: Option<Value>,
+    /// Value after the change.
+    pub after: Option<Value>,
+}
+
+/// Differences between two restore points.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct Differences {
+    /// Revisions of the two restore points.
+    pub revisions: [i64; 2],
+    /// Totals per Kubernetes resource and namespace, and per prefix for other keys.
+    pub sums: Vec<Sum>,
+    /// All keys that differ.
+    pub keys: Vec<Difference>,
+}
+
+/// Number of differing keys for one Kubernetes resource and namespace, or for one prefix.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct Sum {
+    /// Number of keys created.
+    pub added: u64,
+    /// Number of keys deleted.
+    pub removed: u64,
+    /// Number of keys modified.
+    pub changed: u64,
+    /// Resource type, for Kubernetes objects.
+    pub resource: Option<String>,
+    /// Namespace, for namespaced Kubernetes objects.
+    pub namespace: Option<String>,
+    /// Key prefix, for keys that are not Kubernetes objects.
+    pub prefix: Option<String>,
+}
+
+/// A key that differs between two restore points.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct Difference {
+    /// The etcd key.
+    pub key: String,
+    /// Type of change: `added`, `removed` or `changed`.
+    pub change: String,
+}
+
+/// Plan of the next prune.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct PrunePlan {
+    /// Every restore point, with the decision to keep or delete it.
+    pub restore_points: Vec<Fate>,
+}
+
+/// Whether the next prune will keep or delete one restore point.
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct Fate {
+    /// Time of the restore point.
+    pub time: Timestamp,
+    /// Revision of the restore point.
+    pub revision: i64,
+    /// Whether the restore point will be kept.
+    pub stays: bool,
+    /// Reason why the restore point will be kept or deleted.
+    pub reason: String,
+}
+
+/// An archive that is being inspected for one request.
+pub(super) struct ArchiveBrowser<'a> {
+    server: &'a Server,
+    pub request: &'a ApiRequest,
+    pub archive: Archive,
+}
+
+impl<'a> ArchiveBrowser<'a> {
+    /// Selects the requested archive, or by default the one with the newest restore point.
+    pub(super) fn new(server: &'a Server, request: &'a ApiRequest) -> Result<Self, Reply> {
+        let (archive, ..) = server.select_archive(request)?;
+        Ok(Self { server, request, archive })
+    }
+
+    /// Returns `ARCHIVE@TIME` for the time in the parameter `field`, or `ARCHIVE@latest` if it is
+    /// not set.
+    pub(super) fn source(&self, field: &str) -> Result<String, Reply> {
+        let at = self.request.time(field)?.map_or_else(|| "latest".to_owned(), format_rfc3339);
+        Ok(format!("{}@{at}", self.archive.place))
+    }
+
+    pub(super) fn prefixes(&self, prefix: &str) -> Result<String, Reply> {
+        let args = ["keys", "--tree", "--depth=1", "--write-out=json"];
+        self.run_command(&args, &[&self.source("at")?, prefix])
+    }
+
+    pub(super) fn keys(&self, prefix: &str) -> Result<String, Reply> {
+        let limit = self.request.number("limit", KEYS_MAX)?.unwrap_or(KEYS_DEFAULT);
+        let args = ["keys", &format!("--limit={limit}"), "--write-out=json"];
+        self.run_command(&args, &[&self.source("at")?, prefix])
+    }
+
+    /// Returns a Kubernetes object as redacted YAML, or any raw value if the user may see secrets
+    /// and requested them.
+    pub(super) fn value(&self, key: &str) -> Result<String, Reply> {
+        let shown = if self.may_show_secrets(key)? { "--show-secrets" } else { "-oyaml" };
+        self.run_command(&["get", shown], &[&self.source("at")?, key])
+    }
+
+    pub(super) fn history(&self, key: &str) -> Result<String, Reply> {
+        let mut args = vec!["history", "--write-out=json"];
+        args.extend(self.may_show_secrets(key)?.then_some("--show-secrets"));
+        self.run_command(&args, &[&format!("{}@latest", self.archive.place), key])
+    }
+
+    pub(super) fn differences(&self, prefix: &str) -> Result<String, Reply> {
+        if self.request.field("from").is_none() {
+            return Err(Reply::error(
+                400,
+                "missing parameter: from",
+                "set `from` to the start time of the comparison",
+            ));
+        }
+        let (from, to) = (self.source("from")?, self.source("to")?);
+        self.run_command(&["diff", "--write-out=json"], &[&from, &to, prefix])
+    }
+
+    /// Returns the plan for restoring into a new single-member cluster.
+    pub(super) fn restore_plan(&self) -> Result<String, Reply> {
+        let directory = self.server.settings.state.join("restored");
+        let directory = format!("--data-dir={}", directory.display());
+        let args = ["restore", "--dry-run", "--allow-live-peers", "--skip-space-check"];
+        self.run_command(
+            &[&args[..], &["--name=restored", &directory]].concat(),
+            &[&self.source("at")?],
+        )
+    }
+
+    /// Returns the plan of the next scheduled prune, by running the job's own command with
+    /// `--dry-run`.
+    pub(super) fn prune_plan(&self) -> Result<String, Reply> {
+        let name = format!("prune-{}", self.archive.name);
+        let cluster = self.server.with_cluster(self.request, |_, state| state.cluster.clone())?;
+        let jobs = cluster.map(|cluster| jobs_of(&cluster).unwrap_or_default());
+        let job = jobs.into_iter().flatten().find(|job| job.name == name);
+        let Some(JobWork::Commands(commands)) = job.map(|job| job.work) else {
+            let remedy = "add `prune: {}` to the archive in the configuration; without it, all restore \
+                 points are kept";
+            return Err(Reply::error(404, "this archive has no scheduled prune job", remedy));
+        };
+        let args = commands.iter().flatten().map(|word| match &**word {
+            "--yes" => "--dry-run",
+            word => word,
+        });
+        self.run_command(&args.chain(["--write-out=json"]).collect::<Vec<_>>(), &[])
+    }
+
+    /// Whether to show secrets: the user must have the role and request them, and the access is
+    /// logged. Otherwise, keys that are not Kubernetes objects are refused, because any of them may
+    /// hold a secret.
+    fn may_show_secrets(&self, key: &str) -> Result<bool, Reply> {
+        let who = &self.request.principal;
+        match (self.request.field("secrets") == Some("shown"), who.has_role(Role::SeeSecrets)) {
+            (true, false) => Err(Reply::refused(Refusal::Role(Role::SeeSecrets))),
+            (true, true) => {
+                let (name, from) =
+                    (who.name.as_deref().unwrap_or("anonymous"), self.request.peer_ip);
+                let text =
+                    format!("user {name} at {from} used role {}: {key:?}", Role::SeeSecrets.name());
+                self.server.log(Level::Info, self.request.cluster.clone(), text);
+                Ok(true)
+            }
+            (false, _) if parse_object_key(key).is_some() => Ok(false),
+            (false, _) => Err(Reply::error(
+                403,
+                "the value is hidden: it is not a Kubernetes object, so it may contain a secret",
+                "sign in as a user with the role readSecrets, and add secrets=shown to the request",
+            )),
+        }
+    }
+
+    /// Runs a command and returns its standard output. `operands` come from the request, so they
+    /// are placed after `--`.
+    fn run_command(&self, args: &[&str], operands: &[&str]) -> Result<String, Reply> {
+        if operands.iter().any(|it| it.contains('\0')) {
+            return Err(Reply::error(
+                400,
+                "invalid key or prefix: it contains a NUL byte",
+                "remove the NUL byte from the request",
+            ));
+        }
+        let config = saved_config_path(&self.server.settings.state).display().to_string();
+        let cluster = self.request.cluster.as_deref().unwrap_or_default();
+        let own = ["--config", &config, "--config-cluster", cluster, "--"];
+        let args = args.iter().chain(&own).chain(operands).map(ToString::to_string);
+        let ended = (self.server.settings.run)(&args.collect::<Vec<_>>());
+        match ended {
+            Ok(ended) if ended.code == Some(0) && ended.stdout.len() as u64 >= OUTPUT_MAX => {
+                Err(Reply::error(
+                    413,
+                    "the result is too large",
+                    "use a longer prefix to select fewer keys",
+                ))
+            }
+            Ok(ended) if ended.code == Some(0) => Ok(ended.stdout),
+            Ok(ended) => Err(error_reply(&ended)),
+            Err(error) => {
+                let message =
+                    format!("cannot start a rekindle process to read the archive: {error}");
+                Err(Reply::error(
+                    503,
+                    message,
+                    "check the rekindle binary and the resource limits on the agent's host",
+                ))
+            }
+        }
+    }
+}
+
+/// Parses a key as the name of a Kubernetes object.
+pub(super) fn parse_object_key(key: &str) -> Option<ObjectKey> {
+    ObjectKey::parse(key.as_bytes(), KUBERNETES_PREFIX)
+}
+
+/// Converts a failed command into an error response. The exit codes are defined in
+/// `crates/cli/src/failure.rs`.
+fn error_reply(ended: &ChildOutput) -> Reply {
+    if ended.timed_out {
+        return Reply::error(
+            503,
+            "reading the archive timed out",
+            "run the command, such as `rekindle keys`, on the agent's host instead",
+        );
+    }
+    let status = match ended.code {
+        Some(2) => 400,
+        Some(3) => 422,
+        Some(4) => 409,
+        Some(6) => 404,
+        _ => 503,
+    };
+    let failure = ended.failure.as_ref();
+    let message =
+        failure.map_or("the rekindle process failed without an error message", |it| &it.message);
+    let remedy = failure.and_then(|it| it.remedy.as_deref());
+    Reply::error(
+        status,
+        message,
+        remedy.unwrap_or("check the archive with `rekindle archive verify`"),
+    )
+}
+
+/// Parses a command's JSON output for rendering.
+pub(super) fn parse_output<T: DeserializeOwned>(stdout: &str) -> Result<T, Reply> {
+    serde_json::from_str(stdout).map_err(|error| {
+        let message = format!("cannot parse the output of the rekindle process: {error}");
+        Reply::error(
+            500,
+            message,
+            "restart the agent; the rekindle binary was probably replaced while the agent was \
+             running",
+        )
+    })
+}
+
+fn json_reply(stdout: String) -> Reply {
+    Reply::bytes("application/json", stdout)
+}
+
+fn text_reply(stdout: String) -> Reply {
+    Reply::bytes("text/plain; charset=utf-8", stdout)
+}
+
+fn key(request: &ApiRequest) -> Result<&str, Reply> {
+    request
+        .field("key")
+        .ok_or_else(|| Reply::error(400, "missing parameter: key", "set `key` to an etcd key"))
+}
+
+fn prefix(request: &ApiRequest) -> &str {
+    request.field("prefix").unwrap_or_default()
+}
+
+pub(super) fn prefixes(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.prefixes(prefix(request)).map(json_reply)
+}
+
+pub(super) fn keys(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.keys(prefix(request)).map(json_reply)
+}
+
+pub(super) fn value(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.value(key(request)?).map(text_reply)
+}
+
+pub(super) fn history(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.history(key(request)?).map(json_reply)
+}
+
+pub(super) fn differences(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.differences(prefix(request)).map(json_reply)
+}
+
+pub(super) fn restore_plan(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.restore_plan().map(text_reply)
+}
+
+pub(super) fn prune_plan(server: &Server, request: &ApiRequest) -> BrowseResult {
+    ArchiveBrowser::new(server, request)?.prune_plan().map(json_reply)
+}

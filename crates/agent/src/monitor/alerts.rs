@@ -1,0 +1,739 @@
+//! Derives the firing alerts from the [`AgentState`], each with its start time and remedy.
+
+use crate::jobs::records::Outcome;
+use crate::state::health::Health;
+use crate::state::{AgentState, CaptureState, ClusterState, JobState};
+use jiff::{SignedDuration, Timestamp};
+use rekindle_config::Config;
+use rekindle_protocol::diagnostics::split_remedy;
+use rekindle_protocol::unattended::{Phase, Standing};
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Time without a response from the cluster after which `NotFollowed` fires. Allows for restarts of
+/// the capture process.
+const CAPTURE_GRACE_PERIOD: Duration = Duration::from_secs(60);
+/// Minimum time that the agent must have known a job before the job counts as overdue, however
+/// short its interval.
+const OVERDUE_MIN: Duration = Duration::from_secs(60);
+/// Time for which automatic recovery may be unavailable without an alert. Allows hosts to boot and
+/// members to join.
+const NOT_READY_GRACE_PERIOD: Duration = Duration::from_secs(1800);
+/// Time for which `AnotherHistory` fires after a new timeline starts.
+const NEW_TIMELINE_ALERT_DURATION: Duration = Duration::from_secs(86_400);
+
+/// Name, severity and condition of every alert.
+pub const ALERTS: &[(&str, &str, &str)] = &[
+    (
+        "NotFollowed",
+        "critical",
+        "Continuous backup has had no response from the cluster for a minute: the cluster is \
+         unreachable, or the capture process keeps exiting.",
+    ),
+    (
+        "ArchiveBehind",
+        "critical",
+        "An archive lags behind the cluster by `alerts.maxLag` or more. Does not fire while \
+         another host writes to the archive.",
+    ),
+    (
+        "MembersDiffer",
+        "critical",
+        "Members reported different HashKV values for the same revision. Resolves when they agree.",
+    ),
+    (
+        "BaseContradicts",
+        "critical",
+        "A snapshot of the cluster differs from the archive's data for the same revisions. \
+         Resolves when a later base backup matches the archive's data.",
+    ),
+    ("BaseFailed", "warning", "A base backup failed. Resolves when a base backup succeeds."),
+    (
+        "AnotherHistory",
+        "warning",
+        "The cluster was restored or replaced, so a new timeline started. Fires for one day.",
+    ),
+    (
+        "JobFailed",
+        "critical, warning",
+        "Critical: a job was refused, so a retry will not help. Warning: a scheduled run of a job \
+         failed three times. Resolves when the job succeeds.",
+    ),
+    (
+        "JobOverdue",
+        "critical",
+        "A job has not succeeded in its last `alerts.missedRuns` scheduled runs. Fires only after \
+         at least a minute without a success.",
+    ),
+    (
+        "CertificateExpires",
+        "critical, warning",
+        "A certificate in `hostFiles` expires within `alerts.certExpiryWarning`. The alert \
+         becomes critical in the last quarter of that time.",
+    ),
+    (
+        "ConfigurationBad",
+        "critical",
+        "The changed configuration is invalid, so the agent still uses the previous configuration.",
+    ),
+    (
+        "NotGuarded",
+        "critical",
+        "The agent cannot start continuous backup and jobs for a cluster. It retries every second.",
+    ),
+    (
+        "NoQuorum",
+        "critical",
+        "No member was available in `healthCheck.failureThreshold` consecutive checks. Resolves \
+         after `healthCheck.successThreshold` consecutive successful checks.",
+    ),
+    (
+        "MemberUnwell",
+        "critical, warning",
+        "A member had the same problem (such as Down, NotServing, NoSpace, Corrupt, Quota, Lags, \
+         Certificate or Clock) in `healthCheck.failureThreshold` consecutive checks. The severity \
+         depends on the problem.",
+    ),
+    (
+        "ClusterUnwell",
+        "critical, warning",
+        "The cluster had the same problem (such as NoLeader, Hashes, Elections or Versions) in \
+         `healthCheck.failureThreshold` consecutive checks. The severity depends on the problem.",
+    ),
+    (
+        "RecoveryWanted",
+        "critical",
+        "A member or the cluster needs a repair that the agent does not perform automatically. \
+         The alert gives the command to run.",
+    ),
+    (
+        "BroughtBack",
+        "critical, warning",
+        "Critical: automatic recovery is in progress or is waiting for an administrator. Warning: \
+         automatic recovery has been unavailable for 30 minutes.",
+    ),
+    ("NotChecked", "warning", "The agent cannot run the health check of the members."),
+    ("OneDestination", "warning", "All backups are stored in one location."),
+    (
+        "ArchiveInCluster",
+        "warning",
+        "An archive is stored inside the cluster that it backs up, or on a member's host.",
+    ),
+    (
+        "IdentitiesOnHost",
+        "warning",
+        "All private keys that decrypt an archive are stored on the host of an etcd member. If \
+         that host is lost, the archive cannot be decrypted.",
+    ),
+    (
+        "AtRestKeysUnsaved",
+        "warning",
+        "The Kubernetes encryption-at-rest keys are not backed up by any `hostFiles` setting.",
+    ),
+    (
+        "Paused",
+        "warning",
+        "Scheduled jobs are paused. During the pause, job alerts neither fire nor resolve.",
+    ),
+];
+
+/// Renders [`ALERTS`] as a Markdown table for the configuration reference.
+#[must_use]
+pub fn reference() -> String {
+    let mut page =
+        "\n## Alert conditions\n\n| Alert | Severity | Condition |\n|---|---|---|\n".to_owned();
+    for (name, urgency, when) in ALERTS {
+        page += &format!("| `{name}` | {urgency} | {when} |\n");
+    }
+    page
+}
+
+/// An alert name from [`ALERTS`].
+pub type AlertName = &'static str;
+
+/// Deserializes an alert name from another agent. Names that only a newer version knows become
+/// `Unknown`.
+fn deserialize_name<'a, D: Deserializer<'a>>(deserializer: D) -> Result<AlertName, D::Error> {
+    let name = String::deserialize(deserializer)?;
+    Ok(ALERTS.iter().find(|(known, ..)| *known == name).map_or("Unknown", |(known, ..)| known))
+}
+
+/// An alert that is firing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Alarm {
+    /// Name of the alert, such as `JobFailed`.
+    #[serde(deserialize_with = "deserialize_name")]
+    pub name: AlertName,
+    /// Severity of the alert.
+    pub severity: Severity,
+    /// Name of the affected cluster. Empty if the alert is about the agent itself.
+    pub cluster: String,
+    /// The affected archive, job, member or file, if any.
+    pub subject: String,
+    /// Description of the problem.
+    pub summary: String,
+    /// Recommended action.
+    pub remedy: String,
+    /// Time when the problem started.
+    pub since: Timestamp,
+    /// Set for job alerts while the cluster is paused. A muted alert neither fires nor resolves.
+    #[serde(skip)]
+    pub muted: bool,
+}
+
+/// Severity of an alert.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "camelCase")]
+pub enum Severity {
+    /// Requires attention now.
+    Critical,
+    /// Requires attention, but not immediately.
+    Warning,
+}
+
+impl Severity {
+    /// The severity as used in JSON and in metric labels.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+        }
+    }
+}
+
+/// Identity of an alert: its name, cluster and subject. The summary may change while the alert
+/// fires.
+pub type AlertKey = (AlertName, String, String);
+
+impl Alarm {
+    /// The identity of this alert.
+    #[must_use]
+    pub fn key(&self) -> AlertKey {
+        (self.name, self.cluster.clone(), self.subject.clone())
+    }
+}
+
+/// Computes all alerts that are firing at `now`.
+#[must_use]
+pub fn firing_alerts(board: &AgentState, config: &Config, now: Timestamp) -> Vec<Alarm> {
+    let (cluster, alarms) = (String::new(), Vec::new());
+    let mut judge =
+        AlertEvaluator { config, now, check_cluster: cluster, is_muted: false, alerts: alarms };
+    if let Some((since, fault)) = &board.config_error {
+        judge.raise(
+            ("ConfigurationBad", Severity::Critical),
+            "",
+            format!(
+                "the changed configuration is invalid, so the agent still uses the previous \
+                 configuration: {}",
+                fault.lines().map(str::trim).collect::<Vec<_>>().join("; ")
+            ),
+            "run `rekindle agent --config FILE --check` to list the errors",
+            *since,
+        );
+    }
+    for (name, state) in &board.clusters {
+        name.clone_into(&mut judge.check_cluster);
+        judge.check_cluster(state, board.started_at);
+    }
+    judge.alerts
+}
+
+struct AlertEvaluator<'a> {
+    config: &'a Config,
+    now: Timestamp,
+    check_cluster: String,
+    is_muted: bool,
+    alerts: Vec<Alarm>,
+}
+
+impl AlertEvaluator<'_> {
+    fn raise(
+        &mut self,
+        (name, severity): (&'static str, Severity),
+        subject: &str,
+        summary: String,
+        remedy: &str,
+        since: Timestamp,
+    ) {
+        let (cluster, subject, remedy) =
+            (self.check_cluster.clone(), subject.to_owned(), remedy.to_owned());
+        debug_assert!(
+            ALERTS.iter().any(|(known, ..)| *known == name),
+            "alert {name} is missing from ALARMS"
+        );
+        let muted = self.is_muted;
+        let alarm = Alarm { name, severity, cluster, subject, summary, remedy, since, muted };
+        self.alerts.push(alarm);
+    }
+
+    fn elapsed_since(&self, at: Timestamp) -> Duration {
+        Duration::try_from(self.now.duration_since(at)).unwrap_or_default()
+    }
+
+    fn check_cluster(&mut self, state: &ClusterState, began: Timestamp) {
+        if let Some(reason) = &state.paused {
+            let summary = format!("scheduled jobs are paused: {reason}");
+            let remedy = "run `rekindle agent resume`, or remove `paused` from the configuration";
+            self.raise(("Paused", Severity::Warning), "", summary, remedy, self.now);
+        }
+        if let Some((since, fault)) = &state.start_error {
+            let summary = format!("cannot start backups and monitoring of the cluster: {fault}");
+            let remedy = "fix the reported error; the agent retries automatically";
+            self.raise(("NotGuarded", Severity::Critical), "", summary, remedy, *since);
+        }
+        for warning in &state.risks {
+            let kind = (warning.name, Severity::Warning);
+            let (subject, summary) = (&warning.subject, warning.summary.clone());
+            self.raise(kind, subject, summary, warning.remedy, began);
+        }
+        if let Some(capture) = &state.capture {
+            self.check_capture(capture, state);
+        }
+        if let Some(standing) = &state.auto_recovery {
+            self.check_auto_recovery(standing);
+        }
+        // A health check from before an automatic recovery finished would recommend a recovery that
+        // is already done.
+        let is_over = |it: &Standing| {
+            it.phase == Phase::Ready && state.health.checked_at.is_some_and(|at| at < it.since)
+        };
+        let is_auto_recovering = state
+            .auto_recovery
+            .as_ref()
+            .is_some_and(|it| [Phase::AtWork, Phase::Asks].contains(&it.phase) || is_over(it));
+        self.check_health(&state.health, is_auto_recovering);
+        self.check_certificates(state);
+        self.check_snapshot_timelines(state);
+        self.is_muted = state.paused.is_some();
+        for (name, job) in &state.jobs {
+            self.check_job(name, job, state.resumed_at);
+        }
+        self.is_muted = false;
+    }
+
+    fn check_snapshot_timelines(&mut self, state: &ClusterState) {
+        for (name, job) in &state.jobs {
+            if let Some(since) = job
+                .rolled_back_at
+                .filter(|since| self.elapsed_since(*since) < NEW_TIMELINE_ALERT_DURATION)
+            {
+                let summary = "the cluster was rolled back or replaced: the new snapshot does not continue \
+                     the history of the previous snapshot. The previous snapshot was kept";
+                let remedy = "if the cluster was not restored on purpose, check its data; the agent log \
+                     names the snapshot to restore";
+                let kind = ("AnotherHistory", Severity::Warning);
+                self.raise(kind, name, summary.to_owned(), remedy, since);
+            }
+        }
+    }
+
+    fn check_capture(&mut self, capture: &CaptureState, state: &ClusterState) {
+        // A capture process that keeps restarting gets no response either, so count from its first
+        // start.
+        let last_contact = capture.last_contact.unwrap_or(capture.first_started_at);
+        if self.elapsed_since(last_contact) >= CAPTURE_GRACE_PERIOD {
+            let why = capture
+                .failure
+                .as_ref()
+                .map_or("the capture process keeps exiting", |(_, why)| why);
+            let why = why.lines().next().unwrap_or_default();
+            let summary = format!("continuous backup has stopped: {why}");
+            let remedy = "check the agent log, or run `rekindle capture --config FILE` manually to see the \
+                 error";
+            self.raise(("NotFollowed", Severity::Critical), "", summary, remedy, last_contact);
+        }
+        if let Some((since, text)) = &capture.hash_mismatch {
+            let remedy = "run `etcdctl endpoint hashkv --cluster`, and replace the member whose hash \
+                 differs";
+            self.raise(("MembersDiffer", Severity::Critical), "", text.clone(), remedy, *since);
+        }
+        if let Some((since, text)) = &capture.timeline_change
+            && self.elapsed_since(*since) < NEW_TIMELINE_ALERT_DURATION
+        {
+            let remedy = "find out who restored or replaced the cluster; if that was intended, no action \
+                 is needed";
+            self.raise(("AnotherHistory", Severity::Warning), "", text.clone(), remedy, *since);
+        }
+        for (place, archive) in &state.archives {
+            let since = archive.complete_at.unwrap_or(capture.first_started_at);
+            if archive.lag(capture.first_started_at, self.now) >= self.config.alarms.behind.0 {
+                let why = capture.failure.as_ref().filter(|(at, _)| *at >= since);
+                let why = archive.failure.as_ref().or(why);
+                let why = why.map(|(_, why)| format!(": {why}")).unwrap_or_default();
+                let summary =
+                    format!("archive {place} is missing recent changes of the cluster{why}");
+                let remedy = "check the agent log, the storage backend and the cluster's health";
+                self.raise(("ArchiveBehind", Severity::Critical), place, summary, remedy, since);
+            }
+            if let Some((since, text)) = &archive.base_conflict {
+                let remedy = "compare the members with `rekindle hashkv`; until the cause is known, the \
+                     archive or the cluster may have wrong data";
+                let kind = ("BaseContradicts", Severity::Critical);
+                self.raise(kind, place, text.clone(), remedy, *since);
+            }
+            if let Some((since, text)) = &archive.base_failure {
+                let remedy =
+                    "fix the reported error; the agent retries the base backup automatically";
+                self.raise(("BaseFailed", Severity::Warning), place, text.clone(), remedy, *since);
+            }
+        }
+    }
+
+    fn check_auto_recovery(&mut self, standing: &Standing) {
+        let Standing { phase, what, remedy, since } = standing;
+        let severity = match phase {
+            Phase::Ready => return,
+            Phase::NotReady if self.elapsed_since(*since) < NOT_READY_GRACE_PERIOD => return,
+            Phase::NotReady => Severity::Warning,
+            Phase::AtWork | Phase::Asks => Severity::Critical,
+        };
+        let remedy = match (remedy, phase) {
+            (Some(remedy), _) => remedy,
+            (None, Phase::AtWork) => {
+                "wait for automatic recovery to finish; `rekindle check` shows the progress"
+            }
+            (None, _) => {
+                "fix the reported problem; until then, a failed cluster must be recovered \
+                 manually with `rekindle recover`"
+            }
+        };
+        self.raise(("BroughtBack", severity), "", what.clone(), remedy, *since);
+    }
+
+    /// Raises the alerts of the health check. `RecoveryWanted` is suppressed if automatic recovery
+    /// is handling the cluster, because `RestorableFn` reports that.
+    fn check_health(&mut self, health: &Health, is_auto_recovering: bool) {
+        for ((name, member), seen) in health.problems.iter().filter(|(_, seen)| seen.is_confirmed) {
+            let severity = match &*seen.finding.severity {
+                "urgent" => Severity::Critical,
+                _ => Severity::Warning,
+            };
+            let (kind, subject) = match (&**name, &**member) {
+                ("NoQuorum", _) => ("NoQuorum", String::new()),
+                (name, "") => ("ClusterUnwell", name.to_owned()),
+                (name, member) => ("MemberUnwell", format!("{member} {name}")),
+            };
+            let (what, remedy) = (seen.finding.what.clone(), &seen.finding.remedy);
+            self.raise((kind, severity), &subject, what, remedy, seen.since);
+        }
+        if let Some((since, next)) = health.needed_action.as_ref().filter(|_| !is_auto_recovering) {
+            let repairs = next.decision == "do" && next.here && self.has_auto_repair();
+            let why = health.repair_blocker.clone().or_else(|| next.why.clone());
+            // A repair that the agent performs automatically needs no alert.
+            if !repairs || health.repair_blocker.is_some() {
+                let whose =
+                    next.member.as_ref().map(|name| format!(" member {name}")).unwrap_or_default();
+                let step = next.step.as_deref().unwrap_or_default();
+                let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+                let remedy = next.command.as_deref().unwrap_or_default();
+                let kind = ("RecoveryWanted", Severity::Critical);
+                let summary = format!("manual action is required ({step}{whose}){why}");
+                self.raise(kind, "", summary, remedy, *since);
+            }
+        }
+        if let Some((since, why)) = &health.failure {
+            let summary = format!("cannot check the health of the members: {why}");
+            let remedy = "run `rekindle check --config FILE` for details";
+            self.raise(("NotChecked", Severity::Warning), "", summary, remedy, *since);
+        }
+    }
+
+    fn has_auto_repair(&self) -> bool {
+        self.config.cluster(Some(&self.check_cluster)).is_some_and(|cluster| cluster.check.repair)
+    }
+
+    /// Raises at most one expiry alert per file, even if the file has several certificates or is
+    /// saved to several archives.
+    fn check_certificates(&mut self, state: &ClusterState) {
+        let soon = self.config.alarms.expiry.0;
+        let mut reported = BTreeSet::new();
+        let mut found: Vec<_> = state.jobs.values().flat_map(|job| &job.certificates).collect();
+        // For a file with several certificates, report the one that expires first.
+        found.sort_by_key(|found| found.not_after);
+        for found in found {
+            let left = Duration::try_from(found.not_after.duration_since(self.now));
+            let left = left.unwrap_or_default();
+            if left >= soon || !reported.insert(&found.path) {
+                continue;
+            }
+            let severity = if left < soon / 4 { Severity::Critical } else { Severity::Warning };
+            let word = if left.is_zero() { "expired" } else { "expires" };
+            let summary = format!("certificate {} {word} at {}", found.subject, found.not_after);
+            let remedy = "renew the certificate (`kubeadm certs renew`, or through its issuer), then \
+                 restart the services that use it";
+            let since = i64::try_from(soon.as_secs())
+                .ok()
+                .and_then(|soon| found.not_after.checked_sub(SignedDuration::from_secs(soon)).ok());
+            let kind = ("CertificateExpires", severity);
+            self.raise(kind, &found.path, summary, remedy, since.unwrap_or(self.now));
+        }
+    }
+
+    /// Raises `JobFailed` and `JobOverdue`. Runs scheduled before `resumed`, the end of the last
+    /// pause, do not count as missed.
+    fn check_job(&mut self, name: &str, job: &JobState, resumed: Option<Timestamp>) {
+        if let Some((since, last)) = &job.failing {
+            let reason = last.reason.as_deref().unwrap_or("no error message was printed");
+            let why = reason.lines().next().unwrap_or_default();
+            let verb = match last.outcome {
+                Outcome::Refused => "was refused",
+                Outcome::Away => "could not reach the cluster or the storage backend",
+                _ => "failed",
+            };
+            let summary = format!("job {name} {verb} at {}: {why}", last.ended);
+            let severity = match last.outcome {
+                Outcome::Refused => Severity::Critical,
+                _ => Severity::Warning,
+            };
+            let own = split_remedy(reason).1.and_then(|remedy| remedy.lines().next());
+            let own = own.map(|own| format!("{own}; then ")).unwrap_or_default();
+            let remedy = match &*last.command {
+                [] => format!("{own}run `rekindle agent backup-now --wait`"),
+                command => format!("{own}run the job manually: {}", command.join(" ")),
+            };
+            self.raise(("JobFailed", severity), name, summary, &remedy, *since);
+        }
+        let Some(since) = job.last_success.or(job.since) else { return };
+        let begun = resumed.map_or(since, |resumed| since.max(resumed));
+        let runs = self.config.alarms.missed_runs;
+        let late = job.schedule.as_ref().and_then(|schedule| schedule.overdue_at(begun, runs));
+        // Jitter can delay the next run more than the previous one.
+        let late = late.and_then(|late| late.checked_add(job.jitter).ok());
+        // Job runs of other agents take some time to become known after startup.
+        let known = job.since.map_or(begun, |since| since.max(begun));
+        if self.elapsed_since(known) > OVERDUE_MIN && late.is_some_and(|late| self.now > late) {
+            let summary = match job.last_success {
+                Some(at) => format!("job {name} is overdue: its last success was at {at}"),
+                None => format!(
+                    "job {name} is overdue: it has not succeeded since the agent scheduled it at \
+                     {since}"
+                ),
+            };
+            let remedy = "check the job history with `rekindle records`, and check that an agent with this \
+                 job is running";
+            self.raise(("JobOverdue", Severity::Critical), name, summary, remedy, since);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jobs::records::{AgentIdentity, JobRun, Record};
+    use crate::state::ArchiveState;
+    use rekindle_protocol::host_files::Certificate;
+
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(1_000_000 + second).unwrap()
+    }
+
+    fn config() -> Config {
+        let yaml = "clusters:\n- {name: a, endpoints: ['h:1'], archives: [{place: /a}]}\n";
+        Config::parse(yaml).unwrap()
+    }
+
+    #[track_caller]
+    fn check(change: impl FnOnce(&mut ClusterState), now: i64, want: &[&str]) {
+        let mut board = AgentState::new(at(0));
+        let mut state = ClusterState {
+            capture: Some(CaptureState {
+                is_running: true,
+                last_contact: Some(at(now)),
+                ..CaptureState::new(at(0))
+            }),
+            ..ClusterState::default()
+        };
+        let complete = ArchiveState { complete_at: Some(at(now)), ..ArchiveState::default() };
+        state.archives.insert("/a".to_owned(), complete);
+        change(&mut state);
+        board.clusters.insert("a".to_owned(), state);
+        let found = firing_alerts(&board, &config(), at(now));
+        let names: Vec<_> = found.iter().map(|alarm| alarm.name).collect();
+        assert_eq!(names, want);
+        let is_paused = names.contains(&"Paused");
+        assert!(found.iter().all(|it| it.muted == (is_paused && it.name.starts_with("Job"))));
+        assert!(found.iter().all(|alarm| !alarm.remedy.is_empty() && alarm.since <= at(now)));
+    }
+
+    fn record(outcome: Outcome, attempt: u32) -> Record {
+        let (cluster, job) = ("a".to_owned(), "j".to_owned());
+        let run = JobRun { cluster, job, slot: at(0), attempt };
+        let ended = 50;
+        let agent = AgentIdentity { id: "1".to_owned(), host: "h".to_owned() };
+        Record::new(&run, &agent, at(ended), at(ended), outcome)
+    }
+
+    fn job(outcome: Option<(Outcome, u32)>) -> JobState {
+        let period = Duration::from_secs(100);
+        let schedule = rekindle_config::schedule::Schedule::parse("@every 100s", None).ok();
+        let since = Some(at(0));
+        let mut job = JobState { period, schedule, since, ..JobState::default() };
+        if let Some((outcome, attempt)) = outcome {
+            job.apply_record(record(outcome, attempt), true);
+        }
+        job
+    }
+
+    #[test]
+    fn healthy_cluster_raises_no_alerts() {
+        check(|_| (), 1000, &[]);
+    }
+
+    #[test]
+    fn stalled_capture_raises_alert() {
+        let ended = |state: &mut ClusterState| {
+            let capture = state.capture.as_mut().unwrap();
+            // The capture process just restarted and exited again. A restart must not reset the
+            // timer.
+            (capture.is_running, capture.since, capture.last_contact) =
+                (false, at(925), Some(at(900)));
+        };
+        check(ended, 930, &[]);
+        check(ended, 960, &["NotFollowed"]);
+        // The cluster never responded.
+        let silent = |state: &mut ClusterState| state.capture.as_mut().unwrap().last_contact = None;
+        check(silent, 59, &[]);
+        check(silent, 60, &["NotFollowed"]);
+        let behind = |state: &mut ClusterState| {
+            state.archives.get_mut("/a").unwrap().complete_at = Some(at(700));
+        };
+        check(behind, 999, &[]);
+        check(behind, 1000, &["ArchiveBehind"]);
+    }
+
+    #[test]
+    fn reported_problems_raise_alerts() {
+        let capture = |change: fn(&mut CaptureState)| {
+            move |state: &mut ClusterState| change(state.capture.as_mut().unwrap())
+        };
+        let archive = |change: fn(&mut ArchiveState)| {
+            move |state: &mut ClusterState| change(state.archives.get_mut("/a").unwrap())
+        };
+        check(capture(|it| it.hash_mismatch = Some((at(1), String::new()))), 9, &["MembersDiffer"]);
+        let history = capture(|it| it.timeline_change = Some((at(1), String::new())));
+        check(history, 9, &["AnotherHistory"]);
+        check(history, 100_000, &[]);
+        let contradicts = archive(|it| it.base_conflict = Some((at(1), String::new())));
+        check(contradicts, 9, &["BaseContradicts"]);
+        check(archive(|it| it.base_failure = Some((at(1), String::new()))), 9, &["BaseFailed"]);
+        check(|state| state.paused = Some("upgrade".to_owned()), 9, &["Paused"]);
+        let one = rekindle_config::risks::SetupRisk {
+            name: "OneDestination",
+            subject: String::new(),
+            summary: String::new(),
+            remedy: "add one",
+        };
+        check(|state| state.risks = vec![one], 9, &["OneDestination"]);
+    }
+
+    #[test]
+    fn auto_recovery_raises_alerts() {
+        let with = |phase, since| {
+            move |state: &mut ClusterState| {
+                let (what, remedy) = (String::new(), None);
+                state.auto_recovery = Some(Standing { phase, what, remedy, since: at(since) });
+                let (decision, command) = ("ask".to_owned(), Some("rekindle recover".to_owned()));
+                let next = crate::state::health::Next { decision, command, ..Default::default() };
+                state.health.needed_action = Some((at(0), next));
+            }
+        };
+        check(with(Phase::Ready, 0), 9999, &["RecoveryWanted"]);
+        check(with(Phase::NotReady, 1), 1800, &["RecoveryWanted"]);
+        check(with(Phase::NotReady, 0), 1800, &["BroughtBack", "RecoveryWanted"]);
+        check(with(Phase::AtWork, 0), 0, &["BroughtBack"]);
+        check(with(Phase::Asks, 0), 0, &["BroughtBack"]);
+        // A health check from before the recovery finished must not page an administrator.
+        let looked = |phase, at_s: i64| {
+            move |state: &mut ClusterState| {
+                with(phase, 5)(state);
+                state.health.checked_at = Some(at(at_s));
+            }
+        };
+        check(looked(Phase::Ready, 4), 6, &[]);
+        check(looked(Phase::Ready, 6), 6, &["RecoveryWanted"]);
+        // The NotReady reason changes every second after a boot, which must not suppress the alert.
+        check(looked(Phase::NotReady, 4), 6, &["RecoveryWanted"]);
+    }
+
+    #[test]
+    fn expiring_certificates_raise_alerts() {
+        let now = 1000;
+        let expires = |day: i64| {
+            move |state: &mut ClusterState| {
+                let certificate = |path: &str| Certificate {
+                    path: path.to_owned(),
+                    subject: "CN=etcd".to_owned(),
+                    not_after: at(now + day * 86_400 - 1),
+                };
+                let certificates = vec![certificate("/a"), certificate("/a")];
+                let job = JobState { certificates, ..JobState::default() };
+                state.jobs.insert("files-main".to_owned(), job);
+            }
+        };
+        let severity = |day| {
+            let (mut board, mut state) = (AgentState::new(at(0)), ClusterState::default());
+            expires(day)(&mut state);
+            // A longer-lived certificate in the same file must not hide the expiring one.
+            let certificates = &mut state.jobs.get_mut("files-main").unwrap().certificates;
+            certificates[0].not_after = at(now + 20 * 86_400);
+            board.clusters.insert("a".to_owned(), state);
+            firing_alerts(&board, &config(), at(now))[0].severity
+        };
+        assert_eq!((severity(8), severity(7)), (Severity::Warning, Severity::Critical));
+        check(expires(29), now, &[]);
+        check(expires(28), now, &["CertificateExpires"]);
+        check(expires(-3), now, &["CertificateExpires"]);
+    }
+
+    #[test]
+    fn failed_and_overdue_jobs_raise_alerts() {
+        let with = |outcome| {
+            move |state: &mut ClusterState| _ = state.jobs.insert("j".to_owned(), job(outcome))
+        };
+        check(with(Some((Outcome::Done, 1))), 60, &[]);
+        check(with(Some((Outcome::Interrupted, 3))), 60, &[]);
+        check(with(Some((Outcome::Refused, 1))), 60, &["JobFailed"]);
+        for outcome in [Outcome::Failed, Outcome::Away] {
+            check(with(Some((outcome, 2))), 60, &[]);
+            check(with(Some((outcome, 3))), 60, &["JobFailed"]);
+        }
+        check(with(Some((Outcome::Done, 1))), 250, &[]);
+        check(with(Some((Outcome::Done, 1))), 251, &["JobOverdue"]);
+        let spread = |state: &mut ClusterState| {
+            let jitter = Duration::from_secs(20);
+            state.jobs.insert("j".to_owned(), JobState { jitter, ..job(Some((Outcome::Done, 1))) });
+        };
+        check(spread, 270, &[]);
+        check(spread, 271, &["JobOverdue"]);
+        let paused = |state: &mut ClusterState| {
+            state.jobs.insert("j".to_owned(), job(Some((Outcome::Refused, 1))));
+            state.paused = Some("upgrade".to_owned());
+        };
+        // Job alerts are muted during a pause, but do not resolve.
+        check(paused, 999, &["Paused", "JobFailed", "JobOverdue"]);
+        let resumed = |state: &mut ClusterState| {
+            state.jobs.insert("j".to_owned(), job(None));
+            state.resumed_at = Some(at(900));
+        };
+        check(resumed, 1000, &[]);
+        check(resumed, 1101, &["JobOverdue"]);
+        check(with(None), 200, &[]);
+        check(with(None), 201, &["JobOverdue"]);
+    }
+
+    #[test]
+    fn agent_problems_raise_alerts() {
+        let mut board = AgentState::new(at(0));
+        board.config_error = Some((at(1), "line 3".to_owned()));
+        let found = firing_alerts(&board, &config(), at(2));
+        assert_eq!((found.len(), found[0].name), (1, "ConfigurationBad"));
+        assert_eq!(found[0].key(), ("ConfigurationBad", String::new(), String::new()));
+    }
+}

@@ -1,0 +1,6 @@
+//! Alerts, metrics and the overview, derived from the agent's state.
+
+pub mod alerts;
+pub mod metrics;
+pub mod notify;
+pub mod overview;

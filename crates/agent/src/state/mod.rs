@@ -1,0 +1,680 @@
+//! The agent's in-memory view of its clusters. Metrics, alerts and the dashboard are derived from
+//! it.
+
+pub mod health;
+pub mod restore_points;
+pub mod usage;
+
+use crate::jobs::Job;
+use crate::jobs::records::{Outcome, Record};
+use crate::monitor::alerts::Alarm;
+use health::Health;
+use jiff::{SignedDuration, Timestamp};
+use rekindle_config::risks::SetupRisk;
+use rekindle_config::schedule::Schedule;
+use rekindle_config::{Archive, Cluster, Http};
+use rekindle_protocol::capture::{ArchiveLine, CaptureLine};
+use rekindle_protocol::diagnostics::REMEDY_PREFIX;
+use rekindle_protocol::host_files::Certificate;
+use rekindle_protocol::unattended::Standing;
+use restore_points::ArchivePoints;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use usage::DailyUsage;
+
+/// Current state of the agent and all of its clusters.
+#[derive(Clone, Debug)]
+pub struct AgentState {
+    /// Start time of the agent.
+    pub started_at: Timestamp,
+    /// State of each cluster, by cluster name.
+    pub clusters: BTreeMap<String, ClusterState>,
+    /// Start time and error message, while a changed configuration is invalid and the previous one
+    /// stays in effect.
+    pub config_error: Option<(Timestamp, String)>,
+    /// Alerts that were firing at the last evaluation.
+    pub alerts: Vec<Alarm>,
+    /// HTTP settings in effect, including access control.
+    pub http: Arc<Http>,
+}
+
+/// Current state of one cluster.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterState {
+    /// Configuration of the cluster. `None` until the agent starts working on it.
+    pub cluster: Option<Arc<Cluster>>,
+    /// Reason for the pause, while scheduled jobs are paused.
+    pub paused: Option<String>,
+    /// End time of the last pause.
+    pub resumed_at: Option<Timestamp>,
+    /// State of continuous backup. `None` if the cluster has no continuous backup.
+    pub capture: Option<CaptureState>,
+    /// Continuous backup progress of each archive, by configured URL.
+    pub archives: BTreeMap<String, ArchiveState>,
+    /// Last listing of each archive, by configured URL.
+    pub listings: BTreeMap<String, ArchiveListing>,
+    /// State of each scheduled job, by job name.
+    pub jobs: BTreeMap<String, JobState>,
+    /// Start time and error message, while the cluster's jobs cannot be started.
+    pub start_error: Option<(Timestamp, String)>,
+    /// Warnings about setups in which the backups would be lost together with the cluster.
+    pub risks: Vec<SetupRisk>,
+    /// Results of the members' health checks.
+    pub health: Health,
+    /// Status of automatic recovery. `None` if it is disabled or has not reported yet.
+    pub auto_recovery: Option<Standing>,
+}
+
+/// Cached listing of an archive's restore points and storage usage.
+#[derive(Clone, Debug, Default)]
+pub struct ArchiveListing {
+    /// Time and result of the last successful listing.
+    pub points: Option<(Timestamp, Arc<ArchivePoints>)>,
+    /// Start time and latest error message, while listing fails.
+    pub failure: Option<(Timestamp, String)>,
+    /// Storage usage of the archive per day.
+    pub daily_usage: Arc<DailyUsage>,
+}
+
+impl ClusterState {
+    /// Returns the time of an archive's last listing, and its restore points extended by the
+    /// changes captured since.
+    #[must_use]
+    pub fn restore_points(&self, place: &str) -> Option<(Timestamp, ArchivePoints)> {
+        let (listed, points) = self.listings.get(place)?.points.as_ref()?;
+        let written = self.archives.get(place).and_then(|it| it.status.written.zip(it.complete_at));
+        let points = match written {
+            Some((written, at)) => points.extended_to(written, at),
+            None => (**points).clone(),
+        };
+        Some((*listed, points))
+    }
+}
+
+/// State of the process that runs continuous backup for a cluster.
+#[derive(Clone, Debug)]
+pub struct CaptureState {
+    /// Time when continuous backup was first started. Restarts of the process do not reset it.
+    pub first_started_at: Timestamp,
+    /// Time when the process last started or exited.
+    pub since: Timestamp,
+    /// Whether the process is running.
+    pub is_running: bool,
+    /// Number of times the process was started.
+    pub starts: u64,
+    /// Latest revision received from the cluster.
+    pub head: Option<i64>,
+    /// Number of the cluster's revisions that have not been received yet.
+    pub lag_revisions: i64,
+    /// Time of the last response from the cluster.
+    pub last_contact: Option<Timestamp>,
+    /// Samples of the cluster's revision over time, oldest first. Cleared when a new timeline
+    /// starts.
+    pub(crate) revision_samples: VecDeque<(Timestamp, i64)>,
+    /// Time and message of the last reported failure that was not specific to one archive.
+    pub failure: Option<(Timestamp, String)>,
+    /// Time and description of a HashKV mismatch between members. Cleared when they agree.
+    pub hash_mismatch: Option<(Timestamp, String)>,
+    /// Time and result of the last HashKV comparison between members.
+    pub last_hash_check: Option<(Timestamp, String)>,
+    /// Time and description of the last timeline change, caused by a restored or replaced cluster.
+    pub timeline_change: Option<(Timestamp, String)>,
+    /// Number of timeline changes since continuous backup was first started.
+    pub timeline_changes: u64,
+}
+
+/// Maximum number of revision samples. At one sample per `SAMPLE_INTERVAL`, they cover a day.
+const SAMPLES_MAX: usize = 5760;
+const SAMPLE_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
+
+/// Maximum number of unwritten revisions that are tracked for a lagging archive.
+const PENDING_REVISIONS_MAX: usize = 512;
+
+/// Progress of continuous backup into one archive.
+#[derive(Clone, Debug, Default)]
+pub struct ArchiveState {
+    /// Latest status that the capture process reported for the archive.
+    pub status: ArchiveLine,
+    /// Latest time up to which the archive has all of the cluster's changes.
+    pub complete_at: Option<Timestamp>,
+    /// Revisions that the archive does not have yet, each with the time when the cluster was at
+    /// that revision.
+    pub(crate) pending_revisions: VecDeque<(i64, Timestamp)>,
+    /// Latest message from the capture process about the archive.
+    pub last_message: String,
+    /// Time and error message, while the archive cannot be written.
+    pub failure: Option<(Timestamp, String)>,
+    /// Time and description, if the last base backup differs from the archive's earlier data.
+    pub base_conflict: Option<(Timestamp, String)>,
+    /// Number of revisions that are missing from the change log and cannot be restored.
+    pub gap_revisions: i64,
+    /// Number of successful base backups.
+    pub bases: u64,
+    /// Number of failed base backups.
+    pub bases_failed: u64,
+    /// Start time and latest error message, while base backups fail.
+    pub base_failure: Option<(Timestamp, String)>,
+}
+
+/// Number of failed attempts at one slot after which a job counts as failing. Transient errors
+/// usually clear sooner.
+const FAILING_AFTER_ATTEMPTS: u32 = 3;
+/// Maximum time for which pruning is suspended after a verification finds data loss in the archive.
+const PRUNE_SUSPENSION_MAX: SignedDuration = SignedDuration::from_hours(30 * 24);
+
+/// Current state of one scheduled job.
+#[derive(Clone, Debug, Default)]
+pub struct JobState {
+    /// Interval between scheduled runs.
+    pub period: Duration,
+    /// Schedule of the job.
+    pub schedule: Option<Schedule>,
+    /// Maximum random delay before a run starts.
+    pub jitter: Duration,
+    /// Time when this agent started scheduling the job.
+    pub since: Option<Timestamp>,
+    /// Time of the next scheduled run.
+    pub next_run: Option<Timestamp>,
+    /// Start time of the current run, if the job is running.
+    pub running_since: Option<Timestamp>,
+    /// Latest scheduled time (slot) for which the job has completed.
+    pub slot: Option<Timestamp>,
+    /// End time of the last successful run.
+    pub last_success: Option<Timestamp>,
+    /// The most recently finished run.
+    pub last_run: Option<Record>,
+    /// Start time of the failure and the latest run that was refused or failed at least three
+    /// attempts. Cleared when the job succeeds.
+    pub failing: Option<(Timestamp, Record)>,
+    /// Time when a verification first found data loss in the archive. Cleared by a verification
+    /// that finds none.
+    pub data_loss_since: Option<Timestamp>,
+    /// Time when a snapshot last showed that the cluster was rolled back or replaced.
+    pub rolled_back_at: Option<Timestamp>,
+    /// Certificates that the last run found in the host files.
+    pub certificates: Vec<Certificate>,
+    /// Number of runs on this agent, by [`Outcome::name`].
+    pub run_counts: BTreeMap<&'static str, u64>,
+    /// Results of recent runs on any agent, by end time.
+    pub recent_outcomes: BTreeMap<Timestamp, Outcome>,
+}
+
+/// Maximum number of entries in [`JobState::recent_outcomes`].
+const RECENT_OUTCOMES_MAX: usize = 512;
+
+impl AgentState {
+    /// Creates an empty board for an agent that started at `began`.
+    #[must_use]
+    pub fn new(began: Timestamp) -> Self {
+        Self {
+            started_at: began,
+            clusters: BTreeMap::new(),
+            config_error: None,
+            alerts: Vec::new(),
+            http: Arc::default(),
+        }
+    }
+}
+
+impl CaptureState {
+    /// Creates the state of a capture process that has not been started yet.
+    #[must_use]
+    pub fn new(since: Timestamp) -> Self {
+        Self {
+            first_started_at: since,
+            since,
+            is_running: false,
+            starts: 0,
+            head: None,
+            lag_revisions: 0,
+            last_contact: None,
+            revision_samples: VecDeque::new(),
+            failure: None,
+            hash_mismatch: None,
+            last_hash_check: None,
+            timeline_change: None,
+            timeline_changes: 0,
+        }
+    }
+
+    /// Records a sample of the cluster's revision, at most one per [`SAMPLE_INTERVAL`].
+    fn sample_revision(&mut self, revision: i64, at: Timestamp) {
+        let is_new = |(last, _): &(Timestamp, i64)| at.duration_since(*last) >= SAMPLE_INTERVAL;
+        if !self.revision_samples.back().is_none_or(is_new) {
+            return;
+        }
+        // For an idle period, keep only the first and last sample.
+        if self.revision_samples.iter().rev().take(2).filter(|(_, it)| *it == revision).count() == 2
+        {
+            self.revision_samples.pop_back();
+        }
+        self.revision_samples.push_back((at, revision));
+        if self.revision_samples.len() > SAMPLES_MAX {
+            self.revision_samples.pop_front();
+        }
+    }
+
+    /// Returns the nearest sampled revisions before and after `moment`, if there are any.
+    #[must_use]
+    pub fn revisions_around(&self, moment: Timestamp) -> (Option<i64>, Option<i64>) {
+        let behind = self.revision_samples.partition_point(|(at, _)| *at <= moment);
+        let revision =
+            |place: usize| self.revision_samples.get(place).map(|(_, revision)| *revision);
+        (behind.checked_sub(1).and_then(revision), revision(behind))
+    }
+}
+
+impl ClusterState {
+    /// Carries over infrequently refreshed data from the state before a configuration reload, so
+    /// that it stays visible until the next refresh.
+    #[must_use]
+    pub fn carry_over_from(mut self, before: &mut Self) -> Self {
+        self.risks = std::mem::take(&mut before.risks);
+        let mut holdings = std::mem::take(&mut before.listings);
+        let archives = self.cluster.iter().flat_map(|cluster| &cluster.archives);
+        let known = archives.filter_map(|archive| holdings.remove_entry(&archive.place));
+        self.listings = known.collect();
+        for (name, job) in &mut self.jobs {
+            if let Some(before) = before.jobs.get_mut(name) {
+                job.certificates = std::mem::take(&mut before.certificates);
+                job.run_counts = std::mem::take(&mut before.run_counts);
+            }
+        }
+        self
+    }
+
+    /// Returns the time when data loss was first found in the archive, if the last verification
+    /// still found it.
+    #[must_use]
+    pub fn data_loss_since(&self, archive: &Archive) -> Option<Timestamp> {
+        self.jobs.get(&format!("verify-{}", archive.name))?.data_loss_since
+    }
+
+    /// Returns the error and remedy if `job` is a prune that must not run now.
+    ///
+    /// Retention rules count a lost restore point like an intact one, so pruning a corrupt archive
+    /// could delete the last intact ones. Pruning resumes after 30 days regardless: a repair is
+    /// unlikely by then, and the archive keeps growing.
+    #[must_use]
+    pub fn prune_blocker(&self, job: &Job, now: Timestamp) -> Option<String> {
+        let archives = &self.cluster.as_ref().filter(|_| job.is_destructive)?.archives;
+        let archive = archives.iter().find(|archive| archive.place == job.location)?;
+        let (at, place) = (self.data_loss_since(archive)?, &archive.place);
+        let until = at.checked_add(PRUNE_SUSPENSION_MAX).ok().filter(|until| now < *until)?;
+        Some(format!(
+            "pruning is suspended: the verification at {at} found missing or corrupt data in \
+             archive {place}\n{REMEDY_PREFIX}run `rekindle archive repair {place} --from COPY`. \
+             Pruning resumes when the next scheduled verification confirms the repair. Without a \
+             repair, pruning resumes at {until}"
+        ))
+    }
+
+    /// Applies a status line from the capture process.
+    pub fn apply_line(&mut self, line: CaptureLine, now: Timestamp) {
+        let Some(capture) = &mut self.capture else { return };
+        match line {
+            CaptureLine::Status { head, behind, silent_seconds, archives, .. } => {
+                (capture.head, capture.lag_revisions) = (head, behind);
+                let ago = silent_seconds.map(SignedDuration::try_from_secs_f64);
+                let ago = ago.and_then(Result::ok);
+                capture.last_contact =
+                    ago.and_then(|ago| now.checked_sub(ago).ok()).or(capture.last_contact);
+                // Revisions that have not been received yet already existed at the cluster's last
+                // response.
+                let newest = head.map(|head| head.saturating_add(behind.max(0)));
+                // Sample only the received revision, because later ones will be timestamped when
+                // they arrive.
+                if let Some((revision, at)) = head.zip(capture.last_contact) {
+                    capture.sample_revision(revision, at);
+                }
+                for line in archives {
+                    let place = line.archive.clone();
+                    let state = self.archives.entry(place).or_default();
+                    state.apply_status(line, newest.zip(capture.last_contact));
+                }
+            }
+            CaptureLine::Base { archive, revision, contradicts, text, .. } => {
+                let state = self.archives.entry(archive).or_default();
+                match revision {
+                    Some(_) => {
+                        state.bases += 1;
+                        state.base_failure = None;
+                        state.base_conflict = contradicts.then_some((now, text));
+                    }
+                    None => {
+                        state.bases_failed += 1;
+                        let since = state.base_failure.as_ref().map_or(now, |(since, _)| *since);
+                        state.base_failure = Some((since, text));
+                    }
+                }
+            }
+            CaptureLine::Members { differ, text } => {
+                capture.hash_mismatch = differ.then(|| (now, text.clone()));
+                capture.last_hash_check = Some((now, text));
+            }
+            CaptureLine::Gap { archive, first, last, .. } => {
+                let state = self.archives.entry(archive).or_default();
+                state.gap_revisions += last.saturating_sub(first).saturating_add(1).max(0);
+            }
+            CaptureLine::AnotherHistory { text } => {
+                capture.revision_samples.clear();
+                capture.timeline_changes += 1;
+                capture.timeline_change = Some((now, text));
+            }
+            CaptureLine::Note { failed, archive: Some(archive), text } => {
+                let state = self.archives.entry(archive).or_default();
+                state.last_message.clone_from(&text);
+                state.failure = failed.then_some((now, text));
+            }
+            CaptureLine::Note { failed: true, archive: None, text } => {
+                capture.failure = Some((now, text))
+            }
+            CaptureLine::Note { failed: false, .. } => {}
+        }
+    }
+}
+
+impl ArchiveState {
+    /// Applies the archive's status. `newest` is the cluster's latest revision and the time when it
+    /// was observed.
+    fn apply_status(&mut self, line: ArchiveLine, newest: Option<(i64, Timestamp)>) {
+        self.status = line;
+        if self.status.stands_by {
+            // The host that writes to the archive also takes the base backups now.
+            self.base_failure = None;
+        }
+        let Some((newest, at)) = newest else { return };
+        let has = |revision: i64| self.status.written.is_some_and(|written| written >= revision);
+        if self.status.stands_by || has(newest) {
+            self.complete_at = Some(at);
+            self.pending_revisions.clear();
+            return;
+        }
+        while let Some((_, then)) =
+            self.pending_revisions.pop_front_if(|(revision, _)| has(*revision))
+        {
+            self.complete_at = Some(then);
+        }
+        if self.pending_revisions.back().is_none_or(|(last, _)| *last < newest) {
+            self.pending_revisions.push_back((newest, at));
+        }
+        if self.pending_revisions.len() > PENDING_REVISIONS_MAX {
+            // During a long lag, drop every second entry. Half the precision is enough.
+            let mut is_kept = false;
+            self.pending_revisions.retain(|_| {
+                is_kept = !is_kept;
+                is_kept
+            });
+        }
+    }
+
+    /// Returns the time since the archive last had all of the cluster's changes, or since `since`
+    /// if it never had.
+    #[must_use]
+    pub fn lag(&self, since: Timestamp, now: Timestamp) -> Duration {
+        let complete = self.complete_at.unwrap_or(since);
+        Duration::try_from(now.duration_since(complete)).unwrap_or_default()
+    }
+}
+
+impl JobState {
+    /// Records the result of a run in [`Self::recent_outcomes`]. Interrupted runs are ignored.
+    pub(crate) fn record_outcome(&mut self, record: &Record) {
+        if record.outcome != Outcome::Interrupted {
+            self.recent_outcomes.insert(record.ended, record.outcome);
+        }
+        if self.recent_outcomes.len() > RECENT_OUTCOMES_MAX {
+            self.recent_outcomes.pop_first();
+        }
+    }
+
+    /// Applies a finished run. `made` is true if this agent ran it, and false if another agent did.
+    pub fn apply_record(&mut self, record: Record, made: bool) {
+        if made {
+            *self.run_counts.entry(record.outcome.name()).or_default() += 1;
+            self.running_since = None;
+        }
+        self.record_outcome(&record);
+        if record.outcome == Outcome::Done {
+            self.last_success = self.last_success.max(Some(record.ended));
+        }
+        if record.shows_rollback() {
+            self.rolled_back_at = self.rolled_back_at.max(Some(record.ended));
+        }
+        if self.last_run.as_ref().is_some_and(|last| last.ended > record.ended) {
+            return;
+        }
+        match record.outcome {
+            Outcome::Done => self.failing = None,
+            Outcome::Failed | Outcome::Away if record.attempt < FAILING_AFTER_ATTEMPTS => {}
+            Outcome::Refused | Outcome::Failed | Outcome::Away => {
+                let since = self.failing.as_ref().map_or(record.ended, |(since, _)| *since);
+                self.failing = Some((since, record.clone()));
+            }
+            Outcome::Interrupted => {}
+        }
+        match record.verdict() {
+            Some("LOST") => self.data_loss_since = self.data_loss_since.or(Some(record.ended)),
+            // Objects that the storage backend did not return may still be lost.
+            Some("DELAYED") | None => {}
+            Some(_) => self.data_loss_since = None,
+        }
+        self.last_run = Some(record);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(1_000_000 + second).unwrap()
+    }
+
+    fn status(head: i64, written: i64) -> CaptureLine {
+        let archive = ArchiveLine {
+            archive: "/a".to_owned(),
+            written: Some(written),
+            ..ArchiveLine::default()
+        };
+        CaptureLine::Status {
+            head: Some(head),
+            behind: 0,
+            behind_seconds: 0.0,
+            silent_seconds: Some(0.0),
+            archives: vec![archive],
+        }
+    }
+
+    fn state_with_capture() -> ClusterState {
+        ClusterState { capture: Some(CaptureState::new(at(0))), ..ClusterState::default() }
+    }
+
+    fn lag(state: &ClusterState, now: i64) -> u64 {
+        state.archives["/a"].lag(at(0), at(now)).as_secs()
+    }
+
+    #[test]
+    fn lag_counts_only_unwritten_revisions() {
+        let mut state = state_with_capture();
+        state.apply_line(status(10, 10), at(0));
+        assert_eq!(lag(&state, 0), 0);
+        // Continuous writes, with the archive 5 s behind.
+        for second in 1..60 {
+            state.apply_line(status(10 + second, 10 + (second - 5).max(0)), at(second));
+            assert!(lag(&state, second) <= 6, "{second}: {}", lag(&state, second));
+        }
+        // The archive stops accepting writes.
+        for second in 60..2000 {
+            state.apply_line(status(10 + second, 64), at(second));
+        }
+        assert_eq!(lag(&state, 1999), 1945);
+        assert!(state.archives["/a"].pending_revisions.len() <= PENDING_REVISIONS_MAX);
+        // The archive catches up partly, and its revision determines the lag.
+        state.apply_line(status(2010, 1010), at(2000));
+        assert!((1000..1010).contains(&lag(&state, 2000)), "{}", lag(&state, 2000));
+        state.apply_line(status(2011, 2011), at(2001));
+        assert_eq!(lag(&state, 2001), 0);
+    }
+
+    /// An agent on standby writes nothing, so any lag belongs to the writing agent.
+    #[test]
+    fn standby_has_no_lag() {
+        let mut state = state_with_capture();
+        let CaptureLine::Status { mut archives, head, behind, behind_seconds, silent_seconds } =
+            status(10, 1)
+        else {
+            unreachable!()
+        };
+        archives[0].stands_by = true;
+        let stands_by =
+            CaptureLine::Status { archives, head, behind, behind_seconds, silent_seconds };
+        state.apply_line(status(10, 1), at(0));
+        assert_eq!(lag(&state, 90), 90);
+        state.apply_line(stands_by, at(100));
+        assert_eq!(lag(&state, 100), 0);
+    }
+
+    #[test]
+    fn samples_cluster_revision_over_time() {
+        let mut capture = CaptureState::new(at(0));
+        assert_eq!(capture.revisions_around(at(5)), (None, None));
+        // One minute of writes, two idle hours, then another write.
+        for second in 0..60 {
+            capture.sample_revision(100 + second, at(second));
+        }
+        for second in 60..7260 {
+            capture.sample_revision(160, at(second));
+        }
+        capture.sample_revision(200, at(7300));
+        assert_eq!(capture.revisions_around(at(20)), (Some(115), Some(130)));
+        assert_eq!(capture.revisions_around(at(3600)), (Some(160), Some(160)));
+        assert_eq!(capture.revisions_around(at(7299)), (Some(160), Some(200)));
+        assert_eq!(capture.revisions_around(at(9000)), (Some(200), None));
+        assert!(capture.revision_samples.len() < 10, "{:?}", capture.revision_samples);
+    }
+
+    #[test]
+    fn lag_grows_while_cluster_is_silent() {
+        let mut state = state_with_capture();
+        state.apply_line(status(10, 10), at(0));
+        let CaptureLine::Status { head, behind, behind_seconds, archives, .. } = status(10, 10)
+        else {
+            unreachable!()
+        };
+        let silent = CaptureLine::Status {
+            head,
+            behind,
+            behind_seconds,
+            silent_seconds: Some(100.0),
+            archives,
+        };
+        state.apply_line(silent, at(100));
+        assert_eq!(lag(&state, 100), 100);
+        assert_eq!(state.capture.unwrap().last_contact, Some(at(0)));
+    }
+
+    #[test]
+    fn a_job_fails_until_it_succeeds() {
+        let mut job = JobState::default();
+        let mut hear = |outcome, slot: i64, attempt| {
+            let (cluster, name) = ("a".to_owned(), "j".to_owned());
+            let run = crate::jobs::records::JobRun { cluster, job: name, slot: at(slot), attempt };
+            let agent =
+                crate::jobs::records::AgentIdentity { id: "1".to_owned(), host: "h".to_owned() };
+            let ended = at(slot + i64::from(attempt));
+            job.apply_record(Record::new(&run, &agent, ended, ended, outcome), true);
+            job.failing.as_ref().map(|(since, last)| (*since, last.ended))
+        };
+        assert_eq!(hear(Outcome::Failed, 10, 1), None);
+        assert_eq!(hear(Outcome::Away, 10, 2), None);
+        assert_eq!(hear(Outcome::Failed, 10, 3), Some((at(13), at(13))));
+        // The first attempts at the next slot neither update nor clear the failure.
+        assert_eq!(hear(Outcome::Failed, 20, 1), Some((at(13), at(13))));
+        assert_eq!(hear(Outcome::Interrupted, 20, 2), Some((at(13), at(13))));
+        assert_eq!(hear(Outcome::Refused, 30, 1), Some((at(13), at(31))));
+        assert_eq!(hear(Outcome::Done, 40, 1), None);
+        assert_eq!(hear(Outcome::Refused, 50, 1), Some((at(51), at(51))));
+        // An older success of another agent that becomes known later does not clear the failure.
+        assert_eq!(hear(Outcome::Done, 45, 1), Some((at(51), at(51))));
+    }
+
+    /// Pruning a corrupt archive must not delete the intact restore points and keep the
+    /// unrestorable ones.
+    #[test]
+    fn data_loss_suspends_pruning() {
+        let yaml = "clusters:
+- name: a
+  endpoints: [127.0.0.1:2379]
+  archives: [{place: /a, prune: {}, verify: {}}, {name: far, place: /b, prune: {}, verify: {}}]
+";
+        let cluster = rekindle_config::Config::parse(yaml).unwrap().clusters.remove(0);
+        let jobs = crate::jobs::jobs_of(&cluster).unwrap();
+        let states = jobs.iter().map(|job| (job.name.clone(), JobState::default())).collect();
+        let cluster = Some(Arc::new(cluster));
+        let mut state = ClusterState { cluster, jobs: states, ..ClusterState::default() };
+        let mut waiting = |second, verdict: Option<&str>| {
+            let (cluster, job) = ("a".to_owned(), "verify-main".to_owned());
+            let run = crate::jobs::records::JobRun { cluster, job, slot: at(second), attempt: 1 };
+            let agent =
+                crate::jobs::records::AgentIdentity { id: "1".to_owned(), host: "h".to_owned() };
+            let record = Record::new(&run, &agent, at(second), at(second), Outcome::Refused);
+            let output = verdict.map(|verdict| serde_json::json!({ "verdict": verdict }));
+            let job = state.jobs.get_mut("verify-main").unwrap();
+            job.apply_record(Record { output, ..record }, true);
+            let waits = |days: i64| {
+                let now = at(second) + SignedDuration::from_hours(24 * days);
+                let waiting = jobs.iter().filter(|job| state.prune_blocker(job, now).is_some());
+                waiting.map(|job| &*job.name).collect::<Vec<_>>()
+            };
+            assert!(waits(31).is_empty(), "pruning must resume even without a repair");
+            waits(1)
+        };
+        assert!(waiting(1, Some("OK")).is_empty());
+        assert_eq!(waiting(2, Some("LOST")), ["prune-main"]);
+        // An unreachable or partly readable storage backend does not show that the loss was
+        // repaired.
+        assert_eq!(waiting(3, None), ["prune-main"]);
+        assert_eq!(waiting(4, Some("DELAYED")), ["prune-main"]);
+        assert!(waiting(5, Some("OK")).is_empty());
+    }
+
+    #[test]
+    fn failures_are_tracked_per_archive() {
+        let mut state = state_with_capture();
+        let note = |failed, archive: Option<&str>| CaptureLine::Note {
+            failed,
+            archive: archive.map(str::to_owned),
+            text: "words".to_owned(),
+        };
+        state.apply_line(note(true, Some("/a")), at(1));
+        state.apply_line(note(true, None), at(2));
+        assert_eq!(state.archives["/a"].failure, Some((at(1), "words".to_owned())));
+        assert_eq!(state.capture.as_ref().unwrap().failure, Some((at(2), "words".to_owned())));
+        state.apply_line(note(false, Some("/a")), at(3));
+        assert_eq!(state.archives["/a"].failure, None);
+    }
+
+    #[test]
+    fn successful_base_clears_base_problems() {
+        let mut state = state_with_capture();
+        let base = |revision, contradicts| CaptureLine::Base {
+            archive: "/a".to_owned(),
+            revision,
+            time: None,
+            new_bytes: 0,
+            contradicts,
+            text: "words".to_owned(),
+        };
+        state.apply_line(base(None, false), at(1));
+        state.apply_line(base(None, false), at(2));
+        assert_eq!(state.archives["/a"].base_failure, Some((at(1), "words".to_owned())));
+        state.apply_line(base(Some(7), true), at(3));
+        let archive = &state.archives["/a"];
+        assert_eq!((archive.bases, archive.bases_failed), (1, 2));
+        assert!(archive.base_failure.is_none() && archive.base_conflict.is_some());
+        state.apply_line(base(Some(8), false), at(4));
+        assert!(state.archives["/a"].base_conflict.is_none());
+    }
+}

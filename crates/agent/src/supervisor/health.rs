@@ -1,0 +1,199 @@
+//! Runs periodic health checks and, if configured, repairs the member on this host.
+
+use super::{ClusterContext, Level, record_sync};
+use crate::jobs::records::{self, JobRun, Outcome, Record, now};
+use crate::state::health::{HealthReport, HealthThresholds, Next, STATE_FILE};
+use jiff::{SignedDuration, Timestamp};
+use rekindle_archive::{Store, StoreError};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Timeout for one `rekindle check` process, which normally finishes within seconds.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for one repair. A member with a large database needs a long time to catch up.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
+/// Minimum time before retrying a failed repair, and between replacements of the same member.
+const REPAIR_COOLDOWN: Duration = Duration::from_secs(3600);
+const HOUR: SignedDuration = SignedDuration::from_hours(1);
+/// Maximum number of restarts per [`REPAIR_COOLDOWN`]. Restarting does not fix an etcd that crashes
+/// more often.
+const RESTARTS_MAX: usize = 3;
+const JOB: &str = "repair";
+
+pub(super) fn run(context: &Arc<ClusterContext>) {
+    let mut repairer = Repairer { context, restarts: Vec::new(), last_failure: None };
+    loop {
+        let (began, check) = (Instant::now(), &context.cluster.check);
+        let next = run_check(context);
+        next.iter().for_each(|next| repairer.repair_if_allowed(next));
+        // With automatic repair, check more often while a problem is unconfirmed, so that the
+        // repair starts sooner.
+        let waits = check.repair && next.is_some_and(|next| next.decision == "wait");
+        let every = check.every.0 / if waits { check.fails_after.max(1) } else { 1 };
+        if context.stop.wait(every.saturating_sub(began.elapsed()).max(Duration::from_millis(100)))
+        {
+            return;
+        }
+    }
+}
+
+fn run_check(context: &ClusterContext) -> Option<Next> {
+    let check = &context.cluster.check;
+    let args = [
+        "check".to_owned(),
+        format!("--state={}", context.directory.join(STATE_FILE).display()),
+        format!("--failure-threshold={}", check.fails_after),
+        format!("--success-threshold={}", check.well_after),
+    ];
+    let ended = context.program.run(&args, &context.stop, CHECK_TIMEOUT, |_| ());
+    if context.stop.is_set() {
+        return None;
+    }
+    let message = match ended {
+        Ok(ended) => match serde_json::from_str::<HealthReport>(ended.stdout.trim()) {
+            Ok(report) => {
+                let times =
+                    HealthThresholds { failure: check.fails_after, success: check.well_after };
+                let next = report.next.clone();
+                context.with_state(|state| state.health.apply_report(report, now(), times));
+                return Some(next);
+            }
+            Err(_) if ended.timed_out => "`rekindle check` timed out".to_owned(),
+            Err(error) => ended.failure.map_or_else(|| error.to_string(), |it| it.reason()),
+        },
+        Err(error) => format!("cannot start `rekindle check`: {error}"),
+    };
+    context.with_state(|state| state.health.record_failure(message, now()));
+    None
+}
+
+struct Repairer<'a> {
+    context: &'a Arc<ClusterContext>,
+    restarts: Vec<Instant>,
+    last_failure: Option<Instant>,
+}
+
+impl Repairer<'_> {
+    /// Performs the recommended repair if it may run automatically, or records why it cannot.
+    fn repair_if_allowed(&mut self, next: &Next) {
+        let is_ours = next.decision == "do" && next.here;
+        if !is_ours || !self.context.cluster.check.repair {
+            return;
+        }
+        let hindrance = match next.step.as_deref() {
+            _ if self.context.with_state(|state| state.paused.is_some()) => {
+                Some("automatic repair is paused".to_owned())
+            }
+            _ if self.last_failure.is_some_and(|at| at.elapsed() < REPAIR_COOLDOWN) => return,
+            Some("restart") => self.restart(),
+            Some("replace") => self.replace(),
+            _ => return,
+        };
+        self.context.with_state(|state| state.health.repair_blocker = hindrance);
+    }
+
+    fn restart(&mut self) -> Option<String> {
+        self.restarts.retain(|at| at.elapsed() < REPAIR_COOLDOWN);
+        if self.restarts.len() >= RESTARTS_MAX {
+            return Some(format!(
+                "etcd was already restarted {RESTARTS_MAX} times in the last hour"
+            ));
+        }
+        self.restarts.push(Instant::now());
+        self.run_repair(&self.run_of(now()), &["on-host", "start"])
+    }
+
+    /// Replaces this host's member. Only one agent may do so at a time, so the archive must be
+    /// reachable for coordination.
+    fn replace(&mut self) -> Option<String> {
+        let Some(archive) = self.context.cluster.archives.first() else {
+            return Some(
+                "automatic member replacement requires an archive, which agents use to coordinate"
+                    .to_owned(),
+            );
+        };
+        let claimed = self.context.open_archive(archive).and_then(|archive| {
+            self.claim(archive.store(), now()).map_err(|message| message.to_string())
+        });
+        match claimed {
+            Ok(Ok(run)) => self.run_repair(&run, &["replace", "--yes"]),
+            Ok(Err(why)) => Some(why),
+            Err(message) => Some(format!("cannot coordinate with the other agents: {message}")),
+        }
+    }
+
+    /// Claims the right to replace a member. The inner error gives the reason for a refusal:
+    /// another replacement is in progress, or this member was replaced in the last hour.
+    fn claim(&self, store: &Store, now: Timestamp) -> Result<Result<JobRun, String>, StoreError> {
+        let (hour_before, own) = (now.checked_sub(HOUR).unwrap_or(now), &self.context.agent.id);
+        let mut run = self.run_of(truncate_to_hour(now));
+        for slot in [truncate_to_hour(hour_before), run.slot] {
+            let of_slot = records::attempts(store, &self.run_of(slot))?;
+            if slot == run.slot {
+                run.attempt =
+                    of_slot.last_key_value().map_or(1, |(last, _)| last.saturating_add(1));
+            }
+            for attempt in of_slot.into_values().filter(|it| it.claimed_at > hour_before) {
+                if attempt.agent == *own {
+                    return Ok(Err(
+                        "the member on this host was already replaced in the last hour".to_owned(),
+                    ));
+                }
+                if attempt.ended.is_none() {
+                    let why = format!("agent {} is already replacing a member", attempt.agent);
+                    return Ok(Err(why));
+                }
+            }
+        }
+        let is_ours = run.claim(store, &self.context.agent, now)?;
+        Ok(if is_ours {
+            Ok(run)
+        } else {
+            Err("another agent started a member replacement first".to_owned())
+        })
+    }
+
+    fn run_of(&self, slot: Timestamp) -> JobRun {
+        JobRun { cluster: self.context.cluster.name.clone(), job: JOB.to_owned(), slot, attempt: 1 }
+    }
+
+    /// Runs a repair command and saves the job run. Returns the error message if the repair failed.
+    fn run_repair(&mut self, run: &JobRun, args: &[&str]) -> Option<String> {
+        let (context, began) = (self.context, now());
+        context.log(
+            Level::Warning,
+            Some(JOB),
+            format!("starting automatic repair: rekindle {}", args.join(" ")),
+        );
+        let args: Vec<_> = args.iter().map(|word| (*word).to_owned()).collect();
+        let program = context.program.without_output_flag();
+        let log_context = Arc::clone(context);
+        let hear = move |message| log_context.relay(Some(JOB), message);
+        let ended = program.run(&args, &context.stop, REPAIR_TIMEOUT, hear);
+        let (outcome, why) = match ended {
+            Ok(ended) if ended.code == Some(0) => (Outcome::Done, None),
+            Ok(_) if context.stop.is_set() => (Outcome::Interrupted, None),
+            Ok(ended) => (Outcome::from_exit_code(ended.code), ended.failure.map(|it| it.reason())),
+            Err(error) => (Outcome::Failed, Some(error.to_string())),
+        };
+        let command = [vec!["rekindle".to_owned()], args, program.extra_args].concat();
+        let record = Record::new(run, &context.agent, began, now(), outcome);
+        let record = Record { command, reason: why.clone(), ..record };
+        record_sync::save_record(context, &record);
+        if outcome == Outcome::Failed || outcome == Outcome::Refused {
+            self.last_failure = Some(Instant::now());
+            let why = why.unwrap_or_else(|| "no error message was printed".to_owned());
+            context.log(Level::Warning, Some(JOB), &*why);
+            return Some(format!("automatic repair failed: {why}"));
+        }
+        context.log(Level::Info, Some(JOB), format!("automatic repair ended: {}", outcome.label()));
+        None
+    }
+}
+
+/// Rounds a time down to the full hour.
+fn truncate_to_hour(at: Timestamp) -> Timestamp {
+    let over = at.as_second().rem_euclid(i64::try_from(REPAIR_COOLDOWN.as_secs()).unwrap_or(1));
+    let whole = at.checked_sub(SignedDuration::from_secs(over)).unwrap_or(at);
+    Timestamp::from_second(whole.as_second()).unwrap_or(whole)
+}

@@ -1,0 +1,602 @@
+//! Runs the jobs of one lane of a cluster, one at a time.
+
+use super::record_sync::{self, RecordSync};
+use super::requests::{JobRequest, RequestQueue};
+use super::{ClusterContext, Level};
+use crate::jobs::claims::{Attempt, Attempts, SlotAction, next_action};
+use crate::jobs::records::{self, JobRun, Outcome, Record, now};
+use crate::jobs::{Coordination, Job, JobWork, Lane};
+use jiff::{SignedDuration, Timestamp};
+use rekindle_archive::{Archive, Store};
+use rekindle_os::priority::lower_priority;
+use rekindle_protocol::capture::CaptureLine;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::{Duration, Instant};
+
+/// Interval for checking whether a job is due.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval for recomputing due times, because the clock can be changed.
+const RESCHEDULE_INTERVAL: Duration = Duration::from_secs(60);
+/// Timeout of a job.
+const JOB_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// Minimum time for which a claim without a result is honoured, and the same limit in job periods.
+const CLAIM_TIMEOUT_MIN: Duration = Duration::from_secs(120);
+const CLAIM_TIMEOUT_PERIODS: u32 = 2;
+/// Number of times that another agent's claim is checked for a result before it expires.
+const CLAIM_POLLS: u32 = 8;
+/// Timeout of a base backup.
+const BASE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Time to wait for an unreachable archive. A request for a base backup retries it immediately.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A job's position in its schedule.
+struct JobProgress {
+    /// The last slot that is finished.
+    last_slot: Timestamp,
+    /// The job is not considered again before this time.
+    not_before: Timestamp,
+}
+
+/// Runs the jobs of a lane until the agent stops.
+pub(super) fn run(context: &Arc<ClusterContext>, lane: Lane) {
+    lower_priority();
+    let jobs: Vec<_> = context.jobs.iter().filter(|job| job.lane == lane).collect();
+    let mut worker = JobWorker {
+        context,
+        progress: BTreeMap::new(),
+        last_attempts: BTreeMap::new(),
+        rescheduled_at: Instant::now(),
+        postponed: BTreeSet::new(),
+        record_sync: RecordSync::default(),
+    };
+    worker.reschedule(&jobs);
+    while !context.stop.wait(POLL_INTERVAL) {
+        if lane == Lane::Maintenance {
+            worker.record_sync.run_due(context);
+        }
+        worker.serve_request(lane);
+        if worker.rescheduled_at.elapsed() >= RESCHEDULE_INTERVAL {
+            worker.reschedule(&jobs);
+        }
+        for job in &jobs {
+            if context.stop.is_set() {
+                return;
+            }
+            worker.poll_job(job);
+        }
+    }
+}
+
+struct JobWorker<'a> {
+    context: &'a Arc<ClusterContext>,
+    progress: BTreeMap<&'a str, JobProgress>,
+    /// Each job's last slot and its attempts. Kept in memory because storing the job run can fail.
+    last_attempts: BTreeMap<&'a str, (Timestamp, Attempts)>,
+    rescheduled_at: Instant,
+    /// Jobs that are postponed until other agents can be reached.
+    postponed: BTreeSet<&'a str>,
+    record_sync: RecordSync,
+}
+
+impl<'a> JobWorker<'a> {
+    /// Recomputes when each job is due.
+    fn reschedule(&mut self, jobs: &[&'a Job]) {
+        self.rescheduled_at = Instant::now();
+        let now = now();
+        for job in jobs {
+            let known =
+                self.context.with_state(|state| state.jobs.get(&job.name).and_then(|it| it.slot));
+            let last_slot =
+                self.progress.get(&*job.name).map(|it| it.last_slot).or(known).unwrap_or(now);
+            // A slot in the future, from a clock that was ahead, must not block the job.
+            let last_slot = last_slot.min(now);
+            self.schedule_next(job, last_slot, next_start(job, last_slot));
+        }
+    }
+
+    fn schedule_next(&mut self, job: &'a Job, last_slot: Timestamp, next: Timestamp) {
+        self.progress.insert(&job.name, JobProgress { last_slot, not_before: next });
+        self.context.with_state(|state| {
+            if let Some(state) = state.jobs.get_mut(&job.name) {
+                (state.next_run, state.slot) = (Some(next), Some(last_slot));
+            }
+        });
+    }
+
+    fn poll_job(&mut self, job: &'a Job) {
+        let now = now();
+        let Some(progress) = self.progress.get(&*job.name) else { return };
+        let last_slot = progress.last_slot;
+        if now < progress.not_before || self.context.with_state(|state| state.paused.is_some()) {
+            return;
+        }
+        let Some(slot) = job.due_slot(last_slot, now) else {
+            self.schedule_next(job, last_slot, next_start(job, last_slot));
+            return;
+        };
+        if job.work == JobWork::Base && !self.writes_any() {
+            // The host that writes to the archives takes the base backups.
+            self.schedule_next(job, slot, next_start(job, slot));
+            return;
+        }
+        let (archive, unasked) = match self.coordinator(job).transpose() {
+            Ok(archive) => (archive, None),
+            Err(cause) if job.is_exclusive => {
+                return self.postpone(job, last_slot, &coordination_error(cause));
+            }
+            Err(cause) => (None, Some(cause)),
+        };
+        let (cluster, name) = (self.context.cluster.name.clone(), job.name.clone());
+        let mut run = JobRun { cluster, job: name, slot, attempt: 1 };
+        let mut attempts = self.attempts(&run, archive.as_ref());
+        if let Some((_, made)) = self.last_attempts.get(&*job.name).filter(|(of, _)| *of == slot) {
+            attempts.extend(made.clone());
+        }
+        let patience = claim_timeout(job, now);
+        match next_action(&attempts, &self.context.agent.id, now, patience) {
+            SlotAction::Finished => {
+                self.postponed.remove(&*job.name);
+                self.import_remote_records(&run, archive.as_ref());
+                self.schedule_next(job, slot, next_start(job, slot));
+            }
+            SlotAction::Wait(until) => {
+                self.import_remote_records(&run, archive.as_ref());
+                // The other agent may finish before its claim expires, and the next slot supersedes
+                // this one.
+                let soon = (patience / CLAIM_POLLS).clamp(POLL_INTERVAL, RESCHEDULE_INTERVAL);
+                let soon = SignedDuration::try_from(soon).unwrap_or(SignedDuration::ZERO);
+                let soon = now.checked_add(soon).unwrap_or(until);
+                match next_start(job, slot) {
+                    next if next <= now => self.schedule_next(job, slot, next),
+                    next => self.schedule_next(job, last_slot, until.min(soon).min(next)),
+                }
+            }
+            SlotAction::Run(attempt) => {
+                run.attempt = attempt;
+                if let Some(cause) = unasked {
+                    let text =
+                        format!("running the job without coordinating with other agents: {cause}");
+                    self.context.log(Level::Warning, Some(&job.name), text);
+                }
+                self.claim_and_run(job, &run, archive.as_ref(), last_slot);
+            }
+        }
+    }
+
+    fn claim_and_run(
+        &mut self,
+        job: &'a Job,
+        run: &JobRun,
+        archive: Option<&Archive>,
+        last_slot: Timestamp,
+    ) {
+        if let Some(why) = self.concurrent_run_blocker(job, run, archive) {
+            return self.postpone(job, last_slot, &why);
+        }
+        if !self.claim(job, run, archive) {
+            return;
+        }
+        // If two agents claimed different slots at the same time, at least one now sees the other's
+        // claim.
+        let made = match self.concurrent_run_blocker(job, run, archive) {
+            Some(why) => Some(self.withdraw_claim(run, why)),
+            None => {
+                self.postponed.remove(&*job.name);
+                self.run_job(job, run)
+            }
+        };
+        // The next check of the job decides whether to retry.
+        self.record_attempt(job, run.slot, made);
+    }
+
+    /// Returns why an exclusive job must wait: another agent is still running it for another slot,
+    /// or the claims cannot be read.
+    fn concurrent_run_blocker(
+        &self,
+        job: &Job,
+        run: &JobRun,
+        archive: Option<&Archive>,
+    ) -> Option<String> {
+        let store = archive.filter(|_| job.is_exclusive)?.store();
+        let now = now();
+        let patience =
+            SignedDuration::try_from(claim_timeout(job, now)).unwrap_or(SignedDuration::MAX);
+        let since = now.checked_sub(patience).unwrap_or(Timestamp::UNIX_EPOCH);
+        // Claims on earlier slots have expired.
+        let first = job.schedule.latest(Timestamp::UNIX_EPOCH, since).unwrap_or(since);
+        let me = &self.context.agent.id;
+        match records::find_unfinished(
+            store,
+            run,
+            me,
+            records::ClaimWindow { first_slot: first, since, now },
+        ) {
+            Ok(None) => None,
+            Ok(Some(Attempt { agent, claimed_at: claimed, .. })) => Some(format!(
+                "job postponed: agent {agent} has been running the same job since {claimed}"
+            )),
+            Err(cause) => Some(coordination_error(cause)),
+        }
+    }
+
+    /// Records a claimed run as interrupted, without running it.
+    fn withdraw_claim(&self, run: &JobRun, why: String) -> Record {
+        let now = now();
+        let record = Record::new(run, &self.context.agent, now, now, Outcome::Interrupted);
+        let record = Record { reason: Some(why), ..record };
+        record_sync::save_record(self.context, &record);
+        self.log_record(&record);
+        record
+    }
+
+    /// Postpones a job that must not run on two agents at once.
+    fn postpone(&mut self, job: &'a Job, last_slot: Timestamp, why: &str) {
+        if self.postponed.insert(&job.name) {
+            self.context.log(Level::Warning, Some(&job.name), why);
+        }
+        let again = job.schedule.period(now()).clamp(POLL_INTERVAL, RESCHEDULE_INTERVAL);
+        let again = SignedDuration::try_from(again).unwrap_or(SignedDuration::ZERO);
+        self.schedule_next(job, last_slot, now().checked_add(again).unwrap_or(Timestamp::MAX));
+    }
+
+    fn record_attempt(&mut self, job: &'a Job, slot: Timestamp, made: Option<Record>) {
+        // `capture` retries a failed base backup by itself.
+        let Some(record) = made.filter(|_| job.work != JobWork::Base) else {
+            return self.schedule_next(job, slot, next_start(job, slot));
+        };
+        let (_, attempts) = self
+            .last_attempts
+            .entry(&job.name)
+            .and_modify(|known| {
+                if known.0 != slot {
+                    *known = (slot, Attempts::new());
+                }
+            })
+            .or_insert_with(|| (slot, Attempts::new()));
+        let ended = Some((record.outcome, record.ended));
+        attempts.insert(
+            record.attempt,
+            Attempt { agent: record.agent, claimed_at: record.began, ended },
+        );
+    }
+
+    /// Opens the archive in which agents coordinate a job. Returns `None` if the job is not shared.
+    fn coordinator(&self, job: &Job) -> Option<Result<Archive, String>> {
+        let archives = &self.context.cluster.archives;
+        let archive = match job.coordination.as_ref()? {
+            Coordination::Archive(place) => archives.iter().find(|archive| archive.place == *place),
+            Coordination::Cluster => archives.first(),
+        };
+        archive.map(|archive| self.context.open_archive(archive))
+    }
+
+    fn attempts(&self, run: &JobRun, archive: Option<&Archive>) -> Attempts {
+        let mut attempts = records::attempts(&self.context.local_records, run).unwrap_or_default();
+        let theirs = archive.map(|archive| records::attempts(archive.store(), run));
+        for (number, theirs) in theirs.and_then(Result::ok).into_iter().flatten() {
+            let own = attempts.entry(number).or_insert_with(|| theirs.clone());
+            if own.ended.is_none() {
+                *own = theirs;
+            }
+        }
+        attempts
+    }
+
+    /// Tries to claim a run. If the storage is unreachable, the claim succeeds unless the job is
+    /// exclusive.
+    fn claim(&self, job: &Job, run: &JobRun, archive: Option<&Archive>) -> bool {
+        let now = now();
+        let unasked = !job.is_exclusive;
+        let claim = |store: &Store| run.claim(store, &self.context.agent, now).unwrap_or(unasked);
+        archive.is_none_or(|archive| claim(archive.store())) && claim(&self.context.local_records)
+    }
+
+    fn import_remote_records(&self, run: &JobRun, archive: Option<&Archive>) {
+        let Some(archive) = archive else { return };
+        for record in records::read_slot(archive.store(), run).unwrap_or_default() {
+            record_sync::import_record(self.context, record);
+        }
+    }
+
+    /// Runs a job, and stores its result on this host and in the archives.
+    fn run_job(&self, job: &Job, run: &JobRun) -> Option<Record> {
+        let started_at = now();
+        self.context.with_state(|state| {
+            state.jobs.entry(job.name.clone()).or_default().running_since = Some(started_at);
+        });
+        if job.lane == Lane::Base {
+            self.disable_reuse_after_loss();
+        }
+        let record = match &job.work {
+            JobWork::Commands(commands) => Some(self.run_commands(job, run, commands, started_at)),
+            JobWork::Base => self.run_base(run, started_at),
+        };
+        let Some(mut record) = record else {
+            self.context.with_state(|state| {
+                state.jobs.entry(job.name.clone()).or_default().running_since = None;
+            });
+            return None;
+        };
+        let certificates = record.take_certificates();
+        record_sync::save_record(self.context, &record);
+        self.log_record(&record);
+        self.context.with_state(|state| {
+            let state = state.jobs.entry(job.name.clone()).or_default();
+            state.certificates = certificates.unwrap_or(std::mem::take(&mut state.certificates));
+            state.apply_record(record.clone(), true);
+        });
+        Some(record)
+    }
+
+    /// A base backup depends on the objects that it shares with older ones. If an archive has lost
+    /// data since this host's last base backup there, the next one is written in full.
+    fn disable_reuse_after_loss(&self) {
+        for archive in &self.context.cluster.archives {
+            let Some(at) = self.context.with_state(|state| state.data_loss_since(archive)) else {
+                continue;
+            };
+            let Ok(opened) = self.context.open_archive(archive) else { continue };
+            let place = &archive.place;
+            match opened.remove_digest_tables(&self.context.spool, at.into()) {
+                Ok(false) => {}
+                Ok(true) => {
+                    let text = format!(
+                        "archive {place} has missing or corrupt objects, so its next base backup \
+                         will be written in full"
+                    );
+                    self.context.log(Level::Info, None, text);
+                }
+                Err(error) => {
+                    let text = format!(
+                        "the next base backup in {place} may depend on missing or corrupt objects \
+                         ({error}); to write a full backup, run `rekindle save --full {place}`"
+                    );
+                    self.context.log(Level::Warning, None, text);
+                }
+            }
+        }
+    }
+
+    fn log_record(&self, record: &Record) {
+        let took = record.ended.duration_since(record.began);
+        let made = record.summary().map(|made| format!(", {made}")).unwrap_or_default();
+        let why = record.reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        let took = took.as_secs_f64();
+        let outcome = match record.outcome {
+            Outcome::Done => "job succeeded",
+            Outcome::Failed => "job failed",
+            Outcome::Refused => "job was refused",
+            Outcome::Away => "job failed temporarily",
+            Outcome::Interrupted => "job was interrupted",
+        };
+        let text = format!("{outcome} after {took:.1} s{made}{why}");
+        let level = match record.outcome {
+            Outcome::Done | Outcome::Interrupted => Level::Info,
+            _ => Level::Warning,
+        };
+        self.context.log(level, Some(&record.job), text);
+    }
+
+    fn run_commands(
+        &self,
+        job: &Job,
+        run: &JobRun,
+        commands: &[Vec<String>],
+        started_at: Timestamp,
+    ) -> Record {
+        let new = |outcome| Record::new(run, &self.context.agent, started_at, now(), outcome);
+        let typed = |words: &[String]| {
+            [&["rekindle".to_owned()][..], words, &self.context.program.extra_args].concat()
+        };
+        let mut output: Option<Value> = None;
+        let mut ran = Vec::new();
+        if let Some(why) = self.context.with_state(|state| state.prune_blocker(job, now())) {
+            let command = commands.first().map(|words| typed(words)).unwrap_or_default();
+            return Record { command, reason: Some(why), ..new(Outcome::Refused) };
+        }
+        for words in commands {
+            ran = typed(words);
+            let (context, name) = (Arc::clone(self.context), job.name.clone());
+            let hear = move |message| context.relay(Some(&name), message);
+            let ended = match self.context.program.run(words, &self.context.stop, JOB_TIMEOUT, hear)
+            {
+                Ok(ended) => ended,
+                Err(error) => {
+                    let reason = Some(format!("cannot start the job's command: {error}"));
+                    return Record { command: ran, reason, output, ..new(Outcome::Failed) };
+                }
+            };
+            add_output(&mut output, serde_json::from_str(ended.stdout.trim()).ok());
+            let outcome = match (self.context.stop.is_set(), ended.timed_out) {
+                (_, true) => Outcome::Failed,
+                (true, _) if ended.code != Some(0) => Outcome::Interrupted,
+                _ => Outcome::from_exit_code(ended.code),
+            };
+            if outcome != Outcome::Done {
+                let too_long =
+                    || format!("the job timed out after {} h", JOB_TIMEOUT.as_secs() / 3600);
+                let code = || match ended.code {
+                    Some(code) => format!("the job's command exited with code {code}"),
+                    None => "the job's command was killed by a signal".to_owned(),
+                };
+                let reason = ended.failure.filter(|_| !ended.timed_out).map(|it| it.reason());
+                let reason = reason.or_else(|| ended.timed_out.then(too_long)).unwrap_or_else(code);
+                return Record { command: ran, reason: Some(reason), output, ..new(outcome) };
+            }
+        }
+        Record { command: ran, output, ..new(Outcome::Done) }
+    }
+
+    /// The archives that this host writes to.
+    fn written_archives(&self) -> Vec<String> {
+        self.context.with_state(|state| {
+            let writes = |(place, it): (&String, &crate::state::ArchiveState)| {
+                let is_known = !it.status.archive.is_empty();
+                (is_known && !it.status.stands_by).then(|| place.clone())
+            };
+            state.archives.iter().filter_map(writes).collect()
+        })
+    }
+
+    /// The archives that are currently not writable, with the reason.
+    fn unreachable_archives(&self) -> BTreeMap<String, String> {
+        self.context.with_state(|state| {
+            let failing =
+                state.archives.iter().filter_map(|(place, it)| Some((place, it.failure.as_ref()?)));
+            failing.map(|(place, (_, why))| (place.clone(), why.clone())).collect()
+        })
+    }
+
+    fn writes_any(&self) -> bool {
+        !self.written_archives().is_empty()
+    }
+
+    /// Takes a base backup in each archive that this host writes to. Returns `None` if there is no
+    /// such archive.
+    fn run_base(&self, run: &JobRun, started_at: Timestamp) -> Option<Record> {
+        let told = self.context.capture.request_base();
+        let patience = Instant::now() + RECONNECT_TIMEOUT;
+        let mut missing = self.written_archives();
+        while missing.is_empty() && Instant::now() < patience && !self.context.stop.is_set() {
+            self.context.stop.wait(POLL_INTERVAL);
+            missing = self.written_archives();
+        }
+        if missing.is_empty() {
+            return None;
+        }
+        let until = Instant::now() + BASE_TIMEOUT;
+        let (mut made, mut faults) = (Vec::new(), Vec::new());
+        while !missing.is_empty() && Instant::now() < until && !self.context.stop.is_set() {
+            match told.recv_timeout(POLL_INTERVAL) {
+                Ok(CaptureLine::Base { archive, revision, new_bytes, text, .. }) => {
+                    missing.retain(|place| *place != archive);
+                    match revision {
+                        Some(revision) => made.push(json!({
+                            "archive": archive, "revision": revision, "newBytes": new_bytes,
+                        })),
+                        None => faults.push(text),
+                    }
+                }
+                Ok(_) | Err(RecvTimeoutError::Timeout) => {
+                    let (still, away) = (self.written_archives(), self.unreachable_archives());
+                    missing.retain(|place| still.contains(place));
+                    if Instant::now() < patience {
+                        continue;
+                    }
+                    // `capture` takes the base backup by itself once the archive is writable again.
+                    missing.retain(|place| match away.get(place) {
+                        Some(why) => {
+                            faults.push(why.clone());
+                            false
+                        }
+                        None => true,
+                    });
+                }
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        faults.extend(
+            missing.iter().map(|place| format!("timed out waiting for a base backup in {place}")),
+        );
+        if made.is_empty() && faults.is_empty() {
+            faults.push(
+                "another host has taken over writing to the archives; request the backup on that \
+                 host"
+                    .to_owned(),
+            );
+        }
+        let outcome = match (self.context.stop.is_set() && !missing.is_empty(), faults.is_empty()) {
+            (true, _) => Outcome::Interrupted,
+            (false, true) => Outcome::Done,
+            (false, false) => Outcome::Away,
+        };
+        let revision = made.iter().filter_map(|it| it["revision"].as_i64()).max();
+        let bytes: u64 = made.iter().filter_map(|it| it["newBytes"].as_u64()).sum();
+        let output = json!({ "revision": revision, "newBytes": bytes, "bases": made });
+        let record = Record::new(run, &self.context.agent, started_at, now(), outcome);
+        let reason = (!faults.is_empty()).then(|| faults.join("; "));
+        Some(Record { reason, output: Some(output), ..record })
+    }
+
+    /// Runs a job that was requested on demand, regardless of the schedule.
+    fn serve_request(&mut self, lane: Lane) {
+        let jobs = self.context.jobs.iter();
+        let named = |name: &str| self.context.jobs.iter().find(|job| job.name == *name);
+        // A request for a job that no longer exists gets an empty answer.
+        let lane_of = |request: &JobRequest| {
+            request.job.as_deref().and_then(named).map_or(Lane::Base, |job| job.lane)
+        };
+        let found = self.context.requests.oldest_matching(|request| lane_of(request) == lane);
+        let Some((path, request)) = found else { return };
+        let is_backup = |job: &&Job| job.lane == Lane::Base;
+        let mut wanted: Vec<_> = match &request.job {
+            Some(name) => named(name).filter(|job| !job.is_exclusive).into_iter().collect(),
+            None => jobs.clone().filter(is_backup).collect(),
+        };
+        if wanted.is_empty() && request.job.is_none() {
+            wanted = jobs.filter(|job| job.lane == Lane::Snapshot).collect();
+        }
+        let mut done = Vec::new();
+        for job in wanted {
+            let (cluster, name) = (self.context.cluster.name.clone(), job.name.clone());
+            let run = JobRun { cluster, job: name, slot: request.asked, attempt: 1 };
+            let made = self.run_job(job, &run);
+            done.push(made.unwrap_or_else(|| {
+                // The same request can succeed on the host that writes to the archives.
+                let why = self.context.with_state(|state| {
+                    let words: Vec<_> =
+                        state.archives.values().map(|it| it.last_message.clone()).collect();
+                    words.into_iter().filter(|it| !it.is_empty()).collect::<Vec<_>>().join("; ")
+                });
+                let record = Record::new(&run, &self.context.agent, now(), now(), Outcome::Away);
+                let why = if why.is_empty() {
+                    "no archive has been reachable so far".to_owned()
+                } else {
+                    why
+                };
+                Record {
+                    reason: Some(format!("this host is not writing to any archive: {why}")),
+                    ..record
+                }
+            }));
+        }
+        RequestQueue::reply(&path, &done);
+    }
+}
+
+/// Merges the JSON output of a job's commands. The output of later commands goes into the `also`
+/// array of the first.
+fn add_output(output: &mut Option<Value>, printed: Option<Value>) {
+    match (output, printed) {
+        (output @ None, printed) => *output = printed,
+        (Some(Value::Object(first)), Some(printed)) => {
+            if let Value::Array(also) = first.entry("also").or_insert_with(|| json!([])) {
+                also.push(printed);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Time for which a claim without a result is honoured. For an exclusive job, this is the job
+/// timeout.
+fn claim_timeout(job: &Job, now: Timestamp) -> Duration {
+    if job.is_exclusive {
+        return JOB_TIMEOUT;
+    }
+    let patience = job.schedule.period(now).saturating_mul(CLAIM_TIMEOUT_PERIODS);
+    patience.clamp(CLAIM_TIMEOUT_MIN, JOB_TIMEOUT)
+}
+
+fn coordination_error(cause: impl std::fmt::Display) -> String {
+    format!("job postponed: cannot coordinate with other agents: {cause}")
+}
+
+/// Start time of the slot after `over`.
+fn next_start(job: &Job, last_slot: Timestamp) -> Timestamp {
+    let slot = job.schedule.next(last_slot);
+    slot.map_or(Timestamp::MAX, |slot| job.start_time(slot))
+}

@@ -1,0 +1,674 @@
+//! The agent's main loop. Each cluster has a `capture` process and three job threads. The main
+//! thread supervises them, handles signals and raises alerts.
+
+mod capture;
+mod health;
+mod inventory;
+mod job_worker;
+mod record_sync;
+mod requests;
+mod respawn;
+mod unattended;
+
+pub use requests::{JobRequest, Pause, pause, resume};
+
+use crate::jobs::{Job, Lane, jobs_of, records};
+use crate::monitor::alerts::{Alarm, AlertKey, firing_alerts};
+use crate::monitor::notify::Notifier;
+use crate::state::health::Health;
+use crate::state::{AgentState, CaptureState, ClusterState, JobState};
+use capture::CaptureControl;
+use jiff::{SignedDuration, Timestamp};
+use rekindle_archive::{Archive, Store};
+use rekindle_config::{Cluster, Config};
+use rekindle_os::child::{Program, StopSignal};
+use rekindle_protocol::diagnostics::{LogLevel, LogMessage};
+use std::collections::BTreeMap;
+use std::fs::{DirBuilder, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// Interval of the main loop.
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before a thread's work is restarted after a panic.
+const PANIC_RESTART_DELAY: Duration = Duration::from_secs(30);
+
+/// An error that prevents the agent from starting.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// An operation in the local state directory failed.
+    #[error("{doing} {path}: {cause}")]
+    State {
+        /// The operation that failed.
+        doing: &'static str,
+        /// The affected path.
+        path: String,
+        /// The underlying error.
+        cause: io::Error,
+    },
+    /// Another agent holds the state directory. Two agents would run every job twice.
+    #[error("state directory {path} is in use by another agent")]
+    StateLocked {
+        /// The state directory.
+        path: String,
+    },
+    /// The local store of job runs cannot be opened.
+    #[error(transparent)]
+    Records(#[from] rekindle_archive::StoreError),
+    /// A thread cannot be started.
+    #[error("cannot start a thread: {0}")]
+    Threads(#[from] io::Error),
+    /// The configuration is invalid.
+    #[error("{0}")]
+    Configuration(String),
+}
+
+/// One message of the agent log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogLine {
+    /// The message's severity.
+    pub level: Level,
+    /// The cluster that the message is about, if any.
+    pub cluster: Option<String>,
+    /// The job that the message is about, if any.
+    pub job: Option<String>,
+    /// The message text.
+    pub text: String,
+}
+
+/// Severity of a log message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Level {
+    /// Normal operation.
+    Info,
+    /// A problem that is retried or worked around.
+    Warning,
+    /// An alert started firing.
+    Alert,
+}
+
+/// Receives log messages.
+pub type Log = Arc<dyn Fn(LogLine) + Send + Sync>;
+
+/// Opens a configured archive, given the cluster's staging directory. Fails if the archive is
+/// missing, or if its keys differ from those that this host has pinned.
+pub type OpenArchive =
+    Arc<dyn Fn(&rekindle_config::Archive, &Path) -> Result<Archive, String> + Send + Sync>;
+
+/// The dependencies with which an agent is started.
+pub struct AgentOptions {
+    /// Loads the configuration, and returns it with its source text.
+    pub load_config: Box<dyn Fn() -> Result<(Config, String), String>>,
+    /// Opens the archives in which job runs are stored.
+    pub open_archive: OpenArchive,
+    /// Path of the `rekindle` executable.
+    pub program: PathBuf,
+    /// Host name, for display.
+    pub host: String,
+    /// Destination of log messages.
+    pub log: Log,
+}
+
+/// Flags that signal handlers set to control the agent.
+#[derive(Clone, Copy, Debug)]
+pub struct AgentSignals<'a> {
+    /// Requests shutdown.
+    pub stop: &'a AtomicBool,
+    /// Requests a reload of the configuration.
+    pub reload: &'a AtomicBool,
+}
+
+/// The status board, shared between threads.
+#[derive(Clone, Debug)]
+pub struct SharedState(Arc<Mutex<AgentState>>);
+
+impl SharedState {
+    /// Wraps a board for sharing.
+    #[must_use]
+    pub fn new(board: AgentState) -> Self {
+        Self(Arc::new(Mutex::new(board)))
+    }
+
+    /// Locks the board.
+    pub fn lock(&self) -> MutexGuard<'_, AgentState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs `look` on a cluster's state, which is created if it is missing.
+    fn with_cluster<T>(&self, cluster: &str, access: impl FnOnce(&mut ClusterState) -> T) -> T {
+        access(self.lock().clusters.entry(cluster.to_owned()).or_default())
+    }
+}
+
+/// The context that the threads of one cluster share.
+struct ClusterContext {
+    cluster: Cluster,
+    jobs: Vec<Job>,
+    program: Program,
+    agent: records::AgentIdentity,
+    /// Job runs of this agent, stored locally.
+    local_records: Store,
+    /// Local copies of other agents' job runs. Used only for display, never for scheduling.
+    remote_records: Store,
+    /// Job runs of this agent that are not in the archives yet.
+    pending_records: record_sync::PendingRecords,
+    unreachable: record_sync::UnreachableArchives,
+    history_retention: record_sync::HistoryRetention,
+    open_archive: OpenArchive,
+    spool: PathBuf,
+    /// The cluster's state directory on this host.
+    directory: PathBuf,
+    shared: SharedState,
+    stop: StopSignal,
+    log: Log,
+    capture: Arc<CaptureControl>,
+    requests: requests::RequestQueue,
+}
+
+impl ClusterContext {
+    fn log(&self, level: Level, job: Option<&str>, text: impl Into<String>) {
+        let (cluster, job) = (Some(self.cluster.name.clone()), job.map(str::to_owned));
+        (self.log)(LogLine { level, cluster, job, text: text.into() });
+    }
+
+    /// Logs a message of a child process. Errors become warnings, because only the agent raises
+    /// alerts.
+    fn relay(&self, job: Option<&str>, LogMessage { level, message }: LogMessage) {
+        let cluster = self.cluster.name.as_str();
+        match level {
+            LogLevel::Error | LogLevel::Warn => self.log(Level::Warning, job, message),
+            LogLevel::Info => self.log(Level::Info, job, message),
+            LogLevel::Debug => tracing::debug!(cluster, job, "{message}"),
+            LogLevel::Trace => tracing::trace!(cluster, job, "{message}"),
+        }
+    }
+
+    /// Opens an archive. After an attempt that hung, further attempts fail immediately for a while.
+    fn open_archive(&self, archive: &rekindle_config::Archive) -> Result<Archive, String> {
+        if let Some(why) = self.unreachable.skip_reason(&archive.place, Instant::now()) {
+            return Err(why);
+        }
+        let began = Instant::now();
+        let opened = (self.open_archive)(archive, &self.spool);
+        if let Err(why) = &opened {
+            self.unreachable.add(&archive.place, why, began.elapsed(), Instant::now());
+        }
+        opened
+    }
+
+    fn with_state<T>(&self, access: impl FnOnce(&mut ClusterState) -> T) -> T {
+        self.shared.with_cluster(&self.cluster.name, access)
+    }
+}
+
+/// A cluster and its running threads.
+struct SupervisedCluster {
+    cluster: Cluster,
+    stop: StopSignal,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl SupervisedCluster {
+    fn is_finished(&self) -> bool {
+        self.threads.iter().all(JoinHandle::is_finished)
+    }
+}
+
+/// A running agent.
+pub struct Supervisor {
+    options: AgentOptions,
+    config: Config,
+    identity: records::AgentIdentity,
+    shared: SharedState,
+    clusters: Vec<SupervisedCluster>,
+    /// Clusters whose threads are stopping. A cluster is restarted only after they have exited.
+    stopping: Vec<SupervisedCluster>,
+    notifier: Notifier,
+    history_retention: record_sync::HistoryRetention,
+    firing: BTreeMap<AlertKey, Alarm>,
+    _lock: File,
+}
+
+impl Supervisor {
+    /// Loads the configuration and starts the threads of its clusters.
+    ///
+    /// # Errors
+    /// See [`Error`]. Failures of a cluster or its storage are not returned: they are logged and
+    /// retried.
+    pub fn start(agent: AgentOptions) -> Result<Self, Error> {
+        let (config, text) = (agent.load_config)().map_err(Error::Configuration)?;
+        make_directory(&config.state)?;
+        let lock = lock(&config.state)?;
+        save_config(&config, &text)?;
+        let id = load_agent_id(&config.state)?;
+        let who = records::AgentIdentity { id, host: agent.host.clone() };
+        let shared = SharedState::new(AgentState::new(records::now()));
+        shared.lock().http = Arc::new(config.http.clone());
+        let notifier = Notifier::start(&config, Arc::clone(&agent.log))?;
+        let keep_records = record_sync::HistoryRetention::new(config.keep_records.0);
+        let mut guard = Self {
+            options: agent,
+            config,
+            identity: who,
+            shared,
+            clusters: Vec::new(),
+            stopping: Vec::new(),
+            notifier,
+            history_retention: keep_records,
+            firing: BTreeMap::new(),
+            _lock: lock,
+        };
+        guard.start_missing_clusters();
+        Ok(guard)
+    }
+
+    /// The agent's status board.
+    #[must_use]
+    pub fn shared(&self) -> SharedState {
+        self.shared.clone()
+    }
+
+    /// Runs until `signals.stop` is set. Calls `tick` every second with the firing alerts, which
+    /// shows that the main loop is alive.
+    ///
+    /// Failures are logged and retried.
+    pub fn run(mut self, signals: AgentSignals<'_>, mut tick: impl FnMut(&[Alarm])) {
+        while !signals.stop.load(Ordering::Relaxed) {
+            if signals.reload.swap(false, Ordering::Relaxed) {
+                self.reload();
+            }
+            self.stopping.retain(|ending| !ending.is_finished());
+            self.start_missing_clusters();
+            self.refresh_pauses();
+            let now = records::now();
+            // A removed cluster may have written to the board while it was stopping.
+            let is_guarded = |name: &String| self.config.cluster(Some(name)).is_some();
+            self.shared.lock().clusters.retain(|name, _| is_guarded(name));
+            let mut found = firing_alerts(&self.shared.lock(), &self.config, now);
+            found.retain(|alarm| !alarm.muted || self.firing.contains_key(&alarm.key()));
+            self.report_alerts(&found, now);
+            tick(&found);
+            self.shared.lock().alerts = found;
+            std::thread::park_timeout(TICK_INTERVAL);
+        }
+        self.shutdown();
+    }
+
+    fn log(&self, level: Level, text: impl Into<String>) {
+        (self.options.log)(LogLine { level, cluster: None, job: None, text: text.into() });
+    }
+
+    /// Starts each configured cluster that is neither running nor still stopping.
+    fn start_missing_clusters(&mut self) {
+        for cluster in &self.config.clusters {
+            let is_it = |it: &SupervisedCluster| it.cluster.name == cluster.name;
+            if self.clusters.iter().any(is_it) || self.stopping.iter().any(is_it) {
+                continue;
+            }
+            let (cluster, stop, threads) = (cluster.clone(), StopSignal::default(), Vec::new());
+            let mut supervised = SupervisedCluster { cluster, stop, threads };
+            match self.start_cluster(&mut supervised) {
+                Ok(()) => self.clusters.push(supervised),
+                Err(message) => {
+                    // A failure to start one cluster must not affect the others.
+                    let (since, message) = (records::now(), message.to_string());
+                    self.shared.with_cluster(&supervised.cluster.name, |state| {
+                        state.start_error.get_or_insert((since, String::new())).1 = message;
+                    });
+                    supervised.stop.set();
+                    self.stopping.push(supervised);
+                }
+            }
+        }
+    }
+
+    /// Starts the threads of a cluster. After a failure, some of them may be running.
+    fn start_cluster(&self, supervised: &mut SupervisedCluster) -> Result<(), Error> {
+        let SupervisedCluster { cluster, stop, threads } = supervised;
+        let directory = self.config.state_dir_of(cluster);
+        make_directory(&directory)?;
+        let heard = directory.join(records::REMOTE_RECORDS_DIR);
+        make_directory(&heard)?;
+        let mut jobs = jobs_of(cluster).map_err(Error::Configuration)?;
+        for job in &mut jobs {
+            // Spreads the start times of hosts that have the same configuration.
+            job.jitter_seed = format!("{}/{}", self.identity.id, job.jitter_seed);
+        }
+        let also = [
+            "--config".to_owned(),
+            saved_config_path(&self.config.state).display().to_string(),
+            "--config-cluster".to_owned(),
+            cluster.name.clone(),
+            "--write-out=json".to_owned(),
+        ];
+        let context = ClusterContext {
+            jobs,
+            program: Program { path: self.options.program.clone(), extra_args: also.into() },
+            agent: self.identity.clone(),
+            local_records: Store::directory(&directory)?,
+            remote_records: Store::directory(&heard)?,
+            pending_records: record_sync::PendingRecords::default(),
+            unreachable: record_sync::UnreachableArchives::default(),
+            history_retention: self.history_retention.clone(),
+            open_archive: Arc::clone(&self.options.open_archive),
+            spool: self.config.spool_dir_of(cluster),
+            shared: self.shared.clone(),
+            stop: stop.clone(),
+            log: Arc::clone(&self.options.log),
+            capture: Arc::default(),
+            requests: requests::RequestQueue::new(&directory),
+            directory,
+            cluster: cluster.clone(),
+        };
+        let paused = self.pause_reason(cluster, records::now());
+        let begun = ClusterState { paused, ..initial_state(&context) };
+        context.with_state(|state| *state = begun.carry_over_from(state));
+        let context = Arc::new(context);
+        if cluster.has_capture() {
+            threads.push(thread("capture", &context, capture::run)?);
+        }
+        if !cluster.archives.is_empty() {
+            threads.push(thread("listing", &context, inventory::run)?);
+        }
+        if cluster.check.enabled {
+            threads.push(thread("health-check", &context, health::run)?);
+        }
+        if cluster.unattended.is_some() {
+            threads.push(thread("auto-recovery", &context, unattended::run)?);
+        }
+        for lane in [Lane::Base, Lane::Snapshot, Lane::Maintenance] {
+            threads.push(thread("jobs", &context, move |context| job_worker::run(context, lane))?);
+        }
+        Ok(())
+    }
+
+    /// Applies a changed configuration. If that fails, logs the reason and keeps the current one.
+    fn reload(&mut self) {
+        let message = match self.load_changed_config() {
+            Err(message) => {
+                self.log(Level::Warning, &*message);
+                // Stops the notifiers that were started for the rejected configuration.
+                let _ = self.notifier.configure(&self.config);
+                Some((records::now(), message))
+            }
+            Ok(config) => {
+                self.apply_config(config);
+                None
+            }
+        };
+        self.shared.lock().config_error = message;
+    }
+
+    /// Loads the new configuration, and performs every step of a reload that can fail.
+    fn load_changed_config(&mut self) -> Result<Config, String> {
+        let (config, text) = (self.options.load_config)().map_err(|message| {
+            format!("cannot reload the configuration, because it is invalid: {message}")
+        })?;
+        if config.state != self.config.state || config.listen != self.config.listen {
+            self.log(
+                Level::Warning,
+                "changes to stateDir and listen take effect only after the agent is restarted",
+            );
+        }
+        if config.http.tls != self.config.http.tls {
+            self.log(
+                Level::Warning,
+                "changes to http.tls take effect only after the agent is restarted",
+            );
+        }
+        let config = Config { state: self.config.state.clone(), ..config };
+        self.notifier.configure(&config).map_err(|message| {
+            format!("cannot start the threads that send alert notifications: {message}")
+        })?;
+        save_config(&config, &text).map_err(|message| {
+            format!("cannot save a copy of the reloaded configuration: {message}")
+        })?;
+        Ok(config)
+    }
+
+    fn apply_config(&mut self, config: Config) {
+        let (stay, go): (Vec<_>, Vec<_>) = std::mem::take(&mut self.clusters)
+            .into_iter()
+            .partition(|supervised| config.clusters.contains(&supervised.cluster));
+        self.clusters = stay;
+        for supervised in go {
+            supervised.stop.set();
+            let is_kept = config.clusters.iter().any(|it| it.name == supervised.cluster.name);
+            if !is_kept {
+                self.shared.lock().clusters.remove(&supervised.cluster.name);
+            }
+            self.log(
+                Level::Info,
+                format!(
+                    "the configuration of cluster {} changed; stopping its \
+                                           tasks to apply the change",
+                    supervised.cluster.name
+                ),
+            );
+            self.stopping.push(supervised);
+        }
+        // The retention of job runs also applies to clusters that are not restarted.
+        self.history_retention.set(config.keep_records.0);
+        self.shared.lock().http = Arc::new(config.http.clone());
+        self.config = config;
+        self.log(Level::Info, "reloaded the configuration");
+    }
+
+    /// The reason why a cluster is paused, or `None` if it is not paused.
+    fn pause_reason(&self, cluster: &Cluster, now: Timestamp) -> Option<String> {
+        let told = || {
+            let own = Pause::read(&self.config.state_dir_of(cluster), now);
+            own.or_else(|| Pause::read(&self.config.state, now)).map(|pause| pause.to_string())
+        };
+        cluster.paused.clone().or_else(told)
+    }
+
+    fn refresh_pauses(&self) {
+        let now = records::now();
+        for cluster in &self.config.clusters {
+            let paused = self.pause_reason(cluster, now);
+            self.shared.with_cluster(&cluster.name, |state| {
+                if state.paused.is_some() && paused.is_none() {
+                    state.resumed_at = Some(now);
+                }
+                state.paused = paused;
+            });
+        }
+    }
+
+    /// Logs and sends the alerts that started firing or were resolved.
+    fn report_alerts(&mut self, found: &[Alarm], now: Timestamp) {
+        let found: BTreeMap<_, _> =
+            found.iter().map(|alarm| (alarm.key(), alarm.clone())).collect();
+        for (key, alarm) in &found {
+            if !self.firing.contains_key(key) {
+                let Alarm { name, subject, summary, remedy, .. } = alarm;
+                let subject =
+                    if subject.is_empty() { String::new() } else { format!(" {subject}") };
+                let text = format!("{name}{subject}: {summary}. What to do: {remedy}");
+                let cluster = Some(alarm.cluster.clone()).filter(|name| !name.is_empty());
+                (self.options.log)(LogLine { level: Level::Alert, cluster, job: None, text });
+            }
+        }
+        for (key, alarm) in &self.firing {
+            if !found.contains_key(key) {
+                let text = format!("alert resolved: {} {}", alarm.name, alarm.subject);
+                let cluster = Some(alarm.cluster.clone()).filter(|name| !name.is_empty());
+                (self.options.log)(LogLine { level: Level::Info, cluster, job: None, text });
+            }
+        }
+        self.notifier.notify(&found.values().cloned().collect::<Vec<_>>(), now);
+        self.firing = found;
+    }
+
+    /// Stops all clusters and waits for their threads.
+    fn shutdown(&mut self) {
+        let all: Vec<_> = self.clusters.drain(..).chain(self.stopping.drain(..)).collect();
+        all.iter().for_each(|supervised| supervised.stop.set());
+        for supervised in all {
+            for thread in supervised.threads {
+                let _ = thread.join();
+            }
+        }
+    }
+}
+
+/// The initial state of a cluster, rebuilt from the stored job runs.
+fn initial_state(context: &ClusterContext) -> ClusterState {
+    let now = records::now();
+    let cluster = &context.cluster;
+    // No time limit: each job's last run is kept beyond the retention period.
+    let records =
+        records::latest_per_job(&context.local_records, &cluster.name, Timestamp::UNIX_EPOCH);
+    let records = records.unwrap_or_default();
+    let mut jobs: BTreeMap<_, _> = context
+        .jobs
+        .iter()
+        .map(|job| {
+            let period = job.schedule.period(now);
+            let schedule = Some(job.schedule.clone());
+            (
+                job.name.clone(),
+                JobState {
+                    period,
+                    schedule,
+                    jitter: job.jitter,
+                    since: Some(now),
+                    ..JobState::default()
+                },
+            )
+        })
+        .collect();
+    for record in records {
+        if let Some(job) = jobs.get_mut(&record.job) {
+            job.slot = job.slot.max(Some(record.slot));
+            job.apply_record(record.not_later_than(now), false);
+        }
+    }
+    for drill in recent_drills(context, now) {
+        if let Some(job) = jobs.get_mut(&drill.job) {
+            job.record_outcome(&drill);
+        }
+    }
+    ClusterState {
+        cluster: Some(Arc::new(cluster.clone())),
+        health: Health::default(),
+        paused: None,
+        resumed_at: None,
+        capture: cluster.has_capture().then(|| CaptureState::new(now)),
+        archives: cluster
+            .archives
+            .iter()
+            .filter(|_| cluster.has_capture())
+            .map(|archive| (archive.place.clone(), crate::state::ArchiveState::default()))
+            .collect(),
+        listings: BTreeMap::new(),
+        risks: Vec::new(),
+        start_error: None,
+        auto_recovery: None,
+        jobs,
+    }
+}
+
+/// The drills of the last month, which the restore point timeline shows.
+fn recent_drills(context: &ClusterContext, now: Timestamp) -> Vec<records::Record> {
+    let month = SignedDuration::from_hours(31 * 24);
+    let wanted = records::RecordFilter {
+        job: Some("drill-".to_owned()),
+        outcome: None,
+        from: now.checked_sub(month).unwrap_or(Timestamp::UNIX_EPOCH),
+        to: now,
+        limit: 500,
+    };
+    let found = records::query_merged(&context.directory, &context.cluster.name, &wanted);
+    found.map(|(drills, _)| drills).unwrap_or_default()
+}
+
+/// Starts a thread for a cluster. If `work` panics, the panic is logged and `work` is restarted.
+fn thread(
+    name: &'static str,
+    context: &Arc<ClusterContext>,
+    work: impl Fn(&Arc<ClusterContext>) + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    let context = Arc::clone(context);
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        loop {
+            if rekindle_os::panics::catch(|| work(&context)).is_ok() {
+                return;
+            }
+            context.log(
+                Level::Warning,
+                None,
+                format!("internal error: the {name} thread panicked and will be restarted"),
+            );
+            if context.stop.wait(PANIC_RESTART_DELAY) {
+                return;
+            }
+        }
+    })
+}
+
+fn state_error<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + 'a {
+    move |cause| Error::State { doing, path: path.display().to_string(), cause }
+}
+
+/// Path of the agent's copy of its active configuration. Child commands use the copy, so later
+/// changes to the original file do not affect them.
+#[must_use]
+pub fn saved_config_path(state: &Path) -> PathBuf {
+    state.join("config.yaml")
+}
+
+fn save_config(config: &Config, text: &str) -> Result<(), Error> {
+    let path = saved_config_path(&config.state);
+    // Skipping an identical write lets the agent start on a full disk.
+    if std::fs::read(&path).is_ok_and(|before| before == text.as_bytes()) {
+        return Ok(());
+    }
+    let part = path.with_extension("part");
+    let mut options = OpenOptions::new();
+    let file = options.write(true).create(true).truncate(true).mode(0o600).open(&part);
+    let mut file = file.map_err(state_error("opening", &part))?;
+    file.write_all(text.as_bytes()).map_err(state_error("writing", &part))?;
+    std::fs::rename(&part, &path).map_err(state_error("writing", &path))
+}
+
+fn make_directory(path: &Path) -> Result<(), Error> {
+    let mut builder = DirBuilder::new();
+    builder.recursive(true).mode(0o700).create(path).map_err(state_error("creating", path))
+}
+
+fn lock(state: &Path) -> Result<File, Error> {
+    let path = state.join("agent.lock");
+    let mut options = OpenOptions::new();
+    let file = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
+    let file = file.map_err(state_error("opening", &path))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(_) => Err(Error::StateLocked { path: state.display().to_string() }),
+    }
+}
+
+/// Reads the agent ID from the state directory, or creates a new one.
+fn load_agent_id(state: &Path) -> Result<String, Error> {
+    let path = state.join("agent.id");
+    if let Ok(text) = std::fs::read_to_string(&path)
+        && text.trim().len() == 16
+        && text.trim().bytes().all(|byte| byte.is_ascii_hexdigit())
+    {
+        return Ok(text.trim().to_owned());
+    }
+    let mut bytes = [0; 8];
+    getrandom::fill(&mut bytes).map_err(|error| {
+        state_error("generating a random agent ID for", &path)(io::Error::other(error.to_string()))
+    })?;
+    let id = format!("{:016x}", u64::from_le_bytes(bytes));
+    std::fs::write(&path, format!("{id}\n")).map_err(state_error("writing", &path))?;
+    Ok(id)
+}

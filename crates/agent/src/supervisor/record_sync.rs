@@ -1,0 +1,279 @@
+//! Maintains the job history. A job run is saved on this host immediately, and in each archive as
+//! soon as the archive is reachable.
+
+use super::{ClusterContext, Level};
+use crate::jobs::records::{self, Record, now};
+use jiff::{SignedDuration, Timestamp};
+use rekindle_config::risks::{HostInfo, find_risks, other_recipients};
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+/// Interval between retries of job runs that an archive has not received.
+const DELIVERY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
+/// Interval between full synchronizations and cleanups of the job history.
+const SYNC_INTERVAL: SignedDuration = SignedDuration::from_hours(6);
+/// How far back a synchronization searches for undelivered job runs and for runs of other agents.
+const SYNC_LOOKBACK: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// Tolerated clock skew. Job runs of other hosts that are dated further in the future are ignored.
+const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_hours(1);
+/// Maximum time for which an unresponsive archive is skipped.
+const SKIP_DURATION_MAX: Duration = Duration::from_secs(600);
+
+/// For each archive URL, the earliest slot whose job runs the archive may not have.
+#[derive(Debug, Default)]
+pub(super) struct PendingRecords(Mutex<BTreeMap<String, Timestamp>>);
+
+impl PendingRecords {
+    fn all(&self) -> BTreeMap<String, Timestamp> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn add(&self, place: &str, slot: Timestamp) {
+        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let first = pending.entry(place.to_owned()).or_insert(slot);
+        *first = slot.min(*first);
+    }
+
+    /// Marks the job runs from `slot` onwards as delivered, unless an earlier slot was added in the
+    /// meantime.
+    fn remove(&self, place: &str, slot: Timestamp) {
+        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if pending.get(place) == Some(&slot) {
+            pending.remove(place);
+        }
+    }
+}
+
+/// Archives that failed to open, each with the error and the time until which it is skipped. The
+/// delay is five times the duration of the failed attempt, up to [`SKIP_DURATION_MAX`].
+#[derive(Debug, Default)]
+pub(super) struct UnreachableArchives(Mutex<BTreeMap<String, (String, Instant)>>);
+
+impl UnreachableArchives {
+    pub(super) fn skip_reason(&self, place: &str, now: Instant) -> Option<String> {
+        let mut unreachable = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        unreachable.retain(|_, (_, until)| *until > now);
+        unreachable.get(place).map(|(why, _)| why.clone())
+    }
+
+    pub(super) fn add(&self, place: &str, why: &str, took: Duration, now: Instant) {
+        let until = now + took.saturating_mul(5).min(SKIP_DURATION_MAX);
+        let mut unreachable = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        unreachable.insert(place.to_owned(), (why.to_owned(), until));
+    }
+}
+
+/// Saves a job run on this host and in each archive. An archive that fails now is retried later.
+pub(super) fn save_record(context: &ClusterContext, record: &Record) {
+    if let Err(fault) = records::put(&context.local_records, record) {
+        let text = format!("cannot save the job run in the local job history: {fault}");
+        context.log(Level::Warning, Some(&record.job), text);
+    }
+    for archive in &context.cluster.archives {
+        let kept = context.open_archive(archive).and_then(|archive| {
+            records::put(archive.store(), record).map_err(|fault| fault.to_string())
+        });
+        if let Err(fault) = kept {
+            context.pending_records.add(&archive.place, record.slot);
+            let text = format!(
+                "cannot save the job run in archive {} (will retry): {fault}",
+                archive.place
+            );
+            context.log(Level::Info, Some(&record.job), text);
+        }
+    }
+}
+
+/// Job history retention in seconds. Shared by all clusters, so that a reload can change it while
+/// they run.
+#[derive(Clone, Debug)]
+pub(super) struct HistoryRetention(Arc<AtomicI64>);
+
+impl HistoryRetention {
+    pub(super) fn new(time: Duration) -> Self {
+        let this = Self(Arc::default());
+        this.set(time);
+        this
+    }
+
+    pub(super) fn set(&self, time: Duration) {
+        let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
+        self.0.store(seconds, Ordering::Relaxed);
+    }
+
+    fn get(&self) -> SignedDuration {
+        SignedDuration::from_secs(self.0.load(Ordering::Relaxed))
+    }
+}
+
+/// Timers for the periodic maintenance of the job history.
+#[derive(Debug, Default)]
+pub(super) struct RecordSync {
+    last_delivery: Option<Timestamp>,
+    /// Time of the last cleanup, and the retention that it used.
+    last_cleanup: Option<(Timestamp, SignedDuration)>,
+}
+
+impl RecordSync {
+    /// Runs the maintenance tasks that are due.
+    pub(super) fn run_due(&mut self, context: &ClusterContext) {
+        let now = now();
+        let is_due = |last: Option<Timestamp>, every| {
+            // A timestamp in the future, from a clock that was ahead, must not block maintenance.
+            last.is_none_or(|at| at > now || now.duration_since(at) >= every)
+        };
+        if is_due(self.last_delivery, DELIVERY_INTERVAL) {
+            self.last_delivery = Some(now);
+            deliver_pending(context);
+        }
+        let keep = context.history_retention.get();
+        let tidied = self.last_cleanup.filter(|(_, kept)| *kept == keep);
+        if is_due(tidied.map(|(at, _)| at), SYNC_INTERVAL) {
+            self.last_cleanup = Some((now, keep));
+            assess_risks(context);
+            sync_and_expire(context, now, keep);
+        }
+    }
+}
+
+/// Copies undelivered job runs to archives that are reachable again.
+fn deliver_pending(context: &ClusterContext) {
+    for (place, slot) in context.pending_records.all() {
+        let archive = context.cluster.archives.iter().find(|archive| archive.place == place);
+        let Some(Ok(archive)) = archive.map(|archive| context.open_archive(archive)) else {
+            continue;
+        };
+        let cluster = &context.cluster.name;
+        if let Ok(copied) =
+            records::copy_missing(&context.local_records, archive.store(), cluster, slot)
+        {
+            context.pending_records.remove(&place, slot);
+            if copied > 0 {
+                context.log(
+                    Level::Info,
+                    None,
+                    format!("copied delayed job runs to archive {place}: {copied}"),
+                );
+            }
+        }
+    }
+}
+
+/// Copies missing job runs to the archives, imports the runs of other agents, and deletes expired
+/// runs.
+fn sync_and_expire(context: &ClusterContext, now: Timestamp, keep: SignedDuration) {
+    let cluster = &context.cluster.name;
+    let back = |time| now.checked_sub(time).unwrap_or(Timestamp::UNIX_EPOCH);
+    let (from, before) = (back(SYNC_LOOKBACK), back(keep));
+    let own = &context.local_records;
+    let mut tidied = records::remove_before(own, cluster, before).map(drop);
+    tidied = tidied.and(records::remove_before(&context.remote_records, cluster, before).map(drop));
+    for archive in &context.cluster.archives {
+        let Ok(archive) = context.open_archive(archive) else { continue };
+        let copied = records::copy_missing(own, archive.store(), cluster, from);
+        tidied = tidied.and(copied.map(drop));
+        tidied = tidied.and(records::remove_before(archive.store(), cluster, before).map(drop));
+        match records::latest_per_job(archive.store(), cluster, from) {
+            Ok(found) => found.into_iter().for_each(|record| import_record(context, record)),
+            Err(fault) => tidied = tidied.and(Err(fault)),
+        }
+    }
+    if let Err(error) = context.requests.remove_stale(SystemTime::now()) {
+        context.log(
+            Level::Info,
+            None,
+            format!("cannot remove old replies to on-demand job requests: {error}"),
+        );
+    }
+    if let Err(fault) = tidied {
+        context.log(
+            Level::Info,
+            None,
+            format!("cannot synchronize or clean up the job history: {fault}"),
+        );
+    }
+}
+
+/// Applies a job run of another agent, and caches it locally for the dashboard.
+///
+/// Anyone with write access to the archive controls the record. Its fields are therefore checked
+/// before they become part of a local path, and its command and remedy are never offered in an
+/// alert.
+pub(super) fn import_record(context: &ClusterContext, record: Record) {
+    let now = now();
+    let soon = now.checked_add(CLOCK_SKEW_MAX).unwrap_or(Timestamp::MAX);
+    let is_plain = record.agent.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let is_of_cluster = record.cluster == context.cluster.name && is_plain;
+    if record.agent == context.agent.id || !is_of_cluster || record.slot.max(record.ended) > soon {
+        return;
+    }
+    let is_known = context.with_state(|state| match state.jobs.get_mut(&record.job) {
+        Some(job) => {
+            let reason = record.reason.as_deref().and_then(|why| why.lines().next());
+            let reason = reason.map(|why| format!("{why} (reported by {})", record.host));
+            let cached = Record { reason, command: Vec::new(), ..record.clone() };
+            job.apply_record(cached.not_later_than(now), false);
+            true
+        }
+        None => false,
+    });
+    if is_known {
+        let _ = records::put_missing(&context.remote_records, &record);
+    }
+}
+
+fn assess_risks(context: &ClusterContext) {
+    let at_rest = rekindle_config::risks::at_rest_config();
+    let other_recipients =
+        |archive: &_| other_recipients(archive, || context.open_archive(archive).ok());
+    let host_info = HostInfo {
+        at_rest: at_rest.as_deref(),
+        other_recipients: &other_recipients,
+        device_id: &device_id,
+    };
+    let found = find_risks(&context.cluster, host_info);
+    context.with_state(|state| state.risks = found);
+}
+
+/// Returns the device ID of `path`, or of its nearest existing ancestor.
+fn device_id(path: &Path) -> Option<u64> {
+    path.ancestors().find_map(|path| std::fs::metadata(path).ok()).map(|found| found.dev())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    #[test]
+    fn hung_archive_is_skipped_temporarily() {
+        let (unreachable, now) = (UnreachableArchives::default(), Instant::now());
+        let second = Duration::from_secs(1);
+        unreachable.add("/hangs", "why", 120 * second, now);
+        unreachable.add("/gone", "why", Duration::ZERO, now);
+        assert_eq!(unreachable.skip_reason("/gone", now), None);
+        assert_eq!(unreachable.skip_reason("/hangs", now + 599 * second).as_deref(), Some("why"));
+        assert_eq!(unreachable.skip_reason("/hangs", now + 600 * second), None);
+    }
+
+    #[test]
+    fn pending_records_track_earliest_slot() {
+        let pending = PendingRecords::default();
+        pending.add("/a", at(5));
+        pending.add("/a", at(7));
+        pending.add("/b", at(7));
+        let seen = pending.all();
+        assert_eq!(seen["/a"], at(5));
+        // A run of an earlier slot finishes during the delivery.
+        pending.add("/a", at(3));
+        seen.iter().for_each(|(place, slot)| pending.remove(place, *slot));
+        assert_eq!(pending.all(), BTreeMap::from([("/a".to_owned(), at(3))]));
+    }
+}

@@ -1,0 +1,253 @@
+//! Pause and run-now requests to a running agent, passed as files in its state directory. Write
+//! access to that directory is the authorization.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::fs::DirBuilder;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+use std::{fmt, io};
+
+const PAUSE_FILE: &str = "pause.json";
+const REQUESTS_DIR: &str = "requests";
+/// Age after which uncollected replies and incomplete files are deleted.
+const STALE_FILE_AGE: Duration = Duration::from_secs(24 * 3600);
+
+/// A pause of scheduled jobs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pause {
+    /// Reason that the user gave for the pause.
+    pub reason: String,
+    /// End of the pause. If `None`, the pause lasts until it is ended manually.
+    pub until: Option<Timestamp>,
+}
+
+impl fmt::Display for Pause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.reason)?;
+        match self.until {
+            Some(until) => write!(f, " (until {until})"),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Pause {
+    /// Returns the pause in effect at `now`. An unreadable pause file counts as no pause.
+    #[must_use]
+    pub fn read(state: &Path, now: Timestamp) -> Option<Self> {
+        let bytes = std::fs::read(state.join(PAUSE_FILE)).ok()?;
+        let pause: Self = serde_json::from_slice(&bytes).ok()?;
+        pause.until.is_none_or(|until| now < until).then_some(pause)
+    }
+}
+
+/// Pauses the agent or the cluster that owns the state directory `state`.
+///
+/// # Errors
+/// Fails if the pause file cannot be written.
+pub fn pause(state: &Path, pause: &Pause) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(state)?;
+    write_json(&state.join(PAUSE_FILE), pause)
+}
+
+/// Ends a pause. Returns whether a pause file existed.
+///
+/// # Errors
+/// Fails if the pause file cannot be removed.
+pub fn resume(state: &Path) -> io::Result<bool> {
+    match std::fs::remove_file(state.join(PAUSE_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        removed => removed.map(|()| true),
+    }
+}
+
+fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let part = path.with_extension("part");
+    std::fs::write(&part, serde_json::to_vec(value)?)?;
+    let state = path.parent().unwrap_or(Path::new("/"));
+    copy_owner(&part, state)?;
+    std::fs::rename(&part, path)
+}
+
+/// If running as root, gives `path` the owner of `like`, so that an unprivileged agent can read it.
+fn copy_owner(path: &Path, like: &Path) -> io::Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    let owner = std::fs::metadata(like)?;
+    std::os::unix::fs::chown(path, Some(owner.uid()), Some(owner.gid()))
+}
+
+/// A request to run a job now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobRequest {
+    /// Time of the request, which becomes the slot of the job run.
+    pub asked: Timestamp,
+    /// Name of the job to run. `None` requests a backup.
+    #[serde(default)]
+    pub job: Option<String>,
+}
+
+/// The queue of run-now requests for one cluster.
+#[derive(Clone, Debug)]
+pub(super) struct RequestQueue {
+    directory: PathBuf,
+}
+
+impl RequestQueue {
+    pub(super) fn new(state: &Path) -> Self {
+        Self { directory: state.join(REQUESTS_DIR) }
+    }
+
+    /// Returns the oldest unanswered request that matches `such`.
+    pub(super) fn oldest_matching(
+        &self,
+        predicate: impl Fn(&JobRequest) -> bool,
+    ) -> Option<(PathBuf, JobRequest)> {
+        let entries = std::fs::read_dir(&self.directory).ok()?;
+        let paths = entries.flatten().map(|entry| entry.path());
+        let asked = paths.filter(|path| path.extension().is_some_and(|it| it == "json"));
+        let read = |path: PathBuf| {
+            let request = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
+            Some((path, request))
+        };
+        let wanted =
+            asked.filter_map(read).filter(|(_, request): &(_, JobRequest)| predicate(request));
+        wanted.min_by_key(|(_, request): &(_, JobRequest)| request.asked)
+    }
+
+    /// Writes the resulting job runs as the reply, and removes the request.
+    pub(super) fn reply(path: &Path, records: &[crate::jobs::records::Record]) {
+        let _ = write_json(&path.with_extension("done"), &records);
+        let _ = std::fs::remove_file(path);
+    }
+
+    /// Removes old uncollected replies, and incomplete files left by killed processes.
+    pub(super) fn remove_stale(&self, now: SystemTime) -> io::Result<()> {
+        let entries = match std::fs::read_dir(&self.directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            entries => entries?,
+        };
+        for entry in entries {
+            let entry = entry?;
+            let path = entry.path();
+            let is_left = path.extension().is_some_and(|it| it == "done" || it == "part");
+            let age = |written| now.duration_since(written).unwrap_or_default();
+            if is_left && age(entry.metadata()?.modified()?) > STALE_FILE_AGE {
+                std::fs::remove_file(path)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl JobRequest {
+    /// Queues the request in a cluster's state directory. Returns the path at which the reply will
+    /// appear.
+    ///
+    /// # Errors
+    /// Fails if the request file cannot be written.
+    pub fn submit(&self, state: &Path) -> io::Result<PathBuf> {
+        let directory = state.join(REQUESTS_DIR);
+        DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+        copy_owner(&directory, state)?;
+        let name = self.asked.as_nanosecond().to_string();
+        let path = directory.join(&name).with_extension("json");
+        write_json(&path, self)?;
+        Ok(path.with_extension("done"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(1_000_000 + second).unwrap()
+    }
+
+    fn backup(second: i64) -> JobRequest {
+        JobRequest { asked: at(second), job: None }
+    }
+
+    #[test]
+    fn pause_lasts_until_expired_or_resumed() {
+        let directory = tempfile::tempdir().unwrap();
+        let state = directory.path();
+        assert_eq!(Pause::read(state, at(0)), None);
+        let expected = Pause { reason: "upgrade".to_owned(), until: Some(at(10)) };
+        pause(state, &expected).unwrap();
+        assert_eq!(Pause::read(state, at(9)), Some(expected));
+        assert_eq!(Pause::read(state, at(10)), None);
+        let expected = Pause { reason: "moving".to_owned(), until: None };
+        pause(state, &expected).unwrap();
+        assert_eq!(Pause::read(state, at(10)).unwrap().to_string(), "moving");
+        assert!(resume(state).unwrap() && !resume(state).unwrap());
+        assert_eq!(Pause::read(state, at(10)), None);
+        std::fs::write(state.join(PAUSE_FILE), "{").unwrap();
+        assert_eq!(Pause::read(state, at(10)), None);
+    }
+
+    /// Root makes the request, and the agent runs as another user.
+    #[test]
+    fn root_request_is_owned_by_state_dir_owner() {
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let state = directory.path();
+        std::os::unix::fs::chown(state, Some(12), Some(34)).unwrap();
+        backup(2).submit(state).unwrap();
+        pause(state, &Pause { reason: "upgrade".to_owned(), until: None }).unwrap();
+        let (path, _) = RequestQueue::new(state).oldest_matching(|_| true).unwrap();
+        for path in [&*state.join(PAUSE_FILE), &*state.join(REQUESTS_DIR), &*path] {
+            let found = std::fs::metadata(path).unwrap();
+            assert_eq!((found.uid(), found.gid()), (12, 34), "{}", path.display());
+        }
+    }
+
+    /// A client that does not wait never collects its reply.
+    #[test]
+    fn uncollected_replies_expire_after_a_day() {
+        let directory = tempfile::tempdir().unwrap();
+        let requests = RequestQueue::new(directory.path());
+        requests.remove_stale(SystemTime::now()).unwrap();
+        let answer = backup(1).submit(directory.path()).unwrap();
+        RequestQueue::reply(&requests.oldest_matching(|_| true).unwrap().0, &[]);
+        backup(2).submit(directory.path()).unwrap();
+        let part = answer.with_file_name("3.part");
+        std::fs::write(&part, "{").unwrap();
+        requests.remove_stale(SystemTime::now()).unwrap();
+        assert!(answer.exists() && part.exists());
+        requests
+            .remove_stale(SystemTime::now() + STALE_FILE_AGE + Duration::from_secs(60))
+            .unwrap();
+        assert!(!answer.exists() && !part.exists());
+        assert_eq!(
+            requests.oldest_matching(|_| true).unwrap().1.asked,
+            at(2),
+            "an unanswered request must be kept"
+        );
+    }
+
+    #[test]
+    fn requests_are_answered_in_their_order() {
+        let directory = tempfile::tempdir().unwrap();
+        let requests = RequestQueue::new(directory.path());
+        assert!(requests.oldest_matching(|_| true).is_none());
+        let answer = backup(2).submit(directory.path()).unwrap();
+        backup(1).submit(directory.path()).unwrap();
+        assert!(requests.oldest_matching(|request| request.job.is_some()).is_none());
+        let (path, request) = requests.oldest_matching(|_| true).unwrap();
+        assert_eq!(request.asked, at(1));
+        RequestQueue::reply(&path, &[]);
+        let (path, request) = requests.oldest_matching(|_| true).unwrap();
+        assert_eq!(request.asked, at(2));
+        assert!(!answer.exists());
+        RequestQueue::reply(&path, &[]);
+        assert_eq!(std::fs::read_to_string(answer).unwrap(), "[]");
+        assert!(requests.oldest_matching(|_| true).is_none());
+    }
+}

@@ -1,0 +1,125 @@
+//! Supervises a long-running child process, and restarts it with backoff.
+
+use super::{ClusterContext, Level};
+use rekindle_os::child::{Program, RunningChild};
+use rekindle_protocol::diagnostics::CommandFailure;
+use std::io::{BufRead, BufReader};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+
+/// Interval for polling whether the process is running.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Initial and maximum delay before a restart.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
+/// A process that ran for this long resets the restart delay.
+const STABLE_UPTIME: Duration = Duration::from_secs(60);
+
+/// A long-running `rekindle` command.
+pub(super) trait SupervisedProcess {
+    /// Describes, for the log, what is missing while the process is not running.
+    fn down_message(&self) -> &'static str;
+
+    /// The command's arguments.
+    fn args(&self) -> Vec<String>;
+
+    /// The executable and common arguments to use.
+    fn program(&self, own: &Program) -> Program {
+        own.clone()
+    }
+
+    /// Called when the process starts or exits. `failure` is set if the exit was not requested.
+    fn on_state_change(&self, is_running: bool, failure: Option<CommandFailure>);
+
+    /// Called for each line of standard output.
+    fn on_line(&self, line: &str);
+
+    /// Called regularly while the process runs, so that it can be signalled.
+    fn on_poll(&self, _running: &RunningChild) {}
+}
+
+/// Keeps the command running until the agent stops.
+pub(super) fn run(context: &Arc<ClusterContext>, command: &impl SupervisedProcess) {
+    let mut retry = RETRY_MIN;
+    while !context.stop.is_set() {
+        let began = Instant::now();
+        if let Err(error) = run_once(context, command) {
+            context.log(
+                Level::Warning,
+                None,
+                format!("{}: {}", command.down_message(), error.reason()),
+            );
+            command.on_state_change(false, Some(error));
+        }
+        retry =
+            if began.elapsed() >= STABLE_UPTIME { RETRY_MIN } else { (retry * 2).min(RETRY_MAX) };
+        if context.stop.wait(retry) {
+            return;
+        }
+    }
+}
+
+/// Runs the process once, until it exits or the agent stops.
+fn run_once(
+    context: &Arc<ClusterContext>,
+    command: &impl SupervisedProcess,
+) -> Result<(), CommandFailure> {
+    let log = Arc::clone(context);
+    let hear = move |message| log.relay(None, message);
+    let failed =
+        |error: std::io::Error| CommandFailure::new(format!("cannot start the process: {error}"));
+    let mut running =
+        command.program(&context.program).start(&command.args(), hear).map_err(failed)?;
+    command.on_state_change(true, None);
+    let (lines, output) = channel();
+    let stdout = running.stdout.take();
+    let reader = std::thread::Builder::new().name("hears".to_owned()).spawn(move || {
+        for line in stdout.into_iter().flat_map(|it| BufReader::new(it).lines()) {
+            let Ok(line) = line else { return };
+            if lines.send(line).is_err() {
+                return;
+            }
+        }
+    });
+    let reader = reader.map_err(failed)?;
+    let ended = forward_output(context, command, &mut running, &output);
+    let code = match ended {
+        Some(code) => code,
+        None => running.terminate().map_err(failed)?,
+    };
+    let _ = reader.join();
+    output.try_iter().for_each(|line| command.on_line(&line));
+    if context.stop.is_set() {
+        command.on_state_change(false, None);
+        return Ok(());
+    }
+    Err(running.failure().unwrap_or_else(|| match code {
+        Some(code) => CommandFailure::new(format!("the process exited with code {code}")),
+        None => CommandFailure::new("the process was killed by a signal"),
+    }))
+}
+
+/// Forwards the process's output. Returns its exit code when it exits, or `None` when the agent
+/// stops.
+fn forward_output(
+    context: &ClusterContext,
+    command: &impl SupervisedProcess,
+    running: &mut RunningChild,
+    output: &Receiver<String>,
+) -> Option<Option<i32>> {
+    loop {
+        if context.stop.is_set() {
+            return None;
+        }
+        command.on_poll(running);
+        if let Ok(Some(code)) = running.try_wait() {
+            return Some(code);
+        }
+        match output.recv_timeout(POLL_INTERVAL) {
+            Ok(line) => command.on_line(&line),
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => _ = context.stop.wait(POLL_INTERVAL),
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Formats times, sizes and commands for display.
+
+use jiff::{SignedDuration, Timestamp};
+
+/// Formats a time relative to `now`, such as "5 min ago". Must match `ages` in `http/script.js`.
+#[must_use]
+pub fn format_age(at: Timestamp, now: Timestamp) -> String {
+    let seconds = now.duration_since(at).as_secs();
+    match seconds {
+        ..0 => format!("in {}", format_duration(seconds.unsigned_abs())),
+        _ => format!("{} ago", format_duration(seconds.unsigned_abs())),
+    }
+}
+
+/// Formats a duration in seconds, minutes, hours or days, depending on its size.
+#[must_use]
+pub fn format_duration(seconds: u64) -> String {
+    match seconds {
+        0..100 => format!("{seconds} s"),
+        100..6000 => format!("{} min", seconds / 60),
+        6000..172_800 => format!("{} h", seconds / 3600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// Formats the duration of a run, with tenths of a second below 100 s.
+#[must_use]
+pub fn format_elapsed(time: SignedDuration) -> String {
+    let seconds = time.as_secs_f64().max(0.0);
+    if seconds < 100.0 {
+        format!("{seconds:.1} s")
+    } else {
+        format_duration(time.as_secs().unsigned_abs())
+    }
+}
+
+/// Formats a time in UTC, with second precision.
+#[must_use]
+pub fn format_utc(at: Timestamp) -> String {
+    at.strftime("%Y-%m-%d %H:%M:%S").to_string()
+}
+
+/// Formats a time as RFC 3339 with second precision, for commands and URLs.
+#[must_use]
+pub fn format_rfc3339(at: Timestamp) -> String {
+    at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+}
+
+/// Formats a number with thousands separators.
+#[must_use]
+pub fn group_digits(number: i64) -> String {
+    let digits = number.unsigned_abs().to_string();
+    let mut out = if number < 0 { "-".to_owned() } else { String::new() };
+    for (place, digit) in digits.chars().enumerate() {
+        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+            out.push(',');
+        }
+        out.push(digit);
+    }
+    out
+}
+
+/// Formats a size in the largest binary unit that gives a value of at least 1.
+#[must_use]
+pub fn bytes(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
+    let (mut shown, mut unit) = (bytes as f64, "B");
+    for next in UNITS {
+        if shown < 1024.0 {
+            break;
+        }
+        (shown, unit) = (shown / 1024.0, next);
+    }
+    if unit == "B" { format!("{bytes} B") } else { format!("{shown:.1} {unit}") }
+}
+
+/// Joins arguments into a command line, with shell quoting if needed.
+#[must_use]
+pub fn command_line<T: AsRef<str>>(args: &[T]) -> String {
+    args.iter().map(|word| shell_quote(word.as_ref())).collect::<Vec<_>>().join(" ")
+}
+
+fn shell_quote(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_./:@%+=,-".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_times_and_sizes() {
+        let at = |second: i64| Timestamp::from_second(1_000_000 + second).unwrap();
+        let told = |seconds| format_age(at(0), at(seconds));
+        assert_eq!([told(0), told(99), told(100)], ["0 s ago", "99 s ago", "1 min ago"]);
+        assert_eq!([told(7200), told(200_000), told(-5)], ["2 h ago", "2 days ago", "in 5 s"]);
+        assert_eq!(
+            [group_digits(1_234_567), group_digits(-12), group_digits(123)],
+            ["1,234,567", "-12", "123"]
+        );
+        assert_eq!([bytes(1023), bytes(1536), bytes(5 << 40)], ["1023 B", "1.5 KiB", "5.0 TiB"]);
+        assert_eq!(format_rfc3339(at(0)), "1970-01-12T13:46:40Z");
+        assert_eq!(format_elapsed(SignedDuration::from_millis(4_250)), "4.2 s");
+    }
+
+    #[test]
+    fn command_lines_are_shell_quoted() {
+        let args = ["rekindle", "restore", "/a b/c@2026-11-20T10:00:00Z", "it's", "", "$HOME"];
+        let want = r"rekindle restore '/a b/c@2026-11-20T10:00:00Z' 'it'\''s' '' '$HOME'";
+        assert_eq!(command_line(&args), want);
+    }
+}

@@ -1,0 +1,57 @@
+//! Change logs that the next snapshot contradicted, although the watch was never interrupted.
+//!
+//! Either the watch missed events or the cluster changed its stored history. The archive cannot
+//! show which.
+
+use super::{Archive, Listing};
+use crate::error::Error;
+use crate::format::TimelineId;
+use rekindle_etcd::Revision;
+use std::collections::BTreeSet;
+use std::fmt;
+
+/// The `reason` in `timeline.json` that marks the parent's log as disputed. The text is part of the
+/// format.
+pub(crate) const DISPUTE_REASON: &str = "the cluster contradicts the log that was followed";
+
+/// The end of a change log that may not match the cluster's real history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Dispute {
+    /// The timeline whose log is disputed.
+    pub timeline: TimelineId,
+    /// The first disputed revision.
+    pub first: Revision,
+    /// The timeline that the contradicting snapshot started.
+    pub disputed_by: TimelineId,
+}
+
+impl fmt::Display for Dispute {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { timeline, first, disputed_by: by } = self;
+        write!(
+            f,
+            "the change log of timeline {timeline} may be wrong from revision {first} \
+                   onwards: the next snapshot of the cluster contradicted the change log and \
+                   started timeline {by}"
+        )
+    }
+}
+
+impl Archive {
+    /// Finds the disputed logs among the timelines of the listed base backups.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn disputes(&self, listing: &Listing) -> Result<Vec<Dispute>, Error> {
+        let timelines: BTreeSet<_> =
+            listing.bases.iter().map(|it| it.header.facts.timeline).collect();
+        let mut disputes = Vec::new();
+        for by in timelines.iter().copied().filter(|_| timelines.len() > 1) {
+            let file = self.timeline_file(by)?.filter(|file| file.reason == DISPUTE_REASON);
+            let Some((timeline, fork)) = file.and_then(|file| file.parent()) else { continue };
+            let first = fork.later(1).filter(|_| timelines.contains(&timeline));
+            disputes.extend(first.map(|first| Dispute { timeline, first, disputed_by: by }));
+        }
+        Ok(disputes)
+    }
+}

@@ -1,0 +1,249 @@
+//! Indexed access to packs and segments, which reads only the required blocks.
+//!
+//! The index has a digest of each block. The index and a segment's sections have their own digests,
+//! and a base backup stores the index digest of each of its packs. A signature can only be verified
+//! for an entire object, so signed objects are always read in full.
+//!
+//! Invariant: all bytes are verified against a digest before they are returned.
+
+mod ranged;
+
+use super::Archive;
+use super::object::{self, OpenedRun};
+use crate::error::Error;
+use crate::format::block::{self, BlockEntry};
+use crate::format::header::{FLAG_SIGNED, Header, MAX_HEADER_LEN};
+use crate::format::run::{self, RunIndex};
+use crate::format::segment::{self, SegmentMeta};
+use crate::format::{DIGEST_LEN, FormatError, ObjectKind};
+use crate::store::ListedObject;
+use bytes::Bytes;
+use ranged::RangedBody;
+use rekindle_etcd::Revision;
+use std::ops::Range;
+
+/// Number of bytes in the first read from the end of an object. Most indexes are shorter than this.
+const END_READ_BYTES: usize = 64 << 10;
+/// Additional bytes to read at both ends of an encrypted object: enough for the age header and one
+/// 64 KiB chunk.
+const ENCRYPTED_EXTRA_BYTES: usize = 68 << 10;
+/// Number of objects that are requested in one batch.
+const PREFETCH_OBJECTS: usize = 32;
+/// Maximum size, in bytes, of an object that is loaded into memory at once when most of it is
+/// needed.
+const MAX_FULL_READ_BYTES: u64 = 16 << 20;
+/// Minimum number of bytes per range request when reading a large object.
+const MIN_SLICE_BYTES: usize = 4 << 20;
+
+/// An inclusive range of revisions: the first and the last.
+pub(crate) type RevisionSpan = (Revision, Revision);
+
+/// Whether an object of this size is read in slices on demand, instead of all at once.
+pub(crate) fn is_large(bytes: u64) -> bool {
+    bytes > MAX_FULL_READ_BYTES
+}
+
+/// A pack or a segment whose index has been read, and whose blocks can be read on demand.
+pub(crate) struct IndexedObject {
+    archive: Archive,
+    pub object: ListedObject,
+    pub header: Header,
+    pub run: RunIndex,
+    body: Body,
+}
+
+enum Body {
+    Loaded {
+        notes: SegmentMeta,
+        content: Bytes,
+    },
+    /// The body is still in the store. The number is the offset of the first block in the body.
+    InStore(Box<RangedBody>, usize),
+}
+
+/// An iterator that opens packs or segments in order, prefetching their indexes in batches.
+pub(crate) struct IndexPrefetcher<'a, T> {
+    archive: &'a Archive,
+    pending: std::vec::IntoIter<(T, ListedObject)>,
+    ready: std::vec::IntoIter<(T, Result<IndexedObject, Error>)>,
+}
+
+impl<'a, T> IndexPrefetcher<'a, T> {
+    /// Creates an iterator over `objects`. Each object has a tag, which is returned with its
+    /// result.
+    pub(crate) fn open(archive: &'a Archive, objects: Vec<(T, ListedObject)>) -> Self {
+        Self { archive, pending: objects.into_iter(), ready: Vec::new().into_iter() }
+    }
+}
+
+impl<T> Iterator for IndexPrefetcher<'_, T> {
+    type Item = (T, Result<IndexedObject, Error>);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if let Some(ready) = self.ready.next() {
+            return Some(ready);
+        }
+        if !self.archive.signers().is_empty() {
+            let (tag, object) = self.pending.next()?;
+            return Some((tag, IndexedObject::read_full(self.archive, &object)));
+        }
+        let (tags, objects): (Vec<_>, Vec<_>) =
+            self.pending.by_ref().take(PREFETCH_OBJECTS).unzip();
+        let opened = IndexedObject::open_batch(self.archive, objects);
+        self.ready = tags.into_iter().zip(opened).collect::<Vec<_>>().into_iter();
+        self.ready.next()
+    }
+}
+
+fn kind_of(name: &str) -> ObjectKind {
+    if name.ends_with(".pack") { ObjectKind::Pack } else { ObjectKind::Segment }
+}
+
+impl IndexedObject {
+    /// Opens an object of which most blocks will be needed. The object is read in full unless it is
+    /// large.
+    pub(crate) fn open(archive: &Archive, name: &str, bytes: u64) -> Result<Self, Error> {
+        let object = ListedObject { name: name.to_owned(), bytes };
+        match is_large(bytes) {
+            true => Self::open_batch(archive, vec![object]).pop().unwrap_or(Err(Error::Panicked)),
+            false => Self::read_full(archive, &object),
+        }
+    }
+
+    pub(crate) fn read_full(archive: &Archive, object: &ListedObject) -> Result<Self, Error> {
+        let bytes = archive.store().read(&object.name, object.bytes)?;
+        Self::from_bytes(archive, object.clone(), bytes)
+    }
+
+    fn from_bytes(archive: &Archive, object: ListedObject, bytes: Bytes) -> Result<Self, Error> {
+        let full_name = archive.store().full_name(&object.name);
+        let opened = object::open_run(archive, &full_name, kind_of(&object.name), bytes)?;
+        let OpenedRun { header, meta, run, content } = opened;
+        let body = Body::Loaded { notes: meta, content };
+        Ok(Self { archive: archive.clone(), object, header, run, body })
+    }
+
+    fn open_batch(archive: &Archive, objects: Vec<ListedObject>) -> Vec<Result<Self, Error>> {
+        let more = if archive.is_encrypted() { ENCRYPTED_EXTRA_BYTES } else { 0 };
+        let (start, end) =
+            ((MAX_HEADER_LEN + DIGEST_LEN + more) as u64, (END_READ_BYTES + more) as u64);
+        let ranges = objects.iter().flat_map(|it| {
+            let ends = match it.bytes > start + end {
+                true => [0..start, it.bytes - end..it.bytes],
+                false => [0..it.bytes, 0..0],
+            };
+            ends.map(|range| (it.name.clone(), range))
+        });
+        let mut read = archive.store().read_ranges(ranges.collect()).into_iter();
+        let open = |object| {
+            let (start, end) = read.next().zip(read.next()).ok_or(Error::Panicked)?;
+            match (start?, end?) {
+                (all, end) if end.is_empty() => Self::from_bytes(archive, object, all),
+                (start, end) => Self::from_ends(archive, object, start, end),
+            }
+        };
+        objects.into_iter().map(open).collect()
+    }
+
+    /// Opens an object from its first and last bytes, which were already read.
+    fn from_ends(
+        archive: &Archive,
+        object: ListedObject,
+        start: Bytes,
+        end: Bytes,
+    ) -> Result<Self, Error> {
+        let full_name = archive.store().full_name(&object.name);
+        let damaged = |error| Error::corrupt(&full_name, error);
+        let header = object::parse(archive, &full_name, kind_of(&object.name), &start)?;
+        if header.flags & FLAG_SIGNED != 0 {
+            return Self::read_full(archive, &object);
+        }
+        let body = RangedBody::open(archive, &object, &header, [start, end])?;
+        header.content(&body.read(0..DIGEST_LEN)?).map_err(damaged)?;
+        let index =
+            run::trailer_len(&body.read_last(END_READ_BYTES)?).filter(|index| *index <= body.len());
+        let index =
+            index.ok_or(FormatError::Truncated { what: "the block index" }).map_err(damaged)?;
+        let run =
+            RunIndex::parse_from_end(&body.read_last(index)?, &header.facts).map_err(damaged)?;
+        let stored = usize::try_from(run.stored_bytes()).unwrap_or(usize::MAX);
+        let blocks =
+            (body.len() - index).checked_sub(stored).filter(|blocks| *blocks >= DIGEST_LEN);
+        let blocks =
+            blocks.ok_or(FormatError::Truncated { what: "the data blocks" }).map_err(damaged)?;
+        let body = Body::InStore(Box::new(body), blocks);
+        Ok(Self { archive: archive.clone(), object, header, run, body })
+    }
+
+    pub(crate) fn corrupt(&self, error: FormatError) -> Error {
+        Error::corrupt(&self.archive.store().full_name(&self.object.name), error)
+    }
+
+    /// Splits a revision range into subranges of a few megabytes each, for [`Self::slice`].
+    pub(crate) fn slices(&self, clip: RevisionSpan) -> Vec<RevisionSpan> {
+        self.run.split(clip, MIN_SLICE_BYTES)
+    }
+
+    /// Reads the blocks that overlap the revision range. The result has no segment metadata.
+    pub(crate) fn slice(&self, clip: RevisionSpan) -> Result<OpenedRun, Error> {
+        let (place, run) = self.run.select_blocks(clip);
+        let content = self.read_verified(place, run.blocks())?;
+        Ok(OpenedRun { header: self.header.clone(), meta: SegmentMeta::default(), run, content })
+    }
+
+    /// Reads and decompresses one block.
+    pub(crate) fn records(
+        &self,
+        (place, entry): (Range<usize>, &BlockEntry),
+    ) -> Result<block::Records, Error> {
+        let stored = self.read_verified(place, [(0..entry.stored_bytes, entry)])?;
+        entry.open_unchecked(&stored).map_err(|error| self.corrupt(error))
+    }
+
+    /// Returns the verified bytes at `place` in the run. `blocks` lists the blocks in that range,
+    /// with offsets relative to its start.
+    fn read_verified<'a>(
+        &self,
+        place: Range<usize>,
+        blocks: impl IntoIterator<Item = (Range<usize>, &'a BlockEntry)>,
+    ) -> Result<Bytes, Error> {
+        let stored = match &self.body {
+            Body::Loaded { content, .. } => {
+                RunIndex::stored_block(content, &place).map(|it| content.slice_ref(it))
+            }
+            Body::InStore(body, first) => {
+                let stored = body.read(first + place.start..first + place.end)?;
+                let mut blocks = blocks.into_iter();
+                let checked =
+                    blocks.try_for_each(|(at, it)| it.check(RunIndex::stored_block(&stored, &at)?));
+                checked.map(|()| stored)
+            }
+        };
+        stored.map_err(|error| self.corrupt(error))
+    }
+
+    /// The segment's metadata. For a pack, the result is empty.
+    pub(crate) fn segment_meta(&self) -> Result<SegmentMeta, Error> {
+        match &self.body {
+            Body::Loaded { notes: meta, .. } => Ok(meta.clone()),
+            Body::InStore(..) if self.header.facts.kind != ObjectKind::Segment => {
+                Ok(SegmentMeta::default())
+            }
+            Body::InStore(body, first) => {
+                match segment::parse_sections(&body.read(DIGEST_LEN..*first)?) {
+                    Some(meta) => Ok(meta),
+                    None => Self::read_full(&self.archive, &self.object)?.segment_meta(),
+                }
+            }
+        }
+    }
+}
+
+/// Iterates over the metadata of the given segments, in order.
+pub(crate) fn read_segment_metas(
+    archive: &Archive,
+    segments: Vec<ListedObject>,
+) -> impl Iterator<Item = Result<SegmentMeta, Error>> {
+    let segments = segments.into_iter().map(|segment| ((), segment));
+    IndexPrefetcher::open(archive, segments.collect()).map(|((), segment)| segment?.segment_meta())
+}

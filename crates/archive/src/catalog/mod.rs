@@ -1,0 +1,959 @@
+//! Creates, opens and lists an archive, and manages its keys and timelines.
+
+pub(crate) mod dispute;
+pub(crate) mod host_files;
+pub(crate) mod index;
+pub(crate) mod inventory;
+pub(crate) mod object;
+pub(crate) mod verified;
+pub(crate) mod witness;
+
+use crate::error::Error;
+use crate::format::base::{Part, PartKind};
+use crate::format::header::{Header, MAX_HEADER_LEN, Moment};
+use crate::format::{
+    ArchiveId, DigestDomain, Fingerprint, FormatError, Generation, ObjectKind, TimelineId,
+};
+use crate::keys::{
+    self, ArchiveKeys, EncryptionMode, GenerationKeys, Identity, Keys, Protection, Recipient,
+    RekeyPlan, RekeyRequest, Secret, Secrets, Signer, SigningKey,
+};
+use crate::names;
+use crate::names::KeyName;
+use crate::plan::order;
+use crate::store::{ListedObject, Store, StoreErrorKind};
+use inventory::Inventory;
+use rekindle_etcd::{ClusterId, Revision};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// An open archive: its store, its ID and the keys available to this process.
+#[derive(Clone, Debug)]
+pub struct Archive {
+    store: Store,
+    id: ArchiveId,
+    keys: Arc<Keys>,
+}
+
+/// The format version of the archive's JSON files.
+pub(crate) const FORMAT_VERSION: u16 = 1;
+/// Maximum size of a JSON file, in bytes.
+pub(crate) const MAX_JSON_BYTES: u64 = 1 << 20;
+
+/// The contents of `archive.json`. Unknown fields are ignored.
+#[derive(Debug, Serialize, Deserialize)]
+struct ArchiveFile {
+    /// The format version. Checked first, because another version may have different fields.
+    format: u16,
+    /// Features that a reader must support. An unencrypted archive lists that explicitly.
+    requires: Vec<String>,
+    archive: String,
+    created: String,
+    #[serde(flatten)]
+    keys: ArchiveKeys,
+}
+
+impl ArchiveFile {
+    /// Reads `archive.json` from a store, and parses the archive ID in it.
+    fn read(store: &Store) -> Result<(Self, ArchiveId), Error> {
+        let bytes = match store.read(names::ARCHIVE, MAX_JSON_BYTES) {
+            Err(error) if error.kind == StoreErrorKind::NotFound => {
+                return Err(Error::NoArchive { place: store.location().to_owned() });
+            }
+            read => read?,
+        };
+        let object = store.full_name(names::ARCHIVE);
+        let file: Self = from_json(&object, &bytes)?;
+        match ArchiveId::parse(&file.archive) {
+            Some(id) => Ok((file, id)),
+            None => Err(Error::Json { object, fault: "the archive ID is invalid".to_owned() }),
+        }
+    }
+}
+
+/// The contents of `timeline.json`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct TimelineFile {
+    format: u16,
+    requires: Vec<String>,
+    timeline: String,
+    cluster: String,
+    /// The ID of the parent timeline, if known. The field is required, but may be null.
+    #[serde(deserialize_with = "Option::deserialize")]
+    parent: Option<String>,
+    /// The last revision shared with the parent timeline, or 0 if unknown.
+    fork: i64,
+    began: String,
+    pub reason: String,
+}
+
+impl TimelineFile {
+    /// See [`Archive::parent_of`].
+    pub(crate) fn parent(&self) -> Option<(TimelineId, Revision)> {
+        TimelineId::parse(self.parent.as_ref()?).zip(Revision::new(self.fork))
+    }
+}
+
+/// A base backup as listed in the archive, without its body.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BaseEntry {
+    /// The object name, relative to the archive.
+    pub name: String,
+    /// The size of the object in bytes.
+    pub bytes: u64,
+    /// The object's parsed header.
+    pub header: Header,
+}
+
+/// The base backups of an archive.
+#[derive(Debug, Default)]
+pub struct Listing {
+    /// The readable base backups, oldest first. Within a timeline, raft order takes precedence over
+    /// clocks.
+    pub bases: Vec<BaseEntry>,
+    /// One error for each base backup whose header cannot be read.
+    pub unreadable: Vec<Error>,
+}
+
+impl Listing {
+    /// The errors of unreadable base backups, except those whose names show that they are older
+    /// than `base` in the same timeline.
+    pub fn unreadable_not_older_than<'a>(
+        &'a self,
+        base: &'a BaseEntry,
+    ) -> impl Iterator<Item = &'a Error> {
+        let own = format!("{}/", names::bases(base.header.facts.timeline));
+        let is_older = move |error: &Error| {
+            let name = error.object().filter(|name| name.contains(&own));
+            name.and_then(names::parse_base).is_some_and(|last| last < base.header.facts.last)
+        };
+        self.unreadable.iter().filter(move |error| !is_older(error))
+    }
+
+    /// The errors of unreadable base backups that may have this revision, judging by their names.
+    pub fn unreadable_at(&self, revision: Revision) -> impl Iterator<Item = &Error> {
+        let is_other = move |error: &&Error| {
+            error.object().and_then(names::parse_base).is_some_and(|last| last != revision)
+        };
+        self.unreadable.iter().filter(move |error| !is_other(error))
+    }
+}
+
+impl Archive {
+    /// Creates an unencrypted archive in an empty location.
+    ///
+    /// # Errors
+    /// [`Error::ArchiveExists`], [`Error::NotEmpty`], [`Error::Store`].
+    pub fn init_unencrypted(store: Store, created: Moment) -> Result<Self, Error> {
+        let protection =
+            Protection { encryption: EncryptionMode::Unencrypted, signers: Vec::new() };
+        Self::init(store, created, &protection)
+    }
+
+    /// Creates an archive in an empty location. The archive's secret key exists only in the store,
+    /// encrypted to the recipients. The returned archive has only the public keys.
+    ///
+    /// # Errors
+    /// [`Error::ArchiveExists`], [`Error::NotEmpty`], [`Error::NoRecipients`], [`Error::Store`].
+    pub fn init(store: Store, created: Moment, protection: &Protection) -> Result<Self, Error> {
+        let place = store.location().to_owned();
+        match store.read(names::ARCHIVE, MAX_JSON_BYTES) {
+            Ok(_) => return Err(Error::ArchiveExists { place }),
+            Err(error) if error.kind == StoreErrorKind::NotFound => {}
+            Err(error) => return Err(error.into()),
+        }
+        if !Self::can_init(&store)? {
+            return Err(Error::NotEmpty { place });
+        }
+        let id = ArchiveId(object::random_id()?.0);
+        let secret = match &protection.encryption {
+            EncryptionMode::Unencrypted => None,
+            EncryptionMode::Recipients(recipients) if recipients.is_empty() => {
+                return Err(Error::NoRecipients);
+            }
+            EncryptionMode::Recipients(recipients) => {
+                Some(Secret { identity: Identity::generate(), recipients: recipients.clone() })
+            }
+        };
+        let identity = secret.as_ref().map(|secret| &secret.identity);
+        let public = GenerationKeys::derive(id, None, identity, &protection.signers);
+        // Store the secret key before anything can be encrypted to it.
+        let seal = |secret| keys::create_key_file(&store, id, Generation::FIRST, secret);
+        let key_object = secret.as_ref().map(seal).transpose()?;
+        let file = ArchiveFile {
+            format: FORMAT_VERSION,
+            requires: public.requires(),
+            archive: id.to_string(),
+            created: format_time(created),
+            keys: ArchiveKeys::from_generation(&public),
+        };
+        match store.create(names::ARCHIVE, to_json(&file)) {
+            Err(error) if error.kind == StoreErrorKind::Exists => {
+                // The unused key decrypts nothing, so a failure to remove it is harmless.
+                key_object.into_iter().for_each(|name| drop(store.remove(&name)));
+                Err(Error::ArchiveExists { place })
+            }
+            done => {
+                done?;
+                Ok(Self { store, id, keys: Arc::new(Keys::new(public, Vec::new())) })
+            }
+        }
+    }
+
+    /// Whether an archive can be created in the store. The store must be empty, or contain only the
+    /// unused key files of an interrupted initialisation.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn can_init(store: &Store) -> Result<bool, Error> {
+        let is_key = |name: &str| matches!(names::parse_key(name), Some(KeyName::Secret(..)));
+        Ok(store.all_names_match(is_key)?)
+    }
+
+    /// Whether the store contains timelines. If it has no `archive.json`, that file was lost.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn has_timelines(store: &Store) -> Result<bool, Error> {
+        Ok(!store.list(names::TIMELINES)?.is_empty())
+    }
+
+    /// Opens an archive with its public keys only. That is enough to list and write, and to read an
+    /// unencrypted archive.
+    ///
+    /// # Errors
+    /// [`Error::NoArchive`] only if the store reports that `archive.json` does not exist;
+    /// [`Error::UnsupportedVersion`]; [`Error::UnsupportedFeature`]; [`Error::Json`]; [`Error::Unendorsed`];
+    /// [`Error::Store`].
+    pub fn open(store: Store) -> Result<Self, Error> {
+        let (file, id) = ArchiveFile::read(&store)?;
+        let object = store.full_name(names::ARCHIVE);
+        let first = file.keys.check(&object, id, &file.requires, None)?;
+        let later = match first.recipient {
+            Some(_) => keys::load_later_generations(&store, id, &first)?,
+            None => Vec::new(),
+        };
+        Ok(Self { store, id, keys: Arc::new(Keys::new(first, later)) })
+    }
+
+    /// Decrypts the archive's secret keys with these private keys. Does nothing if the archive is
+    /// unencrypted.
+    ///
+    /// # Errors
+    /// [`Error::WrongIdentity`]; [`Error::KeyFileMissing`]; [`Error::KeyObject`], [`Error::KeyMismatch`]
+    /// or [`Error::Misplaced`] if no other key file can be decrypted; [`Error::Store`].
+    pub fn with_identities(self, identities: &[Identity]) -> Result<Self, Error> {
+        let own = self.store.clone();
+        self.with_decrypted_keys(&[&own], identities)
+    }
+
+    /// Like [`Self::with_identities`], but also reads the key files of a copy, in case this archive
+    /// has lost its own.
+    ///
+    /// # Errors
+    /// As [`Self::with_identities`].
+    pub fn with_identities_or_copy(
+        self,
+        identities: &[Identity],
+        copy: &Store,
+    ) -> Result<Self, Error> {
+        let own = self.store.clone();
+        self.with_decrypted_keys(&[&own, copy], identities)
+    }
+
+    /// Adds the secret keys that `identities` can decrypt from the key files in `stores`.
+    fn with_decrypted_keys(
+        self,
+        stores: &[&Store],
+        identities: &[Identity],
+    ) -> Result<Self, Error> {
+        if !self.keys.is_encrypted() {
+            return Ok(self);
+        }
+        let secrets = Secrets::open(stores, self.keys.generations(), identities)?;
+        let mut keys = Keys::clone(&self.keys);
+        keys.secrets = secrets;
+        Ok(Self { keys: Arc::new(keys), ..self })
+    }
+
+    /// Sets the key that signs new objects. Does nothing if the archive has no signers.
+    ///
+    /// # Errors
+    /// [`Error::UntrustedSigningKey`].
+    pub fn with_signing_key(self, key: SigningKey) -> Result<Self, Error> {
+        if self.signers().is_empty() {
+            return Ok(self);
+        }
+        let signer = key.public();
+        if !self.signers().contains(&signer) {
+            let (place, signer) = (self.store.location().to_owned(), signer.to_string());
+            return Err(Error::UntrustedSigningKey { place, signer });
+        }
+        let mut keys = Keys::clone(&self.keys);
+        keys.signing = Some(key);
+        Ok(Self { keys: Arc::new(keys), ..self })
+    }
+
+    /// Checks that a signing key is set if the archive requires signatures.
+    ///
+    /// # Errors
+    /// [`Error::NoSigningKey`].
+    pub fn check_writable(&self) -> Result<(), Error> {
+        match self.signers().is_empty() || self.keys.signing.is_some() {
+            true => Ok(()),
+            false => Err(Error::NoSigningKey { place: self.store.location().to_owned() }),
+        }
+    }
+
+    /// Checks that new objects will be readable by the current recipients and by no removed
+    /// recipient. An intact key file must exist for this generation, and no newer generation may
+    /// exist.
+    ///
+    /// # Errors
+    /// [`Error::KeyFileMissing`]; [`Error::KeysChanged`]; [`Error::Store`].
+    pub(crate) fn check_recipients_current(&self) -> Result<(), Error> {
+        if !self.is_encrypted() {
+            return Ok(());
+        }
+        let (newest, place) = (self.generation(), || self.store.location().to_owned());
+        let keys = self.store.list(names::KEYS)?;
+        let mut found = Err(Error::KeyFileMissing { place: place() });
+        for key in &keys {
+            match names::parse_key(&key.name) {
+                Some(KeyName::Public(generation)) if generation > newest => {
+                    return Err(Error::KeysChanged { place: place() });
+                }
+                Some(KeyName::Secret(generation, _)) if generation == newest && found.is_err() => {
+                    found = match self.store.read(&key.name, MAX_JSON_BYTES) {
+                        // A client that only writes backups may lack permission to read key files.
+                        Err(error) if error.kind == StoreErrorKind::Denied => Ok(()),
+                        sealed => keys::check_key_file(&self.store.full_name(&key.name), &sealed?),
+                    };
+                }
+                _ => {}
+            }
+        }
+        found
+    }
+
+    /// Checks with a single request that no newer key generation exists.
+    ///
+    /// # Errors
+    /// [`Error::KeysChanged`]; [`Error::Store`].
+    pub(crate) fn check_newest_keys(&self) -> Result<(), Error> {
+        if !self.is_encrypted() {
+            return Ok(());
+        }
+        match self.store.modified(&names::public_keys(self.generation().next())) {
+            Err(error) if error.kind == StoreErrorKind::NotFound => Ok(()),
+            Err(error) => Err(error.into()),
+            Ok(_) => Err(Error::KeysChanged { place: self.store.location().to_owned() }),
+        }
+    }
+
+    /// Checks that the location still holds this archive. After an unmount, the same path refers to
+    /// the directory under the mount point.
+    ///
+    /// # Errors
+    /// [`Error::NoArchive`]; [`Error::Misplaced`]; [`Error::Json`]; [`Error::Store`].
+    pub(crate) fn check_location(&self) -> Result<(), Error> {
+        let (_, existing) = ArchiveFile::read(&self.store)?;
+        match existing == self.id {
+            true => Ok(()),
+            false => Err(Error::Misplaced {
+                object: self.store.full_name(names::ARCHIVE),
+                got: format!("archive {existing}"),
+                want: format!("archive {}", self.id),
+            }),
+        }
+    }
+
+    /// Whether this process can read objects written with the newest key generation.
+    pub(crate) fn can_decrypt(&self) -> bool {
+        !self.is_encrypted() || self.keys.secret("", self.generation()).is_ok()
+    }
+
+    /// Whether the archive is encrypted, so that reading requires a private key.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.keys.is_encrypted()
+    }
+
+    /// The public keys that may sign new objects. Empty if the archive is unsigned.
+    #[must_use]
+    pub fn signers(&self) -> &[Signer] {
+        &self.keys.newest().signers
+    }
+
+    /// The fingerprint that identifies the archive's public keys, including all earlier
+    /// generations.
+    #[must_use]
+    pub fn fingerprint(&self) -> Fingerprint {
+        self.keys.newest().fingerprint
+    }
+
+    /// Whether the current or an earlier key generation has this fingerprint. If so, the current
+    /// keys were endorsed by a holder of that generation's secret key.
+    #[must_use]
+    pub fn has_fingerprint(&self, fingerprint: &Fingerprint) -> bool {
+        self.keys.generations().any(|public| public.fingerprint == *fingerprint)
+    }
+
+    /// The key generation that new objects are encrypted to. Always the first if the archive is
+    /// unencrypted.
+    #[must_use]
+    pub fn generation(&self) -> Generation {
+        self.keys.newest().keys.generation
+    }
+
+    /// The recipients who can read new objects. Empty if no given private key decrypts the newest
+    /// generation.
+    #[must_use]
+    pub fn recipients(&self) -> &[Recipient] {
+        let newest = self.keys.secrets.get(self.generation());
+        newest.map_or(&[], |secret| &secret.recipients)
+    }
+
+    /// Plans a key change. Requires a private key that decrypts the newest generation.
+    ///
+    /// # Errors
+    /// [`Error::Rekey`]; [`Error::Closed`].
+    pub fn plan_rekey(&self, request: &RekeyRequest) -> Result<RekeyPlan, Error> {
+        keys::plan(&self.keys, self.store.location(), request)
+    }
+
+    /// Executes a key change, and returns the archive reopened with public keys only.
+    ///
+    /// # Errors
+    /// [`RekeyError::Overtaken`](crate::RekeyFault::Overtaken); [`Error::Store`]. After an error,
+    /// the newest keys are either unchanged or as planned.
+    pub fn rekey(&self, plan: &RekeyPlan, now: Moment) -> Result<Self, Error> {
+        keys::execute(&self.store, self.id, &self.keys, plan, now)?;
+        Self::open(self.store.clone())
+    }
+
+    pub(crate) fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    /// Creates a copy with the same archive ID in an empty location, or opens an existing copy.
+    ///
+    /// # Errors
+    /// [`Error::NotEmpty`]; [`Error::Misplaced`] if the location holds another archive; the errors
+    /// of [`Self::open`].
+    pub fn open_or_init_copy(&self, store: Store) -> Result<Self, Error> {
+        let existing = match Self::open(store.clone()) {
+            Err(Error::NoArchive { place }) => {
+                if !Self::can_init(&store)? {
+                    return Err(Error::NotEmpty { place });
+                }
+                // As in `init`, the key files are written before `archive.json`.
+                self.copy_keys(&store, |name| !name.ends_with(".json"))?;
+                let file = self.store.read(names::ARCHIVE, MAX_JSON_BYTES)?;
+                store.create(names::ARCHIVE, file.into())?;
+                Self::open(store.clone())?
+            }
+            opened => opened?,
+        };
+        if existing.id != self.id {
+            return Err(Error::Misplaced {
+                object: existing.store.full_name(names::ARCHIVE),
+                got: format!("archive {}", existing.id),
+                want: format!("archive {}", self.id),
+            });
+        }
+        // Copy the secret keys first: once a public key exists, data may be encrypted to it.
+        self.copy_keys(&store, |name| !name.ends_with(".json"))?;
+        self.copy_keys(&store, |name| name.ends_with(".json"))?;
+        Self::open(store)
+    }
+
+    /// This archive with its keys, but accessed through another store.
+    pub(crate) fn with_store(&self, store: Store) -> Self {
+        Self { store, ..self.clone() }
+    }
+
+    /// Whether public keys were lost: a key file exists for a generation later than the newest
+    /// known one.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn lacks_public_keys(&self) -> Result<bool, Error> {
+        let keys = self.store.list(names::KEYS)?;
+        let mut keys = keys.iter().filter_map(|key| names::parse_key(&key.name));
+        let newest = self.generation();
+        Ok(keys.any(|key| matches!(key, KeyName::Secret(it, _) if it > newest)))
+    }
+
+    /// Restores missing or corrupt public key files in `place`, a copy of this archive, and returns
+    /// their number. Valid files are not replaced, and a replacement that does not validate is
+    /// undone.
+    ///
+    /// # Errors
+    /// [`Error::Misplaced`] if `place` holds another archive; the error from opening `place` if a
+    /// restored file does not validate.
+    pub fn repair_public_keys(&self, place: &Store) -> Result<usize, Error> {
+        let (_, existing) = ArchiveFile::read(place)?;
+        if existing != self.id {
+            let object = place.full_name(names::ARCHIVE);
+            let (got, want) = (format!("archive {existing}"), format!("archive {}", self.id));
+            return Err(Error::Misplaced { object, got, want });
+        }
+        let is_public =
+            |it: &ListedObject| matches!(names::parse_key(&it.name), Some(KeyName::Public(_)));
+        let mut mended = 0;
+        for found in self.store.list(names::KEYS)?.into_iter().filter(is_public) {
+            let bytes = self.store.read(&found.name, MAX_JSON_BYTES)?;
+            let before = match place.read(&found.name, MAX_JSON_BYTES) {
+                Ok(theirs) if theirs == bytes => continue,
+                Err(fault) if fault.kind == StoreErrorKind::NotFound => None,
+                theirs => Some(theirs?),
+            };
+            let full_name = place.full_name(&found.name);
+            let is_bad = |opened: &Result<Self, Error>| {
+                opened.as_ref().is_err_and(|error| error.object() == Some(&full_name))
+            };
+            if before.is_some() && !is_bad(&Self::open(place.clone())) {
+                continue;
+            }
+            place.replace(&found.name, bytes)?;
+            let opened = Self::open(place.clone());
+            if is_bad(&opened) {
+                match before {
+                    Some(before) => place.replace(&found.name, before)?,
+                    None => place.remove(&found.name)?,
+                }
+                return opened.map(|_| mended);
+            }
+            mended += 1;
+        }
+        Ok(mended)
+    }
+
+    /// Copies the selected key files. Corrupt files are skipped here and reported by
+    /// [`Transfer`](crate::Transfer).
+    fn copy_keys(&self, to: &Store, wanted: impl Fn(&str) -> bool) -> Result<(), Error> {
+        for key in self.store.list(names::KEYS)?.into_iter().filter(|found| wanted(&found.name)) {
+            let bytes = self.store.read(&key.name, MAX_JSON_BYTES)?;
+            let is_sealed = matches!(names::parse_key(&key.name), Some(KeyName::Secret(..)));
+            if !is_sealed || keys::check_key_file(&key.name, &bytes).is_ok() {
+                to.create(&key.name, bytes.into())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The archive's ID, which its copies share.
+    #[must_use]
+    pub fn id(&self) -> ArchiveId {
+        self.id
+    }
+
+    /// The store that holds the archive's objects.
+    #[must_use]
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Lists all base backups, reading only their headers.
+    ///
+    /// # Errors
+    /// [`Error::Store`] if the store cannot be listed. Unreadable base backups are reported in the
+    /// listing.
+    pub fn list(&self) -> Result<Listing, Error> {
+        self.read_base_headers(self.list_base_objects()?)
+    }
+
+    /// Reads the headers of the given base backups only, so that a caller can skip those it already
+    /// knows.
+    ///
+    /// # Errors
+    /// As [`Self::list`].
+    pub fn read_base_headers(&self, found: Vec<ListedObject>) -> Result<Listing, Error> {
+        let starts = self.store.read_starts(found.clone(), MAX_HEADER_LEN as u64);
+        let (mut listing, mut gone) = (Listing::default(), Vec::new());
+        for (found, start) in found.into_iter().zip(starts) {
+            match start {
+                Err(fault) if fault.kind == StoreErrorKind::NotFound => gone.push((found, fault)),
+                start => {
+                    match start.map_err(Error::from).and_then(|it| self.base_entry(found, &it)) {
+                        Ok(base) => listing.bases.push(base),
+                        Err(error) => listing.unreadable.push(error),
+                    }
+                }
+            }
+        }
+        if !gone.is_empty() {
+            // A base backup that is no longer listed was pruned concurrently, which is not an
+            // error.
+            let existing = self.list_base_objects()?;
+            gone.retain(|(found, _)| existing.contains(found));
+            listing.unreadable.extend(gone.into_iter().map(|(_, fault)| fault.into()));
+        }
+        order::sort(&mut listing.bases);
+        Ok(listing)
+    }
+
+    /// The names and sizes of all base backups. No object is read.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn list_base_objects(&self) -> Result<Vec<ListedObject>, Error> {
+        let mut found = self.store.list(names::TIMELINES)?;
+        found.retain(|found| found.name.ends_with(".base"));
+        Ok(found)
+    }
+
+    /// The highest revision in any timeline of any cluster. Taken from object names, which is
+    /// sufficient because no data is restored from it.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn highest_revision(&self) -> Result<Revision, Error> {
+        let listed = self.store.list(names::TIMELINES)?;
+        let last_of = |name: &str| {
+            let of_log = || names::parse_segment(name).map(|segment| segment.last);
+            names::parse_base(name).or_else(of_log)
+        };
+        Ok(listed.iter().filter_map(|found| last_of(&found.name)).max().unwrap_or_default())
+    }
+
+    fn base_entry(&self, found: ListedObject, start: &[u8]) -> Result<BaseEntry, Error> {
+        let name = self.store.full_name(&found.name);
+        let header = object::parse(self, &name, ObjectKind::Base, start)?;
+        let facts = &header.facts;
+        let own = names::base(facts.timeline, facts.last, facts.index, facts.id);
+        if own != found.name {
+            let (got, want) = (format!("the object name {own}"), "this name".to_owned());
+            return Err(Error::Misplaced { object: name, got, want });
+        }
+        let want = (header.size() as u64).saturating_add(header.body_bytes);
+        if found.bytes < want {
+            return Err(Error::corrupt(&name, FormatError::Truncated { what: "the object body" }));
+        }
+        Ok(BaseEntry { name: found.name, bytes: found.bytes, header })
+    }
+
+    /// Lists the packs and segments of these timelines without reading them.
+    pub(crate) fn inventory(
+        &self,
+        timelines: impl Iterator<Item = TimelineId>,
+    ) -> Result<Inventory, Error> {
+        let mut listed = Vec::new();
+        for timeline in timelines.collect::<BTreeSet<_>>() {
+            listed.append(&mut self.store.list(&names::packs(timeline))?);
+            listed.append(&mut self.store.list(&names::log(timeline))?);
+        }
+        Ok(Inventory::from_listing(listed))
+    }
+
+    /// Extends the object lock of the existing `wanted` objects that a base backup depends on, to
+    /// match that of a new object. Includes `archive.json`, the timeline files and the keys,
+    /// without which nothing can be read.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub(crate) fn extend_locks(
+        &self,
+        parts: &[Part],
+        wanted: impl Fn(&String) -> bool,
+    ) -> Result<(), Error> {
+        let inventory = self.inventory(parts.iter().map(|part| part.timeline))?;
+        let mut names: BTreeSet<_> = BTreeSet::from([names::ARCHIVE.to_owned()]);
+        names.extend(self.store.list(names::KEYS)?.into_iter().map(|key| key.name));
+        for part in parts {
+            names.insert(names::timeline(part.timeline));
+            match part.kind {
+                PartKind::Pack { id, .. } => _ = names.insert(names::pack(part.timeline, id)),
+                PartKind::Log { .. } => {
+                    names.extend(inventory.overlapping(part).map(|it| it.name.clone()));
+                }
+            }
+        }
+        let names: Vec<_> = names.into_iter().filter(wanted).collect();
+        Ok(self.store.extend_locks(&names)?)
+    }
+
+    /// The cluster's current timeline: the newest one that is not the parent of another timeline
+    /// with a base backup. Clocks alone cannot determine it.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub(crate) fn current_timeline(
+        &self,
+        listing: &Listing,
+        cluster: ClusterId,
+    ) -> Result<Option<TimelineId>, Error> {
+        let of_cluster = || {
+            let facts = listing.bases.iter().map(|base| &base.header.facts);
+            facts.filter(|facts| facts.cluster == cluster).map(|facts| facts.timeline)
+        };
+        let all: BTreeSet<_> = of_cluster().collect();
+        let mut left = BTreeSet::new();
+        for timeline in all.iter().filter(|_| all.len() > 1) {
+            left.extend(self.parent_of(*timeline)?.map(|(parent, _)| parent));
+        }
+        Ok(of_cluster()
+            .rev()
+            .find(|timeline| !left.contains(timeline))
+            .or(of_cluster().next_back()))
+    }
+
+    /// A timeline's parent and the last revision that they share. `None` if unknown.
+    pub(crate) fn parent_of(
+        &self,
+        timeline: TimelineId,
+    ) -> Result<Option<(TimelineId, Revision)>, Error> {
+        Ok(self.timeline_file(timeline)?.and_then(|file| file.parent()))
+    }
+
+    /// The start time of a timeline's first base backup, even if that backup was pruned. `None` if
+    /// unknown.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn timeline_start(&self, timeline: TimelineId) -> Result<Option<Moment>, Error> {
+        let file = self.timeline_file(timeline)?;
+        let began = file.and_then(|file| file.began.parse::<jiff::Timestamp>().ok());
+        Ok(began.map(|began| Moment(began.as_millisecond())))
+    }
+
+    /// Reads `timeline.json`. Returns `None` if the file is missing or invalid, which verification
+    /// reports.
+    pub(crate) fn timeline_file(
+        &self,
+        timeline: TimelineId,
+    ) -> Result<Option<TimelineFile>, Error> {
+        let name = names::timeline(timeline);
+        let bytes = match self.store.read(&name, MAX_JSON_BYTES) {
+            Err(error)
+                if matches!(error.kind, StoreErrorKind::NotFound | StoreErrorKind::TooLarge) =>
+            {
+                return Ok(None);
+            }
+            read => read?,
+        };
+        Ok(from_json(&self.store.full_name(&name), &bytes).ok())
+    }
+
+    /// Checks that the fields of a `timeline.json` produce the timeline's ID.
+    ///
+    /// # Errors
+    /// [`Error::Json`], [`Error::Misplaced`]; [`Error::UnsupportedVersion`] or [`Error::UnsupportedFeature`] if a later
+    /// version wrote the file.
+    pub(crate) fn check_timeline(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
+        let object = self.store.full_name(name);
+        let file: TimelineFile = from_json(&object, bytes)?;
+        let number = |text: &str| u64::from_str_radix(text, 16).ok();
+        let parent = file.parent.as_deref().map(TimelineId::parse);
+        let id = number(&file.cluster).zip(Revision::new(file.fork)).and_then(|(cluster, fork)| {
+            let parent = parent.map_or(Some(None), |parent| parent.map(Some))?;
+            Some(TimelineOrigin { parent, fork_revision: fork, reason: "" }.id(ClusterId(cluster)))
+        });
+        let began: Result<jiff::Timestamp, _> = file.began.parse();
+        let want = id.filter(|_| began.is_ok()).ok_or_else(|| Error::Json {
+            object: object.clone(),
+            fault: "the cluster ID, parent, fork revision or start time of the timeline is invalid"
+                .to_owned(),
+        })?;
+        match file.timeline == want.to_string() && names::timeline(want) == name {
+            true => Ok(()),
+            false => Err(Error::Misplaced {
+                object,
+                got: format!("timeline {}", file.timeline),
+                want: format!("timeline {want}"),
+            }),
+        }
+    }
+
+    /// Returns the ID of the cluster's timeline with this origin, and creates the timeline if
+    /// necessary.
+    ///
+    /// # Errors
+    /// [`Error::Store`], [`Error::Json`].
+    pub(crate) fn ensure_timeline(
+        &self,
+        cluster: ClusterId,
+        origin: TimelineOrigin,
+        began: Moment,
+    ) -> Result<TimelineId, Error> {
+        let id = origin.id(cluster);
+        let name = names::timeline(id);
+        let file = TimelineFile {
+            format: FORMAT_VERSION,
+            requires: Vec::new(),
+            fork: origin.fork_revision.get(),
+            timeline: id.to_string(),
+            cluster: cluster.to_string(),
+            parent: origin.parent.map(|parent| parent.to_string()),
+            began: format_time(began),
+            reason: origin.reason.to_owned(),
+        };
+        match self.store.create(&name, to_json(&file)) {
+            Err(error) if error.kind == StoreErrorKind::Exists => {}
+            done => done?,
+        }
+        let object = self.store.full_name(&name);
+        let existing: TimelineFile = from_json(&object, &self.store.read(&name, MAX_JSON_BYTES)?)?;
+        let ours = [file.timeline, file.cluster];
+        let theirs = [existing.timeline, existing.cluster];
+        match ours == theirs {
+            true => Ok(id),
+            false => {
+                let [got, want] = [theirs, ours]
+                    .map(|[timeline, cluster]| format!("timeline {timeline} of cluster {cluster}"));
+                Err(Error::Misplaced { object, got, want })
+            }
+        }
+    }
+}
+
+/// The start of a timeline.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TimelineOrigin {
+    /// The parent timeline, if any.
+    pub parent: Option<TimelineId>,
+    /// The last revision shared with the parent, or 0 if unknown.
+    pub fork_revision: Revision,
+    /// A human-readable reason why the timeline started.
+    pub reason: &'static str,
+}
+
+impl TimelineOrigin {
+    fn id(self, cluster: ClusterId) -> TimelineId {
+        let parent = self.parent.map_or([0; 16], |parent| parent.0);
+        let parts =
+            [&cluster.0.to_le_bytes()[..], &parent, &self.fork_revision.get().to_le_bytes()];
+        let digest = DigestDomain::Timeline.digest(&parts);
+        let mut id = [0; 16];
+        id.iter_mut().zip(digest).for_each(|(byte, digit)| *byte = digit);
+        TimelineId(id)
+    }
+}
+
+pub(crate) fn to_json(file: &impl Serialize) -> Vec<u8> {
+    // Serializing a struct of strings and numbers cannot fail.
+    let mut bytes = serde_json::to_vec_pretty(file).unwrap_or_default();
+    bytes.push(b'\n');
+    bytes
+}
+
+/// Parses a JSON file of the archive. An unsupported version or feature is reported before any
+/// other error.
+pub(crate) fn from_json<T: for<'a> Deserialize<'a>>(
+    object: &str,
+    bytes: &[u8],
+) -> Result<T, Error> {
+    #[derive(Deserialize)]
+    struct Format {
+        format: u16,
+        #[serde(default)]
+        requires: Vec<String>,
+    }
+    let json = |error: serde_json::Error| Error::Json {
+        object: object.to_owned(),
+        fault: error.to_string(),
+    };
+    let Format { format, requires } = serde_json::from_slice(bytes).map_err(json)?;
+    if format == 0 {
+        return Err(Error::Json {
+            object: object.to_owned(),
+            fault: "format version 0 is invalid".to_owned(),
+        });
+    }
+    if format > FORMAT_VERSION {
+        let (object, newest) = (object.to_owned(), FORMAT_VERSION);
+        return Err(Error::UnsupportedVersion { object, got: format, newest });
+    }
+    if let Some(what) =
+        requires.into_iter().find(|what| !keys::SUPPORTED_FEATURES.contains(&what.as_str()))
+    {
+        return Err(Error::UnsupportedFeature { object: object.to_owned(), what });
+    }
+    serde_json::from_slice(bytes).map_err(json)
+}
+
+/// The current time by this host's clock.
+pub(crate) fn now() -> Moment {
+    Moment(jiff::Timestamp::now().as_millisecond())
+}
+
+/// Whether `moment` is so far in the future that the clock that recorded it must have been wrong.
+pub(crate) fn is_in_future(moment: Moment) -> bool {
+    /// The tolerated clock skew between hosts, in milliseconds.
+    const DIFFER: i64 = 5 * 60_000;
+    moment.0 > now().0.saturating_add(DIFFER)
+}
+
+/// Formats a time as RFC 3339 for the JSON files.
+pub(crate) fn format_time(moment: Moment) -> String {
+    jiff::Timestamp::from_millisecond(moment.0).map_or_else(|_| String::new(), |at| at.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn memory_archive() -> Archive {
+        Archive::init_unencrypted(Store::memory().unwrap(), Moment(0)).unwrap()
+    }
+
+    #[test]
+    fn init_rejects_existing_archive() {
+        let archive = memory_archive();
+        let store = archive.store().clone();
+        assert_eq!(Archive::open(store.clone()).unwrap().id(), archive.id());
+        let again = Archive::init_unencrypted(store, Moment(0)).unwrap_err();
+        assert!(matches!(again, Error::ArchiveExists { .. }), "{again}");
+
+        let store = Store::memory().unwrap();
+        let none = Archive::open(store.clone()).unwrap_err();
+        assert!(matches!(none, Error::NoArchive { .. }), "{none}");
+        store.create("something/else", Vec::new()).unwrap();
+        let other = Archive::init_unencrypted(store, Moment(0)).unwrap_err();
+        assert!(matches!(other, Error::NotEmpty { .. }), "{other}");
+    }
+
+    #[test]
+    fn open_rejects_invalid_archives() {
+        let check = |json: &str, want: &str| {
+            let store = Store::memory().unwrap();
+            store.create(names::ARCHIVE, json.as_bytes().to_vec()).unwrap();
+            let got = Archive::open(store).unwrap_err().to_string();
+            assert!(got.contains(want), "{got}");
+        };
+        let id = ArchiveId([1; 16]);
+        let newer = r#"{"format": 2, "shape": "unheard of"}"#;
+        check(newer, "unsupported format version 2");
+        check("", "EOF");
+        check(r#"{"format": 0}"#, "format version 0 is invalid");
+        check(r#"{"format": 1}"#, "missing field `requires`");
+        check(r#"{"format": 1, "requires": ["magic"]}"#, "feature \"magic\"");
+        let bare = format!(r#"{{"format": 1, "requires": [], "archive": "{id}", "created": ""}}"#);
+        check(&bare, "must contain exactly one of");
+        let rest = r#""requires": ["unencrypted"], "created": """#;
+        check(&format!(r#"{{"format": 1, "archive": "x", {rest}}}"#), "the archive ID is invalid");
+        let more = format!(r#"{{"format": 1, "archive": "{id}", "x": 1, {rest}}}"#);
+        let store = Store::memory().unwrap();
+        store.create(names::ARCHIVE, more.into_bytes()).unwrap();
+        assert_eq!(Archive::open(store).unwrap().id(), id, "unknown fields are ignored");
+    }
+
+    #[test]
+    fn timeline_creation_is_idempotent() {
+        let archive = memory_archive();
+        let origin =
+            TimelineOrigin { parent: None, fork_revision: Revision::default(), reason: "first" };
+        let (a, b) = (ClusterId(1), ClusterId(2));
+        let one = archive.ensure_timeline(a, origin, Moment(0)).unwrap();
+        assert_eq!(archive.ensure_timeline(a, origin, Moment(1)).unwrap(), one);
+        assert_ne!(archive.ensure_timeline(b, origin, Moment(0)).unwrap(), one);
+        let child = TimelineOrigin {
+            parent: Some(one),
+            fork_revision: Revision::new(7).unwrap(),
+            reason: "restored",
+        };
+        assert_ne!(archive.ensure_timeline(a, child, Moment(0)).unwrap(), one);
+    }
+}

@@ -1,0 +1,300 @@
+//! Stores the verification results of restore points.
+//!
+//! Listings show the results, and prune keeps the newest backup verified at each level. A base
+//! backup that is recorded here but missing counts as lost: the next backup is written in full, and
+//! a restore starts from another one.
+//!
+//! The results are not signed. Forged results can make prune keep the wrong backup, cause a
+//! needless full backup, or force the user to select the newest point explicitly. Restored data is
+//! always verified regardless.
+
+use super::{Archive, BaseEntry, FORMAT_VERSION, format_time, from_json, now, object, to_json};
+use crate::error::Error;
+use crate::format::header::Moment;
+use crate::plan::verdict::{FindingKind, PointResult, Verdict, VerificationLevel};
+use crate::store::StoreErrorKind;
+use crate::{names, prune};
+use rekindle_etcd::Revision;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Maximum size of a results file, in bytes. Each restore point takes a few hundred.
+const MAX_RESULTS_BYTES: u64 = 256 << 20;
+
+/// The number of attempts to read the results, because a concurrent verification may replace a
+/// listed file.
+const MAX_READ_ATTEMPTS: usize = 3;
+
+/// The contents of `verified/<id>.json`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct VerifiedFile {
+    format: u16,
+    requires: Vec<String>,
+    /// The files that this file supersedes. They are listed because the store may refuse to delete
+    /// them.
+    #[serde(default)]
+    replaces: Vec<String>,
+    /// The result for each base backup, by object name.
+    points: BTreeMap<String, PointFile>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct PointFile {
+    /// `read` or `proven`, or `None` if the base backup was not restorable.
+    level: Option<String>,
+    at: String,
+}
+
+/// The highest verification level that a restore point has passed since its last failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VerificationRecord {
+    /// The level that was passed, or `None` if the restore point was not restorable.
+    pub level: Option<VerificationLevel>,
+    /// The time of the verification.
+    pub at: Moment,
+}
+
+impl VerificationRecord {
+    /// Combines two results. The later one wins, except that passing a lower level does not replace
+    /// a higher one.
+    fn merge(self, other: Self) -> Self {
+        let (before, later) = if other.at < self.at { (other, self) } else { (self, other) };
+        match later.level {
+            Some(level) if before.level > Some(level) => before,
+            _ => later,
+        }
+    }
+}
+
+/// The names of the results files, and the combined result for each base backup.
+type StoredResults = (Vec<String>, BTreeMap<String, VerificationRecord>);
+
+impl PointFile {
+    fn parse(&self) -> Option<VerificationRecord> {
+        let level = match self.level.as_deref() {
+            None => None,
+            Some("read") => Some(VerificationLevel::Read),
+            Some("proven") => Some(VerificationLevel::HashVerified),
+            Some(_) => return None,
+        };
+        let at = self.at.parse::<jiff::Timestamp>().ok()?;
+        Some(VerificationRecord { level, at: Moment(at.as_millisecond()) })
+    }
+}
+
+impl Archive {
+    /// Whether the last verification found this base backup not restorable.
+    pub(crate) fn failed_verification(&self, base: &str) -> bool {
+        let verified = self.verified().unwrap_or_default();
+        verified.get(base).is_some_and(|found| found.level.is_none())
+    }
+
+    /// The stored verification result of each base backup, by object name.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn verified(&self) -> Result<BTreeMap<String, VerificationRecord>, Error> {
+        Ok(self.read_verified()?.1)
+    }
+
+    /// Stores the results of a verification. Passing only [`VerificationLevel::Listed`] and temporary storage
+    /// failures are not recorded.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn save_verdict(&self, verdict: &Verdict, now: Moment) -> Result<(), Error> {
+        let lost = verdict.findings.iter().filter(|found| found.kind == FindingKind::Lost);
+        let lost: BTreeSet<_> = lost.flat_map(|found| &found.affected_bases).collect();
+        let says_anything = |point: &&PointResult| match point.level {
+            Some(level) => level > VerificationLevel::Listed,
+            None => lost.contains(&point.entry.name),
+        };
+        let found: Vec<_> = verdict.points.iter().filter(says_anything).collect();
+        if found.is_empty() {
+            return Ok(());
+        }
+        self.amend_verified(|points| {
+            for PointResult { entry, level } in &found {
+                let found = VerificationRecord { level: *level, at: now };
+                let known = points.entry(entry.name.clone()).or_insert(found);
+                let is_contradicted = verdict.contradicted.contains(&entry.name);
+                *known = if is_contradicted { found } else { known.merge(found) };
+            }
+        })
+    }
+
+    /// Removes the results of base backups that are being deleted, so that they are not reported as
+    /// lost.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub(crate) fn remove_verified(&self, going: &BTreeSet<String>) -> Result<(), Error> {
+        match going.is_empty() {
+            true => Ok(()),
+            false => self.amend_verified(|points| points.retain(|name, _| !going.contains(name))),
+        }
+    }
+
+    /// Moves the result of a base backup to its verified replacement.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub(crate) fn move_verified(&self, old: &str, new: String) -> Result<(), Error> {
+        self.amend_verified(|points| {
+            let known = points.remove(old);
+            points.extend(known.map(|known| (new, known)));
+        })
+    }
+
+    fn amend_verified(
+        &self,
+        amend: impl FnOnce(&mut BTreeMap<String, VerificationRecord>),
+    ) -> Result<(), Error> {
+        let existing = self.base_names()?;
+        let (files, before) = self.read_verified()?;
+        let mut points = before.clone();
+        amend(&mut points);
+        if points == before {
+            return Ok(());
+        }
+        let written = self.write_verified(files, points.clone())?;
+        // Drop the backups that were pruned concurrently, so that they are not reported as lost.
+        let left = self.base_names()?;
+        let was_there = |name: &String| existing.contains(name) || !before.contains_key(name);
+        let is_gone = |name: &String| was_there(name) && !left.contains(name);
+        if !points.keys().any(is_gone) {
+            return Ok(());
+        }
+        points.retain(|name, _| !is_gone(name));
+        self.write_verified(vec![written], points).map(drop)
+    }
+
+    /// The verified base backups that are missing although they were not pruned, each with the time
+    /// of its verification.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub(crate) fn find_lost_bases(&self) -> Result<Vec<(String, Moment)>, Error> {
+        // List the backups first: prune removes a result before it deletes the backup.
+        let existing = self.base_names()?;
+        let known = self.verified()?.into_iter().filter(|(name, _)| !existing.contains(name));
+        Ok(known.map(|(name, verified)| (name, verified.at)).collect())
+    }
+
+    /// The verified base backups that are missing although they were not pruned. Empty if the
+    /// results cannot be read, or if the archive requires signatures, because the results are
+    /// unsigned.
+    #[must_use]
+    pub fn known_lost_bases(&self) -> Vec<(String, Moment)> {
+        let missed = if self.signers().is_empty() { self.find_lost_bases().ok() } else { None };
+        missed.unwrap_or_default()
+    }
+
+    /// The highest revision that the timeline is known to have reached after `last`, its last
+    /// restorable revision. `None` unless data in between is missing without having been pruned.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn lost_revision_after(
+        &self,
+        entry: &BaseEntry,
+        last: Revision,
+    ) -> Result<Option<Revision>, Error> {
+        let bases = names::bases(entry.header.facts.timeline);
+        let missed =
+            self.known_lost_bases().into_iter().filter(|(name, _)| name.starts_with(&bases));
+        let missed = missed.filter_map(|(name, _)| names::parse_base(&name));
+        let mut in_log =
+            self.log_after(entry)?.highest_revision().filter(|furthest| *furthest > last);
+        if in_log.is_some() {
+            // A listing may miss a segment that `capture` writes concurrently. A second listing
+            // includes everything before the end of the first.
+            let reached = self.log_after(entry)?.last();
+            in_log = in_log.filter(|furthest| *furthest > reached);
+        }
+        Ok(missed.chain(in_log).filter(|revision| *revision > last).max())
+    }
+
+    fn base_names(&self) -> Result<BTreeSet<String>, Error> {
+        Ok(self.list_base_objects()?.into_iter().map(|base| base.name).collect())
+    }
+
+    /// Writes a results file that replaces `files`, and returns its name.
+    fn write_verified(
+        &self,
+        files: Vec<String>,
+        points: BTreeMap<String, VerificationRecord>,
+    ) -> Result<String, Error> {
+        let point =
+            |(name, VerificationRecord { level, at }): (String, VerificationRecord)| {
+                let level = level.map(|level| {
+                    if level == VerificationLevel::HashVerified { "proven" } else { "read" }
+                });
+                (name, PointFile { level: level.map(str::to_owned), at: format_time(at) })
+            };
+        let points = points.into_iter().map(point).collect();
+        let (requires, replaces) = (Vec::new(), files.clone());
+        let file = VerifiedFile { format: FORMAT_VERSION, requires, replaces, points };
+        let name = names::verified(object::random_id()?);
+        let replace = || files.iter().try_for_each(|name| prune::remove(self, name).map(drop));
+        match self.store().create(&name, to_json(&file)) {
+            // The store is full, and prune must be able to free space. Delete the old results
+            // first: a verification can recreate them.
+            Err(error) if error.kind == StoreErrorKind::Full && !files.is_empty() => {
+                replace()?;
+                self.store().create(&name, to_json(&file))?;
+            }
+            created => created?,
+        }
+        replace()?;
+        Ok(name)
+    }
+
+    fn read_verified(&self) -> Result<StoredResults, Error> {
+        let mut files = BTreeMap::new();
+        for _ in 0..MAX_READ_ATTEMPTS {
+            let (read, all) = self.read_verified_files()?;
+            files = read;
+            if all {
+                break;
+            }
+        }
+        let replaced: BTreeSet<_> = files.values().flat_map(|file| &file.replaces).collect();
+        let valid = files.iter().filter(|(name, _)| !replaced.contains(name));
+        let said = valid.flat_map(|(_, file)| &file.points);
+        let said = said.filter_map(|(name, point)| Some((point.parse()?, name)));
+        // Cap future timestamps, or a result from a fast clock would override newer ones until that
+        // time.
+        let now = now();
+        let dated =
+            said.map(|(point, name)| (VerificationRecord { at: point.at.min(now), ..point }, name));
+        let mut said: Vec<_> = dated.collect();
+        said.sort_by_key(|(point, _)| point.at);
+        let mut points = BTreeMap::new();
+        for (point, name) in said {
+            let known = points.entry(name.clone()).or_insert(point);
+            *known = known.merge(point);
+        }
+        Ok((files.into_keys().collect(), points))
+    }
+
+    /// Reads the results files by name. Also returns whether every listed file still existed.
+    fn read_verified_files(&self) -> Result<(BTreeMap<String, VerifiedFile>, bool), Error> {
+        let (mut files, mut all) = (BTreeMap::new(), true);
+        for found in self.store().list(names::VERIFIED)? {
+            let bytes = match self.store().read(&found.name, MAX_RESULTS_BYTES) {
+                Err(error) if error.kind == StoreErrorKind::NotFound => {
+                    all = false;
+                    continue;
+                }
+                read => read?,
+            };
+            match from_json(&self.store().full_name(&found.name), &bytes) {
+                Err(Error::UnsupportedVersion { .. } | Error::UnsupportedFeature { .. }) => {}
+                // Treat an invalid file as empty, so that the other files remain usable.
+                read => _ = files.insert(found.name, read.unwrap_or_default()),
+            }
+        }
+        Ok((files, all))
+    }
+}

@@ -1,0 +1,63 @@
+//! The cluster's compact revision at a restore point, as the change log has recorded it.
+
+use super::log_tail::ErasedObjects;
+use crate::catalog::Archive;
+use crate::catalog::index::read_segment_metas;
+use crate::error::Error;
+use crate::format::TimelineId;
+use crate::plan::cover::SegmentEntry;
+use crate::store::{ListedObject, StoreErrorKind};
+use rekindle_etcd::Revision;
+
+/// How often the log is listed when a segment disappears: capture replaces its heartbeat regularly.
+const MAX_LIST_ATTEMPTS: usize = 3;
+
+impl Archive {
+    /// The highest compact revision that was observed while the cluster was at `revision` or below.
+    /// `None` if the log has recorded no compaction.
+    ///
+    /// A corrupt segment is skipped here. The restore reports it if it needs that segment's records.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn compact_revision_at(
+        &self,
+        timeline: TimelineId,
+        revision: Revision,
+    ) -> Result<Option<Revision>, Error> {
+        let mut highest = None;
+        for _ in 0..MAX_LIST_ATTEMPTS {
+            let mut has_vanished = false;
+            for meta in read_segment_metas(self, self.segments_around(timeline, revision)?) {
+                match meta {
+                    Ok(meta) => highest = highest.max(meta.compact_revision_at(revision)),
+                    Err(Error::Store(fault)) if fault.kind == StoreErrorKind::NotFound => {
+                        has_vanished = true;
+                    }
+                    Err(error) if error.is_corrupt_or_missing() => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            if !has_vanished {
+                break;
+            }
+        }
+        Ok(highest)
+    }
+
+    /// The segments that contain `revision` or start right after it, including heartbeats. The
+    /// latter record a compaction that happened while the cluster stayed at `revision`.
+    fn segments_around(
+        &self,
+        timeline: TimelineId,
+        revision: Revision,
+    ) -> Result<Vec<ListedObject>, Error> {
+        let erased = ErasedObjects::read(self)?;
+        let log = erased.live_segments(&self.inventory(std::iter::once(timeline))?, timeline);
+        let next = revision.later(1).unwrap_or(revision);
+        let is_around = |segment: &SegmentEntry| segment.first <= next && segment.last >= revision;
+        let listed =
+            |segment: SegmentEntry| ListedObject { name: segment.name, bytes: segment.bytes };
+        Ok(log.into_iter().filter(is_around).map(listed).collect())
+    }
+}

@@ -1,0 +1,688 @@
+//! Plans point-in-time restores from the tail: the change log after a base backup.
+
+use super::fallback::{EpochScope, find_substitutes};
+use super::frame::Frame;
+use super::{forks, read_base};
+use crate::catalog::index::{IndexedObject, RevisionSpan, is_large, read_segment_metas};
+use crate::catalog::inventory::Inventory;
+use crate::catalog::object::{self, OpenedRun};
+use crate::catalog::{Archive, BaseEntry, Listing, is_in_future};
+use crate::error::Error;
+use crate::format::base::Base;
+use crate::format::header::{Header, MAX_HEADER_LEN, Moment};
+use crate::format::segment::{RevisionAtTime, RevisionTime, last_monotonic_index};
+use crate::format::{FormatError, ObjectKind, TimelineId};
+use crate::names::{self, Epoch};
+use crate::plan::cover::{
+    SegmentEntry, SegmentSlice, consistent_version, contiguous_ranges, cover, cover_from,
+    merge_ranges, subtract_ranges, superseded,
+};
+use crate::plan::log_needs::restorable_revisions;
+use crate::plan::retain::is_erasure_pair;
+use crate::prune;
+use crate::store::ListedObject;
+use rekindle_bolt::Pair;
+use rekindle_etcd::schema::{self, is_kubernetes_record};
+use rekindle_etcd::{KeyValue, Lease, RecordKey, Revision};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A contiguous range of revisions in a timeline's change log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogRange {
+    /// The timeline that the revisions belong to.
+    pub timeline: TimelineId,
+    /// The first revision of the range.
+    pub first: Revision,
+    /// The last revision of the range.
+    pub last: Revision,
+}
+
+impl Listing {
+    /// The ranges before, between and after the ranges of `log` that neither the log nor a base
+    /// backup can restore, up to the next restore point. Two base backups with no log between them
+    /// are not a gap, because nothing was being captured.
+    #[must_use]
+    pub fn gaps(&self, log: &[LogRange]) -> Vec<LogRange> {
+        let mut gaps = Vec::new();
+        for timeline in log.iter().map(|range| range.timeline).collect::<BTreeSet<_>>() {
+            let own = log.iter().filter(|it| it.timeline == timeline).map(|it| (it.first, it.last));
+            let bases = self
+                .bases
+                .iter()
+                .map(|base| &base.header.facts)
+                .filter(|it| it.timeline == timeline);
+            let bases = bases.map(|it| (it.compact.unwrap_or_default(), it.last));
+            for pair in merge_ranges(bases.chain(own.clone()).collect()).windows(2) {
+                if let [before, after] = pair
+                    && own.clone().any(|(first, _)| (before.0..=after.1).contains(&first))
+                {
+                    let between = subtract_ranges(&[(before.1, after.0)], pair).into_iter();
+                    gaps.extend(between.map(|(first, last)| LogRange { timeline, first, last }));
+                }
+            }
+        }
+        gaps
+    }
+}
+
+/// The revisions of the change log that a restore applies after a base backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tail {
+    /// The timeline that the revisions belong to.
+    pub timeline: TimelineId,
+    /// The first revision to apply.
+    pub from: Revision,
+    /// The last revision to apply.
+    pub to: Revision,
+    /// An upper bound on the number of records. Counts every overlapping segment, or the
+    /// overlapping blocks of a large one.
+    pub records: u64,
+    /// An upper bound on the uncompressed size of the records in bytes, counted like `records`.
+    pub bytes: u64,
+    /// The time at which the cluster was at the last revision.
+    pub at: Moment,
+    /// Whether `at` is estimated from surrounding observations rather than observed.
+    pub is_estimated: bool,
+    /// Whether records were erased from any of the segments.
+    pub has_erased: bool,
+    /// The segments to read, each with its range of revisions.
+    pub(crate) slices: Vec<TailSlice>,
+}
+
+impl Tail {
+    /// A tail that is only read, never restored: its size and time are not set.
+    pub(crate) fn from_slices(timeline: TimelineId, pieces: Vec<TailSlice>) -> Self {
+        Self {
+            timeline,
+            from: pieces.first().map(|piece| piece.from).unwrap_or_default(),
+            to: pieces.last().map(|piece| piece.to).unwrap_or_default(),
+            records: 0,
+            bytes: 0,
+            at: Moment::default(),
+            is_estimated: false,
+            has_erased: false,
+            slices: pieces,
+        }
+    }
+}
+
+impl Archive {
+    /// Whether all segments of a tail still exist, and none was affected by an erasure since the
+    /// tail was planned.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn has_tail(&self, tail: &Tail) -> Result<bool, Error> {
+        let erased = ErasedObjects::read(self)?;
+        let inventory = self.inventory(std::iter::once(tail.timeline))?;
+        let living = erased.live_segments(&inventory, tail.timeline);
+        let names: BTreeSet<_> = living.iter().map(|segment| &segment.name).collect();
+        Ok(tail.slices.iter().all(|piece| names.contains(&piece.name)))
+    }
+}
+
+/// The range of revisions to read from one segment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TailSlice {
+    /// The segment's object name. Its size in bytes follows.
+    pub name: String,
+    pub bytes: u64,
+    /// The first revision to read. The last one follows.
+    pub from: Revision,
+    pub to: Revision,
+}
+
+impl From<&SegmentSlice<'_>> for TailSlice {
+    fn from(SegmentSlice { segment, from, to }: &SegmentSlice<'_>) -> Self {
+        Self { name: segment.name.clone(), bytes: segment.bytes, from: *from, to: *to }
+    }
+}
+
+/// The contiguous change log after a base backup.
+pub struct LogAfterBase<'a> {
+    archive: &'a Archive,
+    entry: &'a BaseEntry,
+    /// The segments that continue the base backup, in revision order.
+    segments: Vec<SegmentEntry>,
+    /// All readable segments of the timeline.
+    log: Vec<SegmentEntry>,
+}
+
+impl Archive {
+    /// The contiguous ranges of each timeline's log in order, taken from object names. The
+    /// revisions between two ranges are a gap.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn log_ranges(&self) -> Result<Vec<LogRange>, Error> {
+        let inventory = self.live_inventory(&BTreeSet::new())?;
+        let of_timeline = |timeline| {
+            let log = contiguous_ranges(inventory.log(timeline));
+            log.map(move |(first, last)| LogRange { timeline, first, last })
+        };
+        Ok(inventory.timelines().flat_map(of_timeline).collect())
+    }
+
+    /// Like [`Self::log_ranges`], but only the ranges restorable from the listed base backups. After a
+    /// prune, some segments are marked for deletion or have no base backup.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn restorable_log_ranges(&self, listing: &Listing) -> Result<Vec<LogRange>, Error> {
+        let going = match prune::marked_objects(self) {
+            Err(
+                Error::Json { .. }
+                | Error::UnsupportedVersion { .. }
+                | Error::UnsupportedFeature { .. },
+            ) => BTreeSet::new(),
+            marked => marked?,
+        };
+        let inventory = self.live_inventory(&going)?;
+        let mut ranges = Vec::new();
+        for timeline in inventory.timelines() {
+            let bases = listing.bases.iter().map(|base| &base.header.facts);
+            let own = bases.filter(|facts| facts.timeline == timeline);
+            let own: Vec<_> = own.map(|facts| (facts.compact, facts.last)).collect();
+            let log: Vec<_> = contiguous_ranges(inventory.log(timeline)).collect();
+            let lost = subtract_ranges(&log, &restorable_revisions(inventory.log(timeline), &own));
+            let left = subtract_ranges(&log, &lost).into_iter();
+            ranges.extend(left.map(|(first, last)| LogRange { timeline, first, last }));
+        }
+        Ok(ranges)
+    }
+
+    /// Lists all packs and segments, except erased ones and those in `going`.
+    fn live_inventory(&self, going: &BTreeSet<String>) -> Result<Inventory, Error> {
+        let erased = ErasedObjects::read(self)?;
+        let listed = self.store().list(names::TIMELINES)?.into_iter();
+        Ok(Inventory::from_listing(
+            listed.filter(|it| !going.contains(&it.name) && !erased.contains(&it.name)),
+        ))
+    }
+
+    /// The latest time at which the range's last revision is known to have been current, if a
+    /// segment records it.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn log_end_time(&self, range: &LogRange) -> Result<Option<Moment>, Error> {
+        let erased = ErasedObjects::read(self)?;
+        let inventory = self.inventory(std::iter::once(range.timeline))?;
+        Ok(last_current_time(self, &erased.live_segments(&inventory, range.timeline), range.last))
+    }
+
+    /// Lists the change log after a base backup.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn log_after<'a>(&'a self, entry: &'a BaseEntry) -> Result<LogAfterBase<'a>, Error> {
+        let facts = &entry.header.facts;
+        let erased = ErasedObjects::read(self)?;
+        let inventory = self.inventory(std::iter::once(facts.timeline))?;
+        Ok(LogAfterBase::new(self, entry, erased.readable_segments(&inventory, facts.timeline)))
+    }
+}
+
+/// The objects that contain erased records and await deletion. They must never be restored.
+pub(crate) struct ErasedObjects(Option<BTreeSet<String>>);
+
+impl ErasedObjects {
+    /// Reads the deletion marks. Call this before listing the log: replacements are written before
+    /// their mark, so the listing then includes the replacement of every marked segment.
+    ///
+    /// If a mark is invalid, every segment counts as erased. Base backups remain restorable.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub(crate) fn read(archive: &Archive) -> Result<Self, Error> {
+        match prune::erased_objects(archive) {
+            Err(
+                Error::Json { .. }
+                | Error::UnsupportedVersion { .. }
+                | Error::UnsupportedFeature { .. },
+            ) => Ok(Self(None)),
+            erased => Ok(Self(Some(erased?))),
+        }
+    }
+
+    /// Whether the object must not be restored.
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.0.as_ref().is_none_or(|erased| erased.contains(name))
+    }
+
+    /// The segments of a timeline that are not erased.
+    pub(crate) fn live_segments(
+        &self,
+        inventory: &Inventory,
+        timeline: TimelineId,
+    ) -> Vec<SegmentEntry> {
+        inventory
+            .log(timeline)
+            .iter()
+            .filter(|segment| !self.contains(&segment.name))
+            .cloned()
+            .collect()
+    }
+
+    /// The segments of a timeline that are not erased and can be read together consistently.
+    pub(crate) fn readable_segments(
+        &self,
+        inventory: &Inventory,
+        timeline: TimelineId,
+    ) -> Vec<SegmentEntry> {
+        consistent_version(self.live_segments(inventory, timeline))
+    }
+}
+
+/// Reads the header of each segment.
+pub(crate) fn headers(archive: &Archive, segments: &[SegmentEntry]) -> Vec<Result<Header, Error>> {
+    let store = archive.store();
+    let listed = |it: &SegmentEntry| ListedObject { name: it.name.clone(), bytes: it.bytes };
+    let starts = store.read_starts(segments.iter().map(listed).collect(), MAX_HEADER_LEN as u64);
+    let parse = |(segment, start): (&SegmentEntry, Result<bytes::Bytes, _>)| {
+        object::parse(archive, &store.full_name(&segment.name), ObjectKind::Segment, &start?)
+    };
+    segments.iter().zip(starts).map(parse).collect()
+}
+
+/// The latest time at which revision `last` was still current, according to the segments that end
+/// with it.
+pub(crate) fn last_current_time(
+    archive: &Archive,
+    log: &[SegmentEntry],
+    last: Revision,
+) -> Option<Moment> {
+    let telling: Vec<_> = log.iter().filter(|it| it.last == last).cloned().collect();
+    let headers = headers(archive, &telling).into_iter().filter_map(Result::ok);
+    headers.map(|header| header.facts.state_at).max()
+}
+
+impl<'a> LogAfterBase<'a> {
+    fn new(archive: &'a Archive, entry: &'a BaseEntry, log: Vec<SegmentEntry>) -> Self {
+        let next = entry.header.facts.last.later(1);
+        let reached = next.map(|next| cover_from(&log, next)).unwrap_or_default();
+        let segments = reached.into_iter().map(|piece| piece.segment.clone()).collect();
+        Self { archive, entry, segments, log }
+    }
+
+    /// Runs `ask`, and retries without each segment found corrupt as long as other segments can
+    /// substitute for it.
+    pub(crate) fn with_substitutes<T>(
+        &self,
+        ask: impl Fn(&Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let mut spared: Option<Self> = None;
+        loop {
+            let this = spared.as_ref().unwrap_or(self);
+            match ask(this) {
+                Err(error) if error.is_corrupt_or_missing() => match this.without_corrupt(&error) {
+                    Some(less) => spared = Some(less),
+                    None => return Err(error),
+                },
+                done => return done,
+            }
+        }
+    }
+
+    /// A copy without the segment that caused `fault`, if other segments cover its revisions after
+    /// the base backup.
+    fn without_corrupt(&self, error: &Error) -> Option<Self> {
+        let object = error.object()?;
+        let is_it = |it: &&SegmentEntry| self.archive.store().full_name(&it.name) == object;
+        let damaged = self.log.iter().find(is_it)?;
+        let next = self.entry.header.facts.last.later(1)?;
+        find_substitutes(
+            &self.log,
+            &damaged.name,
+            (damaged.first.max(next), damaged.last),
+            EpochScope::SameEpoch,
+        )?;
+        let log = self.log.iter().filter(|it| it.name != damaged.name).cloned().collect();
+        Some(Self::new(self.archive, self.entry, log))
+    }
+
+    /// The last revision restorable from this base backup. Its own revision if no log follows.
+    #[must_use]
+    pub fn last(&self) -> Revision {
+        self.segments.last().map_or(self.entry.header.facts.last, |segment| segment.last)
+    }
+
+    /// The highest revision in any segment, including heartbeats and segments after a gap.
+    pub(crate) fn highest_revision(&self) -> Option<Revision> {
+        self.log.iter().map(|segment| segment.last).max()
+    }
+
+    /// The names of the segments needed to restore revision `to`.
+    pub fn segment_names(&self, to: Revision) -> impl Iterator<Item = &str> {
+        let needed = self.segments.iter().take_while(move |segment| segment.first <= to);
+        needed.map(|segment| segment.name.as_str())
+    }
+
+    /// The last restorable revision and its time. `None` if no log follows the base backup.
+    ///
+    /// # Errors
+    /// Fails if a segment cannot be read.
+    pub fn newest(&self) -> Result<Option<RevisionTime>, Error> {
+        self.with_substitutes(|this| {
+            let last = this.segments.last().map(std::slice::from_ref).unwrap_or_default();
+            Ok(this.headers(last)?.first().map(end_of))
+        })
+    }
+
+    /// The last revision before the first segment whose object name occurs in `text`, such as an
+    /// error message.
+    #[must_use]
+    pub fn last_before_named_segment(&self, text: &str) -> Option<Revision> {
+        let named = self.segments.iter().find(|segment| text.contains(&segment.name))?;
+        let before = Revision::new(named.first.get().checked_sub(1)?);
+        before.max(Some(self.entry.header.facts.last))
+    }
+
+    /// Returns the latest time at which [`Self::last`] is known to have been current, and the first
+    /// logged revision after a gap, if any.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn end_time_and_gap(&self) -> Result<(Option<Moment>, Option<Revision>), Error> {
+        let last = self.last();
+        let until = last_current_time(self.archive, &self.log, last);
+        let after = self.log.iter().filter(|it| !it.is_empty() && it.first > last);
+        Ok((until, after.map(|segment| segment.first).min()))
+    }
+
+    /// Finds the cluster's revision at `moment` among the revisions after the base backup.
+    ///
+    /// # Errors
+    /// Fails if a segment that may contain that time cannot be read.
+    pub fn revision_at(&self, moment: Moment) -> Result<RevisionAtTime, Error> {
+        self.with_substitutes(|this| this.resolve_time(moment))
+    }
+
+    fn resolve_time(&self, moment: Moment) -> Result<RevisionAtTime, Error> {
+        let RevisionAtTime { certain: seen, possible: perhaps } =
+            resolve_time(self.archive, (&self.segments, &self.log), moment)?;
+        let (own, last) = (self.entry.header.facts.last, self.last());
+        let seen = seen.filter(|it| it.revision > own);
+        let seen = seen.map(|it| RevisionTime { revision: it.revision.min(last), ..it });
+        let perhaps = perhaps.map(|perhaps| perhaps.min(last)).filter(|perhaps| *perhaps > own);
+        Ok(RevisionAtTime { certain: seen, possible: perhaps })
+    }
+
+    /// Plans a restore to revision `to`. Returns the base backup with an updated frame, and the
+    /// tail to apply.
+    ///
+    /// # Errors
+    /// [`Error::LogMissing`]; [`Error::Forked`]. Also fails if a segment cannot be read.
+    pub fn plan_restore(&self, base: Base, to: Revision) -> Result<(Base, Tail), Error> {
+        self.with_substitutes(|this| this.plan(base.clone(), to))
+    }
+
+    fn plan(&self, base: Base, to: Revision) -> Result<(Base, Tail), Error> {
+        let facts = &self.entry.header.facts;
+        let name = self.archive.store().full_name(&self.entry.name);
+        let missing = |missing| Error::LogMissing { base: name.clone(), missing };
+        let from = facts.last.later(1).filter(|from| *from <= to).ok_or_else(|| missing(to))?;
+        let pieces = cover(&self.segments, from, to).map_err(missing)?;
+        self.check_epochs_agree(from, to)?;
+        if base.erased == 0 && pieces.iter().any(|piece| piece.segment.is_redacted()) {
+            self.check_not_replaced()?;
+        }
+        let needed: Vec<_> = pieces.iter().map(|piece| piece.segment.clone()).collect();
+        let headers = self.headers(&needed)?;
+        let (records, bytes) = self.estimate_size(&pieces, &headers)?;
+        let Some(last) = pieces.last() else { return Err(missing(to)) };
+        let opened = self.open(last.segment)?;
+        let clip = opened.slices((last.from, to)).pop().unwrap_or((to, to));
+        let end =
+            RevisionEnd::find(&opened.slice(clip)?, clip).map_err(|error| opened.corrupt(error))?;
+        let at = opened.segment_meta()?.times.time_of(to).unwrap_or(RevisionTime {
+            revision: to,
+            at: opened.header.facts.state_at,
+            is_estimated: true,
+        });
+        let (mut frame, page_size) = Frame::parse(&base.frame)?;
+        self.add_granted_leases(&mut frame, &needed, &headers)?;
+        if let Some(later) = self.next_base(to)? {
+            // Add leases granted since the base backup. Those that expired before the later backup
+            // are not in its frame.
+            frame.add_missing(schema::LEASE, Frame::parse(&later.frame)?.0)?;
+        }
+        frame.set_last_record(&end.key.to_bytes(), &end.value);
+        let kubernetes = base.is_kubernetes || end.is_kubernetes;
+        let frame = frame.to_file(page_size)?;
+        let tail = Tail {
+            timeline: facts.timeline,
+            from,
+            to,
+            records,
+            bytes,
+            at: at.at,
+            is_estimated: at.is_estimated,
+            has_erased: headers.iter().any(|header| header.facts.has_erased),
+            slices: pieces.iter().map(TailSlice::from).collect(),
+        };
+        Ok((Base { frame, is_kubernetes: kubernetes, ..base }, tail))
+    }
+
+    /// Upper bounds on the records and bytes of the pieces. A restore requires this much free
+    /// space, so a small piece of a large segment is measured by its blocks.
+    fn estimate_size(
+        &self,
+        pieces: &[SegmentSlice<'_>],
+        headers: &[Header],
+    ) -> Result<(u64, u64), Error> {
+        let mut sizes = Vec::new();
+        for (&SegmentSlice { segment, from, to }, header) in pieces.iter().zip(headers) {
+            if is_large(segment.bytes) && (from, to) != (segment.first, segment.last) {
+                let (_, part) = self.open(segment)?.run.select_blocks((from, to));
+                sizes.extend(
+                    part.blocks().map(|(_, block)| (block.records, block.raw_bytes as u64)),
+                );
+            } else {
+                sizes.push((header.facts.records, header.facts.logical_bytes));
+            }
+        }
+        let add = |sum: (u64, u64), (records, bytes)| {
+            (sum.0.saturating_add(records), sum.1.saturating_add(bytes))
+        };
+        Ok(sizes.into_iter().fold((0, 0), add))
+    }
+
+    /// Checks that no erasure has replaced this base backup. Combining the original with the erased
+    /// log would produce a state that the cluster never had.
+    fn check_not_replaced(&self) -> Result<(), Error> {
+        let facts = &self.entry.header.facts;
+        let listing = self.archive.list()?;
+        let by = listing.bases.iter().find(|other| {
+            let theirs = &other.header.facts;
+            let is_same = (theirs.state_at, theirs.ended_at, theirs.last)
+                == (facts.state_at, facts.ended_at, facts.last);
+            is_same && theirs.has_erased && is_erasure_pair(theirs, facts)
+        });
+        let name = |name: &str| self.archive.store().full_name(name);
+        match by {
+            Some(by) => Err(Error::Replaced { base: name(&self.entry.name), by: name(&by.name) }),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that all writers of these revisions wrote the same records.
+    fn check_epochs_agree(&self, from: Revision, to: Revision) -> Result<(), Error> {
+        let has_any = |it: &&SegmentEntry| !it.is_empty() && it.first <= to && it.last >= from;
+        let epochs = self.log.iter().filter(has_any).map(|segment| segment.epoch);
+        if epochs.collect::<BTreeSet<_>>().len() < 2 {
+            return Ok(());
+        }
+        // A merged segment represents its inputs, which have the same epoch.
+        let merged: BTreeSet<_> = superseded(&self.log).into_iter().map(|it| &it.0.name).collect();
+        let all = self.log.iter().filter(has_any).filter(|it| !merged.contains(&it.name));
+        let forks = forks::find(self.archive, all.collect(), || Ok(()))?;
+        let first = forks.into_iter().filter(|fork| fork.revision <= to);
+        match first.min_by_key(|fork| fork.revision) {
+            Some(fork) => Err(fork.into_error(self.archive)),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds to the frame the leases that `capture` saw attached to keys in these segments.
+    fn add_granted_leases(
+        &self,
+        frame: &mut Frame,
+        segments: &[SegmentEntry],
+        headers: &[Header],
+    ) -> Result<(), Error> {
+        let having = segments.iter().zip(headers).filter(|(_, it)| it.facts.keys > 0);
+        let having = having.map(|(it, _)| ListedObject { name: it.name.clone(), bytes: it.bytes });
+        for meta in read_segment_metas(self.archive, having.collect()) {
+            let mut granted = Frame::default();
+            let leases: BTreeMap<_, _> =
+                meta?.leases.iter().map(|lease| (lease.id, lease.ttl_s)).collect();
+            for (id, ttl_s) in leases {
+                let lease = Lease { id, ttl_s: i64::try_from(ttl_s).unwrap_or(i64::MAX) };
+                let (key, value) = (lease.key(), lease.to_bytes());
+                granted.add(schema::LEASE, Pair { key: &key, value: &value, is_bucket: false })?;
+            }
+            frame.add_missing(schema::LEASE, granted)?;
+        }
+        Ok(())
+    }
+
+    /// The first base backup at or after revision `to`. `None` if there is none or it is corrupt.
+    fn next_base(&self, to: Revision) -> Result<Option<Base>, Error> {
+        let timeline = self.entry.header.facts.timeline;
+        let bases = self.archive.list()?.bases.into_iter();
+        let later = bases
+            .filter(|base| base.header.facts.timeline == timeline && base.header.facts.last >= to);
+        let first = later.min_by_key(|base| (base.header.facts.last, base.header.facts.index));
+        match first.map(|entry| read_base(self.archive, &entry)).transpose() {
+            Err(Error::Store(error)) => Err(error.into()),
+            read => Ok(read.ok().flatten()),
+        }
+    }
+
+    fn headers(&self, segments: &[SegmentEntry]) -> Result<Vec<Header>, Error> {
+        headers(self.archive, segments).into_iter().collect()
+    }
+
+    /// The segments that continue the base backup, in order. Consecutive segments may overlap.
+    pub(crate) fn segments(&self) -> &[SegmentEntry] {
+        &self.segments
+    }
+
+    pub(crate) fn open(&self, segment: &SegmentEntry) -> Result<IndexedObject, Error> {
+        IndexedObject::open(self.archive, &segment.name, segment.bytes)
+    }
+}
+
+/// Finds the cluster's revision at `moment` from the ordered segments in `range`. Segments written
+/// with a base backup have only estimated times, so captured segments in `log` refine the result.
+///
+/// # Errors
+/// Fails if a segment that may contain that time cannot be read.
+pub(crate) fn resolve_time(
+    archive: &Archive,
+    (range, log): (&[SegmentEntry], &[SegmentEntry]),
+    moment: Moment,
+) -> Result<RevisionAtTime, Error> {
+    let known = newest_at(archive, range, moment)?;
+    let Some(perhaps) = known.possible else { return Ok(known) };
+    let revision = |known: &RevisionAtTime| known.certain.map(|seen| seen.revision);
+    let is_followed = |it: &&SegmentEntry| {
+        it.epoch != Epoch::NONE
+            && !it.is_empty()
+            && it.first <= perhaps
+            && Some(it.last) > revision(&known)
+    };
+    let mut followed: Vec<_> = log.iter().filter(is_followed).cloned().collect();
+    followed.sort_by_key(|segment| (segment.epoch, segment.first, segment.last));
+    let mut best = known;
+    // Evaluate each epoch separately: a writer on a stalled member records late times for revisions
+    // that the next writer saw promptly.
+    for turn in followed.chunk_by(|one, next| one.epoch == next.epoch) {
+        let found = match newest_at(archive, turn, moment) {
+            Err(error) if error.is_corrupt_or_missing() => continue,
+            found => found?,
+        };
+        if revision(&found) > revision(&best) {
+            // Revisions after this epoch's last segment remain as uncertain as before.
+            let is_at_end = revision(&found) == turn.iter().map(|segment| segment.last).max();
+            best =
+                if is_at_end { RevisionAtTime::new(found.certain, known.possible) } else { found };
+        }
+    }
+    Ok(best)
+}
+
+/// Finds the cluster's revision at `moment` from segments given in revision order.
+///
+/// # Errors
+/// Fails if a segment that may contain that time cannot be read.
+pub(crate) fn newest_at(
+    archive: &Archive,
+    segments: &[SegmentEntry],
+    moment: Moment,
+) -> Result<RevisionAtTime, Error> {
+    // A header's time is at or after the time of the segment's last revision.
+    let is_wrong = |header: &Header| is_in_future(header.facts.state_at);
+    let is_later = |header: &Result<Header, Error>| {
+        header.as_ref().is_ok_and(|header| header.facts.state_at > moment && !is_wrong(header))
+    };
+    let mut before = headers(archive, segments);
+    let after = before.split_off(before.iter().position(is_later).unwrap_or(before.len()));
+    // An unreadable segment may contain the moment, unless a later segment also precedes the
+    // moment.
+    let readable = before.iter().rposition(Result::is_ok).map_or(0, |last| last + 1);
+    before.drain(readable..).find_map(Result::err).map_or(Ok(()), Err)?;
+    let before: Vec<_> = before.into_iter().filter_map(Result::ok).collect();
+    let dated: Vec<_> = before.iter().filter(|header| !is_wrong(header)).collect();
+    let ended = last_monotonic_index(dated.iter().map(|header| header.facts.state_at));
+    let ended = ended.and_then(|place| dated.get(place)).map(|header| end_of(header));
+    // A later segment that precedes the moment means that the clocks disagree.
+    let mut told =
+        after.iter().filter(|header| !is_later(header)).filter_map(|it| it.as_ref().ok());
+    let told = told.next_back().or(before.last()).map(|header| header.facts.last);
+    let Some(segment) = segments.get(segments.len() - after.len()) else {
+        return Ok(RevisionAtTime::new(ended, told));
+    };
+    let meta = IndexedObject::open(archive, &segment.name, segment.bytes)?.segment_meta()?;
+    let RevisionAtTime { certain: within, possible: perhaps } = meta.times.newest_at(moment);
+    let goes_on = |within: &RevisionTime| {
+        ended.is_none_or(|it: RevisionTime| it.revision <= within.revision && it.at <= within.at)
+    };
+    let seen = within.filter(goes_on).or(ended);
+    let next = seen.map_or(Some(segment.first), |seen| seen.revision.later(1));
+    let unseen = next.and_then(|next| meta.unobserved_range_end(next));
+    let within = within.map(|within| within.revision);
+    Ok(RevisionAtTime::new(seen, told.max(perhaps).max(unseen).max(within)))
+}
+
+/// A segment's last revision, with a time at or after its write.
+fn end_of(segment: &Header) -> RevisionTime {
+    RevisionTime { revision: segment.facts.last, at: segment.facts.state_at, is_estimated: false }
+}
+
+/// The last record of a revision, and whether Kubernetes keys were seen before it.
+struct RevisionEnd {
+    key: RecordKey,
+    value: Vec<u8>,
+    is_kubernetes: bool,
+}
+
+impl RevisionEnd {
+    fn find(opened: &OpenedRun, (from, to): RevisionSpan) -> Result<Self, FormatError> {
+        let (mut last, mut kubernetes) = (None, false);
+        let mut records = opened.records_within(from, to);
+        while let Some(key) = records.advance()? {
+            let value = records.value();
+            let kv = KeyValue::parse(value)
+                .map_err(|_| FormatError::Invalid { what: "a key version" })?;
+            kubernetes |= is_kubernetes_record(&kv);
+            if key.revision == to {
+                last = Some((key, value.to_vec()));
+            }
+        }
+        // A valid segment contains every revision in its range.
+        let (key, value) = last.ok_or(FormatError::Invalid { what: "a segment" })?;
+        Ok(Self { key, value, is_kubernetes: kubernetes })
+    }
+}

@@ -1,0 +1,424 @@
+//! Looks up individual keys, or the changes between two revisions, without reading the whole
+//! archive.
+//!
+//! Each block has a Bloom filter of its keys ([`crate::format::filter`]), and only matching blocks
+//! are read. All returned records were verified against their digests.
+
+use super::fallback::{EpochScope, open_substitutes};
+use super::log_tail::{ErasedObjects, Tail, TailSlice};
+use super::{BaseRecords, ObjectSource, ReadRange, forks, sources};
+use crate::catalog::index::{IndexPrefetcher, IndexedObject, RevisionSpan};
+use crate::catalog::{Archive, BaseEntry};
+use crate::error::Error;
+use crate::format::base::Base;
+use crate::format::block::BlockEntry;
+use crate::format::filter::{self, KeyHash};
+use crate::format::header::Moment;
+use crate::format::{FormatError, TimelineId};
+use crate::names;
+use crate::plan::cover::{SegmentEntry, cover, superseded};
+use crate::store::{ListedObject, StoreErrorKind};
+use crate::verify::proof::from_records_error;
+use rekindle_etcd::{KeyValue, RecordKey, Records, Revision};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A record found by a lookup, exactly as etcd stored it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FoundRecord {
+    /// The record's revision, sub-revision and tombstone flag.
+    pub key: RecordKey,
+    /// The record's encoded `KeyValue`.
+    pub value: Vec<u8>,
+}
+
+/// The time at which a record was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteTime {
+    /// The write was observed at this time.
+    Observed(Moment),
+    /// The time is estimated from observations before and after the write.
+    Estimated(Moment),
+    /// The record already existed at this time. Nothing more is known.
+    NotAfter(Moment),
+}
+
+/// The versions of a key, with any reasons why the list may be incomplete or ambiguous.
+#[derive(Debug, Default)]
+pub struct KeyVersions {
+    /// The versions and their times, in revision order.
+    pub found: Vec<(FoundRecord, WriteTime)>,
+    /// Errors for objects that could not be read, and for conflicting histories.
+    pub warnings: Vec<Error>,
+}
+
+/// The keys to look up, with their hashes.
+struct KeyQuery(BTreeMap<Vec<u8>, KeyHash>);
+
+impl KeyQuery {
+    fn new<'a>(keys: impl IntoIterator<Item = &'a Vec<u8>>) -> Self {
+        Self(keys.into_iter().map(|key| (key.clone(), KeyHash::of(key))).collect())
+    }
+
+    fn may_be_in(&self, filter: &[u8]) -> bool {
+        self.0.values().any(|hash| filter::may_contain(filter, *hash))
+    }
+}
+
+/// The lookup state within one part of a base backup: the newest live record of each key so far.
+#[derive(Default)]
+struct PartLookup {
+    part: usize,
+    /// The number of the part's records passed so far.
+    records: u64,
+    newest: BTreeMap<Vec<u8>, FoundRecord>,
+}
+
+impl Archive {
+    /// Finds the newest record of each key in a base backup and the log after it, sorted by
+    /// revision. Keys that do not exist are omitted.
+    ///
+    /// # Errors
+    /// [`Error::LogMissing`]. Also fails if an object cannot be read.
+    pub fn find_keys(
+        &self,
+        entry: &BaseEntry,
+        base: &Base,
+        tail: Option<&Tail>,
+        keys: &BTreeSet<Vec<u8>>,
+    ) -> Result<Vec<FoundRecord>, Error> {
+        if self.failed_verification(&entry.name) {
+            // If only segments of another history remain, only a full read detects that through the
+            // digests.
+            return self.find_by_scan(entry, base, tail, keys);
+        }
+        match self.find_by_index(entry, base, tail, keys) {
+            // As in a restore, a full read can substitute other segments for a corrupt one.
+            Err(error) if error.is_corrupt_or_missing() => {
+                self.find_by_scan(entry, base, tail, keys)
+            }
+            found => found,
+        }
+    }
+
+    /// Like [`Self::find_keys`], but reads all records instead of using the indexes.
+    fn find_by_scan(
+        &self,
+        entry: &BaseEntry,
+        base: &Base,
+        tail: Option<&Tail>,
+        keys: &BTreeSet<Vec<u8>>,
+    ) -> Result<Vec<FoundRecord>, Error> {
+        let mut records = BaseRecords::with_tail(self, entry, base, tail)?;
+        let name = self.store().full_name(&entry.name);
+        let mut newest = BTreeMap::new();
+        while let Some(pair) = records.next_record().map_err(from_records_error)? {
+            let senseless =
+                || Error::corrupt(&name, FormatError::Invalid { what: "a key version" });
+            let key = RecordKey::parse(pair.key).map_err(|_| senseless())?;
+            let kv = KeyValue::parse(pair.value).map_err(|_| senseless())?;
+            if keys.contains(kv.key) {
+                newest.insert(kv.key.to_vec(), FoundRecord { key, value: pair.value.to_vec() });
+            }
+        }
+        let mut found: Vec<_> = newest.into_values().filter(|it| !it.key.tombstone).collect();
+        found.sort_by_key(|record| record.key);
+        Ok(found)
+    }
+
+    fn find_by_index(
+        &self,
+        entry: &BaseEntry,
+        base: &Base,
+        tail: Option<&Tail>,
+        keys: &BTreeSet<Vec<u8>>,
+    ) -> Result<Vec<FoundRecord>, Error> {
+        let parts = ReadRange::all(base, tail);
+        let mut sources = sources(self, entry, &parts)?;
+        // Search the newest part first. Each part is read from its start, because dead records are
+        // indexed from there.
+        sources.sort_by_key(|source| std::cmp::Reverse(source.part));
+        let objects = sources.into_iter().map(|it| {
+            let listed = ListedObject { name: it.name.clone(), bytes: it.bytes };
+            (it, listed)
+        });
+        let (mut query, mut found) = (KeyQuery::new(keys), Vec::new());
+        let mut current = PartLookup::default();
+        for (source, opened) in IndexPrefetcher::open(self, objects.collect()) {
+            if source.part != current.part {
+                query.resolve(std::mem::take(&mut current).newest, &mut found);
+                current.part = source.part;
+            }
+            if query.0.is_empty() {
+                break;
+            }
+            let opened = opened?;
+            let part = parts.get(source.part);
+            if !part.is_some_and(|part| part.matches(&opened.header, &opened.run)) {
+                return Err(opened.corrupt(FormatError::BodyMismatch));
+            }
+            current.search_object(&opened, &source, part, &query)?;
+        }
+        query.resolve(current.newest, &mut found);
+        found.sort_by_key(|record: &FoundRecord| record.key);
+        Ok(found)
+    }
+
+    /// Finds all versions of a key up to revision `to`, in a timeline and its ancestors.
+    ///
+    /// # Errors
+    /// [`Error::Store`] if a storage request fails. Corrupt, undecryptable or conflicting objects
+    /// are reported in [`KeyVersions::warnings`].
+    pub fn versions(
+        &self,
+        timeline: TimelineId,
+        to: Revision,
+        key: &[u8],
+    ) -> Result<KeyVersions, Error> {
+        let query = KeyQuery::new([&key.to_vec()]);
+        let (mut all, mut doubts) = (BTreeMap::new(), Vec::new());
+        let mut next = Some((timeline, to));
+        let mut seen = BTreeSet::new();
+        while let Some((timeline, to)) = next.filter(|(timeline, _)| seen.insert(*timeline)) {
+            let (packs, log) = self.record_objects(timeline)?;
+            let segments =
+                log.iter().map(|it| ListedObject { name: it.name.clone(), bytes: it.bytes });
+            let objects = packs.into_iter().chain(segments).map(|object| ((), object));
+            let mut found = BTreeMap::new();
+            for (_, opened) in IndexPrefetcher::open(self, objects.collect()) {
+                let looked =
+                    opened.and_then(|opened| collect_versions(&opened, to, &query, &mut found));
+                match looked {
+                    // The object was pruned concurrently.
+                    Err(Error::Store(fault)) if fault.kind == StoreErrorKind::NotFound => {}
+                    Err(Error::Missing { .. }) => {}
+                    Err(Error::Store(fault)) => return Err(fault.into()),
+                    Err(error) => doubts.push(error),
+                    Ok(()) => {}
+                }
+            }
+            doubts.extend(self.fork_errors(&log, &found)?);
+            let revisions: Vec<_> = found.keys().map(|key| (key.revision, key.revision)).collect();
+            let conflicts = self.conflicts_in(timeline, &revisions)?;
+            doubts.extend(conflicts.into_iter().map(|conflict| conflict.into_error(self)));
+            for (key, (value, when)) in found {
+                let known = all.entry(key).or_insert((value, when));
+                known.1 = known.1.more_precise(when);
+            }
+            next = self.parent_of(timeline)?.map(|(parent, fork)| (parent, fork.min(to)));
+        }
+        let found = all.into_iter().map(|(key, (value, when))| (FoundRecord { key, value }, when));
+        Ok(KeyVersions { found: found.collect(), warnings: doubts })
+    }
+
+    /// The packs and segments of a timeline, except erased objects and segments contained in a
+    /// merged one.
+    fn record_objects(
+        &self,
+        timeline: TimelineId,
+    ) -> Result<(Vec<ListedObject>, Vec<SegmentEntry>), Error> {
+        let erased = ErasedObjects::read(self)?;
+        let inventory = self.inventory(std::iter::once(timeline))?;
+        let mut log = erased.readable_segments(&inventory, timeline);
+        let merged = superseded(&log).into_iter().map(|it| it.0.name.clone());
+        let merged: BTreeSet<String> = merged.collect();
+        log.retain(|it| !it.is_empty() && !merged.contains(&it.name));
+        let prefix = names::packs(timeline);
+        let packs = inventory.packs.iter().filter(|(name, _)| name.starts_with(&prefix));
+        let packs = packs.filter(|(name, _)| !erased.contains(name));
+        let packs = packs.map(|(name, bytes)| ListedObject { name: name.clone(), bytes: *bytes });
+        Ok((packs.collect(), log))
+    }
+
+    /// Reports segments that conflict at or before the revision of a version that was found.
+    fn fork_errors(
+        &self,
+        log: &[SegmentEntry],
+        found: &BTreeMap<RecordKey, (Vec<u8>, WriteTime)>,
+    ) -> Result<Vec<Error>, Error> {
+        let has = |segment: &SegmentEntry| {
+            found.keys().any(|it| is_in_span(it.revision, (segment.first, segment.last)))
+        };
+        let telling: Vec<_> = log.iter().filter(|segment| has(segment)).collect();
+        let Some(newest) = found.keys().next_back().map(|key| key.revision) else {
+            return Ok(Vec::new());
+        };
+        let forks = forks::find(self, telling, || Ok(()))?.into_iter();
+        let forks = forks.filter(|fork| fork.revision <= newest);
+        Ok(forks.map(|fork| fork.into_error(self)).collect())
+    }
+
+    /// Calls `show` for each logged record after revision `after` up to `to`, in order. Returns
+    /// false without calling it if the log is incomplete or a base backup contradicts it.
+    ///
+    /// # Errors
+    /// Fails if a segment cannot be read or `show` fails.
+    pub fn for_each_change<E: From<Error>>(
+        &self,
+        timeline: TimelineId,
+        after: Revision,
+        to: Revision,
+        mut visit: impl FnMut(RecordKey, &[u8]) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        let Some(first) = after.later(1).filter(|first| *first <= to) else { return Ok(true) };
+        let erased = ErasedObjects::read(self)?;
+        let log = erased.readable_segments(&self.inventory(std::iter::once(timeline))?, timeline);
+        let Ok(pieces) = cover(&log, first, to) else { return Ok(false) };
+        if !self.conflicts_in(timeline, &[(first, to)])?.is_empty() {
+            return Ok(false);
+        }
+        let objects = pieces.iter().map(TailSlice::from).map(|piece| {
+            let listed = ListedObject { name: piece.name.clone(), bytes: piece.bytes };
+            (piece, listed)
+        });
+        let mut shown = None;
+        for (piece, opened) in IndexPrefetcher::open(self, objects.collect()) {
+            let clip = (piece.from, piece.to);
+            match opened.and_then(|opened| visit_piece(&opened, clip, &mut shown, &mut visit)) {
+                Ok(done) => done?,
+                Err(error) => {
+                    let others =
+                        open_substitutes(self, &piece, (error, EpochScope::SameEpoch), |other| {
+                            let listed =
+                                ListedObject { name: other.name.clone(), bytes: other.bytes };
+                            Ok(((other.from, other.to), IndexedObject::read_full(self, &listed)?))
+                        })?;
+                    for (clip, opened) in others {
+                        visit_piece(&opened, clip, &mut shown, &mut visit)??;
+                    }
+                }
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Calls `show` for a segment's records in `clip` that come after the record `shown`. The inner
+/// error is from `show`.
+fn visit_piece<E>(
+    opened: &IndexedObject,
+    clip: RevisionSpan,
+    shown: &mut Option<RecordKey>,
+    visit: &mut impl FnMut(RecordKey, &[u8]) -> Result<(), E>,
+) -> Result<Result<(), E>, Error> {
+    for (from, to) in opened.slices(clip) {
+        let slice = opened.slice((from, to))?;
+        let mut records = slice.records_within(from, to);
+        while let Some(key) = records.advance().map_err(|fault| opened.corrupt(fault))? {
+            if shown.is_none_or(|shown| shown < key) {
+                if let Err(error) = visit(key, records.value()) {
+                    return Ok(Err(error));
+                }
+                *shown = Some(key);
+            }
+        }
+    }
+    Ok(Ok(()))
+}
+
+impl KeyQuery {
+    /// Moves the records to `found`, except tombstones, and stops searching for their keys.
+    fn resolve(&mut self, newest: BTreeMap<Vec<u8>, FoundRecord>, found: &mut Vec<FoundRecord>) {
+        for (key, record) in newest {
+            self.0.remove(&key);
+            if !record.key.tombstone {
+                found.push(record);
+            }
+        }
+    }
+}
+
+impl PartLookup {
+    fn search_object(
+        &mut self,
+        opened: &IndexedObject,
+        source: &ObjectSource,
+        part: Option<&ReadRange>,
+        query: &KeyQuery,
+    ) -> Result<(), Error> {
+        let clip = source.span.unwrap_or((Revision::default(), Revision::MAX));
+        let is_dead = |number: u64| match (part, u32::try_from(number)) {
+            (Some(ReadRange::Part(part)), Ok(number)) => part.dead.contains(number),
+            _ => false,
+        };
+        for block in opened.run.blocks().filter(|(_, entry)| entry.overlaps(clip)) {
+            let entry = block.1;
+            let is_whole =
+                is_in_span(entry.first.revision, clip) && is_in_span(entry.last.revision, clip);
+            if is_whole && !query.may_be_in(&entry.filter) {
+                self.records += entry.records;
+                continue;
+            }
+            let mut records = opened.records(block)?;
+            while let Some(key) = records.advance() {
+                if !is_in_span(key.revision, clip) {
+                    continue;
+                }
+                let name = etcd_key(opened, records.value())?;
+                if query.0.contains_key(name) && !is_dead(self.records) {
+                    let record = FoundRecord { key, value: records.value().to_vec() };
+                    self.newest.insert(name.to_vec(), record);
+                }
+                self.records += 1;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn collect_versions(
+    opened: &IndexedObject,
+    to: Revision,
+    query: &KeyQuery,
+    found: &mut BTreeMap<RecordKey, (Vec<u8>, WriteTime)>,
+) -> Result<(), Error> {
+    let may_be_in =
+        |entry: &BlockEntry| entry.first.revision <= to && query.may_be_in(&entry.filter);
+    let mut hits = Vec::new();
+    for block in opened.run.blocks().filter(|(_, entry)| may_be_in(entry)) {
+        let mut records = opened.records(block)?;
+        while let Some(key) = records.advance() {
+            if key.revision <= to && query.0.contains_key(etcd_key(opened, records.value())?) {
+                hits.push((key, records.value().to_vec()));
+            }
+        }
+    }
+    if hits.is_empty() {
+        return Ok(());
+    }
+    let meta = opened.segment_meta()?;
+    for (key, value) in hits {
+        let when = match meta.times.time_of(key.revision) {
+            Some(instant) if meta.unobserved_range_end(key.revision).is_some() => {
+                WriteTime::NotAfter(instant.at)
+            }
+            Some(instant) if instant.is_estimated => WriteTime::Estimated(instant.at),
+            Some(instant) => WriteTime::Observed(instant.at),
+            None => WriteTime::NotAfter(opened.header.facts.state_at),
+        };
+        let known = found.entry(key).or_insert_with(|| (value, when));
+        known.1 = known.1.more_precise(when);
+    }
+    Ok(())
+}
+
+impl WriteTime {
+    /// Returns the more precise of two times.
+    fn more_precise(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Observed(_), _)
+            | (Self::Estimated(_), Self::Estimated(_) | Self::NotAfter(_)) => self,
+            (Self::NotAfter(one), Self::NotAfter(other)) => Self::NotAfter(one.min(other)),
+            _ => other,
+        }
+    }
+}
+
+/// The etcd key of a record. Empty for an erased record.
+fn etcd_key<'a>(opened: &IndexedObject, value: &'a [u8]) -> Result<&'a [u8], Error> {
+    let kv = KeyValue::parse(value);
+    kv.map(|kv| kv.key).map_err(|_| opened.corrupt(FormatError::Invalid { what: "a key version" }))
+}
+
+fn is_in_span(revision: Revision, (from, to): RevisionSpan) -> bool {
+    revision >= from && revision <= to
+}

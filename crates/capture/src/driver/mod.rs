@@ -1,0 +1,331 @@
+//! The loop that feeds events to the state machine and executes its actions.
+//!
+//! The loop never waits for the network. The tasks and threads from `start` do that, and `reports`
+//! turns their results into events.
+
+pub(crate) mod bases;
+mod cluster_choice;
+mod compactions;
+mod members;
+mod old_journals;
+mod reports;
+mod start;
+mod watcher;
+pub(crate) mod witness;
+mod writer;
+
+pub use old_journals::archive_journals;
+
+use crate::{
+    Action, ArchiveStatus, CaptureEvent, CaptureOutcome, CaptureSignals, CaptureStatus, Error,
+    Event, EventTime, Machine, PriorTimelines, ReportSender, SharedClusterId, WorkerReport,
+};
+use bases::{BaseSpawner, PriorArchiveState, SnapshotThread, SpooledSnapshot};
+use old_journals::RetiredJournal;
+use rekindle_archive::format::TimelineId;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::{Archive, Journal, LogEnd, MemberHash};
+use rekindle_etcd::Revision;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::Sender;
+use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
+use tokio::sync::mpsc;
+use watcher::Watcher;
+use writer::WriterCommand;
+
+/// Maximum idle time before the state machine receives a tick.
+const TICK_INTERVAL: Duration = Duration::from_millis(50);
+/// A loop iteration that takes this long means that the process was frozen or blocked on a disk.
+/// The watch is then closed, because etcd would replay everything that it missed and block writes
+/// meanwhile.
+const FREEZE_THRESHOLD: Duration = Duration::from_secs(10);
+/// Interval between status reports.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The driver's input channels.
+struct Channels {
+    report_rx: mpsc::UnboundedReceiver<WorkerReport>,
+    watch_rx: mpsc::Receiver<WorkerReport>,
+}
+
+/// The driver's state for one archive.
+struct ArchiveHandle {
+    /// The opened archive, or `None` until it is first reached.
+    archive: Option<Archive>,
+    /// The cluster's timeline in this archive, as of the last check.
+    current_timeline: Option<TimelineId>,
+    /// Channel to the archive's writer thread.
+    commands: Sender<WriterCommand>,
+    /// Whether the base backup in progress starts a new timeline, and the cluster has not left that
+    /// timeline since.
+    starts_timeline: bool,
+    /// The timeline being written.
+    timeline: Option<TimelineId>,
+    /// Timeline of the last base backup that this host wrote to the archive.
+    base_timeline: Option<TimelineId>,
+    /// The archive's status, except for the fields that the state machine tracks.
+    status: ArchiveStatus,
+}
+
+impl ArchiveHandle {
+    fn new(commands: Sender<WriterCommand>) -> Self {
+        Self {
+            archive: None,
+            current_timeline: None,
+            starts_timeline: false,
+            commands,
+            timeline: None,
+            base_timeline: None,
+            status: ArchiveStatus::default(),
+        }
+    }
+
+    /// Records that the change log was opened, and returns the age of the newest base backup.
+    fn on_opened(&mut self, log: Option<LogEnd>, now: Moment) -> Duration {
+        self.timeline = log.map(|log| log.timeline);
+        self.status.is_standby = false;
+        self.status.base = log.map(|log| (log.base, log.base_at));
+        let age = log.map_or(0, |log| now.0.saturating_sub(log.base_at.0));
+        Duration::from_millis(u64::try_from(age).unwrap_or(0))
+    }
+}
+
+/// Executes the state machine's actions. Fields that use the runtime are declared before it, so
+/// that they are dropped first.
+struct Driver {
+    machine: Machine,
+    cluster_id: SharedClusterId,
+    journal: Journal,
+    retired: Option<RetiredJournal>,
+    prior_timelines: PriorTimelines,
+    destinations: Vec<ArchiveHandle>,
+    snapshots: SnapshotThread,
+    /// The snapshot from which base backups are currently started.
+    snapshot: Option<Arc<SpooledSnapshot>>,
+    bases: BaseSpawner,
+    watcher: Watcher,
+    /// The most recent member hashes.
+    hashes: Arc<[MemberHash]>,
+    /// Whether authentication is enabled, and the auth revision.
+    auth: Option<(bool, u64)>,
+    reports: ReportSender,
+    started_at: Instant,
+    now: fn() -> Moment,
+    runtime: Runtime,
+}
+
+impl Driver {
+    fn run(
+        &mut self,
+        Channels { mut report_rx, mut watch_rx }: Channels,
+        CaptureSignals { stop, base }: CaptureSignals<'_>,
+        emit: &mut dyn FnMut(CaptureEvent),
+    ) -> Result<CaptureOutcome, Error> {
+        let (mut status, mut here, mut stopping) = (Instant::now(), Instant::now(), false);
+        loop {
+            let next = async {
+                tokio::select! {
+                    biased;
+                    report = report_rx.recv() => report,
+                    report = watch_rx.recv() => report,
+                    () = tokio::time::sleep(TICK_INTERVAL) => None,
+                }
+            };
+            let event = match self.runtime.block_on(next) {
+                Some(report) => self.on_report(report, emit)?,
+                None => Some(Event::Tick),
+            };
+            let absence = std::mem::replace(&mut here, Instant::now()).elapsed();
+            let broken_off = if absence < FREEZE_THRESHOLD { None } else { self.watcher.abort() };
+            let stopped = stop.load(Ordering::Relaxed).then_some(Event::Stop);
+            let ends = stopped.is_some() && !std::mem::replace(&mut stopping, true);
+            if ends {
+                emit(CaptureEvent::Stopping);
+            }
+            let wanted = base.swap(false, Ordering::Relaxed).then_some(Event::BaseRequested);
+            if ends || wanted.is_some() {
+                (0..self.destinations.len())
+                    .for_each(|archive| self.send_command(archive, WriterCommand::RetryNow));
+            }
+            let mut ended = false;
+            for event in broken_off.into_iter().chain(event).chain(wanted).chain(stopped) {
+                let now = EventTime { wall: (self.now)(), elapsed: self.started_at.elapsed() };
+                for action in self.machine.step(event, now)? {
+                    ended |= action == Action::Exit;
+                    self.execute(action, emit)?;
+                }
+            }
+            self.poll_retired_journal(emit);
+            self.finish_prior_timelines();
+            if ended {
+                return Ok(self.outcome());
+            }
+            if status.elapsed() >= STATUS_INTERVAL {
+                status = Instant::now();
+                emit(CaptureEvent::CaptureStatus(self.status()));
+            }
+        }
+    }
+
+    fn status(&self) -> CaptureStatus {
+        let status = |(number, destination): (usize, &ArchiveHandle)| {
+            // After a restart, only the journal knows which timeline was left.
+            let left = destination
+                .archive
+                .as_ref()
+                .and_then(|it| self.journal.abandoned_timeline(it.id()));
+            let written = self.machine.end_on_timeline(number);
+            let written = written.filter(|_| left.is_none() || left != destination.timeline);
+            ArchiveStatus { written, ..destination.status.clone() }
+        };
+        CaptureStatus {
+            head: self.machine.head(),
+            lag_revisions: self.machine.lag_revisions(),
+            lag_duration: self.machine.lag_duration(self.started_at.elapsed()),
+            silent_for: self.machine.silent_for(self.started_at.elapsed()),
+            is_silent: self.machine.is_silent(self.started_at.elapsed()),
+            archives: self.destinations.iter().enumerate().map(status).collect(),
+        }
+    }
+
+    fn outcome(&self) -> CaptureOutcome {
+        let (status, kept) = (self.status(), self.machine.last_journaled());
+        let lacks = |(number, archive): &(usize, &ArchiveStatus)| {
+            !archive.is_standby && (archive.written.is_none() || archive.written < kept)
+                || self.retired_journal_for(*number).is_some()
+        };
+        let lacking = status.archives.iter().enumerate().filter(lacks);
+        let lacking = lacking.map(|(number, _)| number).collect();
+        CaptureOutcome {
+            status,
+            is_complete: self.machine.is_complete(),
+            incomplete_archives: lacking,
+        }
+    }
+
+    fn execute(&mut self, action: Action, emit: &mut dyn FnMut(CaptureEvent)) -> Result<(), Error> {
+        match action {
+            Action::Watch { watch, from, switch_member: elsewhere } => {
+                self.watcher.watch(&self.runtime, watch, from, elsewhere);
+            }
+            Action::EndWatch => self.watcher.end(),
+            Action::RequestProgress => self.watcher.request_progress(),
+            Action::LookUpLease { lease } => self.watcher.look_up_lease(&self.runtime, lease),
+            Action::AppendJournal(cut) => {
+                let was_full = self.journal.is_in_memory();
+                self.journal.add(&cut)?;
+                if let Some(settled) = self.status().covered_revision() {
+                    self.journal.evict_old(settled, (self.now)())?;
+                }
+                if self.journal.is_in_memory() && !was_full {
+                    emit(CaptureEvent::SpoolFull);
+                }
+            }
+            Action::ClearJournal => {
+                // Do this first, so that later changes never continue the archives' old timelines.
+                self.journal.abandon_all_timelines()?;
+                self.destinations
+                    .iter_mut()
+                    .for_each(|destination| destination.starts_timeline = false);
+                self.clear_journal(emit)?;
+            }
+            Action::UnmarkAll => self.journal.limit_all_links()?,
+            Action::Unmark { archive } => {
+                if let Some(archive) = self.archive(archive).map(Archive::id) {
+                    self.journal.unlink(archive)?;
+                }
+            }
+            Action::Mark { archive } => {
+                let based = self
+                    .destinations
+                    .get(archive)
+                    .and_then(|destination| destination.base_timeline);
+                if let Some((archive, timeline)) = self.archive(archive).zip(based) {
+                    let archive = archive.id();
+                    self.journal.link(archive, timeline)?;
+                }
+                if let Some(auth) = self.auth.filter(|_| !self.machine.has_pending_bases()) {
+                    self.journal.set_auth(auth)?;
+                }
+            }
+            Action::Write { archive, from } => {
+                let left =
+                    self.retired_journal_for(archive).filter(|_| self.machine.has_backlog(archive));
+                let journal = left.map_or(&self.journal, |(aside, _)| &aside.journal);
+                match journal.entry_containing(from).cloned() {
+                    Some(kept) => {
+                        let file = kept.open_file();
+                        self.send_command(archive, WriterCommand::Write(kept, file));
+                    }
+                    None => self.report(Event::PieceMissing { archive }),
+                }
+            }
+            Action::WriteLiveness { archive } => {
+                self.send_command(archive, WriterCommand::WriteLiveness)
+            }
+            Action::WriteHeartbeat { archive, cut } => {
+                self.send_command(archive, WriterCommand::WriteHeartbeat(cut))
+            }
+            Action::TakeSnapshot => self.snapshots.request_snapshot(),
+            Action::WriteBase { archive, end, is_same_timeline: followed } => {
+                self.start_base(archive, end, followed)?;
+            }
+            Action::DropSnapshot => self.snapshot = None,
+            Action::RequestHashes => self.watcher.request_hashes(&self.runtime, self.now),
+            Action::StoreHashes { archive } => {
+                self.send_command(archive, WriterCommand::StoreHashes(Arc::clone(&self.hashes)));
+            }
+            Action::Notify(notice) => emit(CaptureEvent::Notice(notice)),
+            Action::Exit => {}
+        }
+        Ok(())
+    }
+
+    fn start_base(
+        &mut self,
+        number: usize,
+        end: Option<Revision>,
+        followed: bool,
+    ) -> Result<(), Error> {
+        let destination = self.destinations.get(number);
+        let archive = self.archive(number);
+        let Some(((destination, archive), snapshot)) =
+            destination.zip(archive).zip(self.snapshot.clone())
+        else {
+            self.report(Event::Base { archive: number, revision: None, is_new_timeline: false });
+            return Ok(());
+        };
+        let log = end.zip(destination.timeline);
+        let log = log.map(|(end, timeline)| self.journal.view(timeline, end));
+        let leaves = self.journal.abandoned_timeline(archive.id());
+        let before = PriorArchiveState {
+            log,
+            left_timeline: leaves,
+            is_same_timeline: followed,
+            is_first_base: end.is_none(),
+        };
+        self.bases.spawn(number, archive, snapshot, before, self.reports.clone())?;
+        if let Some(destination) = self.destinations.get_mut(number) {
+            destination.starts_timeline = leaves.is_some();
+        }
+        Ok(())
+    }
+
+    fn archive(&self, number: usize) -> Option<&Archive> {
+        self.destinations.get(number)?.archive.as_ref()
+    }
+
+    fn report(&self, event: Event) {
+        // The driver owns the receiver, so this cannot fail.
+        let _ = self.reports.send(WorkerReport::Event(event));
+    }
+
+    fn send_command(&self, archive: usize, command: WriterCommand) {
+        if let Some(destination) = self.destinations.get(archive) {
+            // The writer thread runs until the sender is dropped.
+            let _ = destination.commands.send(command);
+        }
+    }
+}

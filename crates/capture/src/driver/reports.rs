@@ -1,0 +1,210 @@
+//! Turns the reports of threads and tasks into events for the state machine.
+
+use super::bases::SpooledSnapshot;
+use super::writer::WriterCommand;
+use super::{ArchiveHandle, Driver, witness};
+use crate::{CaptureEvent, Error, Event, Notice, WatchUpdate, WorkerReport};
+use rekindle_archive::{Archive, LogEnd, PublishedBase};
+use rekindle_etcd::Revision;
+
+impl Driver {
+    /// Handles a report, and returns the event for the state machine, if any.
+    pub(super) fn on_report(
+        &mut self,
+        report: WorkerReport,
+        emit: &mut dyn FnMut(CaptureEvent),
+    ) -> Result<Option<Event>, Error> {
+        match report {
+            WorkerReport::Event(event) => {
+                if let Event::Watch { message: WatchUpdate::Started { witness, .. }, .. } = &event {
+                    self.cluster_id.set(witness.cluster);
+                }
+                Ok(Some(event))
+            }
+            WorkerReport::Auth(auth) => {
+                let now = (auth.enabled, auth.revision);
+                let before = self.auth.replace(now);
+                let follows = self.journal.newest().is_some();
+                let is_known = bases_cover_auth(now, before, self.journal.auth(), follows);
+                Ok(Some(Event::Auth { auth, wants_base: !is_known && before != Some(now) }))
+            }
+            WorkerReport::Emit(told) => {
+                if let CaptureEvent::StandingBy { archive, .. } = told
+                    && let Some(destination) = self.destinations.get_mut(archive)
+                {
+                    destination.status.is_standby = true;
+                    let there = destination
+                        .archive
+                        .as_ref()
+                        .map(Archive::id)
+                        .zip(destination.current_timeline);
+                    // The other host may not have noticed yet that the cluster has left this
+                    // timeline.
+                    if let Some((archive, timeline)) = there
+                        && self.journal.abandoned_timeline(archive) != Some(timeline)
+                    {
+                        self.journal.link_as_standby(archive, timeline)?;
+                        if self.journal.linked_timeline(archive) != Some(timeline) {
+                            self.journal.limit_link(archive)?;
+                        }
+                    }
+                }
+                emit(told);
+                Ok(None)
+            }
+            WorkerReport::Hashed(Err(cause)) => {
+                emit(CaptureEvent::HashCheckFailed { cause });
+                Ok(Some(Event::HashFailed))
+            }
+            WorkerReport::Hashed(Ok(check)) => Ok(Some(self.on_hashes(check, emit))),
+            WorkerReport::Stored { archive, records, bytes } => {
+                if let Some(ArchiveHandle { status, .. }) = self.destinations.get_mut(archive) {
+                    status.record_bytes += records;
+                    status.stored_bytes += bytes;
+                }
+                Ok(None)
+            }
+            WorkerReport::Reached { archive, handle: is, current } => {
+                if let Some(destination) = self.destinations.get_mut(archive) {
+                    (destination.archive, destination.current_timeline) = (Some(is), current);
+                }
+                Ok(None)
+            }
+            WorkerReport::LogCompared { archive, is_continued: goes_on } => {
+                if let Some(destination) = self.destinations.get_mut(archive).filter(|_| goes_on) {
+                    destination.base_timeline = destination.timeline;
+                }
+                Ok(Some(Event::LogCompared { archive, is_continued: goes_on }))
+            }
+            WorkerReport::Opened { archive, log } => Ok(self.on_opened(archive, log)),
+            WorkerReport::Snapshot(taken) => {
+                let SpooledSnapshot { revision, compact_revision: compact, .. } = *taken;
+                self.snapshot = Some(taken);
+                Ok(Some(Event::Snapshot { revision, compact }))
+            }
+            WorkerReport::Base { archive, result } => self.on_base(archive, result, emit),
+        }
+    }
+
+    /// Compares a newly opened archive with the journal, and builds its `Opened` event.
+    fn on_opened(&mut self, archive: usize, log: Option<LogEnd>) -> Option<Event> {
+        let destination = self.destinations.get_mut(archive)?;
+        let timeline = log.map(|log| log.timeline);
+        let base_age = destination.on_opened(log, (self.now)());
+        let id = destination.archive.as_ref().map(Archive::id);
+        let left = self.retired_journal_for(archive);
+        let journal = left.map_or(&self.journal, |(aside, _)| &aside.journal);
+        let ours =
+            timeline.is_some() && id.and_then(|id| self.journal.linked_timeline(id)) == timeline;
+        if let Some((timeline, last)) = timeline.zip(journal.last()) {
+            let view = journal.view(timeline, last);
+            if !ours && left.is_none() {
+                self.send_command(archive, WriterCommand::Compare(view.clone()));
+            }
+            self.send_command(archive, WriterCommand::ResumeMerging(view));
+        }
+        let has_hole = log.is_some_and(|log| log.has_gap);
+        // A base backup may have been saved by another process while this host could not write the
+        // change log.
+        let has_next =
+            |end: &Revision| end.later(1).and_then(|it| journal.entry_containing(it)).is_some();
+        let followed =
+            log.and_then(|log| log.last_captured).filter(|end| !has_hole && has_next(end));
+        let end = followed.or(log.map(|log| log.last));
+        let before = left.map(|(aside, timeline)| (timeline, aside.last));
+        let fed = before.or_else(|| self.journal.link_limit(id?));
+        let backlog = fed.filter(|(fed, _)| Some(*fed) == timeline).map(|(_, until)| until);
+        Some(Event::Opened { archive, end, has_hole, is_marked: ours, backlog, base_age })
+    }
+
+    /// Compares the member hashes, reports any disagreement, and marks suspect members.
+    fn on_hashes(
+        &mut self,
+        check: witness::HashCheckResult,
+        emit: &mut dyn FnMut(CaptureEvent),
+    ) -> Event {
+        let witness::HashCheckResult { revision, hashes, lagging, scan_time: took } = check;
+        let members = hashes.len();
+        let disagreement = witness::find_disagreement(&hashes);
+        let judgement = witness::HashVerdict::from_hashes(&hashes);
+        self.watcher.members().update_suspects(&judgement);
+        emit(match disagreement {
+            Some(disagreement) => CaptureEvent::Disagreement(disagreement),
+            None => CaptureEvent::HashesMatch { members, revision, lagging },
+        });
+        self.hashes = hashes.into();
+        Event::Hashed { revision, took, suspects: judgement.suspects }
+    }
+
+    /// Handles the result of a base backup.
+    fn on_base(
+        &mut self,
+        archive: usize,
+        result: Result<Box<PublishedBase>, rekindle_archive::Error>,
+        emit: &mut dyn FnMut(CaptureEvent),
+    ) -> Result<Option<Event>, Error> {
+        let Some(destination) = self.destinations.get_mut(archive) else { return Ok(None) };
+        let (mut base, mut moved) = (None, false);
+        let begins = std::mem::take(&mut destination.starts_timeline);
+        match result {
+            Ok(written) => {
+                if begins {
+                    self.journal.mark_timeline_started(written.facts.archive)?;
+                }
+                let (timeline, revision) = (Some(written.facts.timeline), written.facts.last);
+                (destination.base_timeline, destination.current_timeline) = (timeline, timeline);
+                destination.status.base = Some((revision, written.facts.state_at));
+                destination.status.verified =
+                    written.comparison.is_fully_verified().then_some(revision);
+                (base, moved) = (Some(revision), destination.timeline != timeline);
+                if moved {
+                    let _ = destination.commands.send(WriterCommand::Reopen);
+                }
+                emit(CaptureEvent::BaseWritten { archive, written });
+                if let Some(timeline) = timeline.filter(|_| moved && destination.timeline.is_some())
+                {
+                    emit(CaptureEvent::Notice(Notice::NewTimeline { archive, timeline }));
+                }
+            }
+            Err(rekindle_archive::Error::WriterSuperseded { host, .. }) => {
+                // Another host has started writing to the archive, so this host stands by.
+                destination.status.is_standby = true;
+                let _ = destination.commands.send(WriterCommand::Reopen);
+                emit(CaptureEvent::StandingBy { archive, host });
+            }
+            Err(error) => emit(CaptureEvent::BaseFailed { archive, error }),
+        }
+        Ok(Some(Event::Base { archive, revision: base, is_new_timeline: moved }))
+    }
+}
+
+/// Whether the base backups have, or will have, the auth state `now`. `remembered` is the state in
+/// the last base backup. On the first check of a new capture, the first base backup is still to
+/// come.
+fn bases_cover_auth(
+    now: (bool, u64),
+    before: Option<(bool, u64)>,
+    remembered: Option<(bool, u64)>,
+    follows: bool,
+) -> bool {
+    remembered == Some(now) || before.is_none() && !follows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::bases_cover_auth;
+
+    /// An auth change must trigger a base backup even if no key was written since the first one.
+    #[test]
+    fn auth_change_triggers_base_in_idle_cluster() {
+        let (old, new) = (Some((false, 1)), (true, 2));
+        assert!(bases_cover_auth(new, None, None, false), "the first base is to come");
+        assert!(!bases_cover_auth(new, old, None, false));
+        assert!(!bases_cover_auth(new, old, old, false));
+        assert!(
+            !bases_cover_auth(new, None, old, true),
+            "the users changed while capture was stopped"
+        );
+        assert!(bases_cover_auth(new, None, Some(new), true));
+    }
+}

@@ -1,0 +1,268 @@
+//! Startup of a capture: identifies the cluster, opens its journal and starts the threads.
+
+use super::bases::{self, BaseSpawner, SnapshotThread};
+use super::members::MemberTracker;
+use super::old_journals::{self, RetiredJournal, prior_timelines_of};
+use super::watcher::Watcher;
+use super::writer::WriterThread;
+use super::{ArchiveHandle, Channels, Driver, TICK_INTERVAL};
+use crate::snapshot::{Candidate, foreign_endpoints, query_statuses_within};
+use crate::{
+    Capture, CaptureEvent, CaptureOutcome, CaptureSettings, CaptureSignals, Error, Machine,
+    PriorTimelines, RecentDigests, SharedClusterId, SharedOpener, Tail,
+};
+use rekindle_archive::Journal;
+use rekindle_archive::format::header::Moment;
+use rekindle_client::Client;
+use rekindle_etcd::{ClusterId, Revision};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
+use tokio::sync::{mpsc, watch};
+
+/// Maximum wait for a journal that another capture holds while uploading it.
+const JOURNAL_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for the members' first status response at startup.
+const INITIAL_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Capacity of the channel for watch messages.
+const WATCH_QUEUE_CAPACITY: usize = 16;
+
+impl Capture {
+    /// Backs up the cluster continuously until `stop` is set, then flushes the received changes.
+    /// Journals of other clusters are uploaded in the background. If the cluster is unreachable at
+    /// startup, capture waits for the most recently captured cluster and uploads its journal
+    /// meanwhile.
+    ///
+    /// # Errors
+    /// Fails on problems that this host cannot recover from. Later failures of the cluster or an
+    /// archive are reported through `tell` and retried.
+    pub fn run(
+        self,
+        signals: CaptureSignals<'_>,
+        emit: &mut dyn FnMut(CaptureEvent),
+    ) -> Result<CaptureOutcome, Error> {
+        let Self { cluster, archives, spool, journal_max, settings, host, now } = self;
+        let runtime = runtime()?;
+        let answers: Arc<[_]> = block_on_unless_stopped(
+            signals.stop,
+            &runtime,
+            query_statuses_within(&cluster, INITIAL_STATUS_TIMEOUT),
+        )?
+        .into();
+        let strangers = foreign_endpoints(&cluster, &answers)?;
+        let context =
+            CaptureContext { cluster, statuses: answers, spool, journal_max, settings, host, now };
+        let most = context.cluster.only(|endpoint| !strangers.contains(endpoint))?;
+        let followed = old_journals::journals(&context.spool, now()).into_iter().next();
+        let cluster =
+            match (block_on_unless_stopped(signals.stop, &runtime, most.header())?, followed) {
+                (Ok(header), _) => ClusterId(header.cluster_id),
+                (Err(error), Some((cluster, newest))) if error.is_transient() => {
+                    emit(CaptureEvent::ClusterUnreachable {
+                        cause: error.to_string(),
+                        until: newest.last,
+                    });
+                    cluster
+                }
+                (Err(error), _) => return Err(error.into()),
+            };
+        let openers = archives.into_iter().map(|reach| Arc::new(Mutex::new(reach)));
+        let openers: Vec<_> = openers.collect();
+        let own = old_journals::directory(&context.spool, cluster, now());
+        let over = StopOnDrop(Arc::new(AtomicBool::new(false)));
+        let (beside, others, is_over) = (context.clone(), openers.clone(), Arc::clone(&over.0));
+        let except = own.clone();
+        // This thread is never joined: an archive may hang, and the next run uploads whatever
+        // remains.
+        let bring = move || beside.upload_old_journals(&except, &others, &is_over);
+        std::thread::Builder::new().name("bring".to_owned()).spawn(bring)?;
+        context.capture_cluster(cluster, &own, runtime, &openers, signals, emit)
+    }
+}
+
+/// Stops the background upload when dropped, however the capture ends.
+struct StopOnDrop(Arc<AtomicBool>);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// The parameters of a capture, without the archives, which are shared between threads.
+#[derive(Clone)]
+pub(super) struct CaptureContext {
+    cluster: Arc<Client>,
+    /// The endpoints' status responses at startup.
+    statuses: Arc<[Candidate]>,
+    pub spool: PathBuf,
+    pub journal_max: u64,
+    pub settings: CaptureSettings,
+    host: String,
+    pub now: fn() -> Moment,
+}
+
+impl CaptureContext {
+    fn capture_cluster(
+        &self,
+        cluster: ClusterId,
+        directory: &Path,
+        runtime: Runtime,
+        openers: &[SharedOpener],
+        signals: CaptureSignals<'_>,
+        emit: &mut dyn FnMut(CaptureEvent),
+    ) -> Result<CaptureOutcome, Error> {
+        let journal = self.open_journal(directory)?;
+        let aside =
+            RetiredJournal::open_existing(&journal, self.journal_max, openers.len(), (self.now)());
+        let histories = match &aside {
+            Some(aside) => aside.prior_timelines()?,
+            // Another process may have started a new timeline since. Changes that only the journal
+            // has are written to the old timeline first.
+            None => Arc::new(prior_timelines_of(&journal, journal.last())?.into()),
+        };
+        let machine = Machine::new(self.settings, openers.len(), read_tail(&journal)?);
+        let machine = machine.with_recent(read_recent(&journal));
+        let place = DriverTarget { cluster, openers, prior_timelines: histories };
+        let (mut driver, channels) = self.start_driver(place, runtime, machine, journal)?;
+        driver.retired = aside;
+        driver.watcher.members().apply_statuses(&self.cluster, &self.statuses);
+        block_on_unless_stopped(signals.stop, &driver.runtime, driver.watcher.members().refresh())?;
+        driver.watcher.spawn_cluster_poller(&driver.runtime);
+        driver.run(channels, signals, emit)
+    }
+
+    /// Opens a journal, retrying briefly because another capture may be holding it.
+    fn open_journal(&self, directory: &Path) -> Result<Journal, Error> {
+        let until = Instant::now() + JOURNAL_LOCK_TIMEOUT;
+        loop {
+            match Journal::open(directory, self.journal_max, (self.now)()) {
+                Err(rekindle_archive::Error::Spool { .. }) if Instant::now() < until => {
+                    std::thread::sleep(TICK_INTERVAL);
+                }
+                opened => return Ok(opened?),
+            }
+        }
+    }
+
+    /// Starts the threads that `machine` needs, and returns its driver.
+    pub(super) fn start_driver(
+        &self,
+        DriverTarget { cluster, openers, prior_timelines: histories }: DriverTarget<'_>,
+        runtime: Runtime,
+        machine: Machine,
+        journal: Journal,
+    ) -> Result<(Driver, Channels), Error> {
+        let writer = journal.writer_id()?;
+        let (reports, reported) = mpsc::unbounded_channel();
+        let (said, saying) = mpsc::channel(WATCH_QUEUE_CAPACITY);
+        let members =
+            Arc::new(MemberTracker::new(cluster, Arc::clone(&self.cluster), reports.clone()));
+        let (is_over, over) = watch::channel(false);
+        let current = SharedClusterId::new(cluster);
+        let place = bases::SnapshotWorker {
+            cluster,
+            members: Arc::clone(&members),
+            spool: self.spool.clone(),
+            now: self.now,
+            reports: reports.clone(),
+            runtime: runtime.handle().clone(),
+            shutdown: over,
+        };
+        let snapshots = SnapshotThread::start(place, is_over)?;
+        let mut destinations = Vec::new();
+        for (number, reach) in openers.iter().enumerate() {
+            let writing = WriterThread {
+                index: number,
+                cluster: current.clone(),
+                prior_timelines: Arc::clone(&histories),
+                writer,
+                host: self.host.clone(),
+                flush_interval: self.settings.flush_interval,
+                now: self.now,
+                reports: reports.clone(),
+            };
+            destinations.push(ArchiveHandle::new(writing.start(Arc::clone(reach))?));
+        }
+        let bases =
+            BaseSpawner { members: Arc::clone(&members), spool: self.spool.clone(), now: self.now };
+        let watcher = Watcher::new(members, self.settings.max_lag_revisions, said, reports.clone());
+        let driver = Driver {
+            machine,
+            cluster_id: current,
+            journal,
+            retired: None,
+            prior_timelines: histories,
+            destinations,
+            snapshots,
+            snapshot: None,
+            bases,
+            watcher,
+            hashes: Vec::new().into(),
+            auth: None,
+            reports,
+            started_at: Instant::now(),
+            now: self.now,
+            runtime,
+        };
+        Ok((driver, Channels { report_rx: reported, watch_rx: saying }))
+    }
+}
+
+/// The cluster that a driver handles, and the archives that it writes to.
+pub(super) struct DriverTarget<'a> {
+    pub cluster: ClusterId,
+    pub openers: &'a [SharedOpener],
+    pub prior_timelines: PriorTimelines,
+}
+
+pub(super) fn runtime() -> std::io::Result<Runtime> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()
+}
+
+/// Returns the journal's last revision, from which the watch resumes.
+pub(super) fn read_tail(journal: &Journal) -> Result<Option<Tail>, Error> {
+    let Some(kept) = journal.newest() else { return Ok(None) };
+    let first = journal.contiguous_start().unwrap_or(kept.first);
+    Ok(Some(Tail::new((first, kept.last), kept.source, kept.last_records()?)))
+}
+
+/// Reads digests of the journal's last revisions, stopping at an unreadable piece.
+fn read_recent(journal: &Journal) -> RecentDigests {
+    let (mut recent, mut next) = (RecentDigests::default(), journal.last());
+    while let Some(kept) =
+        next.and_then(|next| journal.entry_containing(next)).filter(|_| !recent.is_full())
+        && let Ok(records) = kept.records()
+    {
+        let mut piece = RecentDigests::default();
+        for changes in records.chunk_by(|(one, _), (next, _)| one.revision == next.revision) {
+            let revision = changes.first().map(|(key, _)| key.revision).unwrap_or_default();
+            let values = changes.iter().map(|(key, value)| (key.tombstone, value.as_slice()));
+            piece.add(revision, values);
+        }
+        recent = recent.appended_to(piece);
+        next = Revision::new(kept.first.get() - 1);
+    }
+    recent
+}
+
+/// Blocks on `call`. Fails with [`Error::Stopped`] if `stop` is set first.
+fn block_on_unless_stopped<T>(
+    stop: &AtomicBool,
+    runtime: &Runtime,
+    call: impl Future<Output = T>,
+) -> Result<T, Error> {
+    let stopped = async {
+        while !stop.load(Ordering::Relaxed) {
+            tokio::time::sleep(TICK_INTERVAL).await;
+        }
+    };
+    runtime.block_on(async {
+        tokio::select! {
+            answer = call => Ok(answer),
+            () = stopped => Err(Error::Stopped),
+        }
+    })
+}

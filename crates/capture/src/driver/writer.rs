@@ -1,0 +1,636 @@
+//! The thread that writes the change log of one archive.
+
+use crate::machine::events::Event;
+use crate::{
+    CaptureEvent, PriorTimelines, ReportSender, SharedClusterId, SharedOpener, WorkerReport,
+    WriterId,
+};
+use rekindle_archive::format::TimelineId;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::{
+    Archive, Error, JournalEntry, JournalView, LivenessWriter, LogEnd, LogWriter, MemberHash,
+    MergeJob, MergeScheduler, PendingSegment, StoreErrorKind, WrittenSegment,
+};
+use rekindle_os::priority::lower_priority;
+use std::fs::File;
+use std::io;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+/// Number of consecutive checks without activity after which a standby takes over. It checks twice
+/// per flush interval, so it takes over within three intervals.
+const TAKEOVER_IDLE_CHECKS: u32 = 5;
+/// Initial and maximum backoff after a failure.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// Serialises large merges. They become due in all archives at once, and there is memory for only
+/// one.
+static LARGE_MERGE: Mutex<()> = Mutex::new(());
+/// Maximum wait for another archive's large merge, whose storage may hang.
+const LARGE_MERGE_WAIT: Duration = Duration::from_secs(60);
+
+/// A command for an archive's writer thread.
+pub(super) enum WriterCommand {
+    /// Look for segments of this journal view that were written earlier and not merged yet.
+    ResumeMerging(JournalView),
+    /// Check whether the journal continues the archive's change log.
+    Compare(JournalView),
+    /// Write a piece of the journal. The file is already open.
+    Write(JournalEntry, Option<File>),
+    /// Write a heartbeat, which records that no changes have arrived.
+    WriteHeartbeat(PendingSegment),
+    /// Write a liveness marker for standby hosts.
+    WriteLiveness,
+    /// Store member hashes.
+    StoreHashes(Arc<[MemberHash]>),
+    /// Reopen the archive, because its timeline has changed.
+    Reopen,
+    /// Retry a failed operation without further delay.
+    RetryNow,
+}
+
+/// Context of one archive's writer thread.
+pub(super) struct WriterThread {
+    pub index: usize,
+    pub cluster: SharedClusterId,
+    pub prior_timelines: PriorTimelines,
+    pub writer: WriterId,
+    pub host: String,
+    pub flush_interval: Duration,
+    pub now: fn() -> Moment,
+    pub reports: ReportSender,
+}
+
+/// The command channel is closed, so the thread must exit.
+struct Shutdown;
+
+/// State of a series of failures. Only the first is reported, and the backoff grows with each.
+struct WriteBackoff {
+    is_reported: bool,
+    delay: Duration,
+}
+
+impl WriteBackoff {
+    fn new() -> Self {
+        Self { is_reported: false, delay: RETRY_MIN }
+    }
+
+    /// Returns the next delay and doubles the backoff.
+    fn next_delay(&mut self) -> Duration {
+        let retry = self.delay;
+        self.delay = (retry * 2).min(RETRY_MAX);
+        retry
+    }
+}
+
+/// The reason why the write loop ended.
+enum LoopExit {
+    /// The archive must be reopened. `overtaken` means that another host is writing to it.
+    Reopen {
+        overtaken: bool,
+    },
+    Shutdown,
+}
+
+impl WriterThread {
+    /// Starts the writer thread. It exits when the returned sender is dropped.
+    pub(super) fn start(self, opener: SharedOpener) -> io::Result<Sender<WriterCommand>> {
+        let (commands, ordered) = channel();
+        let name = format!("archive {}", self.index);
+        std::thread::Builder::new().name(name).spawn(move || {
+            // This state outlives a reopen, for an archive that can be opened but not written to.
+            let mut backoff = WriteBackoff::new();
+            loop {
+                let turn = || match self.open(&opener, &ordered) {
+                    Ok((archive, writer)) => self.serve(&archive, writer, &ordered, &mut backoff),
+                    // The driver has gone.
+                    Err(Shutdown) => LoopExit::Shutdown,
+                };
+                let overtaken = match rekindle_os::panics::catch(turn) {
+                    Ok(LoopExit::Shutdown) => return,
+                    Ok(LoopExit::Reopen { overtaken }) => overtaken,
+                    Err(_) => {
+                        self.report_failure(Error::Panicked.to_string(), &mut WriteBackoff::new());
+                        if self.wait(&ordered, RETRY_MAX).is_err() {
+                            return;
+                        }
+                        true
+                    }
+                };
+                self.report(Event::Closed { archive: self.index, overtaken });
+            }
+        })?;
+        Ok(commands)
+    }
+
+    fn report(&self, event: Event) {
+        let _ = self.reports.send(WorkerReport::Event(event));
+    }
+
+    fn emit(&self, event: CaptureEvent) {
+        let _ = self.reports.send(WorkerReport::Emit(event));
+    }
+
+    /// Opens the archive, retrying until it is reachable and no other host is writing to it.
+    fn open(
+        &self,
+        opener: &SharedOpener,
+        commands: &Receiver<WriterCommand>,
+    ) -> Result<(Archive, Option<Box<LogWriter>>), Shutdown> {
+        let (archive, mut backoff) = (self.index, WriteBackoff::new());
+        loop {
+            let reached = opener.lock().unwrap_or_else(PoisonError::into_inner)();
+            let opened = reached.and_then(|is| {
+                match self.try_open(&is, commands) {
+                    // Another host claimed the archive first, so stand by.
+                    Err(Error::WriterSuperseded { host, .. }) => {
+                        self.emit(CaptureEvent::StandingBy { archive, host });
+                        Ok(None)
+                    }
+                    opened => opened.map_err(|error| error.to_string()).map(|it| Some((is, it))),
+                }
+            });
+            match opened {
+                Ok(None) => {}
+                Ok(Some((is, OpenOutcome::Ready { writer, end }))) => {
+                    if backoff.is_reported {
+                        self.emit(CaptureEvent::ArchiveRecovered { archive });
+                    }
+                    if writer.is_some() {
+                        self.emit(CaptureEvent::BecameWriter { archive });
+                    }
+                    let _ = self.reports.send(WorkerReport::Opened { archive, log: end });
+                    return Ok((is, writer));
+                }
+                Ok(Some((_, OpenOutcome::Shutdown))) => return Err(Shutdown),
+                Err(cause) => {
+                    self.report_failure(cause, &mut backoff);
+                    self.report(Event::Unreachable { archive });
+                    self.wait(commands, backoff.next_delay())?;
+                }
+            }
+        }
+    }
+
+    fn report_failure(&self, cause: String, backoff: &mut WriteBackoff) {
+        if !std::mem::replace(&mut backoff.is_reported, true) {
+            self.emit(CaptureEvent::ArchiveFailed { archive: self.index, cause });
+        }
+    }
+
+    /// Waits for the full `time`, discarding any commands.
+    fn sleep_ignoring_commands(
+        &self,
+        commands: &Receiver<WriterCommand>,
+        time: Duration,
+    ) -> Result<(), Shutdown> {
+        let until = Instant::now() + time;
+        while let left = until.saturating_duration_since(Instant::now())
+            && !left.is_zero()
+        {
+            self.wait(commands, left)?;
+        }
+        Ok(())
+    }
+
+    /// Waits for `time`, or until a command arrives.
+    fn wait(&self, commands: &Receiver<WriterCommand>, time: Duration) -> Result<(), Shutdown> {
+        match commands.recv_timeout(time) {
+            Err(RecvTimeoutError::Disconnected) => Err(Shutdown),
+            // A discarded command is sent again once the archive is open.
+            Ok(_) | Err(RecvTimeoutError::Timeout) => Ok(()),
+        }
+    }
+
+    fn try_open(
+        &self,
+        archive: &Archive,
+        commands: &Receiver<WriterCommand>,
+    ) -> Result<OpenOutcome, Error> {
+        let (end, current) = self.log_end(archive)?;
+        let (number, is) = (self.index, archive.clone());
+        let _ = self.reports.send(WorkerReport::Reached { archive: number, handle: is, current });
+        let Some(end) = end else {
+            // The first base backup creates the timeline.
+            archive.check_writable()?;
+            return Ok(OpenOutcome::Ready { writer: None, end: None });
+        };
+        if self.wait_for_takeover(archive, &end, commands)?.is_none() {
+            return Ok(OpenOutcome::Shutdown);
+        }
+        let writer = archive.claim(end.timeline, self.writer, &self.host, (self.now)())?;
+        // Read the end again: after the claim, only this host can extend the change log.
+        let (end, _) = self.log_end(archive)?;
+        match end.filter(|end| end.timeline == writer.timeline()) {
+            Some(end) => {
+                let writer = Some(Box::new(writer));
+                Ok(OpenOutcome::Ready { writer, end: Some(end) })
+            }
+            // A new timeline has started in the meantime.
+            None => self.try_open(archive, commands),
+        }
+    }
+
+    /// Returns the end of the change log to write next, and the cluster's current timeline in the
+    /// archive.
+    fn log_end(&self, archive: &Archive) -> Result<(Option<LogEnd>, Option<TimelineId>), Error> {
+        let histories = self.prior_timelines.lock().unwrap_or_else(PoisonError::into_inner);
+        let first = histories.get(&archive.id()).copied();
+        drop(histories);
+        let newest = archive.log_end(self.cluster.get())?;
+        let current = newest.map(|end| end.timeline);
+        let first = first.filter(|first| Some(first.timeline) != current);
+        let before = match first {
+            Some(first) => archive.timeline_end(&archive.list()?, first.timeline)?,
+            None => None,
+        };
+        let lacks = |end: &LogEnd| first.is_some_and(|it| it.until.is_none_or(|it| end.last < it));
+        Ok((before.filter(lacks).or(newest), current))
+    }
+
+    /// Waits until the current writer shows no activity. Returns `None` if capture ends first.
+    fn wait_for_takeover(
+        &self,
+        archive: &Archive,
+        end: &LogEnd,
+        commands: &Receiver<WriterCommand>,
+    ) -> Result<Option<()>, Error> {
+        let mut seen = archive.activity(end.timeline)?;
+        let (mut silent, mut event) = (0, false);
+        while silent < TAKEOVER_IDLE_CHECKS {
+            let Some(claim) = seen.claim.as_ref().filter(|claim| claim.writer != self.writer)
+            else {
+                break;
+            };
+            if !std::mem::replace(&mut event, true) {
+                let host = claim.host.clone();
+                self.emit(CaptureEvent::StandingBy { archive: self.index, host });
+            }
+            if self.sleep_ignoring_commands(commands, self.flush_interval / 2).is_err() {
+                return Ok(None);
+            }
+            let now = archive.activity_since(&seen)?;
+            silent = if now == seen { silent + 1 } else { 0 };
+            seen = now;
+        }
+        Ok(Some(()))
+    }
+
+    fn serve(
+        &self,
+        archive: &Archive,
+        mut writer: Option<Box<LogWriter>>,
+        commands: &Receiver<WriterCommand>,
+        backoff: &mut WriteBackoff,
+    ) -> LoopExit {
+        let mut merging = BackgroundMerger::new(self.now);
+        let mut signs = writer.as_ref().map(|writer| writer.liveness_writer());
+        let liveness = writer.as_ref().and_then(|it| {
+            LivenessThread::start(it.liveness_writer(), self.flush_interval / 2).ok()
+        });
+        loop {
+            let Ok(command) = commands.recv() else { return LoopExit::Shutdown };
+            let Some((writer, signs)) = writer.as_mut().zip(signs.as_mut()) else {
+                match command {
+                    WriterCommand::Reopen => return LoopExit::Reopen { overtaken: false },
+                    // Other commands do not apply before the first base backup.
+                    _ => continue,
+                }
+            };
+            let (cut, kept) = match command {
+                WriterCommand::Reopen => return LoopExit::Reopen { overtaken: false },
+                WriterCommand::RetryNow => continue,
+                WriterCommand::ResumeMerging(log) => {
+                    merging.initial_journal = Some(log);
+                    continue;
+                }
+                WriterCommand::Compare(log) => {
+                    // If the check fails, a base backup decides.
+                    let goes_on = archive.has_observed_log_end(&log).unwrap_or_default();
+                    let _ = self.reports.send(WorkerReport::LogCompared {
+                        archive: self.index,
+                        is_continued: goes_on,
+                    });
+                    continue;
+                }
+                WriterCommand::WriteLiveness => {
+                    // Any other failure is reported by the segment write.
+                    if let Err(Error::WriterSuperseded { host, .. }) = signs.write_marker() {
+                        self.emit(CaptureEvent::StandingBy { archive: self.index, host });
+                        return LoopExit::Reopen { overtaken: true };
+                    }
+                    self.report(Event::LivenessWritten { archive: self.index });
+                    continue;
+                }
+                WriterCommand::StoreHashes(hashes) => {
+                    self.store_hashes(archive, writer.timeline(), &hashes);
+                    continue;
+                }
+                WriterCommand::WriteHeartbeat(cut) => (cut, None),
+                WriterCommand::Write(kept, file) => match kept.read_from(file) {
+                    Ok(cut) => {
+                        // This host cannot decrypt the archive, so the journal is the only evidence
+                        // that the archive belongs to this cluster.
+                        if archive.is_encrypted() {
+                            kept.sync();
+                        }
+                        (cut, Some(kept))
+                    }
+                    Err(_) => {
+                        self.report(Event::PieceMissing { archive: self.index });
+                        continue;
+                    }
+                },
+            };
+            match self.append((writer, liveness.as_ref()), &cut, commands, backoff) {
+                Ok(written) => {
+                    self.report(Event::Written { archive: self.index, last: cut.last });
+                    let (archive, records) = (self.index, cut.logical_bytes);
+                    let _ = self.reports.send(WorkerReport::Stored {
+                        archive,
+                        records,
+                        bytes: written.bytes,
+                    });
+                    merging.on_written(kept, written);
+                }
+                Err(left) => return left,
+            }
+            merging.poll(writer, cut.state_at);
+        }
+    }
+
+    fn store_hashes(&self, archive: &Archive, timeline: TimelineId, hashes: &[MemberHash]) {
+        for hash in hashes {
+            if let Err(error) = archive.add_witness(timeline, hash, (self.now)()) {
+                self.emit(CaptureEvent::HashWriteFailed { archive: self.index, error });
+                return;
+            }
+        }
+    }
+
+    /// Appends a segment, retrying until it is stored or the archive must be reopened.
+    fn append(
+        &self,
+        (writer, liveness): (&mut LogWriter, Option<&LivenessThread>),
+        cut: &PendingSegment,
+        commands: &Receiver<WriterCommand>,
+        backoff: &mut WriteBackoff,
+    ) -> Result<WrittenSegment, LoopExit> {
+        let archive = self.index;
+        loop {
+            let mut append = || writer.append(cut, (self.now)());
+            // After repeated failures, stop writing liveness markers so that a standby can take
+            // over.
+            let appended = match liveness.filter(|_| backoff.delay <= RETRY_MIN * 2) {
+                Some(liveness) => liveness.during(append),
+                None => append(),
+            };
+            match appended {
+                Ok(written) => {
+                    if std::mem::replace(backoff, WriteBackoff::new()).is_reported {
+                        self.emit(CaptureEvent::ArchiveRecovered { archive });
+                    }
+                    return Ok(written);
+                }
+                Err(Error::WriterSuperseded { host, .. }) => {
+                    self.emit(CaptureEvent::StandingBy { archive, host });
+                    return Err(LoopExit::Reopen { overtaken: true });
+                }
+                Err(error) if requires_reopen(&error) => {
+                    // The archive must be reopened.
+                    self.report_failure(error.to_string(), backoff);
+                    return match self.wait(commands, backoff.next_delay()) {
+                        Ok(()) => Err(LoopExit::Reopen { overtaken: false }),
+                        Err(Shutdown) => Err(LoopExit::Shutdown),
+                    };
+                }
+                Err(error) => {
+                    self.report_failure(error.to_string(), backoff);
+                    match commands.recv_timeout(backoff.next_delay()) {
+                        Ok(WriterCommand::Reopen) => {
+                            return Err(LoopExit::Reopen { overtaken: false });
+                        }
+                        Err(RecvTimeoutError::Disconnected) => return Err(LoopExit::Shutdown),
+                        _ => {}
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Whether `error` means that the archive or its credentials have changed, so that the open handle
+/// is useless.
+fn requires_reopen(error: &Error) -> bool {
+    use StoreErrorKind as K;
+    match error {
+        Error::ClaimMissing { .. } | Error::KeysChanged { .. } => true,
+        Error::Store(fault) => matches!(
+            fault.kind,
+            K::Unmounted
+                | K::Denied
+                | K::InvalidCredentials
+                | K::NoCredentials
+                | K::ExpiredCredentials
+        ),
+        _ => false,
+    }
+}
+
+/// Handle to a thread that writes liveness markers during a slow segment upload.
+struct LivenessThread(Sender<bool>);
+
+impl LivenessThread {
+    fn start(mut signs: LivenessWriter, interval: Duration) -> io::Result<Self> {
+        let (sender, receiver) = channel();
+        let thread = std::thread::Builder::new().name("life".to_owned());
+        thread.spawn(move || {
+            let mut is_busy = false;
+            loop {
+                let waited = match is_busy {
+                    true => receiver.recv_timeout(interval),
+                    false => receiver.recv().map_err(RecvTimeoutError::from),
+                };
+                match waited {
+                    Ok(sender) => is_busy = sender,
+                    // Any other failure is reported by the segment write.
+                    Err(RecvTimeoutError::Timeout) => drop(signs.write_marker()),
+                    Err(RecvTimeoutError::Disconnected) => return,
+                }
+            }
+        })?;
+        Ok(Self(sender))
+    }
+
+    fn during<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _ = self.0.send(true);
+        let done = work();
+        let _ = self.0.send(false);
+        done
+    }
+}
+
+/// Merges segments on a separate thread, so that new changes do not wait.
+struct BackgroundMerger {
+    merging: MergeScheduler,
+    /// The journal's contents when the archive was opened. Cleared once its unmerged segments have
+    /// been found.
+    initial_journal: Option<JournalView>,
+    running: Option<(MergeJob, JoinHandle<Result<WrittenSegment, Error>>)>,
+    now: fn() -> Moment,
+}
+
+impl BackgroundMerger {
+    fn new(now: fn() -> Moment) -> Self {
+        Self { merging: MergeScheduler::default(), initial_journal: None, running: None, now }
+    }
+
+    fn on_written(&mut self, kept: Option<JournalEntry>, written: WrittenSegment) {
+        if let Some(kept) = kept {
+            self.merging.record_segment(kept, written);
+        }
+    }
+
+    /// Collects the last merge's result, and starts the next merge if one is due. A failed merge is
+    /// harmless, because it affects only the number of objects. `until` is the time up to which the
+    /// change log is written.
+    fn poll(&mut self, writer: &LogWriter, until: Moment) {
+        if let Some((merge, thread)) = self.running.take_if(|(_, thread)| thread.is_finished()) {
+            let result = thread.join().unwrap_or(Err(Error::Panicked));
+            self.merging.record_result(&merge, result, (self.now)());
+        }
+        if let Some(log) = self.initial_journal.take()
+            && self.merging.load_unmerged(&writer.merger(), &log).is_err()
+        {
+            self.initial_journal = Some(log);
+        }
+        if self.running.is_none()
+            && let Some(merge) = self.merging.next_due(until)
+        {
+            let (merger, now, theirs) = (writer.merger(), self.now, merge.clone());
+            let thread = std::thread::Builder::new().name("merge".to_owned());
+            let thread = thread.spawn(move || {
+                lower_priority();
+                let _alone = theirs.is_large().then(|| lock_within(&LARGE_MERGE, LARGE_MERGE_WAIT));
+                rekindle_os::panics::catch(|| merger.merge(&theirs, now))
+                    .unwrap_or(Err(Error::Panicked))
+            });
+            self.running = thread.ok().map(|thread| (merge, thread));
+        }
+    }
+}
+
+/// Locks `mutex`, or returns `None` after waiting for `time`.
+fn lock_within(mutex: &Mutex<()>, time: Duration) -> Option<MutexGuard<'_, ()>> {
+    let until = Instant::now() + time;
+    loop {
+        match mutex.try_lock() {
+            Ok(guard) => return Some(guard),
+            Err(TryLockError::Poisoned(poisoned)) => return Some(poisoned.into_inner()),
+            Err(TryLockError::WouldBlock) if Instant::now() >= until => return None,
+            Err(TryLockError::WouldBlock) => std::thread::sleep(RETRY_MIN),
+        }
+    }
+}
+
+/// The result of opening an archive.
+enum OpenOutcome {
+    /// The archive is open. `writer` is `None` if it needs a base backup first.
+    Ready { writer: Option<Box<LogWriter>>, end: Option<LogEnd> },
+    /// Capture ended before the archive was opened.
+    Shutdown,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rekindle_archive::format::ObjectId;
+    use rekindle_archive::{Change, Journal, SegmentBuilder, SourceMember, Store};
+    use rekindle_etcd::{ClusterId, KeyValue, Revision};
+    use rekindle_testkit::fault_store::FaultStore;
+    use tokio::sync::mpsc;
+
+    const START_TIME: Moment = Moment(1_790_000_000_000);
+
+    fn writer_thread(flush_every: Duration) -> WriterThread {
+        WriterThread {
+            prior_timelines: PriorTimelines::default(),
+            index: 0,
+            cluster: SharedClusterId::new(ClusterId(1)),
+            writer: ObjectId([2; 16]),
+            host: "here".to_owned(),
+            flush_interval: flush_every,
+            now: || Moment(START_TIME.0 + 600_000),
+            reports: mpsc::unbounded_channel().0,
+        }
+    }
+
+    /// A standby must not take over while a segment upload lasts longer than three flush intervals.
+    #[test]
+    fn slow_upload_writes_liveness_markers() {
+        let objects = FaultStore::in_memory();
+        let store = Store::from_backend(objects.clone(), "slow").unwrap();
+        let archive = Archive::init_unencrypted(store, START_TIME).unwrap();
+        let writer =
+            archive.claim(TimelineId([1; 16]), ObjectId([2; 16]), "here", START_TIME).unwrap();
+        objects.hold(".seg", ".alive");
+        let (commands, ordered) = channel();
+        let beat = SegmentBuilder::new(Revision::new(2).unwrap())
+            .take_segment(SourceMember::default(), START_TIME)
+            .unwrap();
+        commands.send(WriterCommand::WriteHeartbeat(beat)).unwrap();
+        drop(commands);
+        let writing = writer_thread(Duration::from_millis(1));
+        writing.serve(&archive, Some(Box::new(writer)), &ordered, &mut WriteBackoff::new());
+        let listed = archive.store().list("timelines").unwrap();
+        assert!(listed.iter().any(|it| it.name.ends_with(".seg")), "it waited for a sign in vain");
+    }
+
+    /// An archive whose mount hangs during a large merge must not block the merges of other
+    /// archives.
+    #[test]
+    fn wait_for_hung_merge_times_out() {
+        let large = Mutex::new(());
+        let hanging = lock_within(&large, Duration::ZERO);
+        assert!(hanging.is_some());
+        assert!(lock_within(&large, Duration::from_millis(1)).is_none());
+    }
+
+    /// Segments written before an archive was reopened must still be merged.
+    #[test]
+    fn merges_segments_from_before_reopen() {
+        let (spool, timeline) = (tempfile::tempdir().unwrap(), TimelineId([1; 16]));
+        let archive = Archive::init_unencrypted(Store::memory().unwrap(), START_TIME).unwrap();
+        let claim = || archive.claim(timeline, ObjectId([2; 16]), "here", START_TIME).unwrap();
+        let (mut journal, mut before) =
+            (Journal::open(spool.path(), 1 << 20, START_TIME).unwrap(), claim());
+        let mut cutter = SegmentBuilder::new(Revision::new(2).unwrap());
+        for _ in 0..10 {
+            let kv = KeyValue { key: b"key", ..KeyValue::default() };
+            cutter.add(&[Change { kv, is_delete: false }], START_TIME).unwrap();
+            let cut = cutter.take_segment(SourceMember::default(), START_TIME).unwrap();
+            journal.add(&cut).unwrap();
+            before.append(&cut, START_TIME).unwrap();
+        }
+        let writing = writer_thread(Duration::from_secs(1));
+        let (commands, ordered) = channel();
+        let log = journal.view(timeline, journal.last().unwrap());
+        let beat = cutter.take_segment(SourceMember::default(), (writing.now)()).unwrap();
+        commands.send(WriterCommand::ResumeMerging(log)).unwrap();
+        commands.send(WriterCommand::WriteHeartbeat(beat)).unwrap();
+        drop(commands);
+        writing.serve(&archive, Some(Box::new(claim())), &ordered, &mut WriteBackoff::new());
+        let merged = || {
+            let listed = archive.store().list("timelines").unwrap();
+            listed.iter().any(|it| it.name.contains("/log/1/"))
+        };
+        let began = Instant::now();
+        while !merged() {
+            assert!(began.elapsed() < Duration::from_secs(60), "it was not merged");
+            std::thread::yield_now();
+        }
+    }
+}

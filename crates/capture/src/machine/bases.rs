@@ -1,0 +1,184 @@
+//! Schedules snapshots and base backups, and updates each archive's state from the result.
+
+use super::Machine;
+use super::events::{Action, EventTime, Notice};
+use super::state::{Destination, RunningBase, SnapshotJob, WatchState, gap_between};
+use super::timeouts::LOG_CATCH_UP_TIMEOUT;
+use rekindle_archive::format::segment::AuthState;
+use rekindle_etcd::Revision;
+use std::collections::BTreeSet;
+
+impl Machine {
+    pub(super) fn on_auth(&mut self, auth: AuthState, wants_base: bool, now: EventTime) {
+        self.auth = Some(auth);
+        if wants_base {
+            self.request_bases(now);
+        }
+    }
+
+    pub(super) fn request_bases(&mut self, now: EventTime) {
+        self.snapshot_job.iter_mut().for_each(|job| job.predates_request = true);
+        self.archives.iter_mut().for_each(|it| it.request_base(now.elapsed));
+    }
+
+    pub(super) fn poll_bases(&mut self, now: EventTime) {
+        if self.stop_requested_at.is_none() {
+            self.snapshot_if_due(now);
+        }
+        let Some(job) = &mut self.snapshot_job else { return };
+        let Some(revision) = job.revision.filter(|_| job.responses_needed == 0 || job.is_stale)
+        else {
+            return;
+        };
+        if now.elapsed >= job.since + LOG_CATCH_UP_TIMEOUT {
+            // These archives' change logs are stuck. Back off, so that other archives do not wait
+            // and etcd does not serve a useless snapshot every minute.
+            for number in std::mem::take(&mut job.waiting) {
+                let archive = self.archives.get_mut(number);
+                archive.into_iter().for_each(|it| it.back_off_base(&self.settings, now.elapsed));
+            }
+        }
+        let before_run = self.run_start.and_then(|run| Revision::new(run.get() - 1));
+        job.waiting.retain(|number| {
+            let archive = self.archives.get_mut(*number).filter(|archive| archive.is_open);
+            let Some(archive) = archive else { return false };
+            let has_reached = archive.end >= Some(revision);
+            if !archive.needs_base && archive.end.is_some() && !has_reached {
+                // Write the change log first, so that the base backup can be compared with it.
+                return true;
+            }
+            if archive.backlog.is_some() {
+                // The backlog would be lost if the base backup were written first.
+                return true;
+            }
+            let followed = archive.is_trusted && !job.is_stale;
+            if archive.is_writing && archive.is_appending && !followed {
+                // The write in progress may belong to another timeline than the snapshot, and would
+                // appear to continue its base backup.
+                return true;
+            }
+            let end = archive.end;
+            // On a new timeline, the changes before the first base backup are not in the archive's
+            // change log.
+            let known = if archive.is_old_timeline { before_run } else { end };
+            let gap = job.compact.and_then(|compact| gap_between(known, compact, revision));
+            if let Some((first, last)) = gap {
+                let gap = Notice::Gap { archive: *number, first, last };
+                self.actions.push_back(Action::Notify(gap));
+            }
+            self.actions.push_back(Action::WriteBase {
+                archive: *number,
+                end,
+                is_same_timeline: followed,
+            });
+            archive.running_base = Some(RunningBase {
+                revision,
+                is_stale: job.is_stale,
+                predates_request: job.predates_request,
+            });
+            false
+        });
+        if job.waiting.is_empty() {
+            self.snapshot_job = None;
+            self.actions.push_back(Action::DropSnapshot);
+        }
+    }
+
+    /// Takes a snapshot if a base backup is due. A snapshot in progress also serves archives that
+    /// become due meanwhile.
+    fn snapshot_if_due(&mut self, now: EventTime) {
+        let is_free = |it: &Destination| {
+            it.is_open
+                && it.running_base.is_none()
+                && it.backlog.is_none()
+                && now.elapsed >= it.base_retry
+        };
+        let is_due =
+            |it: &Destination| it.needs_base || it.end.is_none() || now.elapsed >= it.base_due;
+        let archives = self.archives.iter().enumerate();
+        let due = archives.filter(|(_, it)| is_free(it) && is_due(it)).map(|(number, _)| number);
+        if let Some(job) = &mut self.snapshot_job {
+            if job.revision.is_none() && !job.is_stale {
+                job.waiting.extend(due);
+            }
+            return;
+        }
+        let waiting: BTreeSet<_> = due.collect();
+        // Running base backups keep their own snapshots, so the spool holds at most one snapshot
+        // per archive.
+        let may = now.elapsed >= self.next_snapshot;
+        let is_open = matches!(self.watch, WatchState::Open { .. }) && !self.is_verifying_tail;
+        if is_open && may && !waiting.is_empty() {
+            self.next_snapshot = now.elapsed + self.settings.snapshot_interval;
+            self.snapshot_job = Some(SnapshotJob {
+                revision: None,
+                waiting,
+                compact: None,
+                responses_needed: 1,
+                last_request: now.elapsed,
+                since: now.elapsed,
+                is_stale: false,
+                predates_request: false,
+            });
+            self.actions.push_back(Action::TakeSnapshot);
+        }
+    }
+
+    pub(super) fn on_snapshot(
+        &mut self,
+        revision: Revision,
+        compact: Option<Revision>,
+        now: EventTime,
+    ) {
+        self.snapshot_failures = 0;
+        let before = self.pending_responses(now);
+        let Some(job) = &mut self.snapshot_job else { return };
+        let pause = self.settings.snapshot_pause(now.elapsed.saturating_sub(job.since));
+        self.next_snapshot = self.next_snapshot.min(now.elapsed + pause);
+        job.revision = Some(revision);
+        // Responses to earlier progress requests do not confirm this snapshot. Repeat those
+        // requests, in case etcd dropped their responses and the count would never reach zero.
+        job.responses_needed = before + 1;
+        (job.last_request, job.since, job.compact) = (now.elapsed, now.elapsed, compact);
+        (0..=before).for_each(|_| self.request_progress(now));
+    }
+
+    pub(super) fn on_base(
+        &mut self,
+        archive: usize,
+        revision: Option<Revision>,
+        is_new_timeline: bool,
+        now: EventTime,
+    ) {
+        let Some(it) = self.archives.get_mut(archive) else { return };
+        let (stale, early) =
+            it.running_base.take().map_or((false, false), |it| (it.is_stale, it.predates_request));
+        let Some(revision) = revision else {
+            return it.back_off_base(&self.settings, now.elapsed);
+        };
+        it.base_failures = 0;
+        if !stale {
+            self.actions.push_back(Action::Mark { archive });
+            if !early {
+                (it.base_due, it.base_requested) =
+                    (now.elapsed + self.settings.base_interval, false);
+            }
+            (it.needs_base, it.is_trusted) = (false, true);
+        }
+        it.base = Some(revision);
+        if stale && it.end < Some(revision) && !is_new_timeline {
+            // The archive now continues from a snapshot that may belong to another timeline than
+            // the watch and the journal.
+            (it.is_trusted, it.needs_base) = (false, true);
+            self.actions.push_back(Action::Unmark { archive });
+        }
+        // Earlier revisions of this run are in the journal with their times, and are restore points
+        // too.
+        let before = self.run_start.and_then(|run| Revision::new(run.get() - 1));
+        let before = before.filter(|_| !stale && !it.has_hole);
+        let end = before.map_or(revision, |before| before.min(revision));
+        it.end = if is_new_timeline { Some(revision) } else { it.end.max(Some(end)) };
+        it.is_open &= !is_new_timeline;
+        (it.has_hole, it.is_old_timeline) = (false, false);
+    }
+}

@@ -1,0 +1,204 @@
+//! The messages and status that capture reports to its caller.
+
+use crate::{Disagreement, Notice};
+use rekindle_archive::PublishedBase;
+use rekindle_archive::format::header::Moment;
+use rekindle_client::Endpoint;
+use rekindle_etcd::{ClusterId, MemberId, Revision};
+use std::time::Duration;
+
+/// A message from a running capture.
+#[derive(Debug)]
+pub enum CaptureEvent {
+    /// A notice from the state machine.
+    Notice(Notice),
+    /// The cluster's membership has changed.
+    MembersChanged {
+        /// The endpoints now in use.
+        endpoints: Vec<Endpoint>,
+    },
+    /// The cluster is unreachable at startup. Capture waits for it and uploads the journal
+    /// meanwhile.
+    ClusterUnreachable {
+        /// The error message.
+        cause: String,
+        /// Last revision in this host's journal.
+        until: Revision,
+    },
+    /// The watch failed, and will be retried.
+    WatchFailed {
+        /// The error message.
+        cause: String,
+    },
+    /// Some endpoints belong to a different cluster and are ignored.
+    ForeignEndpoints {
+        /// The ignored endpoints.
+        endpoints: Vec<Endpoint>,
+    },
+    /// The cluster requires authentication, and the credentials are missing or no longer valid. No
+    /// base backup is possible, so users and passwords are not backed up.
+    Unauthenticated,
+    /// The spool is full, so changes are buffered in memory. They are lost if the process ends
+    /// while an archive is unreachable.
+    SpoolFull,
+    /// A snapshot failed.
+    SnapshotFailed {
+        /// The error message.
+        cause: String,
+    },
+    /// Writing to an archive failed, and will be retried.
+    ArchiveFailed {
+        /// Index of the archive.
+        archive: usize,
+        /// The error message.
+        cause: String,
+    },
+    /// An archive is writable again after a failure.
+    ArchiveRecovered {
+        /// Index of the archive.
+        archive: usize,
+    },
+    /// Another host is writing to an archive. This host takes over if that host stops.
+    StandingBy {
+        /// Index of the archive.
+        archive: usize,
+        /// Name of the host that is writing.
+        host: String,
+    },
+    /// This host is now the archive's writer.
+    BecameWriter {
+        /// Index of the archive.
+        archive: usize,
+    },
+    /// A base backup was written.
+    BaseWritten {
+        /// Index of the archive.
+        archive: usize,
+        /// Details of the base backup.
+        written: Box<PublishedBase>,
+    },
+    /// A base backup failed.
+    BaseFailed {
+        /// Index of the archive.
+        archive: usize,
+        /// The cause of the failure.
+        error: rekindle_archive::Error,
+    },
+    /// Part of an archive or the journal is unreadable. The base backup is written without it.
+    Unreadable {
+        /// Index of the archive.
+        archive: usize,
+        /// The unreadable object and the error.
+        cause: String,
+    },
+    /// The members reported their HashKV, and all comparable hashes are equal.
+    HashesMatch {
+        /// Number of members that reported a hash.
+        members: usize,
+        /// The revision that was hashed.
+        revision: Revision,
+        /// Members that had not reached the revision.
+        lagging: Vec<MemberId>,
+    },
+    /// The members' hashes differ.
+    Disagreement(Disagreement),
+    /// The HashKV check could not run.
+    HashCheckFailed {
+        /// The error message.
+        cause: String,
+    },
+    /// The member hashes could not be stored in an archive.
+    HashWriteFailed {
+        /// Index of the archive.
+        archive: usize,
+        /// The cause of the failure.
+        error: rekindle_archive::Error,
+    },
+    /// An archive has received the changes that it missed before the cluster left its timeline.
+    BacklogUploaded {
+        /// Index of the archive.
+        archive: usize,
+        /// Cluster ID of the old timeline.
+        cluster: ClusterId,
+        /// Last revision of the old timeline.
+        until: Revision,
+    },
+    /// Shutdown has started. Received changes are written first.
+    Stopping,
+    /// A periodic progress report.
+    CaptureStatus(CaptureStatus),
+}
+
+/// Progress of a capture.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CaptureStatus {
+    /// The last revision received.
+    pub head: Option<Revision>,
+    /// Known lag behind the cluster, in revisions.
+    pub lag_revisions: i64,
+    /// Lower bound on how long the lag has lasted.
+    pub lag_duration: Duration,
+    /// Time since the cluster's last message, or `None` if there has been no message.
+    pub silent_for: Option<Duration>,
+    /// Whether the cluster has been silent for so long that continuous backup counts as stopped.
+    pub is_silent: bool,
+    /// Progress of each archive.
+    pub archives: Vec<ArchiveStatus>,
+}
+
+impl CaptureStatus {
+    /// Returns the last revision that every archive covers with both a base backup and its change
+    /// log. An archive that another host writes to needs nothing from this journal.
+    pub(super) fn covered_revision(&self) -> Option<Revision> {
+        let settled = |archive: &ArchiveStatus| match archive.is_standby {
+            true => self.head,
+            false => Some(archive.base?.0.min(archive.written?)),
+        };
+        self.archives.iter().map(settled).min().flatten()
+    }
+}
+
+/// Progress of one archive.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ArchiveStatus {
+    /// The last revision that is durably stored in the archive.
+    pub written: Option<Revision>,
+    /// Whether another host is writing to the archive.
+    pub is_standby: bool,
+    /// Uncompressed bytes of the records that this capture has written to the change log.
+    pub record_bytes: u64,
+    /// Bytes that those records occupy in storage.
+    pub stored_bytes: u64,
+    /// Revision and time of the newest base backup that this host knows of.
+    pub base: Option<(Revision, Moment)>,
+    /// Revision of this capture's last base backup, if it verified that the archive equals the
+    /// cluster.
+    pub verified: Option<Revision>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A standby must trim its journal, which would otherwise keep unencrypted secrets for as long
+    /// as it runs.
+    #[test]
+    fn standby_archive_does_not_pin_journal() {
+        let at = |number| Revision::new(number).unwrap();
+        let unreachable = ArchiveStatus::default();
+        let of_another = ArchiveStatus { is_standby: true, ..unreachable.clone() };
+        let own = ArchiveStatus {
+            base: Some((at(5), Moment(0))),
+            written: Some(at(7)),
+            ..unreachable.clone()
+        };
+        let check = |archives: &[&ArchiveStatus], want: Option<i64>| {
+            let archives = archives.iter().copied().cloned().collect();
+            let status = CaptureStatus { head: Some(at(9)), archives, ..CaptureStatus::default() };
+            assert_eq!(status.covered_revision(), want.map(at));
+        };
+        check(&[&of_another], Some(9));
+        check(&[&of_another, &own], Some(5));
+        check(&[&own, &unreachable], None);
+    }
+}

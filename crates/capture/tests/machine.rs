@@ -1,0 +1,1101 @@
+//! What the machine says in situations that have names.
+
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::format::segment;
+use rekindle_archive::{PendingSegment, SourceMember};
+use rekindle_capture::{
+    Action, CaptureSettings, Event, EventTime, Machine, Notice, Tail, WatchStart, WatchUpdate,
+};
+use rekindle_etcd::{ClusterId, KeyValue, MemberId, RaftTerm, RecordKey, Revision};
+use std::cmp::Ordering;
+use std::time::Duration;
+
+fn revision(number: i64) -> Revision {
+    Revision::new(number).unwrap()
+}
+
+/// A machine with one archive, and a clock.
+struct Scene {
+    machine: Machine,
+    passed: Duration,
+}
+
+impl Scene {
+    fn new() -> Self {
+        Self { machine: Machine::new(CaptureSettings::default(), 1, None), passed: Duration::ZERO }
+    }
+
+    fn hear(&mut self, event: Event) -> Vec<Action> {
+        let now = EventTime { wall: Moment(1), elapsed: self.passed };
+        self.machine.step(event, now).unwrap().into()
+    }
+
+    fn tick(&mut self, passed: Duration) -> Vec<Action> {
+        self.passed += passed;
+        self.hear(Event::Tick)
+    }
+
+    /// The watch that it asked for has begun, and nothing had come behind that.
+    fn begin(&mut self, asked: &[Action], from: i64) -> Vec<Action> {
+        let watch = asked.iter().find_map(|action| match action {
+            Action::Watch { watch, .. } => Some(*watch),
+            _ => None,
+        });
+        let (watch, from) = (watch.unwrap(), revision(from));
+        self.say(watch, WatchUpdate::Started { from, witness: witness(), newest: from });
+        self.say(watch, WatchUpdate::Progress { revision: from })
+    }
+
+    fn say(&mut self, watch: u64, said: WatchUpdate) -> Vec<Action> {
+        self.hear(Event::Watch { watch, message: said })
+    }
+}
+
+fn witness() -> SourceMember {
+    SourceMember { cluster: ClusterId(1), member: MemberId(2), term: RaftTerm(3) }
+}
+
+/// Under more writes than etcd tells anybody of, each watch falls behind before it has outlived a snapshot:
+/// then no base was made at all.
+#[test]
+fn short_lived_watches_do_not_block_bases() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    let base_age = Duration::ZERO;
+    let opened = Event::Opened {
+        archive: 0,
+        end: None,
+        has_hole: false,
+        is_marked: false,
+        backlog: None,
+        base_age,
+    };
+    assert!(scene.hear(opened).contains(&Action::TakeSnapshot));
+    let newest = revision(100);
+    scene.say(0, WatchUpdate::Changes { events: Vec::new(), witness: witness(), newest });
+    let ended = scene.tick(Duration::from_secs(3));
+    assert!(ended.contains(&Action::EndWatch), "{ended:?}");
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 100);
+    let told = scene.hear(Event::Snapshot { revision: revision(90), compact: None });
+    let base = Action::WriteBase { archive: 0, end: None, is_same_timeline: false };
+    assert!(told.contains(&base), "{told:?}");
+}
+
+/// So many revisions are a blink of a busy cluster: once that ended its watch, and left a hole in the log.
+#[test]
+fn watch_tolerates_brief_burst_lag() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    let changes = |newest| {
+        let newest = revision(newest);
+        WatchUpdate::Changes { events: Vec::new(), witness: witness(), newest }
+    };
+    let told = scene.say(0, changes(20_000));
+    assert!(!told.contains(&Action::EndWatch), "{told:?}");
+    assert!(!scene.tick(Duration::from_secs(1)).contains(&Action::EndWatch));
+    assert!(scene.tick(Duration::from_secs(1)).contains(&Action::EndWatch));
+
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    assert!(scene.say(0, changes(20_010)).contains(&Action::EndWatch));
+}
+
+/// Such a watch is not even opened, and only told of: whoever hears of it must not wait for more.
+#[test]
+fn watch_starting_far_behind_is_abandoned() {
+    let behind_max = CaptureSettings::default().max_lag_revisions;
+    let begins = |newest| {
+        let (mut scene, _) = with_a_tail(false);
+        scene.say(0, began(witness(), newest))
+    };
+    assert!(!begins(10 + behind_max).contains(&Action::EndWatch));
+    let told = begins(11 + behind_max);
+    let from = WatchStart::Newest;
+    let anew = Action::Watch { watch: 1, from, switch_member: false };
+    assert!(told.contains(&Action::EndWatch) && told.contains(&anew), "{told:?}");
+}
+
+/// Changes of one revision: puts of these keys.
+fn puts(number: i64, keys: &[&str]) -> WatchUpdate {
+    let event = |key: &&str| {
+        let kv = rekindle_client::KeyValue {
+            key: (*key).to_owned().into(),
+            mod_revision: number,
+            version: 1,
+            ..rekindle_client::KeyValue::default()
+        };
+        let kind = rekindle_client::EventType::Put as i32;
+        rekindle_client::Event { r#type: kind, kv: Some(kv), prev_kv: None }
+    };
+    let events = keys.iter().map(event).collect();
+    WatchUpdate::Changes { events, witness: witness(), newest: revision(number) }
+}
+
+/// How long a lease lasts no watch says: without that a key that hung on it came back with an hour's.
+#[test]
+fn attached_leases_are_looked_up() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    let WatchUpdate::Changes { mut events, witness, newest } = puts(6, &["lock"]) else { panic!() };
+    events[0].kv.as_mut().unwrap().lease = 7;
+    let told = scene.say(0, WatchUpdate::Changes { events, witness, newest });
+    assert!(told.contains(&Action::LookUpLease { lease: 7 }), "{told:?}");
+    scene.hear(Event::Lease { id: 7, ttl_s: Some(60) });
+    let told = scene.tick(CaptureSettings::default().flush_interval);
+    let leases = told.iter().find_map(|action| match action {
+        Action::AppendJournal(cut) => Some(cut.leases),
+        _ => None,
+    });
+    assert_eq!(leases, Some(1));
+}
+
+/// A flood is written before the flush interval has passed.
+#[test]
+fn byte_threshold_triggers_flush() {
+    let writes = |flush_bytes| {
+        let settings = CaptureSettings { flush_bytes, ..CaptureSettings::default() };
+        let machine = Machine::new(settings, 1, None);
+        let mut scene = Scene { machine, passed: Duration::ZERO };
+        let asked = scene.tick(Duration::ZERO);
+        scene.begin(&asked, 5);
+        let told = scene.say(0, puts(6, &["key"]));
+        told.iter().any(|action| matches!(action, Action::AppendJournal(_)))
+    };
+    assert!(writes(1));
+    assert!(!writes(1 << 20));
+}
+
+fn tells(actions: &[Action], notice: &Notice) -> bool {
+    actions.contains(&Action::Notify(notice.clone()))
+}
+
+/// A machine that knows a revision from its journal, in which a key was put, or else deleted; and what its first watch
+/// was asked for.
+fn with_a_tail(is_delete: bool) -> (Scene, Vec<Action>) {
+    let mut other = Scene::new();
+    let asked = other.tick(Duration::ZERO);
+    other.begin(&asked, 9);
+    let key = RecordKey { revision: revision(10), sub: 0, tombstone: is_delete };
+    let kv = KeyValue { key: b"a", mod_revision: 10, ..KeyValue::default() };
+    let bounds = (revision(3), revision(10));
+    let tail = Tail::new(bounds, witness(), vec![(key, kv.to_bytes())]);
+    let machine = Machine::new(CaptureSettings::default(), 1, Some(tail));
+    let mut scene = Scene { machine, passed: Duration::ZERO };
+    let asked = scene.tick(Duration::ZERO);
+    (scene, asked)
+}
+
+fn began(witness: SourceMember, newest: i64) -> WatchUpdate {
+    WatchUpdate::Started { from: revision(10), witness, newest: revision(newest) }
+}
+
+/// What a cluster is known by before it has said anything: its id, its term, its revision.
+#[test]
+fn different_cluster_is_detected_at_watch_start() {
+    let left = Notice::Diverged { at: revision(10) };
+    let begins = |witness, newest| {
+        let (mut scene, _) = with_a_tail(false);
+        scene.say(0, began(witness, newest))
+    };
+    assert!(!tells(&begins(witness(), 12), &left));
+    assert!(tells(&begins(SourceMember { cluster: ClusterId(7), ..witness() }, 12), &left));
+    assert!(tells(&begins(SourceMember { term: RaftTerm(2), ..witness() }, 12), &left));
+    assert!(!tells(&begins(SourceMember { term: RaftTerm(4), ..witness() }, 12), &left));
+    let back = Notice::Diverged { at: revision(9) };
+    let told = begins(witness(), 9);
+    assert!(tells(&told, &back) && told.contains(&Action::ClearJournal), "{told:?}");
+}
+
+/// That all was said, where what is known was not: it is another history, unless that may be gone.
+#[test]
+fn handles_progress_instead_of_replayed_tail() {
+    let left = Notice::Diverged { at: revision(10) };
+    for (is_delete, leaves) in [(false, true), (true, false)] {
+        let (mut scene, _) = with_a_tail(is_delete);
+        scene.say(0, began(witness(), 10));
+        // A member that lags cannot have said it, and old versions of etcd answer too early.
+        let lags = scene.say(0, WatchUpdate::Progress { revision: revision(9) });
+        assert!(!lags.contains(&Action::EndWatch), "{lags:?}");
+        let first = scene.say(0, WatchUpdate::Progress { revision: revision(10) });
+        assert!(!tells(&first, &left), "{first:?}");
+        assert_eq!(first.contains(&Action::EndWatch), leaves, "{first:?}");
+        if leaves {
+            let is_elsewhere =
+                |it: &Action| matches!(it, Action::Watch { switch_member: true, .. });
+            assert!(first.iter().any(is_elsewhere), "{first:?}");
+            scene.say(1, began(witness(), 10));
+            let told = scene.say(1, WatchUpdate::Progress { revision: revision(10) });
+            assert!(tells(&told, &left), "{told:?}");
+        }
+    }
+}
+
+/// A cluster at rest whose last change was a delete, which a compaction has removed: no base was made until somebody wrote.
+#[test]
+fn tail_may_have_been_compacted() {
+    let (mut scene, _) = with_a_tail(true);
+    scene.say(0, began(witness(), 10));
+    let first = scene.say(0, WatchUpdate::Progress { revision: revision(10) });
+    assert!(!scene.hear(opened(None)).contains(&Action::TakeSnapshot), "{first:?}");
+    let second = scene.say(0, WatchUpdate::Progress { revision: revision(10) });
+    assert!(second.contains(&Action::TakeSnapshot), "{second:?}");
+    assert!(!second.contains(&Action::ClearJournal), "{second:?}");
+}
+
+/// An old etcd answers before it has said what is known: then the cluster was taken for another one, where all was to end, or a
+/// snapshot came, just as a watch had begun.
+#[test]
+fn first_progress_request_waits_for_replay() {
+    let asks = |told: &[Action]| told.contains(&Action::RequestProgress);
+    let (mut scene, _) = with_a_tail(false);
+    assert!(!asks(&scene.say(0, began(witness(), 12))));
+    assert!(!asks(&scene.hear(Event::Stop)));
+    assert!(!asks(&scene.tick(Duration::from_millis(900))));
+    assert!(asks(&scene.tick(Duration::from_millis(100))));
+}
+
+/// That all was said up to a revision that never came.
+#[test]
+fn progress_beyond_received_events_is_a_loss() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    let told = scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+    assert!(!told.contains(&Action::EndWatch), "{told:?}");
+    let told = scene.say(0, WatchUpdate::Progress { revision: revision(7) });
+    assert!(tells(&told, &Notice::RevisionsSkipped { first: revision(6) }), "{told:?}");
+    assert!(told.contains(&Action::EndWatch), "{told:?}");
+}
+
+fn opened(end: Option<i64>) -> Event {
+    let (end, base_age) = (end.map(revision), Duration::ZERO);
+    Event::Opened { archive: 0, end, has_hole: false, is_marked: false, backlog: None, base_age }
+}
+
+fn base_of(number: i64) -> Event {
+    Event::Base { archive: 0, revision: Some(revision(number)), is_new_timeline: false }
+}
+
+fn makes_base(actions: &[Action]) -> bool {
+    actions.iter().any(|action| matches!(action, Action::WriteBase { .. }))
+}
+
+/// An answer to what was asked before a snapshot was there does not show that the watch has outlived it. etcd may never give
+/// it: so many are asked for at once that no base waits for the next question.
+#[test]
+fn earlier_progress_does_not_confirm_snapshot() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    let watch = asked.iter().find_map(|action| match action {
+        Action::Watch { watch, .. } => Some(*watch),
+        _ => None,
+    });
+    let began = WatchUpdate::Started { from: revision(5), witness: witness(), newest: revision(5) };
+    assert!(
+        !scene.say(watch.unwrap(), began).contains(&Action::RequestProgress),
+        "it is too early"
+    );
+    let asks = scene.tick(Duration::from_secs(1));
+    assert!(asks.contains(&Action::RequestProgress), "{asks:?}");
+    assert!(scene.hear(opened(None)).contains(&Action::TakeSnapshot));
+    let taken = scene.hear(Event::Snapshot { revision: revision(5), compact: None });
+    let questions = taken.iter().filter(|action| **action == Action::RequestProgress).count();
+    assert!(questions == 2 && !makes_base(&taken), "{taken:?}");
+    let first = scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+    assert!(!makes_base(&first), "{first:?}");
+    let second = scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+    assert!(makes_base(&second), "{second:?}");
+}
+
+/// A base of a snapshot that a watch did not outlive shows nothing: the archive is not said to go on from it.
+#[test]
+fn stale_snapshot_does_not_confirm_timeline() {
+    let base = |outlived: bool| {
+        let mut scene = Scene::new();
+        let asked = scene.tick(Duration::ZERO);
+        scene.begin(&asked, 5);
+        assert!(scene.hear(opened(None)).contains(&Action::TakeSnapshot));
+        if !outlived {
+            scene.say(0, WatchUpdate::Ended { compacted: true });
+            let asked = scene.tick(Duration::from_secs(60));
+            scene.begin(&asked, 5);
+        }
+        scene.hear(Event::Snapshot { revision: revision(5), compact: None });
+        if outlived {
+            scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+        }
+        scene.hear(base_of(5))
+    };
+    assert!(base(true).contains(&Action::Mark { archive: 0 }));
+    assert!(!base(false).contains(&Action::Mark { archive: 0 }));
+}
+
+/// Where the cluster became another one, no base is made of a snapshot that was taken before.
+#[test]
+fn snapshot_of_ended_timeline_is_discarded() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    scene.say(0, puts(6, &["a"]));
+    assert!(scene.hear(opened(None)).contains(&Action::TakeSnapshot));
+    scene.hear(Event::Snapshot { revision: revision(6), compact: None });
+    scene.say(0, WatchUpdate::Ended { compacted: false });
+    let asked = scene.tick(Duration::from_secs(10));
+    let watch = asked.iter().find_map(|action| match action {
+        Action::Watch { watch, .. } => Some(*watch),
+        _ => None,
+    });
+    let other = SourceMember { cluster: ClusterId(7), ..witness() };
+    let began = WatchUpdate::Started { from: revision(6), witness: other, newest: revision(6) };
+    let told = scene.say(watch.unwrap(), began);
+    assert!(tells(&told, &Notice::Diverged { at: revision(6) }), "{told:?}");
+    let mut told = scene.begin(&told, 6);
+    told.extend(scene.tick(Duration::from_secs(1)));
+    assert!(!makes_base(&told), "{told:?}");
+}
+
+/// A watch that begins anew at or before what the journal has does not go on from it.
+#[test]
+fn a_journal_that_is_ahead_of_a_new_watch_is_cleared() {
+    for (from, clears) in [(5, true), (6, false)] {
+        let mut scene = Scene::new();
+        let asked = scene.tick(Duration::ZERO);
+        scene.begin(&asked, 5);
+        scene.say(0, puts(6, &["a"]));
+        let kept = scene.tick(Duration::from_secs(6));
+        assert!(kept.iter().any(|action| matches!(action, Action::AppendJournal(_))), "{kept:?}");
+        let asked = scene.say(0, WatchUpdate::Ended { compacted: true });
+        let watch = asked.iter().find_map(|action| match action {
+            Action::Watch { watch, .. } => Some(*watch),
+            _ => None,
+        });
+        let from = revision(from);
+        let began = WatchUpdate::Started { from, witness: witness(), newest: from };
+        let told = scene.say(watch.unwrap(), began);
+        assert_eq!(told.contains(&Action::ClearJournal), clears, "{told:?}");
+    }
+}
+
+/// A cluster was restored from an older snapshot, and had come further before it was watched again: only its last revision was
+/// compared, and whoever holds a lock makes the same one again and again.
+#[test]
+fn detects_restored_cluster_ahead_of_tail() {
+    // What one member alone has otherwise is no history.
+    for (members, is_other) in [(&["b"][..], false), (&["c", "b"], false), (&["c", "c"], true)] {
+        let mut scene = Scene::new();
+        let asked = scene.tick(Duration::ZERO);
+        scene.begin(&asked, 5);
+        (6..).zip(["a", "b", "lock"]).for_each(|(at, key)| _ = scene.say(0, puts(at, &[key])));
+        scene.say(0, WatchUpdate::Ended { compacted: false });
+        let asked = scene.tick(Duration::from_secs(10));
+        let from = WatchStart::Revision(revision(6));
+        assert!(
+            asked.contains(&Action::Watch { watch: 1, from, switch_member: true }),
+            "{asked:?}"
+        );
+        let mut told = Vec::new();
+        for (watch, second) in (1..).zip(members) {
+            let began =
+                WatchUpdate::Started { from: revision(6), witness: witness(), newest: revision(9) };
+            told.extend(scene.say(watch, began));
+            for (at, key) in (6..).zip(["a", second, "lock", "new"]) {
+                told.extend(scene.say(watch, puts(at, &[key])));
+            }
+        }
+        assert_eq!(scene.machine.head() == Some(revision(9)), !is_other);
+        assert_eq!(tells(&told, &Notice::Diverged { at: revision(7) }), is_other, "{told:?}");
+    }
+}
+
+/// What was known before the last revision is compacted away: that one is asked for before all is begun anew.
+#[test]
+fn compacted_replay_falls_back_to_last_revision() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    (6..).zip(["a", "b", "c"]).for_each(|(at, key)| _ = scene.say(0, puts(at, &[key])));
+    for (watch, from) in [(0, WatchStart::Revision(revision(8))), (1, WatchStart::Newest)] {
+        scene.say(watch, WatchUpdate::Ended { compacted: true });
+        let asked = scene.tick(Duration::from_secs(10));
+        let next = Action::Watch { watch: watch + 1, from, switch_member: true };
+        assert!(asked.contains(&next), "{asked:?}");
+    }
+}
+
+/// Whoever comes back after a pause is behind already. One that fails again and again is not asked without end.
+#[test]
+fn long_lived_watch_reopens_without_backoff() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    scene.tick(Duration::from_secs(1));
+    let ended = || WatchUpdate::Ended { compacted: false };
+    let opens = |told: &[Action]| told.iter().any(|it| matches!(it, Action::Watch { .. }));
+    assert!(opens(&scene.say(0, ended())));
+    assert!(!opens(&scene.say(1, ended())), "it had not even begun");
+    assert!(opens(&scene.tick(Duration::from_secs(1))));
+}
+
+/// What a base has was called lost, once the journal had it no more.
+#[test]
+fn gap_before_base_is_reported_once() {
+    for (compact, gap) in [(None, None), (Some(4), Some(3))] {
+        let mut scene = Scene::new();
+        let asked = scene.tick(Duration::ZERO);
+        scene.begin(&asked, 5);
+        scene.hear(opened(Some(2)));
+        scene.hear(Event::Snapshot { revision: revision(5), compact: compact.map(revision) });
+        let mut told = scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+        told.extend(scene.hear(base_of(5)));
+        told.extend(scene.hear(opened(Some(2))));
+        told.extend(scene.hear(Event::PieceMissing { archive: 0 }));
+        let is_gap = |it: &&Action| matches!(it, Action::Notify(Notice::Gap { .. }));
+        let gaps: Vec<_> = told.iter().filter(is_gap).collect();
+        let first = revision(3);
+        let gap = gap.map(|last| Notice::Gap { archive: 0, first, last: revision(last) });
+        assert_eq!(gaps, gap.map(Action::Notify).iter().collect::<Vec<_>>());
+    }
+}
+
+/// With an archive that has revision 5.
+fn a_minute_after_a_base() -> Scene {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    assert!(scene.hear(opened(None)).contains(&Action::TakeSnapshot));
+    scene.hear(Event::Snapshot { revision: revision(5), compact: None });
+    scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+    scene.hear(base_of(5));
+    scene.passed += Duration::from_secs(60);
+    scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+    scene
+}
+
+/// The archive was away, and has what it had.
+fn back_at(end: i64) -> Event {
+    let (end, base_age) = (Some(revision(end)), Duration::ZERO);
+    Event::Opened { archive: 0, end, has_hole: false, is_marked: true, backlog: None, base_age }
+}
+
+/// After a restore to an older revision an archive passed for complete until the cluster had overtaken its old one, with nothing
+/// of the new history in it.
+#[test]
+fn archive_ahead_of_restored_cluster_is_another_timeline() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    scene.hear(opened(Some(100)));
+    assert_eq!(scene.machine.end_on_timeline(0), None);
+    assert_eq!(scene.machine.written(0), Some(revision(100)));
+
+    // Nor once the cluster has overtaken that.
+    let (mut scene, _) = with_a_tail(false);
+    scene.hear(back_at(10));
+    assert_eq!(scene.machine.end_on_timeline(0), Some(revision(10)));
+    let asked = scene.say(0, began(SourceMember { cluster: ClusterId(7), ..witness() }, 12));
+    scene.begin(&asked, 12);
+    assert!(scene.machine.head() > Some(revision(10)));
+    assert_eq!(scene.machine.end_on_timeline(0), None);
+
+    let mut scene = a_minute_after_a_base();
+    assert_eq!(scene.machine.end_on_timeline(0), Some(revision(5)));
+    scene.hear(Event::Closed { archive: 0, overtaken: true });
+    scene.hear(back_at(4));
+    assert_eq!(scene.machine.end_on_timeline(0), Some(revision(4)), "it has to catch up");
+}
+
+/// One that had just come back was left without what came, as it was to be tried again a moment later only.
+#[test]
+fn unreachable_archive_is_retried_at_shutdown() {
+    let ends = |actions: Vec<Action>| actions.contains(&Action::Exit);
+    for comes in [true, false] {
+        let mut scene = a_minute_after_a_base();
+        scene.hear(Event::Closed { archive: 0, overtaken: false });
+        scene.hear(Event::Unreachable { archive: 0 });
+        scene.hear(Event::Stop);
+        assert!(!ends(scene.say(0, WatchUpdate::Progress { revision: revision(5) })));
+        let heard = if comes { back_at(5) } else { Event::Unreachable { archive: 0 } };
+        assert!(ends(scene.hear(heard)));
+    }
+    // Whoever stands by is waited for no more.
+    let mut scene = a_minute_after_a_base();
+    scene.hear(Event::Closed { archive: 0, overtaken: true });
+    scene.hear(Event::Stop);
+    assert!(ends(scene.say(0, WatchUpdate::Progress { revision: revision(5) })));
+}
+
+/// An archive that was away while the cluster was restored got a base of later, and nobody said what was missing before it.
+#[test]
+fn revisions_between_restore_and_first_base_are_a_gap() {
+    let (mut scene, _) = with_a_tail(false);
+    scene.hear(back_at(10));
+    let asked = scene.say(0, began(SourceMember { cluster: ClusterId(7), ..witness() }, 12));
+    scene.begin(&asked, 12);
+    (13..16).for_each(|number| _ = scene.say(1, puts(number, &["a"])));
+    let mut told =
+        scene.hear(Event::Snapshot { revision: revision(15), compact: Some(revision(14)) });
+    (0..3)
+        .for_each(|_| told.extend(scene.say(1, WatchUpdate::Progress { revision: revision(15) })));
+    let gap = Notice::Gap { archive: 0, first: revision(13), last: revision(13) };
+    assert!(tells(&told, &gap), "{told:?}");
+}
+
+/// A snapshot of after a restore became the base of an archive with a hole, and what had come before the restore was written
+/// behind it: one log of two histories.
+#[test]
+fn log_does_not_continue_from_stale_base() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    (6..9).for_each(|number| _ = scene.say(0, puts(number, &["a"])));
+    let (end, base_age) = (Some(revision(6)), Duration::ZERO);
+    let ours = true;
+    let opened =
+        Event::Opened { archive: 0, end, has_hole: true, is_marked: ours, backlog: None, base_age };
+    assert!(scene.hear(opened).contains(&Action::TakeSnapshot));
+    scene.hear(Event::Snapshot { revision: revision(7), compact: None });
+    scene.say(0, WatchUpdate::Ended { compacted: false });
+    scene.tick(Duration::from_secs(10));
+    let began = WatchUpdate::Started { from: revision(5), witness: witness(), newest: revision(8) };
+    let told = scene.say(1, began);
+    assert!(told.iter().any(|it| matches!(it, Action::WriteBase { .. })), "{told:?}");
+    let told = scene.hear(base_of(7));
+    assert!(told.contains(&Action::Unmark { archive: 0 }), "{told:?}");
+    let mut told = scene.say(1, puts(8, &["of another history"]));
+    told.extend(scene.say(
+        2,
+        WatchUpdate::Started { from: revision(5), witness: witness(), newest: revision(8) },
+    ));
+    told.extend(scene.say(2, puts(8, &["of another history"])));
+    assert!(told.contains(&Action::ClearJournal), "{told:?}");
+    assert!(!told.iter().any(|it| matches!(it, Action::Write { .. })), "{told:?}");
+}
+
+/// Whoever has written into an archive meanwhile may have followed something else: a base has to show what is there.
+#[test]
+fn archive_written_by_another_host_is_distrusted() {
+    let takes_snapshot = |overtaken: bool| {
+        let mut scene = a_minute_after_a_base();
+        scene.hear(Event::Closed { archive: 0, overtaken });
+        scene.hear(back_at(5)).contains(&Action::TakeSnapshot)
+    };
+    assert!(takes_snapshot(true));
+    assert!(!takes_snapshot(false));
+}
+
+/// Somebody asked while the store was away: that was forgotten when it came back, and he waited for ever.
+#[test]
+fn base_request_survives_archive_outage() {
+    let takes_snapshot = |is_asked: bool| {
+        let mut scene = a_minute_after_a_base();
+        scene.hear(Event::Closed { archive: 0, overtaken: false });
+        if is_asked {
+            scene.hear(Event::BaseRequested);
+        }
+        scene.hear(back_at(5)).contains(&Action::TakeSnapshot)
+    };
+    assert!(takes_snapshot(true));
+    assert!(!takes_snapshot(false));
+}
+
+/// A host that stood by and was started anew since: what its journal has from before that is of the same history. Once the
+/// log of whoever died before it was left with a hole.
+#[test]
+fn takeover_writes_journal_from_before_startup() {
+    for (end, from) in [(5, 6), (1, 3)] {
+        let (mut scene, _) = with_a_tail(false);
+        scene.say(0, began(witness(), 11));
+        let known = rekindle_client::KeyValue {
+            key: "a".into(),
+            mod_revision: 10,
+            ..rekindle_client::KeyValue::default()
+        };
+        let kind = rekindle_client::EventType::Put as i32;
+        let events = vec![rekindle_client::Event { r#type: kind, kv: Some(known), prev_kv: None }];
+        scene.say(0, WatchUpdate::Changes { events, witness: witness(), newest: revision(11) });
+        scene.say(0, puts(11, &["b"]));
+        assert!(scene.hear(opened(Some(end))).contains(&Action::TakeSnapshot));
+        scene.hear(Event::Snapshot { revision: revision(11), compact: None });
+        scene.say(0, WatchUpdate::Progress { revision: revision(11) });
+        let mut told = scene.hear(base_of(11));
+        told.extend(scene.say(0, puts(12, &["c"])));
+        told.extend(scene.tick(Duration::from_secs(6)));
+        let writes = told.iter().find_map(|action| match action {
+            Action::Write { from, .. } => Some(from.get()),
+            _ => None,
+        });
+        // The journal begins with revision 3: from there on it knows when each came, which the base does not.
+        assert_eq!(writes, Some(from), "{told:?}");
+    }
+}
+
+/// An archive was away, and the cluster was compacted meanwhile beyond what had been followed: what the journal had for it was
+/// passed over.
+#[test]
+fn backlog_is_written_before_next_base() {
+    for is_open in [true, false] {
+        let (mut scene, _) = with_a_tail(false);
+        let opened = |ours, backlog| {
+            let (end, base_age) = (Some(revision(5)), Duration::ZERO);
+            Event::Opened { archive: 0, end, has_hole: false, is_marked: ours, backlog, base_age }
+        };
+        let mut told = if is_open { scene.hear(opened(true, None)) } else { Vec::new() };
+        told.extend(scene.say(0, WatchUpdate::Ended { compacted: true }));
+        told.extend(scene.tick(Duration::from_secs(1)));
+        told.extend(scene.begin(&told, 20));
+        if !is_open {
+            told.extend(scene.hear(opened(false, Some(revision(10)))));
+        }
+        let write = |from| Action::Write { archive: 0, from: revision(from) };
+        assert!(told.contains(&write(6)) && !told.contains(&Action::TakeSnapshot), "{told:?}");
+        let told = scene.hear(Event::Written { archive: 0, last: revision(8) });
+        assert!(told.contains(&write(9)) && !told.contains(&Action::TakeSnapshot), "{told:?}");
+        let mut told = scene.hear(Event::Written { archive: 0, last: revision(10) });
+        told.extend(scene.tick(Duration::from_secs(1)));
+        assert!(told.contains(&Action::TakeSnapshot), "{told:?}");
+    }
+}
+
+/// The watch began anew twice before anything came: what the journal has still waits, or is of a cluster that went back.
+#[test]
+fn backlog_survives_silent_watch() {
+    for (from, is_of_it) in [(20, true), (7, false)] {
+        let (mut scene, _) = with_a_tail(false);
+        let mut told = scene.say(0, WatchUpdate::Ended { compacted: true });
+        told.extend(scene.tick(Duration::from_secs(1)));
+        let began = scene.begin(&told, 20);
+        assert!(!began.contains(&Action::ClearJournal), "{began:?}");
+        let (end, base_age) = (Some(revision(5)), Duration::ZERO);
+        let backlog = Some(revision(10));
+        let opened =
+            Event::Opened { archive: 0, end, has_hole: false, is_marked: false, backlog, base_age };
+        let write = |from| Action::Write { archive: 0, from: revision(from) };
+        assert!(scene.hear(opened).contains(&write(6)));
+        scene.say(1, WatchUpdate::Ended { compacted: false });
+        scene.tick(Duration::from_secs(1));
+        let (from, witness) = (revision(from), witness());
+        let began = scene.say(2, WatchUpdate::Started { from, witness, newest: from });
+        assert_eq!(began.contains(&Action::ClearJournal), !is_of_it, "{began:?}");
+        // Where it was cleared, what archives lack was put aside.
+        let told = scene.hear(Event::Written { archive: 0, last: revision(6) });
+        assert!(told.contains(&write(7)), "{told:?}");
+    }
+}
+
+fn two_bases_in_the_making() -> Scene {
+    bases_in_the_making(2)
+}
+
+/// With so many archives, of which bases are being made.
+fn bases_in_the_making(archives: usize) -> Scene {
+    let machine = Machine::new(CaptureSettings::default(), archives, None);
+    let mut scene = Scene { machine, passed: Duration::ZERO };
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    for archive in 0..archives {
+        let base_age = Duration::ZERO;
+        scene.hear(Event::Opened {
+            archive,
+            end: None,
+            has_hole: false,
+            is_marked: false,
+            backlog: None,
+            base_age,
+        });
+    }
+    assert_eq!(bases_of_a_snapshot(&mut scene, 0), Vec::from_iter(0..archives));
+    scene
+}
+
+/// Archives of which a base is made once a snapshot is there, and this watch has outlived it.
+fn bases_of_a_snapshot(scene: &mut Scene, watch: u64) -> Vec<usize> {
+    let revision = revision(5);
+    scene.hear(Event::Snapshot { revision, compact: None });
+    let told = scene.say(watch, WatchUpdate::Progress { revision });
+    let archive = |action: &Action| match action {
+        Action::WriteBase { archive, .. } => Some(*archive),
+        _ => None,
+    };
+    told.iter().filter_map(archive).collect()
+}
+
+/// The watch ends, and begins anew a minute later behind what is known: all need a base. Archives that get one.
+fn bases_after_a_gap(scene: &mut Scene, watch: u64) -> Vec<usize> {
+    scene.say(watch - 1, WatchUpdate::Ended { compacted: true });
+    let asked = scene.tick(Duration::from_secs(60));
+    scene.begin(&asked, 5);
+    bases_of_a_snapshot(scene, watch)
+}
+
+/// The base of an archive that is far away took 40 minutes. When the watch was given up meanwhile, nothing came into any
+/// archive until it was there.
+#[test]
+fn slow_base_does_not_block_other_archives() {
+    let mut scene = two_bases_in_the_making();
+    for watch in 1..4 {
+        scene.hear(base_of(5));
+        assert_eq!(bases_after_a_gap(&mut scene, watch), [0]);
+    }
+}
+
+/// Two snapshots lay in the spool, each for one that was slow: a third archive got nothing until one of them was read.
+#[test]
+fn two_slow_archives_do_not_block_a_third() {
+    let mut scene = bases_in_the_making(3);
+    let made_of =
+        |archive| Event::Base { archive, revision: Some(revision(5)), is_new_timeline: false };
+    scene.hear(made_of(1));
+    scene.hear(made_of(2));
+    assert_eq!(bases_after_a_gap(&mut scene, 1), [1, 2]);
+    scene.hear(made_of(2));
+    assert_eq!(bases_after_a_gap(&mut scene, 2), [2]);
+    scene.hear(made_of(2));
+    assert_eq!(bases_after_a_gap(&mut scene, 3), [2]);
+}
+
+/// Etcd is spared when nothing comes of its snapshots: once that kept them from archives of which bases could be made.
+#[test]
+fn failing_base_does_not_block_other_archives() {
+    let mut scene = two_bases_in_the_making();
+    let made = [&[0, 1][..], &[0, 1], &[0, 1], &[0]];
+    for (watch, made) in (1..).zip(made) {
+        scene.hear(base_of(5));
+        scene.hear(Event::Base { archive: 1, revision: None, is_new_timeline: false });
+        assert_eq!(bases_after_a_gap(&mut scene, watch), made);
+    }
+}
+
+/// Members contradicted each other, and what the wrong one said still went into the log, until each base of another began
+/// a history.
+#[test]
+fn watch_leaves_suspect_member() {
+    let suspect = witness().member;
+    for (member, leaves) in [(suspect, true), (MemberId(7), false)] {
+        let mut scene = a_minute_after_a_base();
+        scene.say(0, puts(6, &["a"]));
+        let (revision, took, suspects) = (revision(6), Duration::ZERO, [member].into());
+        let told = scene.hear(Event::Hashed { revision, took, suspects });
+        let from = WatchStart::Revision(revision);
+        let elsewhere = Action::Watch { watch: 1, from, switch_member: true };
+        assert_eq!(told.contains(&Action::EndWatch), leaves, "{told:?}");
+        assert_eq!(told.contains(&elsewhere), leaves, "{told:?}");
+    }
+}
+
+/// A member that applies late says nothing of what it has not: the archive was minutes behind, and was told to have everything.
+#[test]
+fn watch_leaves_lagging_member() {
+    for comes in [false, true] {
+        let mut scene = a_minute_after_a_base();
+        scene.say(0, puts(6, &["a"]));
+        scene.hear(Event::Committed { revision: revision(8) });
+        scene.tick(Duration::from_secs(9));
+        if comes {
+            scene.say(0, puts(7, &["a"]));
+            scene.say(0, puts(8, &["a"]));
+        }
+        // What was agreed on later does not put it off.
+        scene.hear(Event::Committed { revision: revision(9) });
+        let told = scene.tick(Duration::from_secs(1));
+        assert_eq!(
+            tells(&told, &Notice::MemberLagging { cluster: revision(8) }),
+            !comes,
+            "{told:?}"
+        );
+        let from = WatchStart::Revision(revision(6));
+        let elsewhere = Action::Watch { watch: 1, from, switch_member: true };
+        let told = scene.tick(Duration::ZERO);
+        assert_eq!(told.contains(&elsewhere), !comes, "{told:?}");
+    }
+}
+
+/// After the night in which a cluster was brought back its archive stood still for a minute, for a snapshot of three keys had
+/// just been taken in vain.
+#[test]
+fn fast_snapshot_shortens_pause() {
+    for (took, pause) in [(0, 10), (1, 20), (5, 55)] {
+        let mut scene = Scene::new();
+        let asked = scene.tick(Duration::ZERO);
+        scene.begin(&asked, 5);
+        assert!(scene.hear(opened(None)).contains(&Action::TakeSnapshot));
+        scene.passed += Duration::from_secs(took);
+        scene.hear(Event::Snapshot { revision: revision(5), compact: None });
+        scene.hear(Event::Closed { archive: 0, overtaken: true });
+        scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+        scene.hear(opened(None));
+        let waits = (0..100).take_while(|_| {
+            scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+            !scene.tick(Duration::from_secs(1)).contains(&Action::TakeSnapshot)
+        });
+        assert_eq!(waits.count() + 1, pause, "after one of {took} s");
+    }
+}
+
+/// A store was away for hours, and its log began anew up to an hour after it was back.
+#[test]
+fn archive_without_log_has_capped_retry_delay() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    scene.hear(opened(None));
+    for _ in 0..20 {
+        scene.hear(Event::Snapshot { revision: revision(5), compact: None });
+        scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+        scene.hear(Event::Base { archive: 0, revision: None, is_new_timeline: false });
+        scene.passed += Duration::from_secs(5 * 60);
+        let told = scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+        assert!(told.contains(&Action::TakeSnapshot), "{told:?}");
+    }
+}
+
+/// A base was of a revision that the watch had not come to when it ended, and the cluster was restored before the next one
+/// began: the log went on in another history than the base.
+#[test]
+fn watch_restarted_before_base_does_not_continue_it() {
+    for (of, trusted) in [(6, true), (9, false)] {
+        let mut scene = Scene::new();
+        let asked = scene.tick(Duration::ZERO);
+        scene.begin(&asked, 5);
+        scene.say(0, puts(6, &["a"]));
+        assert!(scene.hear(opened(None)).contains(&Action::TakeSnapshot));
+        scene.hear(Event::Snapshot { revision: revision(of), compact: None });
+        assert!(makes_base(&scene.say(0, WatchUpdate::Progress { revision: revision(6) })));
+        assert!(scene.hear(base_of(of)).contains(&Action::Mark { archive: 0 }));
+        scene.say(0, WatchUpdate::Ended { compacted: false });
+        scene.tick(Duration::from_secs(1));
+        let began =
+            WatchUpdate::Started { from: revision(6), witness: witness(), newest: revision(9) };
+        let told = scene.say(1, began);
+        assert_eq!(told.contains(&Action::Unmark { archive: 0 }), !trusted, "{told:?}");
+    }
+}
+
+/// While a piece of log was on its way into an archive, a base was made there of a snapshot from before the cluster was
+/// restored: the log went on from that, in another history.
+#[test]
+fn base_of_new_timeline_waits_for_pending_write() {
+    let mut scene = a_minute_after_a_base();
+    scene.hear(Event::Written { archive: 0, last: revision(5) });
+    assert!(scene.hear(Event::BaseRequested).contains(&Action::TakeSnapshot));
+    scene.say(0, puts(6, &["a"]));
+    let told = scene.tick(Duration::from_secs(6));
+    assert!(told.iter().any(|action| matches!(action, Action::Write { .. })), "{told:?}");
+    let asked = scene.say(0, WatchUpdate::Ended { compacted: true });
+    let mut asked = if asked.is_empty() { scene.tick(Duration::from_secs(1)) } else { asked };
+    asked.extend(scene.begin(&asked, 9));
+    let taken = scene.hear(Event::Snapshot { revision: revision(6), compact: None });
+    assert!(!makes_base(&taken), "{taken:?}");
+    let written = scene.hear(Event::Written { archive: 0, last: revision(6) });
+    assert!(makes_base(&written), "{written:?}");
+}
+
+/// A store that was away took a snapshot a minute from etcd: the log did not come to where it was, and the next was due.
+#[test]
+fn stalled_log_backs_off_snapshots() {
+    let mut scene = a_minute_after_a_base();
+    scene.hear(Event::Written { archive: 0, last: revision(5) });
+    scene.say(0, puts(6, &["a"]));
+    scene.tick(Duration::from_secs(6));
+    let mut told = scene.hear(Event::BaseRequested);
+    let mut snapshots = 0;
+    for _ in 0..60 * 60 {
+        if told.contains(&Action::TakeSnapshot) {
+            snapshots += 1;
+            scene.hear(Event::Snapshot { revision: revision(6), compact: None });
+        }
+        told = scene.say(0, WatchUpdate::Progress { revision: revision(6) });
+        told.extend(scene.tick(Duration::from_secs(1)));
+    }
+    // After 60 s each, and 10, 20, 40 s and so on.
+    assert!((2..=9).contains(&snapshots), "{snapshots} snapshots within an hour");
+}
+
+/// Whoever wrote last has to be silent for three flush intervals before anything is brought: with long ones it was over by then.
+#[test]
+fn upload_only_waits_for_takeover_and_obeys_stop() {
+    let settings =
+        CaptureSettings { flush_interval: Duration::from_secs(60), ..CaptureSettings::default() };
+    let key = RecordKey { revision: revision(10), sub: 0, tombstone: false };
+    let kv = KeyValue { key: b"a", mod_revision: 10, ..KeyValue::default() };
+    let tail = Tail::new((revision(3), revision(10)), witness(), vec![(key, kv.to_bytes())]);
+    let bringing = || Scene {
+        machine: Machine::upload_only(settings, 1, tail.clone()),
+        passed: Duration::ZERO,
+    };
+    let mut scene = bringing();
+    assert!(!scene.tick(Duration::from_secs(200)).contains(&Action::Exit));
+    let (end, base_age) = (Some(revision(5)), Duration::ZERO);
+    let told = scene.hear(Event::Opened {
+        archive: 0,
+        end,
+        has_hole: false,
+        is_marked: true,
+        backlog: None,
+        base_age,
+    });
+    assert_eq!(told, [Action::Write { archive: 0, from: revision(6) }]);
+    // An archive that is away keeps nobody who wants to end.
+    assert!(bringing().hear(Event::Stop).contains(&Action::Exit));
+}
+
+/// A restore to a second within the stall took an older revision, and called it exact.
+#[test]
+fn events_delayed_by_stall_have_uncertain_time() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    scene.passed += Duration::from_secs(8);
+    for number in 6..=9 {
+        scene.say(0, puts(number, &["a"]));
+        scene.passed += Duration::from_secs(1);
+    }
+    let unseen =
+        scene.tick(CaptureSettings::default().flush_interval).iter().find_map(
+            |action| match action {
+                Action::AppendJournal(cut) => {
+                    Some(segment::parse(&cut.content).unwrap().0.unobserved)
+                }
+                _ => None,
+            },
+        );
+    assert_eq!(unseen.unwrap(), [(revision(6), revision(7))]);
+}
+
+/// A member that stood still for less than the flush interval was not even asked, and what had waited there got the time at
+/// which it came.
+#[test]
+fn distinguishes_stalled_member_from_idle_cluster() {
+    for answers in [true, false] {
+        let mut scene = Scene::new();
+        let asked = scene.tick(Duration::ZERO);
+        scene.begin(&asked, 5);
+        for _ in 0..30 {
+            if scene.tick(Duration::from_millis(100)).contains(&Action::RequestProgress) && answers
+            {
+                scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+            }
+        }
+        scene.say(0, puts(6, &["a"]));
+        let cuts = cuts(scene.tick(CaptureSettings::default().flush_interval));
+        assert_eq!(segment::parse(&cuts[0].content).unwrap().0.unobserved.is_empty(), answers);
+    }
+}
+
+fn cuts(actions: Vec<Action>) -> Vec<PendingSegment> {
+    let cut = |action| if let Action::AppendJournal(cut) = action { Some(cut) } else { None };
+    actions.into_iter().filter_map(cut).collect()
+}
+
+/// etcd was compacted at a transaction with a put and a delete. A new watch said the put alone, that went into the log, and the
+/// deleted key came back.
+#[test]
+fn watch_start_revision_is_not_captured() {
+    let mut scene = Scene::new();
+    scene.tick(Duration::ZERO);
+    scene.say(0, began(witness(), 10));
+    scene.say(0, puts(10, &["what is left"]));
+    scene.say(0, puts(11, &["a"]));
+    let cuts = cuts(scene.tick(CaptureSettings::default().flush_interval));
+    assert_eq!((cuts[0].first, cuts[0].last), (revision(11), revision(11)));
+}
+
+/// Told to end, it went on watching and made a segment of each revision. It never had them all written, failed after 20 s, and
+/// left thousands of pieces to the next run.
+#[test]
+fn a_capture_of_a_busy_cluster_ends_with_one_segment() {
+    for has_snapshot in [false, true] {
+        let mut scene = a_minute_after_a_base();
+        if has_snapshot {
+            assert!(scene.hear(Event::BaseRequested).contains(&Action::TakeSnapshot));
+        }
+        scene.hear(Event::Written { archive: 0, last: revision(5) });
+        let mut told = scene.say(0, puts(6, &["a"]));
+        told.extend(scene.hear(Event::Stop));
+        told.extend(scene.say(0, WatchUpdate::Progress { revision: revision(6) }));
+        (7..100).for_each(|number| told.extend(scene.say(0, puts(number, &["a"]))));
+        assert_eq!(told.contains(&Action::EndWatch), !has_snapshot);
+        assert_eq!(cuts(told).len(), 1);
+        let mut told = scene.hear(Event::Written { archive: 0, last: revision(6) });
+        if has_snapshot {
+            assert_eq!(cuts(scene.hear(Event::SnapshotFailed)).len(), 1, "what came meanwhile");
+            told = scene.hear(Event::Written { archive: 0, last: revision(99) });
+        }
+        assert!(told.contains(&Action::Exit), "{told:?}");
+    }
+}
+
+/// Whoever takes over a log that it has seen come needs no base first.
+#[test]
+fn standby_with_matching_journal_continues_immediately() {
+    for goes_on in [true, false] {
+        let mut scene = Scene::new();
+        let asked = scene.tick(Duration::ZERO);
+        scene.begin(&asked, 5);
+        (6..9).for_each(|number| _ = scene.say(0, puts(number, &["a"])));
+        scene.tick(CaptureSettings::default().flush_interval);
+        scene.hear(opened(Some(7)));
+        let told = scene.hear(Event::LogCompared { archive: 0, is_continued: goes_on });
+        assert_eq!(told.contains(&Action::Write { archive: 0, from: revision(8) }), goes_on);
+    }
+}
+
+/// A member that applied late answered every question, and what the cluster had long agreed on got the time at which it came.
+#[test]
+fn long_committed_revisions_have_uncertain_time() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    scene.hear(Event::Committed { revision: revision(6) });
+    for _ in 0..3 {
+        scene.tick(Duration::from_secs(1));
+        scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+    }
+    (6..8).for_each(|number| _ = scene.say(0, puts(number, &["a"])));
+    let cuts = cuts(scene.tick(CaptureSettings::default().flush_interval));
+    assert_eq!(
+        segment::parse(&cuts[0].content).unwrap().0.unobserved,
+        [(revision(6), revision(6))]
+    );
+}
+
+/// A stand-by takes over after two and a half flush intervals without a sign, whenever the cluster writes.
+#[test]
+fn writer_shows_liveness_within_one_and_a_half_flush_intervals() {
+    let (flush, step) = (CaptureSettings::default().flush_interval, Duration::from_millis(100));
+    for writes_at in 0..60 {
+        let mut scene = a_minute_after_a_base();
+        scene.hear(Event::Written { archive: 0, last: revision(5) });
+        let silent = (0..100).take_while(|steps| {
+            let mut told = scene.tick(step);
+            told.extend(match steps.cmp(&writes_at) {
+                Ordering::Less => scene.say(0, WatchUpdate::Progress { revision: revision(5) }),
+                Ordering::Equal => scene.say(0, puts(6, &["a"])),
+                Ordering::Greater => scene.say(0, WatchUpdate::Progress { revision: revision(6) }),
+            });
+            let is_sign = |it: &Action| {
+                matches!(
+                    it,
+                    Action::Write { .. }
+                        | Action::WriteHeartbeat { .. }
+                        | Action::WriteLiveness { .. }
+                )
+            };
+            !told.iter().any(is_sign)
+        });
+        assert!(step * silent.count() as u32 <= flush * 3 / 2, "{writes_at}");
+    }
+}
+
+/// A frozen member was left without a word, while the archive stood still.
+#[test]
+fn unresponsive_member_is_reported() {
+    let mut scene = a_minute_after_a_base();
+    assert!(scene.tick(Duration::from_secs(1)).contains(&Action::RequestProgress));
+    let told = scene.tick(Duration::from_secs(10));
+    assert!(tells(&told, &Notice::MemberUnresponsive { member: witness().member }), "{told:?}");
+}

@@ -1,0 +1,265 @@
+//! `rekindle archive export`: writes a restore point as a snapshot file.
+//!
+//! The file is written sequentially, then read back and verified before it gets its final name.
+
+use crate::args::ExportArgs;
+use crate::ops::error::Failure;
+use crate::ops::restore::{
+    CompactedSource, KeepHistory, free_space, max_database_size, page_layout,
+};
+use crate::ops::save::{ensure_replaceable, missing_directories};
+use crate::ops::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
+use crate::ops::text;
+use crate::ops::text::group_digits;
+use crate::output::Output;
+use crate::terminal;
+use rekindle_archive::Location;
+use rekindle_bolt::ReadAt;
+use rekindle_datadir::{Database, FileSource, NewSnapshot, Progress, RealDisk};
+use rekindle_etcd::digest::{Sha256Digest, SnapshotDigest};
+use rekindle_etcd::restore::UNKNOWN_LEASE_S;
+use rekindle_etcd::{Backend, HashKv, KeyCount, Revision};
+use rekindle_protocol::exit::Code;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Read size in bytes for computing the checksum.
+const DIGEST_CHUNK_BYTES: usize = 1 << 20;
+
+pub(super) fn run(args: &ExportArgs) -> Result<(), Failure> {
+    let (store, keys, point) = (&args.store, &args.keys, Some(&args.point));
+    let accepted = args.accept_auth_from.map(|from| AuthPolicy::Enforce(Some(from.into())));
+    let access = SourceOptions {
+        store,
+        spool: None,
+        keys,
+        point,
+        auth_policy: accepted.unwrap_or(AuthPolicy::Warn),
+    };
+    let source = Source::open_any(&store.source_path(Some(&args.source))?, None, &access)?;
+    let SourceKind::Base(base) = &source.kind else {
+        let message = format!("{} is not an archive", args.source.display());
+        return Err(
+            Failure::usage(message).remedy("specify an archive as ARCHIVE or ARCHIVE@POINT")
+        );
+    };
+    let keep = KeepHistory::from_flags(args.compact, None);
+    let history =
+        CompactedSource::new(&source, keep.compact_revision(&source, &source.backend()?.facts()?)?);
+    check_target(args, &history)?;
+    for directory in missing_directories(&args.file) {
+        eprintln!("creating directory {}", directory.display());
+    }
+    let progress = Progress { stop: terminal::stop_flag()?, ..Progress::default() };
+    let exported = export(&history, base, &args.file, &progress);
+    let exported = exported.map_err(|failure| source.suggest_intact_point(failure))?;
+    exported.output(base, &args.file).print(args.output.format())
+}
+
+/// Refuses a destination that must not be overwritten or has too little free space.
+fn check_target(args: &ExportArgs, history: &CompactedSource<'_>) -> Result<(), Failure> {
+    if args.file.to_string_lossy().contains("://") {
+        let message = format!(
+            "cannot export to {}: the destination must be a local file, not a URL",
+            args.file.display()
+        );
+        return Err(Failure::usage(message).remedy("export to a local file, then upload the file"));
+    }
+    Location::check_not_mistyped(&args.file.to_string_lossy())?;
+    if args.file.is_dir() || args.file.file_name().is_none() {
+        let message = format!("{} is a directory", args.file.display());
+        return Err(Failure::usage(message).remedy("specify a file name inside the directory"));
+    }
+    ensure_replaceable(&args.file)?;
+    if args.file.exists() && !args.force {
+        let message = format!("{} already exists", args.file.display());
+        return Err(Failure::refused(message)
+            .remedy("choose another file name, or add --force to overwrite the file"));
+    }
+    let file = std::path::absolute(&args.file)
+        .map_err(|error| Failure::io("inspecting", &args.file, &error))?;
+    let existing_dir =
+        file.ancestors().skip(1).find(|path| path.exists()).unwrap_or(Path::new("/"));
+    // Leaf pages are written densely, so half of a restore's estimate is enough.
+    let (free, mut need) =
+        (free_space(existing_dir)?, max_database_size(&history.source.backend()?) / 2);
+    if free < need && history.compact_revision.is_some() {
+        need = history.leaf_bytes()?;
+    }
+    if free < need {
+        let (free, need) = (text::format_bytes(free), text::format_bytes(need));
+        let message = format!(
+            "not enough free space in {}: {free} is free, and the snapshot needs about {need}",
+            existing_dir.display()
+        );
+        return Err(Failure::refused(message)
+            .remedy("free up disk space, or export to another file system"));
+    }
+    Ok(())
+}
+
+/// A snapshot file that was written and verified.
+struct ExportedSnapshot {
+    database: Database,
+    compute_digest: Sha256Digest,
+    hash: HashKv,
+    is_compacted: bool,
+}
+
+fn export(
+    history: &CompactedSource<'_>,
+    base: &ArchivePoint,
+    path: &Path,
+    progress: &Progress,
+) -> Result<ExportedSnapshot, Failure> {
+    let backend = history.source.backend()?;
+    let layout = page_layout(backend.db().page_size())?;
+    let mut snapshot = NewSnapshot::create(&RealDisk, path)?;
+    let write = || {
+        history.write(&backend, &progress.stop, |content| {
+            Ok(snapshot.write_database(content, layout, progress)?)
+        })
+    };
+    let written = || progress.written.load(Ordering::Relaxed);
+    let database = terminal::watching("exporting", None, written, write)?;
+    snapshot.flush()?;
+    let part = snapshot.part().to_owned();
+    let read = AtomicU64::new(0);
+    let verify = || {
+        std::thread::scope(|threads| {
+            let proven = threads.spawn(|| verify_export(&part, base, history));
+            let digest = compute_digest(&part, &progress.stop, &read);
+            let panicked = |_| {
+                Err(Failure::new(
+                    Code::Failed,
+                    "internal error: the thread that verifies the snapshot panicked",
+                ))
+            };
+            (digest, proven.join().unwrap_or_else(panicked))
+        })
+    };
+    let position = || read.load(Ordering::Relaxed);
+    let (digest, hash) = terminal::watching("verifying", Some(database.size), position, verify);
+    let (digest, hash) = (digest?, hash?);
+    snapshot.write(&[digest.0])?;
+    snapshot.publish()?;
+    Ok(ExportedSnapshot {
+        database,
+        compute_digest: digest,
+        hash,
+        is_compacted: history.compact_revision.is_some(),
+    })
+}
+
+/// Computes the checksum by reading the file back. Stores the number of bytes read in `read`.
+fn compute_digest(
+    part: &Path,
+    stop: &AtomicBool,
+    read: &AtomicU64,
+) -> Result<Sha256Digest, Failure> {
+    let failed = |error| Failure::io("reading", part, &error);
+    let file = FileSource::open(part).map_err(failed)?;
+    let (mut digest, mut buffer, mut at) = (SnapshotDigest::new(), vec![0; DIGEST_CHUNK_BYTES], 0);
+    while at < file.size() {
+        if stop.load(Ordering::Relaxed) {
+            return Err(rekindle_datadir::Error::Interrupted.into());
+        }
+        let left = usize::try_from(file.size() - at).unwrap_or(usize::MAX);
+        buffer.truncate(left);
+        file.read_exact_at(&mut buffer, at).map_err(failed)?;
+        digest.update(&buffer);
+        at += buffer.len() as u64;
+        read.store(at, Ordering::Relaxed);
+    }
+    Ok(digest.of_all())
+}
+
+/// Checks every page and key version of the written file, and compares its HashKV with the
+/// backup's.
+fn verify_export(
+    part: &Path,
+    base: &ArchivePoint,
+    history: &CompactedSource<'_>,
+) -> Result<HashKv, Failure> {
+    let file = FileSource::open(part).map_err(|error| Failure::io("reading", part, &error))?;
+    let backend = Backend::open(file)?;
+    let status = backend.status(KeyCount::Reckoned)?;
+    let hash = backend.hash_kv(&history.hash_request())?;
+    let known = match history.compact_revision {
+        Some(_) => Some(history.expected_hash()?.hash),
+        // If no hash was recorded at this revision, only the structure can be checked.
+        None => base.is_exactly_base().then_some(base.base.hash),
+    };
+    match status.is_sound() && known.is_none_or(|known| known == hash.hash) {
+        true => Ok(hash),
+        false => {
+            let message = format!(
+                "verification of the exported snapshot failed: it is corrupt or differs from the \
+                 backup (HashKV {}{})",
+                hash.hash,
+                known.map_or_else(String::new, |known| format!(", expected {known}"))
+            );
+            Err(Failure::new(Code::BadData, message)
+                .remedy("run `rekindle archive verify` to find the problem in the archive"))
+        }
+    }
+}
+
+impl ExportedSnapshot {
+    fn output(&self, base: &ArchivePoint, path: &Path) -> Output {
+        let path = path.display().to_string();
+        let (revision, time) = (base.revision().get(), crate::ops::time::format_time(base.time()));
+        let simple = format!("Snapshot exported to {path}");
+        let mut out = Output { simple, ..Output::default() };
+        out.add("file", "File", path.clone());
+        out.add("object", "Object", base.entry.name.clone());
+        out.add("revision", "Revision", revision);
+        out.add("time", "Time", time);
+        out.add("reckoned", "Reckoned", base.is_time_estimated);
+        out.add("records", "Records", self.database.records);
+        out.add("unknownLeases", "Unknown leases", self.database.unknown_leases);
+        out.add("totalSize", "Size", self.database.size);
+        out.add("sha256", "SHA-256", self.compute_digest.to_string());
+        out.add("hash", "Hash", self.hash.hash);
+        let compact = self.hash.compact_revision.map_or(-1, Revision::get);
+        out.add("compactRevision", "Compact revision", compact);
+        let mut lines = vec![
+            ("exported", path),
+            ("revision", format!("{revision}, as of {}", base.describe_time())),
+            ("records", group_digits(self.database.records)),
+            ("size", text::format_bytes(self.database.size)),
+            ("SHA-256", self.compute_digest.to_string()),
+            (
+                "HashKV",
+                match base.is_exactly_base() {
+                    _ if self.is_compacted => format!(
+                        "{} (matches the restore point after compaction at revision {compact})",
+                        self.hash.hash
+                    ),
+                    true if base.base.erased > 0 => {
+                        format!(
+                            "{} (matches the original snapshot without the erased keys)",
+                            self.hash.hash
+                        )
+                    }
+                    true => format!("{} (matches the original snapshot)", self.hash.hash),
+                    false => format!(
+                        "{} (computed from the archive; no member hash was recorded at this \
+                         revision)",
+                        self.hash.hash
+                    ),
+                },
+            ),
+        ];
+        if self.database.unknown_leases > 0 {
+            let leases = group_digits(self.database.unknown_leases);
+            let text = format!(
+                "{leases} with an unknown TTL; they will expire {UNKNOWN_LEASE_S} s after etcd \
+                 starts"
+            );
+            lines.push(("leases", text));
+        }
+        out.text = text::key_value_lines(&lines);
+        out
+    }
+}

@@ -1,0 +1,240 @@
+//! `rekindle archive forget`: erases a key from every restore point.
+
+use super::prune::add_undeleted;
+use crate::args::keys::{ReadKeyArgs, WriteKeyArgs};
+use crate::args::{OutputArgs, StoreArgs};
+use crate::ops::access::archive::open_archive;
+use crate::ops::access::key_files::{unlock, with_signing_key};
+use crate::ops::error::Failure;
+use crate::ops::text;
+use crate::ops::text::group_digits;
+use crate::ops::time::{format_time, now};
+use crate::output::Output;
+use crate::terminal;
+use clap::Args as ClapArgs;
+use rekindle_archive::{
+    ForgetPlan, ForgetPoint, ForgetRequest, ForgetSummary, GRACE_PERIOD_MS, KeySelector,
+    VerifyProgress, plan_forget,
+};
+use rekindle_etcd::Revision;
+use rekindle_os::fs::set_private_umask;
+use rekindle_protocol::exit::Code;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Erase a key and all its versions from every restore point in an archive
+///
+/// Use this command for rotated secrets and for data that must not be kept. Erasure cannot be
+/// undone. All other keys can still be restored; restore, list and verify report that data was
+/// erased. The old objects are deleted by the first `archive prune` that runs at least 24 hours
+/// later.
+///
+/// Delete the key in the cluster and compact etcd's history first, or the next backup will contain
+/// the key again. Copies of the archive and exported snapshots are not changed.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct ForgetArgs {
+    /// Path or URL of the archive
+    pub archive: String,
+    /// Key to erase
+    pub key: String,
+    /// Erase all keys that have KEY as a prefix
+    #[arg(long)]
+    pub prefix: bool,
+    /// Erase only the key versions up to this revision
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    pub to_revision: Option<i64>,
+    /// Print the plan without erasing anything
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Skip the confirmation prompt
+    #[arg(long)]
+    pub yes: bool,
+    /// Signing key file, required if the archive accepts only signed objects [default:
+    /// REKINDLE_SIGNING_KEY]
+    #[arg(long, value_name = "FILE", help_heading = "Keys")]
+    pub signing_key: Option<PathBuf>,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub keys: ReadKeyArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+pub(super) fn run(args: &ForgetArgs) -> Result<(), Failure> {
+    if args.key.is_empty() {
+        return Err(Failure::usage("the key must not be empty")
+            .remedy("name a key or a prefix; to erase all data, delete the archive itself"));
+    }
+    let archive = unlock(open_archive(&args.archive, &args.store)?, &args.keys)?;
+    let signing = WriteKeyArgs { signing_key: args.signing_key.clone(), fingerprint: None };
+    let archive = if args.dry_run { archive } else { with_signing_key(archive, &signing)? };
+    set_private_umask();
+    let to = args.to_revision.and_then(Revision::new);
+    let what = KeySelector {
+        key: args.key.clone().into_bytes(),
+        is_prefix: args.prefix,
+        max_revision: to,
+    };
+    let (done, stop) = (AtomicU64::new(0), terminal::stop_flag()?);
+    let progress = VerifyProgress { done: &done, stop: &stop };
+    let request = ForgetRequest { selector: &what, now: &now, progress };
+    let position = || done.load(Ordering::Relaxed);
+    let plan = terminal::watching("searching", None, position, || plan_forget(&archive, &request))?;
+    if plan.is_empty() && !args.prefix && args.key.ends_with('/') {
+        eprintln!(
+            "warning: only the exact key {} was searched for; add --prefix to erase all keys with \
+             this prefix",
+            args.key
+        );
+    }
+    if args.dry_run || plan.is_empty() {
+        return plan_output(&plan).print(args.output.format());
+    }
+    if !args.yes {
+        eprint!("{}", plan_output(&plan).text);
+        terminal::confirm("These key versions will be erased permanently.")?;
+    }
+    let points: Vec<_> = plan.points().map(point_json).collect();
+    let carry_out = || plan.execute(&archive, &request);
+    let forgot = terminal::watching("erasing", None, position, carry_out).map_err(|error| {
+        Failure::from(error).append(
+            "the erasure is incomplete: each restore point is either unchanged or no longer \
+             contains the key; run the command again to finish",
+        )
+    })?;
+    result_output(&forgot, points).print(args.output.format())?;
+    match forgot.undeletable.len() {
+        0 => Ok(()),
+        count => {
+            let what = format!(
+                "cannot delete {count} old restore point(s): the storage backend refused the \
+                 deletion"
+            );
+            Err(Failure::new(Code::Failed, what).remedy(
+                "run the command again after the object lock expires or delete permission is \
+                 granted; until then, these restore points still contain the key",
+            ))
+        }
+    }
+}
+
+fn point_json(point: &ForgetPoint) -> Value {
+    let facts = &point.entry.header.facts;
+    json!({
+        "object": point.entry.name,
+        "time": format_time(facts.state_at),
+        "revision": facts.last.get(),
+        "cluster": facts.cluster.to_string(),
+        "records": point.records,
+        "keys": point.keys,
+    })
+}
+
+fn plan_output(plan: &ForgetPlan) -> Output {
+    let ((objects, bytes), (unreadable, unreadable_bytes)) = (plan.objects(), plan.unreadable());
+    let simple = format!("{}, {objects}", plan.points().len());
+    let mut out = Output { simple, ..Output::default() };
+    out.add("objects", "Objects", objects);
+    out.add("bytes", "Bytes", bytes);
+    out.add("segments", "Segments", plan.segments().len());
+    out.add("unreadable", "Unreadable", unreadable);
+    out.add("unreadableBytes", "Unreadable bytes", unreadable_bytes);
+    out.json.insert("restorePoints".to_owned(), plan.points().map(point_json).collect());
+    if plan.is_empty() {
+        out.text = "The archive contains no matching keys.\n".to_owned();
+        return out;
+    }
+    let row = |point: &ForgetPoint| {
+        let facts = &point.entry.header.facts;
+        let (time, revision) = (format_time(facts.state_at), facts.last.get().to_string());
+        vec![
+            time,
+            revision,
+            facts.cluster.to_string(),
+            group_digits(point.records),
+            group_digits(point.keys),
+        ]
+    };
+    let rows: Vec<_> = plan.points().map(row).collect();
+    let head = ["TIME", "REVISION", "CLUSTER", "VERSIONS ERASED", "KEYS REMOVED"];
+    out.text = text::table(&head, &rows);
+    let written = format!(
+        "{} archive object(s) ({}) contain matching keys",
+        group_digits(objects),
+        text::format_bytes(bytes)
+    );
+    let mut lines = vec![("data", written)];
+    if let Some(log) = describe_log_rewrite(plan) {
+        lines.push(("change log", log));
+    }
+    if unreadable > 0 {
+        let (count, bytes) = (group_digits(unreadable), text::format_bytes(unreadable_bytes));
+        let line = format!(
+            "{count} corrupt object(s) ({bytes}) will also be deleted. No base backup needs them, \
+             but their part of the change log will be lost. If you have an intact copy of the \
+             archive, first run: rekindle archive repair --from COPY"
+        );
+        lines.push(("corrupt", line));
+    }
+    out.text += &text::key_value_lines(&lines);
+    out
+}
+
+/// Describes the change log segments that will be rewritten; `None` if there are none.
+fn describe_log_rewrite(plan: &ForgetPlan) -> Option<String> {
+    let count = plan.segments().len();
+    let first = plan.segments().map(|it| it.first).min()?;
+    let last = plan.segments().map(|it| it.last).max()?;
+    Some(format!(
+        "{} segment(s) between revisions {first} and {last} will be rewritten without the erased \
+         keys",
+        group_digits(count)
+    ))
+}
+
+fn result_output(forgot: &ForgetSummary, points: Vec<Value>) -> Output {
+    let simple = format!("{}, {}, {}", forgot.bases, forgot.packs, forgot.marked);
+    let mut out = Output { simple, ..Output::default() };
+    out.add("rewritten", "Rewritten", forgot.bases);
+    out.add("packs", "Packs", forgot.packs);
+    out.add("segments", "Segments", forgot.segments);
+    out.add("marked", "Marked", forgot.marked);
+    out.add("markedBytes", "Marked bytes", forgot.marked_bytes);
+    let goes = format_time(rekindle_archive::format::header::Moment(
+        now().0.saturating_add(GRACE_PERIOD_MS),
+    ));
+    out.add("goesAfter", "Goes after", goes.clone());
+    out.json.insert("restorePoints".to_owned(), points.into());
+    let (marked, bytes) = (group_digits(forgot.marked), text::format_bytes(forgot.marked_bytes));
+    out.text = text::key_value_lines(&[
+        (
+            "erased",
+            format!(
+                "from {} restore points and {} change log segments",
+                group_digits(forgot.bases),
+                group_digits(forgot.segments)
+            ),
+        ),
+        (
+            "old data",
+            format!("{marked} object(s) ({bytes}) will be deleted by the first prune after {goes}"),
+        ),
+        (
+            "next backup",
+            "the next backup may be a full backup, and will contain the key again if the cluster \
+             still has the key"
+                .into(),
+        ),
+        (
+            "other copies",
+            "hosts that run rekindle capture keep the key in their journal (local buffer) for up \
+             to two days. If such a host could not reach this archive, it may upload the key \
+             later; then erase the key again"
+                .into(),
+        ),
+    ]);
+    add_undeleted(&mut out, &forgot.undeletable);
+    out
+}

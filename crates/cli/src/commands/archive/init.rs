@@ -1,0 +1,294 @@
+//! `rekindle archive init`: creates an archive in an empty location.
+
+use super::probe;
+use crate::args::keys::ProtectionArgs;
+use crate::args::{ArchiveInitArgs, StoreArgs};
+use crate::ops::access::key_files::{NewKeyFile, generate_identity, read_recipients};
+use crate::ops::error::Failure;
+use crate::ops::text;
+use crate::ops::time::now;
+use rekindle_archive::{
+    Archive, EncryptionMode, Error, Identity, Location, Protection, Recipient, SigningKey, Store,
+};
+use rekindle_os::fs::set_private_umask;
+use rekindle_protocol::exit::Code;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::Path;
+
+pub(super) fn run(args: &ArchiveInitArgs) -> Result<(), Failure> {
+    let location = Location::parse(&args.store.location(args.place.as_deref())?)?;
+    require_encryption_choice(&args.protect)?;
+    let mut keys = NewKeys::generate(&args.protect)?;
+    set_private_umask();
+    let store = create_store(&location, &args.store)?;
+    ensure_empty(&store)?;
+    probe::check_for_archive(&store)?;
+    let archive = keys.create_archive(store)?;
+    keys.verify_identities(&archive)?;
+    if let Location::Directory(path) = &location {
+        warn_of_open_permissions(path);
+    }
+    super::rekey::keys_output(&archive, keys.result_text(&archive))
+        .print(args.output.format.unwrap_or_default())?;
+    if let [_] = &keys.recipients[..] {
+        eprintln!("{SINGLE_RECIPIENT_WARNING}");
+    }
+    Ok(())
+}
+
+/// Opens the store at a location, and creates the directory if it is a local one.
+pub(super) fn create_store(location: &Location, args: &StoreArgs) -> Result<Store, Failure> {
+    if let Location::Directory(path) = location {
+        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+        made.map_err(|error| Failure::io("creating", path, &error))?;
+    }
+    args.open(location)
+}
+
+/// Fails unless the location is empty. Call it before probing, which writes test objects.
+pub(crate) fn ensure_empty(store: &Store) -> Result<(), Failure> {
+    let location = store.location().to_owned();
+    match Archive::open(store.clone()) {
+        Ok(_) => Err(Error::ArchiveExists { place: location }.into()),
+        Err(Error::NoArchive { .. }) if Archive::can_init(store)? => Ok(()),
+        Err(Error::NoArchive { .. }) => Err(Error::NotEmpty { place: location }.into()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn warn_of_open_permissions(path: &Path) {
+    let mode = std::fs::metadata(path).map_or(0, |found| found.permissions().mode());
+    if mode & 0o077 != 0 {
+        eprintln!(
+            "warning: other users can access {0}; restrict it with chmod 700 {0}",
+            path.display()
+        );
+    }
+}
+
+/// Warning for an archive with a single recipient.
+pub(super) const SINGLE_RECIPIENT_WARNING: &str = "warning: the archive has only one recipient. If that private key is lost, no backup in the \
+     archive can be restored. Add a second recipient with rekindle archive rekey --add";
+
+/// Requires an explicit choice between encryption and `--unencrypted`.
+fn require_encryption_choice(args: &ProtectionArgs) -> Result<(), Failure> {
+    let sealed = !args.recipients.is_empty()
+        || !args.recipients_files.is_empty()
+        || !args.generate_keys.is_empty();
+    if args.unencrypted || sealed {
+        return Ok(());
+    }
+    let message = "no encryption option was given for the new archive";
+    Err(Failure::usage(message).remedy(
+        "pass --generate-keys FILE to create a private key, or --recipient PUBLIC-KEY to use an \
+         existing age key. To create an unencrypted archive, pass --unencrypted and restrict \
+         access to it, because it will contain the cluster's secrets",
+    ))
+}
+
+/// The keys of a new archive, and the key files written for it.
+struct NewKeys {
+    is_unencrypted: bool,
+    recipients: Vec<Recipient>,
+    identities: Vec<Identity>,
+    signers: Vec<rekindle_archive::Signer>,
+    /// Each new key file with its label in the output.
+    files: Vec<(&'static str, NewKeyFile)>,
+}
+
+impl NewKeys {
+    fn generate(args: &ProtectionArgs) -> Result<Self, Failure> {
+        let mut keys = Self {
+            is_unencrypted: args.unencrypted,
+            recipients: Vec::new(),
+            identities: Vec::new(),
+            signers: args.signers.clone(),
+            files: Vec::new(),
+        };
+        let mut recipients = args.recipients.clone();
+        for file in &args.recipients_files {
+            recipients.extend(read_recipients(file)?);
+        }
+        for path in &args.generate_keys {
+            let (file, identity) = generate_identity(path)?;
+            recipients.push(identity.public());
+            keys.identities.push(identity);
+            keys.files.push(("private key", file));
+        }
+        for owner in recipients {
+            if !keys.recipients.contains(&owner) {
+                keys.recipients.push(owner);
+            }
+        }
+        if let Some(path) = &args.generate_signing_key {
+            let key = SigningKey::generate()?;
+            let file = NewKeyFile::write(path, "rekindle-signing-key.txt", &key.file_text())?;
+            keys.signers.push(key.public());
+            keys.files.push(("signing key", file));
+        }
+        Ok(keys)
+    }
+
+    fn protection(&self) -> Protection {
+        let sealing = match self.is_unencrypted {
+            true => EncryptionMode::Unencrypted,
+            false => EncryptionMode::Recipients(self.recipients.clone()),
+        };
+        Protection { encryption: sealing, signers: self.signers.clone() }
+    }
+
+    /// Creates the archive. If the store's response is lost, the archive may exist anyway. The key
+    /// files are then kept, because nothing else could decrypt it.
+    fn create_archive(&mut self, store: Store) -> Result<Archive, Failure> {
+        let location = store.location().to_owned();
+        let made = Archive::init(store, now(), &self.protection());
+        let may_be_made = match &made {
+            Ok(_) => true,
+            Err(Error::Store(fault)) => fault.may_have_succeeded(),
+            Err(_) => false,
+        };
+        if may_be_made {
+            self.files.iter_mut().for_each(|(_, file)| file.keep());
+        }
+        made.map_err(|error| match may_be_made && !self.files.is_empty() {
+            true => self.explain_kept_files(&location, error.into()),
+            false => error.into(),
+        })
+    }
+
+    /// Extends a failure with advice on the key files that were kept because the archive may exist.
+    fn explain_kept_files(&self, location: &str, failure: Failure) -> Failure {
+        let files: Vec<_> =
+            self.files.iter().map(|(_, it)| it.path.display().to_string()).collect();
+        let files = files.join(", ");
+        failure
+            .append(&format!(
+                "the archive may have been created despite the error, so its new keys are kept in \
+                 {files}"
+            ))
+            .remedy(format!(
+                "run rekindle archive list {location} when the storage is reachable. If the archive \
+                 exists, keep {files} and use the archive. Otherwise remove {files} and run this \
+                 command again"
+            ))
+    }
+
+    /// Checks that each new private key decrypts the archive on its own.
+    fn verify_identities(&self, archive: &Archive) -> Result<(), Failure> {
+        for identity in &self.identities {
+            let opened = archive.clone().with_identities(std::slice::from_ref(identity));
+            opened.map_err(|error| {
+                let message =
+                    format!("a newly generated private key cannot decrypt the archive: {error}");
+                Failure::new(Code::Failed, message)
+                    .remedy("remove the archive and create it again in another location")
+            })?;
+        }
+        Ok(())
+    }
+
+    fn result_text(&self, archive: &Archive) -> String {
+        let location = archive.store().location().to_owned();
+        let mut rows = vec![("archive", location.clone()), ("id", archive.id().to_string())];
+        rows.push(("storage", "passed all compatibility checks".to_owned()));
+        rows.push(("encryption", protection_text(archive, &self.recipients)));
+        if archive.is_encrypted() || !archive.signers().is_empty() {
+            rows.push((
+                "fingerprint",
+                format!(
+                    "{}\nWrite down this fingerprint of the archive's public keys. You can check \
+                     it later with rekindle save --fingerprint.",
+                    archive.fingerprint()
+                ),
+            ));
+        }
+        for (message, file) in &self.files {
+            rows.push((message, file.path.display().to_string()));
+        }
+        if !self.identities.is_empty() {
+            rows.push((
+                "important",
+                "Each new private key was tested and decrypts the entire archive. Without one, no \
+                 backup can be restored.\nCopy at least one private key to a safe location away \
+                 from this host.\nThen remove the keys that this host does not need: taking a \
+                 backup requires no private key."
+                    .to_owned(),
+            ));
+        }
+        rows.push(("next step", format!("rekindle save {location}")));
+        text::key_value_lines(&rows)
+    }
+}
+
+/// Describes an archive's current recipients and required signers.
+pub(super) fn protection_text(archive: &Archive, recipients: &[Recipient]) -> String {
+    let mut lines = vec![match archive.is_encrypted() {
+        true => "encrypted to these recipients:".to_owned(),
+        false => "not encrypted".to_owned(),
+    }];
+    lines.extend(recipients.iter().map(ToString::to_string));
+    if !archive.signers().is_empty() {
+        lines.push("backups must be signed by one of these keys:".to_owned());
+        lines.extend(archive.signers().iter().map(ToString::to_string));
+    }
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ops::access::key_files::read_identities;
+    use rekindle_testkit::fault_store::{Fault, FaultStore, When};
+
+    /// Creates an archive while request number `at` fails. Returns the error, whether the new key
+    /// file still exists, and whether it decrypts the archive. Asserts that a retry is possible if
+    /// no archive was created.
+    fn init_with_fault(fault: Fault, at: u64) -> (Option<String>, bool, bool) {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("identity");
+        let args =
+            ProtectionArgs { generate_keys: vec![path.clone()], ..ProtectionArgs::default() };
+        let mut keys = NewKeys::generate(&args).unwrap();
+        let objects = FaultStore::in_memory();
+        objects.fail(fault, When::Once(at));
+        let store = Store::from_backend(objects.clone(), "faulty").unwrap();
+        let error_text =
+            keys.create_archive(store.clone()).err().map(|failure| failure.to_string());
+        drop(keys);
+        objects.heal();
+        let is_free = ensure_empty(&store).is_ok();
+        let opens = || {
+            let archive = Archive::open(store).ok()?;
+            archive.with_identities(&read_identities(&path).ok()?).ok()
+        };
+        let opens = opens().is_some();
+        assert_ne!(is_free, opens, "request {at}: {error_text:?}");
+        (error_text, path.exists(), opens)
+    }
+
+    /// If the key file were removed after a lost response, nothing saved into the archive could
+    /// ever be read.
+    #[test]
+    fn keeps_identity_if_response_is_lost() {
+        let mut opened = 0;
+        for at in 1.. {
+            let (error_text, is_there, opens) = init_with_fault(Fault::LostAnswer, at);
+            let Some(error_text) = error_text else { break };
+            assert!(is_there && error_text.contains("are kept in"), "request {at}: {error_text}");
+            opened += u32::from(opens);
+        }
+        assert_eq!(opened, 1, "an archive was made, and no answer came");
+    }
+
+    #[test]
+    fn removes_identity_if_creation_is_refused() {
+        for at in 1.. {
+            let (error_text, is_there, opens) = init_with_fault(Fault::Denied, at);
+            let Some(error_text) = error_text else { break };
+            assert!(
+                !is_there && !opens && !error_text.contains("kept"),
+                "request {at}: {error_text}"
+            );
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! `rekindle archive rekey`: changes the recipients and signers of future backups.
+
+use super::init::{SINGLE_RECIPIENT_WARNING, protection_text};
+use crate::args::Format;
+use crate::args::keys::RekeyArgs;
+use crate::ops::access::archive::open_archive;
+use crate::ops::access::key_files::unlock;
+use crate::ops::error::Failure;
+use crate::ops::text;
+use crate::ops::time::now;
+use crate::{output, terminal};
+use rekindle_archive::{Archive, RekeyPlan, RekeyRequest};
+use rekindle_os::fs::set_private_umask;
+
+pub(super) fn run(args: &RekeyArgs) -> Result<(), Failure> {
+    let archive = unlock(open_archive(&args.archive, &args.store)?, &args.keys)?;
+    let plan = archive.plan_rekey(&RekeyRequest {
+        add: args.add.clone(),
+        remove: args.remove.clone(),
+        add_signers: args.add_signer.clone(),
+        remove_signers: args.remove_signer.clone(),
+    })?;
+    // Only the flag selects a format: scripts that set ETCDCTL_WRITE_OUT keep getting text.
+    let format = args.output.format.unwrap_or_default();
+    match format {
+        Format::Table => output::print(&plan_text(&archive, &plan))?,
+        _ => eprint!("{}", plan_text(&archive, &plan)),
+    }
+    if let [_] = &plan.recipients[..] {
+        eprintln!("{SINGLE_RECIPIENT_WARNING}");
+    }
+    if args.dry_run {
+        return Ok(());
+    }
+    if !args.yes {
+        terminal::confirm("This will change which keys can decrypt the archive.")?;
+    }
+    set_private_umask();
+    let rekeyed = archive.rekey(&plan, now())?;
+    keys_output(&rekeyed, result_text(&rekeyed, &plan)).print(format)
+}
+
+/// The result of creating an archive or changing its keys.
+pub(super) fn keys_output(archive: &Archive, text: String) -> output::Output {
+    let (place, fingerprint) = (archive.store().location(), archive.fingerprint().to_string());
+    let simple = format!("{place}, {fingerprint}");
+    let mut out = output::Output { simple, text, ..Default::default() };
+    out.add("archive", "Archive", place);
+    out.add("encrypted", "Encrypted", archive.is_encrypted());
+    out.add("fingerprint", "Fingerprint", fingerprint);
+    out
+}
+
+fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
+    let mut rows = vec![("archive", archive.store().location().to_owned())];
+    rows.push(match plan.new_generation {
+        Some(begins) => {
+            ("keys", format!("a new key pair will be created: key generation {begins} will start"))
+        }
+        None => (
+            "keys",
+            format!("the current key pair (key generation {}) will stay in use", plan.newest),
+        ),
+    });
+    rows.push((
+        "recipients",
+        format!("future backups will be encrypted to:\n{}", join_lines(&plan.recipients)),
+    ));
+    if !plan.signers.is_empty() {
+        rows.push(("signers", join_lines(&plan.signers)));
+    }
+    if !plan.added.is_empty() {
+        let mut added = format!(
+            "{}\nThe added recipients can also decrypt existing backups",
+            join_lines(&plan.added)
+        );
+        if !plan.withheld.is_empty() {
+            let closed: Vec<_> = plan.withheld.iter().map(ToString::to_string).collect();
+            added += &format!(
+                ", except those of key generation {}, which the given private key cannot decrypt",
+                closed.join(", ")
+            );
+        }
+        rows.push(("added", added));
+    }
+    if !plan.removed.is_empty() {
+        rows.push((
+            "removed",
+            format!(
+                "{}\nA removed recipient can still decrypt all existing base backups and all \
+                 copies of them.\nTo revoke that access, create a new archive, save a backup to \
+                 it, and delete this archive",
+                join_lines(&plan.removed)
+            ),
+        ));
+    }
+    if plan.new_generation.is_some() {
+        rows.push((
+            "hosts",
+            "Each host will refuse to save to this archive until you confirm the new fingerprint \
+             once with\nrekindle save --fingerprint. A running capture will stop writing to the \
+             archive and buffer\nchanges in its journal: restart it with --fingerprint"
+                .to_owned(),
+        ));
+    }
+    format!("Key change plan\n{}", text::key_value_lines(&rows))
+}
+
+fn join_lines<T: ToString>(list: &[T]) -> String {
+    list.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
+}
+
+fn result_text(archive: &Archive, plan: &RekeyPlan) -> String {
+    let place = archive.store().location();
+    let fingerprint = archive.fingerprint();
+    let mut rows = vec![
+        ("keys", format!("archive {place} now uses key generation {}", archive.generation())),
+        ("protection", protection_text(archive, &plan.recipients)),
+        ("fingerprint", fingerprint.to_string()),
+    ];
+    if plan.new_generation.is_some() {
+        rows.push((
+            "next",
+            format!(
+                "on each host, run: rekindle save {place} --fingerprint {fingerprint}; \
+                     restart each running capture with the same --fingerprint, because it has \
+                     stopped writing to the archive"
+            ),
+        ));
+    }
+    text::key_value_lines(&rows)
+}

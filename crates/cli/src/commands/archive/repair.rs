@@ -1,0 +1,128 @@
+//! `rekindle archive repair`: restores missing or corrupt objects from a copy of the archive.
+
+use super::copy::{ensure_all_copied, run_transfer, skipped_json, skipped_table, transfer_output};
+use super::verify::level_from_flag;
+use crate::args::RepairArgs;
+use crate::ops::access::archive::open_archive;
+use crate::ops::access::key_files::unlock_with_copy;
+use crate::ops::error::Failure;
+use crate::ops::text;
+use crate::ops::text::group_digits;
+use crate::ops::time::now;
+use crate::output::Output;
+use crate::terminal;
+use rekindle_archive::{
+    Archive, ListedObject, Location, Transfer, TransferItem, Verification, VerifyProgress,
+    VerifyRequest,
+};
+use rekindle_os::fs::set_private_umask;
+use rekindle_protocol::exit::Code;
+use serde_json::{Value, json};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+pub(super) fn run(args: &RepairArgs) -> Result<(), Failure> {
+    let other = open_archive(&args.from, &args.store.for_second(&args.other).read_only())?;
+    let archive = open_and_repair_keys(&other, args)?;
+    ensure_same_archive(&archive, &other)?;
+    // The encrypted key files may be among the lost objects, so those of either side unlock both.
+    let (own_bases, there) = (archive.store().clone(), other.store().clone());
+    let archive = unlock_with_copy(archive, &args.keys, &there)?;
+    let other = unlock_with_copy(other, &args.keys, &own_bases)?;
+    set_private_umask();
+    let request = VerifyRequest { level: level_from_flag(args.level), only: None, now: now() };
+    let verification = Verification::begin(&archive, &request)?;
+    let (done, total) = (AtomicU64::new(0), verification.bytes());
+    let stop = terminal::stop_flag()?;
+    let progress = VerifyProgress { done: &done, stop: &stop };
+    let position = || done.load(Ordering::Relaxed);
+    let verify = || verification.run(progress);
+    let verdict = terminal::watching("verifying", Some(total), position, verify)?;
+    report_copy_only_points(&archive, &other)?;
+    done.store(0, Ordering::Relaxed);
+    let compare = || Transfer::repair(&archive, &verdict, &other, &request, progress);
+    let transfer = terminal::watching("comparing", None, position, compare)?;
+    let transfer = if args.erased_there { transfer.assume_source_erased() } else { transfer };
+    if args.dry_run {
+        return plan_output(&transfer).print(args.output.format());
+    }
+    if transfer.items().iter().any(|item| item.replaces) && !args.yes {
+        eprint!("{}", plan_output(&transfer).text);
+        terminal::confirm("Corrupt objects will be replaced with those from the copy.")?;
+    }
+    let repaired = run_transfer("repairing", transfer)?;
+    transfer_output(&repaired, "repaired", archive.store().location())
+        .print(args.output.format())?;
+    ensure_all_copied(&repaired)
+}
+
+/// Opens the archive. If its public key files are missing or corrupt, restores them from the copy
+/// first.
+fn open_and_repair_keys(other: &Archive, args: &RepairArgs) -> Result<Archive, Failure> {
+    let message = match open_archive(&args.archive, &args.store.for_first()) {
+        Err(failure) if failure.code == Code::BadData && !args.dry_run => failure.message,
+        Ok(archive) if archive.lacks_public_keys()? && !args.dry_run => {
+            "some of the archive's public key files are missing".to_owned()
+        }
+        opened => return opened,
+    };
+    let place = Location::parse(&args.store.for_first().location(Some(&args.archive))?)?;
+    let mended = other.repair_public_keys(&args.store.for_first().open(&place)?)?;
+    if mended > 0 {
+        eprintln!("{message}; restored {mended} public key files from the copy");
+    }
+    open_archive(&args.archive, &args.store.for_first())
+}
+
+fn ensure_same_archive(archive: &Archive, other: &Archive) -> Result<(), Failure> {
+    if archive.id() == other.id() {
+        return Ok(());
+    }
+    let (own_bases, there) = (archive.store().location(), other.store().location());
+    let message = format!(
+        "cannot repair {own_bases} from {there}: they are different archives, not copies of one archive"
+    );
+    Err(Failure::refused(message).remedy("check the archive location and --from"))
+}
+
+/// Reports restore points that exist only in the copy. Repair leaves them out, because it cannot
+/// determine whether they were pruned or lost.
+fn report_copy_only_points(archive: &Archive, other: &Archive) -> Result<(), Failure> {
+    let own_bases = archive.list_base_objects()?;
+    let is_here = |base: &ListedObject| own_bases.iter().any(|own| own.name == base.name);
+    let only_there = other.list_base_objects()?.into_iter().filter(|base| !is_here(base)).count();
+    if only_there > 0 {
+        let (from, to) = (other.store().location(), archive.store().location());
+        eprintln!(
+            "{} restore point(s) exist only in the copy. In this archive, they were pruned, lost, \
+             or rewritten by archive forget. To copy back the pruned and lost ones, run: rekindle \
+             archive copy {from} {to}",
+            group_digits(only_there)
+        );
+    }
+    Ok(())
+}
+
+/// Formats the list of objects that the repair would copy.
+fn plan_output(transfer: &Transfer<'_>) -> Output {
+    let items = transfer.items();
+    let simple = format!("{}, {}", items.len(), transfer.skipped().len());
+    let mut out = Output { simple, ..Output::default() };
+    out.add("objects", "Objects", items.len());
+    out.add("bytes", "Bytes", transfer.bytes());
+    let item = |item: &TransferItem| json!({ "object": item.name, "bytes": item.bytes, "replaces": item.replaces });
+    out.json.insert("plan".to_owned(), Value::Array(items.iter().map(item).collect()));
+    out.json.insert("left".to_owned(), transfer.skipped().iter().map(skipped_json).collect());
+    let row = |item: &TransferItem| {
+        let act = if item.replaces { "replace" } else { "add" };
+        vec![item.name.clone(), act.to_owned(), text::format_bytes(item.bytes)]
+    };
+    out.text = match items.len() {
+        0 => "No objects to copy.\n".to_owned(),
+        _ => text::table(
+            &[&format!("OBJECTS TO REPAIR ({})", group_digits(items.len())), "ACTION", "SIZE"],
+            &items.iter().map(row).collect::<Vec<_>>(),
+        ),
+    };
+    out.text += &skipped_table(transfer.skipped());
+    out
+}

@@ -1,0 +1,145 @@
+//! `rekindle archive stats`: reports an archive's contents and storage use.
+
+use crate::args::StatsArgs;
+use crate::ops::access::archive::open_archive;
+use crate::ops::access::key_files::unlock;
+use crate::ops::error::Failure;
+use crate::ops::text;
+use crate::ops::text::group_digits;
+use crate::ops::time::now;
+use crate::output::Output;
+use rekindle_archive::format::ObjectKind;
+use rekindle_archive::{AgeUsage, KindUsage, Stats, stats};
+use rekindle_protocol::exit::Code;
+use serde_json::{Value, json};
+
+pub(super) fn run(args: &StatsArgs) -> Result<(), Failure> {
+    let stats = stats(&unlock(open_archive(&args.archive, &args.store)?, &args.keys)?, now())?;
+    stats_output(&stats).print(args.output.format())?;
+    match stats.unreadable {
+        0 => Ok(()),
+        count => {
+            let message = format!("cannot read {} object(s) in the archive", group_digits(count));
+            Err(Failure::new(Code::BadData, message).remedy(
+                "run rekindle archive verify to list these objects and the restore points that \
+                 they affect",
+            ))
+        }
+    }
+}
+
+/// Returns `large / small`, or `None` if `small` is 0.
+fn ratio(large: u64, small: u64) -> Option<f64> {
+    (small > 0).then(|| large as f64 / small as f64)
+}
+
+fn format_ratio(ratio: Option<f64>) -> String {
+    ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.1}"))
+}
+
+fn stats_output(stats: &Stats) -> Output {
+    let (stored, logical, dead) = (stats.stored(), stats.logical(), stats.dead());
+    let data = stats.kinds.iter().filter(|kind| kind.logical > 0).map(|kind| kind.stored).sum();
+    let (compression, sharing) = (ratio(logical, data), ratio(stats.bases_bytes, logical));
+    let saved = ratio(stats.bases_bytes, stored);
+    let simple = format!("{stored}, {logical}, {dead}, {}", stats.bases_bytes);
+    let mut out = Output { simple, ..Output::default() };
+    out.add("stored", "Stored bytes", stored);
+    out.add("logical", "Record bytes", logical);
+    out.add("dead", "Dead bytes", dead);
+    out.add("basesSize", "Bytes of all bases", stats.bases_bytes);
+    out.add("compression", "Compression", compression);
+    out.add("sharing", "Sharing", sharing);
+    out.add("saved", "Times smaller than snapshots", saved);
+    out.add("unreadable", "Unreadable", stats.unreadable);
+    let kinds: Vec<Value> = stats.kinds.iter().map(kind_json).collect();
+    out.json.insert("kinds".to_owned(), kinds.into());
+    let ages: Vec<Value> = stats.ages.iter().map(age_json).collect();
+    out.json.insert("ages".to_owned(), ages.into());
+    let lines = [
+        ("stored", text::format_bytes(stored)),
+        (
+            "unused",
+            format!(
+                "about {} is taken up by old key versions that are not part of any base backup",
+                text::format_bytes(dead)
+            ),
+        ),
+        (
+            "key versions",
+            format!(
+                "{} before compression (compression ratio {})",
+                text::format_bytes(logical),
+                format_ratio(compression)
+            ),
+        ),
+        (
+            "base backups",
+            format!(
+                "{} in total. Base backups share data (each key version is used {} times on \
+                 average), so the archive is {} times smaller than separate snapshots would be",
+                text::format_bytes(stats.bases_bytes),
+                format_ratio(sharing),
+                format_ratio(saved)
+            ),
+        ),
+    ];
+    let kinds: Vec<_> = stats.kinds.iter().map(kind_row).collect();
+    let ages: Vec<_> = stats.ages.iter().map(age_row).collect();
+    out.text = text::key_value_lines(&lines)
+        + &text::table(&["KIND", "OBJECTS", "STORED", "UNCOMPRESSED", "UNUSED"], &kinds)
+        + &text::table(&["AGE", "BASE BACKUPS", "SIZE", "STORED"], &ages);
+    out
+}
+
+fn kind_row(kind: &KindUsage) -> Vec<String> {
+    let bytes = |count: u64| if count > 0 { text::format_bytes(count) } else { "-".to_owned() };
+    vec![
+        plural_name(kind.kind),
+        group_digits(kind.objects),
+        text::format_bytes(kind.stored),
+        bytes(kind.logical),
+        bytes(kind.dead),
+    ]
+}
+
+fn plural_name(kind: ObjectKind) -> String {
+    match kind {
+        ObjectKind::Witness => "member hashes".to_owned(),
+        ObjectKind::Files => "host files".to_owned(),
+        kind => format!("{kind}s"),
+    }
+}
+
+fn kind_json(kind: &KindUsage) -> Value {
+    json!({
+        "kind": kind.kind.to_string(),
+        "objects": kind.objects,
+        "stored": kind.stored,
+        "logical": kind.logical,
+        "dead": kind.dead,
+    })
+}
+
+fn age_row(age: &AgeUsage) -> Vec<String> {
+    let days = match age.max_days {
+        Some(1) => "up to 1 day".to_owned(),
+        Some(days) => format!("up to {days} days"),
+        None => "older".to_owned(),
+    };
+    vec![
+        days,
+        group_digits(age.bases),
+        text::format_bytes(age.bases_bytes),
+        text::format_bytes(age.stored),
+    ]
+}
+
+fn age_json(age: &AgeUsage) -> Value {
+    json!({
+        "daysMax": age.max_days,
+        "bases": age.bases,
+        "basesSize": age.bases_bytes,
+        "stored": age.stored,
+    })
+}

@@ -1,0 +1,350 @@
+//! `rekindle diff`: compares two keyspaces.
+
+use crate::args::{Format, OtherStoreArgs, OutputArgs, StoreArgs};
+use crate::ops::browse::objects::KubernetesArgs;
+use crate::ops::browse::open::{BrowseSource, SourceArgs};
+use crate::ops::browse::render::{change_json, format_change, key_bytes};
+use crate::ops::error::Failure;
+use crate::ops::text::{format_bytes, group_digits};
+use crate::output::{Halt, LineWriter, ignore_early_stop};
+use clap::Args as ClapArgs;
+use rekindle_browse::{
+    ChangeKind, Comparison, DiffTotals, Difference, Differences, DigestSeed, Entry, FieldChange,
+    KeyFilter, KeyGroup, KeyGrouper, KeyMetadata, Keyspace, RevisionDiff, StoredValue, printable,
+    printable_json,
+};
+use rekindle_etcd::{KeyValue, Revision};
+use rekindle_k8s::Decoder;
+use rekindle_protocol::exit::Code;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// Compare the keys of two snapshots, stopped members, restore points or running clusters.
+///
+/// A key is marked + if only B has it, - if only A has it, and ~ if its value or lease differs. A
+/// summary groups Kubernetes objects by kind and namespace, and other keys by prefix. For two
+/// restore points on the same timeline of an archive, only the change log between them is read. In
+/// that case, a rewritten key counts as changed even if its value is the same.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct DiffArgs {
+    /// First source: a snapshot file or URL, a db file, a stopped member's data directory,
+    /// ARCHIVE[@POINT], or `live` for the cluster given by --endpoints or a manifest.
+    pub a: PathBuf,
+    /// Second source, in any of the forms that A accepts.
+    pub b: PathBuf,
+    /// Compare only the keys with this prefix.
+    #[arg(default_value = "")]
+    pub prefix: OsString,
+    /// Print only the summary, without the list of keys.
+    #[arg(long = "summary", alias = "sums")]
+    pub sums: bool,
+    /// Also show the changes inside each value.
+    #[arg(long, conflicts_with = "sums")]
+    pub values: bool,
+    #[command(flatten)]
+    pub kubernetes: KubernetesArgs,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub other: OtherStoreArgs,
+    #[command(flatten)]
+    pub reach: SourceArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+pub(crate) fn run(args: &DiffArgs) -> Result<(), Failure> {
+    args.reach.check_connect_flags(&[&args.a, &args.b])?;
+    let a = args.reach.open_one_of_two(&args.a, &args.store.for_first())?;
+    let b = args.reach.open_one_of_two(&args.b, &args.store.for_second(&args.other))?;
+    let key_filter = KeyFilter::prefix(key_bytes(&args.prefix));
+    let differences = match diff_from_log(&a, &b, &key_filter)? {
+        Some(differences) => differences,
+        None => diff_keyspaces(&a, &b, key_filter)?,
+    };
+    let values = match args.values {
+        true => {
+            Some((read_changed_entries(&a, &differences)?, read_changed_entries(&b, &differences)?))
+        }
+        false => None,
+    };
+    let decoder = args.kubernetes.decoder()?;
+    let report = DiffReport {
+        args,
+        decoder,
+        differences: &differences,
+        read_changed_entries: values,
+        revisions: (a.revision()?, b.revision()?),
+    };
+    ignore_early_stop(report.print())
+}
+
+/// Computes the differences from the change log. Returns `None` unless both sources are on one
+/// timeline of an archive and the log between them is complete.
+fn diff_from_log(
+    a: &BrowseSource,
+    b: &BrowseSource,
+    key_filter: &KeyFilter,
+) -> Result<Option<Differences>, Failure> {
+    let Some((one, other)) = a.archived().zip(b.archived()) else { return Ok(None) };
+    let timeline = one.entry.header.facts.timeline;
+    if one.archive.id() != other.archive.id() || other.entry.header.facts.timeline != timeline {
+        return Ok(None);
+    }
+    let (first, last) =
+        (one.revision().min(other.revision()), one.revision().max(other.revision()));
+    let mut between = RevisionDiff::since(first, key_filter.clone());
+    let has_all = one.archive.for_each_change(timeline, first, last, |key, value| {
+        let kv = KeyValue::parse(value).map_err(|fault| {
+            Failure::new(
+                Code::BadData,
+                format!("corrupt key version {key} in the change log: {fault}"),
+            )
+        })?;
+        between.add(key, &kv);
+        Ok::<_, Failure>(())
+    })?;
+    let is_back = one.revision() > other.revision();
+    let found = || if is_back { between.finish().reversed() } else { between.finish() };
+    Ok(has_all.then(found))
+}
+
+fn diff_keyspaces(
+    a: &BrowseSource,
+    b: &BrowseSource,
+    key_filter: KeyFilter,
+) -> Result<Differences, Failure> {
+    let mut seed = [0; 32];
+    getrandom::fill(&mut seed).map_err(|error| {
+        Failure::new(
+            Code::Failed,
+            format!("cannot get random bytes from the operating system: {error}"),
+        )
+    })?;
+    let mut comparison = Comparison::new(DigestSeed(seed), key_filter.clone());
+    ignore_early_stop(a.for_each(&key_filter, &mut |key, kv| {
+        comparison.before(key, kv);
+        Ok(())
+    }))?;
+    ignore_early_stop(b.for_each(&key_filter, &mut |key, kv| {
+        comparison.after(key, kv);
+        Ok(())
+    }))?;
+    let mut found = comparison.finish();
+    if !found.is_empty() {
+        ignore_early_stop(a.for_each(&key_filter, &mut |key, kv| {
+            found.add_before(key, kv);
+            Ok(())
+        }))?;
+        ignore_early_stop(b.for_each(&key_filter, &mut |key, kv| {
+            found.add_after(key, kv);
+            Ok(())
+        }))?;
+    }
+    Ok(found.finish())
+}
+
+/// One source's entries for the changed keys.
+type ChangedEntries = BTreeMap<Box<[u8]>, Entry>;
+
+fn read_changed_entries(
+    source: &BrowseSource,
+    differences: &Differences,
+) -> Result<ChangedEntries, Failure> {
+    let changed = differences.iter().filter(|it| it.change == ChangeKind::Changed);
+    let key_filter = KeyFilter::Keys(changed.map(|it| it.key.to_vec()).collect());
+    let mut keyspace = Keyspace::with_values(key_filter.clone());
+    ignore_early_stop(source.for_each(&key_filter, &mut |key, kv| {
+        keyspace.add(key, kv);
+        Ok(())
+    }))?;
+    Ok(keyspace.finish())
+}
+
+struct DiffReport<'a> {
+    args: &'a DiffArgs,
+    decoder: Decoder,
+    differences: &'a Differences,
+    read_changed_entries: Option<(ChangedEntries, ChangedEntries)>,
+    revisions: (Revision, Revision),
+}
+
+impl DiffReport<'_> {
+    fn print(&self) -> Result<(), Halt> {
+        let mut lines = LineWriter::new();
+        let total = self.differences.total();
+        match self.args.output.format() {
+            Format::Table => self.print_text(&mut lines)?,
+            Format::Json => self.print_json(&mut lines)?,
+            Format::Fields => lines.write_line(&format!(
+                "\"Added\" : {}\n\"Removed\" : {}\n\"Changed\" : {}",
+                total.added, total.removed, total.changed
+            ))?,
+            Format::Simple => {
+                lines.write_line(&format!(
+                    "{}, {}, {}",
+                    total.added, total.removed, total.changed
+                ))?;
+            }
+        }
+        lines.flush()
+    }
+
+    fn group_totals(&self) -> BTreeMap<KeyGroup, DiffTotals> {
+        let mut groups = KeyGrouper::new(self.decoder.clone());
+        self.differences.totals_by(|key| groups.group_of(key))
+    }
+
+    fn field_changes(&self, difference: &Difference<'_>) -> Vec<FieldChange> {
+        let key = difference.key;
+        let entries =
+            self.read_changed_entries.as_ref().and_then(|(a, b)| a.get(key).zip(b.get(key)));
+        let Some((before, after)) = entries else { return Vec::new() };
+        let stored =
+            |entry: &'_ Entry| (entry.value.clone().unwrap_or_default(), entry.mod_revision);
+        let (one, other) = (stored(before), stored(after));
+        let one = StoredValue { key, value: &one.0, mod_revision: one.1 };
+        let other = StoredValue { key, value: &other.0, mod_revision: other.1 };
+        one.changes(&other, &self.decoder, self.args.kubernetes.secrets())
+    }
+
+    fn print_text(&self, lines: &mut LineWriter) -> Result<(), Halt> {
+        if self.differences.is_empty() {
+            return lines.write_line("no differences");
+        }
+        if !self.args.sums {
+            for difference in self.differences.iter() {
+                let mark = match difference.change {
+                    ChangeKind::Added => '+',
+                    ChangeKind::Removed => '-',
+                    ChangeKind::Changed => '~',
+                };
+                let size = format_size_change(difference.before, difference.after);
+                lines.write_line(&format!("{mark} {size:>18}  {}", printable(difference.key)))?;
+                let changes = self.field_changes(&difference);
+                for found in &changes {
+                    lines.write_line(&format!("{:>24}{}", "", format_change(found)))?;
+                }
+                let is_same = self.read_changed_entries.is_some() && changes.is_empty();
+                if is_same && difference.change == ChangeKind::Changed {
+                    lines.write_line(&format!("{:>24}rewritten with the same content", ""))?;
+                }
+            }
+            lines.write_line("")?;
+        }
+        let line = |sum: [&str; 3], size: &str, group: &str| {
+            let [added, removed, changed] = sum;
+            format!("{added:>9} {removed:>9} {changed:>9} {size:>18}  {group}")
+        };
+        lines.write_line(&line(["ADDED", "REMOVED", "CHANGED"], "SIZE", "GROUP"))?;
+        let sums = self.group_totals();
+        let (total, known) = (self.differences.total(), self.known_sizes());
+        for (group, sum) in sums
+            .iter()
+            .map(|(group, sum)| (format_group(group), sum))
+            .chain([("total".to_owned(), &total)])
+        {
+            let counts = [sum.added, sum.removed, sum.changed].map(group_digits);
+            let size = match known {
+                (true, true) => {
+                    format!(
+                        "{} -> {}",
+                        format_bytes(sum.bytes_before),
+                        format_bytes(sum.bytes_after)
+                    )
+                }
+                (true, false) => format_bytes(sum.bytes_before),
+                (false, true) => format_bytes(sum.bytes_after),
+                (false, false) => "-".to_owned(),
+            };
+            lines.write_line(&line([&counts[0], &counts[1], &counts[2]], &size, &group))?;
+        }
+        Ok(())
+    }
+
+    /// Whether all value sizes are known for the first and for the second source. The change log
+    /// has only the sizes at the later restore point.
+    fn known_sizes(&self) -> (bool, bool) {
+        let all = || self.differences.iter();
+        (
+            all().all(|it| it.change == ChangeKind::Added || it.before.is_some()),
+            all().all(|it| it.change == ChangeKind::Removed || it.after.is_some()),
+        )
+    }
+
+    fn print_json(&self, lines: &mut LineWriter) -> Result<(), Halt> {
+        let (a, b) = self.revisions;
+        let known = self.known_sizes();
+        let total = sum_json(&self.differences.total(), known);
+        let sums = self.group_totals();
+        let sums: Vec<_> =
+            sums.iter().map(|(group, sum)| group_json(group, sum_json(sum, known))).collect();
+        let (revisions, sums) = (json!([a.get(), b.get()]), Value::from(sums));
+        lines.write(format!("{{\"revisions\":{revisions},\"total\":{total},").as_bytes())?;
+        lines.write(format!("\"sums\":{sums},\"keys\":[").as_bytes())?;
+        let all = self.differences.iter().filter(|_| !self.args.sums);
+        for (number, difference) in all.enumerate() {
+            let mut key = key_json(&difference);
+            if self.read_changed_entries.is_some() {
+                key["changes"] = self.field_changes(&difference).iter().map(change_json).collect();
+            }
+            lines.write(if number == 0 { b"" } else { b"," })?;
+            lines.write(printable_json(&key.to_string()).as_bytes())?;
+        }
+        lines.write_line("]}")
+    }
+}
+
+fn format_size_change(before: Option<KeyMetadata>, after: Option<KeyMetadata>) -> String {
+    let shown = |seen: KeyMetadata| format_bytes(u64::from(seen.bytes));
+    match (before, after) {
+        (Some(before), Some(after)) => format!("{} -> {}", shown(before), shown(after)),
+        (Some(seen), None) | (None, Some(seen)) => shown(seen),
+        (None, None) => "-".to_owned(),
+    }
+}
+
+fn format_group(group: &KeyGroup) -> String {
+    match group {
+        KeyGroup::Objects { resource, namespace: Some(namespace) } => {
+            format!("{resource} in {namespace}")
+        }
+        KeyGroup::Objects { resource, namespace: None } => resource.clone(),
+        KeyGroup::Prefix(prefix) if prefix.is_empty() => "keys without a slash".to_owned(),
+        KeyGroup::Prefix(prefix) => printable(prefix),
+    }
+}
+
+fn sum_json(sum: &DiffTotals, (before, after): (bool, bool)) -> Value {
+    json!({
+        "added": sum.added, "removed": sum.removed, "changed": sum.changed,
+        "bytesBefore": before.then_some(sum.bytes_before),
+        "bytesAfter": after.then_some(sum.bytes_after),
+    })
+}
+
+fn group_json(group: &KeyGroup, mut json: Value) -> Value {
+    match group {
+        KeyGroup::Objects { resource, namespace } => {
+            json["resource"] = resource.as_str().into();
+            json["namespace"] = namespace.as_deref().into();
+        }
+        KeyGroup::Prefix(prefix) => json["prefix"] = printable(prefix).into(),
+    }
+    json
+}
+
+fn key_json(difference: &Difference<'_>) -> Value {
+    let change = match difference.change {
+        ChangeKind::Added => "added",
+        ChangeKind::Removed => "removed",
+        ChangeKind::Changed => "changed",
+    };
+    let seen = |seen: KeyMetadata| json!({"modRevision": seen.mod_revision, "bytes": seen.bytes});
+    json!({
+        "key": printable(difference.key), "change": change,
+        "before": difference.before.map(seen), "after": difference.after.map(seen),
+    })
+}

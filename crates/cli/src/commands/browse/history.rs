@@ -1,0 +1,311 @@
+//! `rekindle history`: prints the versions of a key.
+
+use crate::args::{Format, OutputArgs, StoreArgs};
+use crate::ops::browse::objects::{self, KubernetesArgs};
+use crate::ops::browse::open::{BrowseSource, SourceArgs};
+use crate::ops::browse::render::{change_json, format_change, format_lease, key_bytes};
+use crate::ops::error::Failure;
+use crate::ops::text::format_bytes;
+use crate::ops::time::format_time;
+use crate::output::{Halt, LineWriter, ignore_early_stop};
+use clap::Args as ClapArgs;
+use rekindle_archive::WriteTime;
+use rekindle_browse::{
+    FieldChange, KeyHistory, KeyVersion, StoredValue, printable, printable_json,
+};
+use rekindle_etcd::{KeyValue, RecordKey};
+use rekindle_k8s::{Decoder, Resource};
+use rekindle_protocol::exit::Code;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// Maximum number of changed fields that the table shows per version.
+const MAX_FIELDS_SHOWN: usize = 12;
+
+/// Show every version of a key, with its time and its changes.
+///
+/// Each time is when continuous backup received the change. For a change that was not received
+/// live, the time is an estimate ("about") or an upper bound ("before"). A snapshot or a stopped
+/// member has only the versions that were not compacted, and no times.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct HistoryArgs {
+    /// Source to read: ARCHIVE, ARCHIVE@POINT for the versions up to that point, a snapshot, or a
+    /// stopped member's data directory.
+    pub source: PathBuf,
+    /// Key, or a Kubernetes object as RESOURCE/NAME
+    pub key: OsString,
+    /// Namespace of the object [default: default]
+    #[arg(short, long, value_name = "NAME", help_heading = "Kubernetes")]
+    pub namespace: Option<String>,
+    #[command(flatten)]
+    pub kubernetes: KubernetesArgs,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub reach: SourceArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+/// The versions of a key, their known times, and any errors that make the list incomplete or
+/// ambiguous.
+#[derive(Default)]
+struct HistoryReport {
+    versions: Vec<KeyVersion>,
+    times: BTreeMap<RecordKey, WriteTime>,
+    errors: Vec<rekindle_archive::Error>,
+}
+
+pub(crate) fn run(args: &HistoryArgs) -> Result<(), Failure> {
+    args.reach.check_connect_flags(&[])?;
+    let source = args.reach.open(&args.source, &args.store)?;
+    if source.is_live() {
+        return Err(Failure::usage(
+            "history cannot read earlier versions of a key from a running cluster",
+        )
+        .remedy("use an archive or a snapshot of the cluster as the source"));
+    }
+    let argument = key_bytes(&args.key);
+    let decoder = args.kubernetes.decoder()?;
+    let object = object_key(&args.key, args.namespace.as_deref(), &source, &decoder)?;
+    let (key, key_history) = match object
+        .map(|key| read_history(&source, &key).map(|key_history| (key, key_history)))
+        .transpose()?
+    {
+        Some((key, key_history))
+            if !key_history.versions.is_empty() || args.namespace.is_some() =>
+        {
+            (key, key_history)
+        }
+        _ => (argument.to_vec(), read_history(&source, argument)?),
+    };
+    for error in &key_history.errors {
+        eprintln!("warning: the history may be incomplete or incorrect: {error}");
+    }
+    if key_history.versions.is_empty() {
+        let what = format!("no versions of {} found", printable(&key));
+        return Err(Failure::new(Code::NotFound, what)
+            .remedy("list the available keys with `rekindle keys`"));
+    }
+    ignore_early_stop(print_history(args, &decoder, &key, &key_history))?;
+    match key_history.errors.into_iter().next() {
+        Some(error) => Err(error.into()),
+        None => Ok(()),
+    }
+}
+
+/// Returns advice on reading a deleted key or object from an earlier revision. Returns `None` if no
+/// deletion is known.
+pub(super) fn deletion_remedy(
+    argument: &OsString,
+    namespace: Option<&str>,
+    source: &BrowseSource,
+    decoder: &Decoder,
+) -> Option<String> {
+    source.archived()?;
+    let object = object_key(argument, namespace, source, decoder).ok()?;
+    let keys = object.into_iter().chain([key_bytes(argument).to_vec()]);
+    let mut histories = keys.filter_map(|key| read_history(source, &key).ok());
+    let key_history = histories.find(|key_history| !key_history.versions.is_empty())?;
+    let last = key_history.versions.last().filter(|it| it.entry.is_none())?.record_key;
+    let at = match key_history.times.get(&last) {
+        Some(when) => format!(", {}", format_when(Some(*when))),
+        None => String::new(),
+    };
+    let (revision, before) = (last.revision, last.revision.get() - 1);
+    Some(format!(
+        "use ARCHIVE@{before} as the source: the key was deleted at revision {revision}{at}"
+    ))
+}
+
+/// Returns the etcd key of the object that `typed` names, if it names one.
+fn object_key(
+    argument: &OsString,
+    namespace: Option<&str>,
+    source: &BrowseSource,
+    decoder: &Decoder,
+) -> Result<Option<Vec<u8>>, Failure> {
+    let Some(names) = objects::parse_resource_args(std::slice::from_ref(argument)) else {
+        return Ok(None);
+    };
+    let targets = match namespace {
+        Some(_) => objects::resolve_targets_with_crds(&names, source, decoder)?,
+        None => objects::resolve_targets(&names, &Resource::built_in().collect::<Vec<_>>()),
+    };
+    let target = targets.and_then(|targets| targets.into_iter().next());
+    let namespace = namespace.unwrap_or("default");
+    Ok(target
+        .and_then(|it| Some(it.resource.key_prefix(decoder.prefix(), Some(namespace)) + &it.name?))
+        .map(String::into_bytes))
+}
+
+fn read_history(source: &BrowseSource, key: &[u8]) -> Result<HistoryReport, Failure> {
+    let mut history = KeyHistory::new(key);
+    let mut key_history = HistoryReport::default();
+    if let Some(point) = source.archived() {
+        let timeline = point.entry.header.facts.timeline;
+        let versions = point.archive.versions(timeline, point.revision(), key)?;
+        for (record, when) in &versions.found {
+            // The record was already parsed during the search.
+            history.add(record.key, &KeyValue::parse(&record.value).unwrap_or_default());
+            key_history.times.insert(record.key, *when);
+        }
+        key_history.errors = versions.warnings;
+    } else {
+        ignore_early_stop(source.for_each_version(&mut |place, kv| {
+            history.add(place, kv);
+            Ok(())
+        }))?;
+    }
+    key_history.versions = history.finish();
+    Ok(key_history)
+}
+
+/// Returns the fields that changed since the previous version.
+fn field_changes(
+    (args, decoder): (&HistoryArgs, &Decoder),
+    key: &[u8],
+    before: Option<&KeyVersion>,
+    now: &KeyVersion,
+) -> Vec<FieldChange> {
+    let entries = before.and_then(|it| it.entry.as_ref()).zip(now.entry.as_ref());
+    let Some((before, now)) = entries else { return Vec::new() };
+    let stored = |entry: &'_ rekindle_browse::Entry| entry.value.clone().unwrap_or_default();
+    let (one, other) = (stored(before), stored(now));
+    let one = StoredValue { key, value: &one, mod_revision: before.mod_revision };
+    let other = StoredValue { key, value: &other, mod_revision: now.mod_revision };
+    one.changes(&other, decoder, args.kubernetes.secrets())
+}
+
+fn print_history(
+    args: &HistoryArgs,
+    decoder: &Decoder,
+    key: &[u8],
+    key_history: &HistoryReport,
+) -> Result<(), Halt> {
+    let mut lines = LineWriter::new();
+    let format = args.output.format();
+    if format == Format::Table {
+        lines.write_line(&format_row("REVISION", "TIME", "VERSION", "SIZE", "LEASE", "CHANGE"))?;
+    }
+    let (mut before, mut json) = (None, Vec::new());
+    for version in &key_history.versions {
+        let when = key_history.times.get(&version.record_key).copied();
+        let found = || field_changes((args, decoder), key, before, version);
+        match format {
+            Format::Table => print_version_rows(&mut lines, before, version, when, &found())?,
+            Format::Json => json.push(version_json(version, when, &found())),
+            Format::Fields => lines.write(format_fields(version, when).as_bytes())?,
+            Format::Simple => {
+                let bytes =
+                    version.entry.as_ref().map_or("deleted".to_owned(), |it| it.bytes.to_string());
+                lines.write_line(&format!(
+                    "{}, {}, {bytes}",
+                    version.record_key.revision,
+                    format_when(when)
+                ))?;
+            }
+        }
+        before = Some(version);
+    }
+    if format == Format::Json {
+        let json = json!({"key": printable(key), "versions": json});
+        lines.write_line(&printable_json(&json.to_string()))?;
+    }
+    lines.flush()
+}
+
+fn format_row(
+    revision: &str,
+    time: &str,
+    version: &str,
+    size: &str,
+    lease: &str,
+    what: &str,
+) -> String {
+    format!("{revision:>12}  {time:<31} {version:>8} {size:>7} {lease:>16}  {what}")
+}
+
+fn format_when(when: Option<WriteTime>) -> String {
+    match when {
+        Some(WriteTime::Observed(at)) => format_time(at),
+        Some(WriteTime::Estimated(at)) => format!("about {}", format_time(at)),
+        Some(WriteTime::NotAfter(at)) => format!("before {}", format_time(at)),
+        None => "-".to_owned(),
+    }
+}
+
+fn print_version_rows(
+    lines: &mut LineWriter,
+    before: Option<&KeyVersion>,
+    version: &KeyVersion,
+    when: Option<WriteTime>,
+    changes: &[FieldChange],
+) -> Result<(), Halt> {
+    let (revision, time) = (version.record_key.revision.to_string(), format_when(when));
+    let Some(entry) = &version.entry else {
+        return lines.write_line(&format_row(&revision, &time, "-", "-", "-", "deleted"));
+    };
+    let earlier = before.and_then(|it| it.entry.as_ref()).map_or(0, |it| it.version);
+    let missing = entry.version.saturating_sub(earlier).saturating_sub(1);
+    let what = match (entry.version, changes.len()) {
+        (1, _) => "created".to_owned(),
+        (_, _) if missing > 0 => format!("modified; earlier versions missing: {missing}"),
+        (_, 0) => "rewritten with the same content".to_owned(),
+        _ => "modified".to_owned(),
+    };
+    let (number, size, lease) =
+        (entry.version.to_string(), format_bytes(entry.bytes), format_lease(entry.lease));
+    lines.write_line(&format_row(&revision, &time, &number, &size, &lease, &what))?;
+    for found in changes.iter().take(MAX_FIELDS_SHOWN) {
+        lines.write_line(&format!("{:>14}{}", "", format_change(found)))?;
+    }
+    match changes.len().saturating_sub(MAX_FIELDS_SHOWN) {
+        0 => Ok(()),
+        more => lines.write_line(&format!(
+            "{:>14}and {more} more changed field(s); use -w json to see all of them",
+            ""
+        )),
+    }
+}
+
+fn version_json(version: &KeyVersion, when: Option<WriteTime>, changes: &[FieldChange]) -> Value {
+    let (at, is) = match when {
+        Some(WriteTime::Observed(at)) => (Some(at), "seen"),
+        Some(WriteTime::Estimated(at)) => (Some(at), "reckoned"),
+        Some(WriteTime::NotAfter(at)) => (Some(at), "notAfter"),
+        None => (None, "unknown"),
+    };
+    let mut json = json!({
+        "revision": version.record_key.revision.get(),
+        "time": at.map(format_time),
+        "timeIs": is,
+        "deleted": version.entry.is_none(),
+    });
+    if let Some(entry) = &version.entry {
+        json["createRevision"] = entry.create_revision.into();
+        json["version"] = entry.version.into();
+        json["bytes"] = entry.bytes.into();
+        json["lease"] = entry.lease.into();
+        json["changes"] = changes.iter().map(change_json).collect();
+    }
+    json
+}
+
+fn format_fields(version: &KeyVersion, when: Option<WriteTime>) -> String {
+    let mut text = format!(
+        "\"Revision\" : {}\n\"Time\" : \"{}\"\n",
+        version.record_key.revision,
+        format_when(when)
+    );
+    text += &match &version.entry {
+        None => "\"Deleted\" : true\n".to_owned(),
+        Some(entry) => format!(
+            "\"Version\" : {}\n\"Bytes\" : {}\n\"Lease\" : {}\n",
+            entry.version, entry.bytes, entry.lease
+        ),
+    };
+    text
+}

@@ -1,0 +1,174 @@
+//! `rekindle keys`: lists keys, or their space usage.
+
+use super::tree;
+use crate::args::{Format, OutputArgs, StoreArgs};
+use crate::ops::browse::open::{BrowseSource, SourceArgs};
+use crate::ops::browse::render::{KeyRow, base64, format_lease, key_bytes};
+use crate::ops::error::Failure;
+use crate::ops::text::format_bytes;
+use crate::output::{Halt, LineWriter, ignore_early_stop};
+use clap::Args as ClapArgs;
+use rekindle_browse::{Entry, KeyFilter, Keyspace, printable};
+use serde_json::json;
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// List the keys in a snapshot, a stopped member, a restore point or a running cluster.
+///
+/// With --tree, shows the number of keys and bytes under each prefix. Each key is printed on one
+/// line. Control characters are printed as \xNN, and a backslash is doubled.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct KeysArgs {
+    /// Source to read: a snapshot file or URL, a db file, a stopped member's data directory,
+    /// ARCHIVE[@POINT], or `live` for the cluster given by --endpoints or a manifest.
+    pub source: PathBuf,
+    /// List only the keys with this prefix.
+    #[arg(default_value = "")]
+    pub prefix: OsString,
+    /// Maximum number of keys to list.
+    #[arg(long, value_name = "COUNT", conflicts_with = "tree")]
+    pub limit: Option<usize>,
+    /// Show the total keys and bytes under each prefix that ends with a slash, largest first.
+    #[arg(long)]
+    pub tree: bool,
+    /// Number of prefix levels that --tree shows.
+    #[arg(long, value_name = "LEVELS", default_value_t = 2, requires = "tree")]
+    pub depth: usize,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub reach: SourceArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+pub(crate) fn run(args: &KeysArgs) -> Result<(), Failure> {
+    args.reach.check_connect_flags(&[&args.source])?;
+    let source = args.reach.open(&args.source, &args.store)?;
+    let (prefix, format) = (key_bytes(&args.prefix), args.output.format());
+    if args.tree {
+        return tree::run(&source, prefix, args.depth, format);
+    }
+    ignore_early_stop(list_keys(&source, prefix, args.limit, format))
+}
+
+/// Start of the JSON output. It is written only after a successful read, so that an error does not
+/// follow partial JSON.
+const JSON_PREFIX: &str = "{\"kvs\":[";
+
+/// Streams keys to the output in key order.
+struct KeyPrinter {
+    lines: LineWriter,
+    format: Format,
+    count: usize,
+    limit: usize,
+}
+
+fn list_keys(
+    source: &BrowseSource,
+    prefix: &[u8],
+    limit: Option<usize>,
+    format: Format,
+) -> Result<(), Halt> {
+    let key_filter = KeyFilter::prefix(prefix);
+    // As in etcdctl, 0 means no limit.
+    let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+    let mut listing = KeyPrinter { lines: LineWriter::new(), format, count: 0, limit };
+    let listed = if source.is_live() {
+        source.for_each(&key_filter, &mut |_, kv| listing.add(kv.key, &Entry::new(kv, false)))
+    } else {
+        let mut keyspace = Keyspace::keys_only(key_filter.clone());
+        source.for_each(&key_filter, &mut |key, kv| {
+            keyspace.add(key, kv);
+            Ok(())
+        })?;
+        keyspace.finish().iter().try_for_each(|(key, entry)| listing.add(key, entry))
+    };
+    let is_truncated = match listed {
+        Err(Halt::Stopped) if listing.count == listing.limit => true,
+        listed => listed.map(|()| false)?,
+    };
+    // A running cluster's revision may be known only after its first response.
+    listing.finish(is_truncated, source.revision()?.get())
+}
+
+impl KeyPrinter {
+    fn add(&mut self, key: &[u8], entry: &Entry) -> Result<(), Halt> {
+        if self.count == self.limit {
+            return Err(Halt::Stopped);
+        }
+        let is_first = self.count == 0;
+        self.count += 1;
+        match self.format {
+            Format::Simple => self.lines.write_line(&printable(key)),
+            Format::Fields => self.lines.write(format_fields(key, entry).as_bytes()),
+            Format::Json => {
+                let kv = json!({
+                    "key": base64(key),
+                    "create_revision": entry.create_revision,
+                    "mod_revision": entry.mod_revision,
+                    "version": entry.version,
+                    "lease": entry.lease,
+                    "bytes": entry.bytes,
+                });
+                let before = if is_first { JSON_PREFIX } else { "," };
+                self.lines.write(format!("{before}{kv}").as_bytes())
+            }
+            Format::Table => {
+                if is_first {
+                    self.lines.write_line(&KeyRow::HEADER.to_string())?;
+                }
+                let row = KeyRow {
+                    revision: &entry.mod_revision.to_string(),
+                    version: &entry.version.to_string(),
+                    size: &format_bytes(entry.bytes),
+                    format_lease: &format_lease(entry.lease),
+                    key: &printable(key),
+                };
+                self.lines.write_line(&row.to_string())
+            }
+        }
+    }
+
+    fn finish(&mut self, is_truncated: bool, revision: i64) -> Result<(), Halt> {
+        match self.format {
+            Format::Json => {
+                let (count, header) = (self.count, json!({"revision": revision}));
+                let begin = if count == 0 { JSON_PREFIX } else { "" };
+                let end = format!(
+                    "{begin}],\"more\":{is_truncated},\"count\":{count},\"header\":{header}}}"
+                );
+                self.lines.write_line(&end)?;
+            }
+            Format::Fields => {
+                self.lines.write_line(&format!(
+                    "\"More\" : {is_truncated}\n\"Count\" : {}",
+                    self.count
+                ))?;
+            }
+            _ => {}
+        }
+        self.lines.flush()?;
+        if is_truncated && self.format == Format::Table {
+            eprintln!("more keys exist: the list was truncated by --limit {}", self.limit);
+        }
+        if self.count == 0 {
+            eprintln!("no matching keys found");
+        }
+        Ok(())
+    }
+}
+
+/// Formats a key like etcdctl's `-w fields`.
+fn format_fields(key: &[u8], entry: &Entry) -> String {
+    format!(
+        "\"Key\" : \"{}\"\n\"CreateRevision\" : {}\n\"ModRevision\" : {}\n\"Version\" : {}\n\"Lease\" : {}\n\
+         \"Bytes\" : {}\n",
+        printable(key),
+        entry.create_revision,
+        entry.mod_revision,
+        entry.version,
+        entry.lease,
+        entry.bytes
+    )
+}

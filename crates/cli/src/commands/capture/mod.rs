@@ -1,0 +1,217 @@
+//! `rekindle capture`: continuous backup in the foreground.
+
+mod output;
+
+use crate::args::keys::CaptureKeyArgs;
+use crate::args::{self, ConnectArgs, Format, OutputArgs, SpoolArgs, StoreArgs};
+use crate::ops::access::cluster::{connect, explain};
+use crate::ops::access::discovery;
+use crate::ops::access::spool::Spool;
+use crate::ops::access::store::parse_bytes;
+use crate::ops::calls::CallRunner;
+use crate::ops::capture::{self, ArchiveConnector, OpenedArchives};
+use crate::ops::error::Failure;
+use crate::ops::time::{now, parse_duration};
+use crate::terminal;
+use clap::Args as ClapArgs;
+use output::CaptureReporter;
+use rekindle_capture::{Capture, CaptureSettings, CaptureSignals, Error};
+use rekindle_os::fs::set_private_umask;
+use rekindle_protocol::exit::Code;
+use signal_hook::consts::SIGUSR1;
+use std::num::NonZeroU64;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+/// Minimum flush interval. Each flush costs an object and a request.
+const MIN_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum journal size in bytes, enough for about a minute of heavy writes.
+const MIN_JOURNAL_BYTES: u64 = 16 << 20;
+/// Minimum interval between base backups. etcd sends its entire database for each.
+const MIN_BASE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Back up a cluster continuously, so that every revision is a restore point
+///
+/// Runs in the foreground until interrupted. Writes changes to each archive every few seconds and
+/// takes a base backup every hour. Pending changes are written before the command exits. Send
+/// SIGUSR1 to take a base backup immediately. With -w json, each event is also printed to standard
+/// output as one line of JSON.
+///
+/// Changes that were made while capture was not running are read from a snapshot. An unreachable
+/// archive is retried, and catches up from a local buffer (the journal). If two hosts capture to
+/// the same archive, the second stands by and takes over when the first stops writing.
+#[derive(Debug, ClapArgs)]
+#[command(after_help = args::ENVIRONMENT_HELP)]
+pub(crate) struct CaptureArgs {
+    /// Archive to write to, created with `rekindle archive init`; repeat the flag to write to
+    /// several archives independently
+    #[arg(long = "archive", value_name = "ARCHIVE", required = true)]
+    archives: Vec<String>,
+    /// How often changes are written to the archive; changes since the last write are lost in a
+    /// disaster (RPO) [default: 5s, minimum: 1s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    flush_interval: Option<Duration>,
+    /// Interval between base backups; a restore reads one base backup and the changes after it
+    /// [default: 1h, minimum: 1m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    base_interval: Option<Duration>,
+    /// How often to record each member's HashKV for later verification of the archive; each check
+    /// reads the member's entire database, and 0 disables it [default: 1h]
+    #[arg(long = "hash-check-interval", alias = "witness-interval")]
+    #[arg(value_name = "DURATION", value_parser = parse_duration)]
+    witness_interval: Option<Duration>,
+    /// Maximum size of the journal, a local buffer of recent changes (minimum: 16MiB)
+    ///
+    /// If an archive was unreachable, the changes that it missed are written from the journal. Each
+    /// new base backup is also checked against the journal. The journal is not encrypted, and is
+    /// readable only by its owner.
+    #[arg(long, value_name = "BYTES", value_parser = parse_bytes, default_value = "2GiB")]
+    journal: NonZeroU64,
+    #[command(flatten)]
+    spool: SpoolArgs,
+    #[command(flatten)]
+    store: StoreArgs,
+    #[command(flatten)]
+    keys: CaptureKeyArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
+    set_private_umask();
+    // Capture runs beside etcd for months, and partly used huge pages would be a third of its
+    // memory.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    let settings = build_settings(args)?;
+    let spool = Spool::new(args.spool.directory(), "capture")?;
+    let locations = capture::resolve_locations(&args.archives, &args.store)?;
+    if let Some(location) =
+        locations.iter().find(|location| contains_directory(location, spool.directory()))
+    {
+        let message = format!(
+            "the staging directory is inside archive {location}, which would expose the unencrypted \
+             journal"
+        );
+        return Err(Failure::usage(message)
+            .remedy("use --spool to choose a local directory outside the archive"));
+    }
+    let CaptureKeyArgs { signing_key, fingerprints } = args.keys.clone();
+    let expected = capture::expected_fingerprints(&fingerprints, &locations, &args.store)?;
+    let (store, spool_at) = (args.store.clone(), spool.directory().to_owned());
+    let reaching = ArchiveConnector {
+        store,
+        signing_key,
+        fingerprints: expected,
+        spool: spool_at,
+        opened: OpenedArchives::default(),
+    };
+    let archives = reaching.openers(&locations)?;
+    let stop = terminal::stop_flag()?;
+    let cluster = connect(&args.connect)?.client;
+    let cluster = CallRunner::new(Arc::clone(&stop))?.wait(async {
+        Ok::<_, Failure>(discovery::with_cached_members(cluster).await.disconnected())
+    })?;
+    spool.warn_if_on_etcd_disk();
+    let capture = Capture {
+        cluster: Arc::new(cluster),
+        archives,
+        spool: spool.directory().to_owned(),
+        journal_max: args.journal.get(),
+        settings,
+        host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+        now,
+    };
+    let listener = (args.output.format() == Format::Json).then(|| Arc::clone(&stop));
+    let mut reporter = CaptureReporter::new(locations, listener);
+    let base = Arc::new(AtomicBool::new(false));
+    signal_hook::flag::register(SIGUSR1, Arc::clone(&base)).map_err(|error| {
+        Failure::new(Code::Failed, format!("cannot install a signal handler: {error}"))
+    })?;
+    let signals = CaptureSignals { stop: &stop, base: &base };
+    let ended = capture.run(signals, &mut |told| reporter.report(&told));
+    reporter.finish();
+    let ended = ended?;
+    if !ended.is_complete {
+        eprintln!(
+            "warning: no member responded during shutdown, so the cluster may have newer \
+             revisions that were not backed up"
+        );
+    }
+    eprintln!("continuous backup stopped: {}", reporter.format_status(&ended.status));
+    match ended
+        .incomplete_archives
+        .iter()
+        .map(|archive| reporter.location(*archive))
+        .collect::<Vec<_>>()[..]
+    {
+        [] => Ok(()),
+        ref lacking => {
+            let message =
+                format!("some received changes were not written to {}", lacking.join(", "));
+            Err(Failure::new(Code::Transient, message).remedy(
+                "run `rekindle capture` again on this host with the same --spool; it will resume \
+                 from the journal or take a new base backup",
+            ))
+        }
+    }
+}
+
+/// Whether `place` is a local archive that contains `directory`.
+fn contains_directory(location: &str, directory: &Path) -> bool {
+    let location = Path::new(location);
+    // The staging directory may not exist yet, and either path may contain symbolic links.
+    let nearest = directory.ancestors().find_map(|it| it.canonicalize().ok());
+    location.join("archive.json").exists()
+        && nearest
+            .zip(location.canonicalize().ok())
+            .is_some_and(|(it, location)| it.starts_with(location))
+}
+
+fn build_settings(args: &CaptureArgs) -> Result<CaptureSettings, Failure> {
+    let default = CaptureSettings::default();
+    let at_least = |given: Option<Duration>, least: Duration, default, flag: &str| match given {
+        Some(given) if given < least => Err(Failure::usage(format!(
+            "--{flag} is too short: got {} s, the minimum is {} s",
+            given.as_secs_f64(),
+            least.as_secs_f64()
+        ))),
+        given => Ok(given.unwrap_or(default)),
+    };
+    if args.journal.get() < MIN_JOURNAL_BYTES {
+        let message =
+            format!("--journal is too small: got {} bytes, the minimum is 16MiB", args.journal);
+        return Err(Failure::usage(message));
+    }
+    let flush_every = at_least(
+        args.flush_interval,
+        MIN_FLUSH_INTERVAL,
+        default.flush_interval,
+        "flush-interval",
+    )?;
+    let bases_every =
+        at_least(args.base_interval, MIN_BASE_INTERVAL, default.base_interval, "base-interval")?;
+    let witnesses_every = args.witness_interval.or(default.witness_interval);
+    let witnesses_every = witnesses_every.filter(|every| !every.is_zero());
+    Ok(CaptureSettings {
+        flush_interval: flush_every,
+        base_interval: bases_every,
+        witness_interval: witnesses_every,
+        ..default
+    })
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Cluster(error) => explain(error),
+            Error::Archive(error) => error.into(),
+            Error::MixedClusters(error) => Self::usage(error.to_string()),
+            Error::Stopped => Self::interrupted(),
+            error => Self::new(Code::Failed, error.to_string()),
+        }
+    }
+}

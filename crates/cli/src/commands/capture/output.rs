@@ -1,0 +1,501 @@
+//! The output of `capture`: a log line for each event, and a live status line on a terminal.
+
+use crate::ops::text::{self, group_digits};
+use crate::ops::time::format_time;
+use crate::progress;
+use indicatif::ProgressBar;
+use jiff::Timestamp;
+use rekindle_archive::{BaseComparison, PublishedBase};
+use rekindle_capture::{ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, Notice};
+use rekindle_client::Endpoint;
+use rekindle_etcd::MemberId;
+use rekindle_protocol::capture::{ArchiveLine, CaptureLine};
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+/// Interval between status lines if there is no terminal.
+const STATUS_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// Interval at which an ongoing failure is logged again.
+const FAILURE_REPEAT_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// Maximum number of distinct failure messages remembered to suppress repeats.
+const MAX_TRACKED_FAILURES: usize = 32;
+
+const SPOOL_FULL_MESSAGE: &str = "the disk of the staging directory (--spool) is full: changes are buffered in memory only, \
+     and are lost if capture stops before they reach the archives; free up space on that disk";
+
+const STOPPING_MESSAGE: &str =
+    "stopping after pending changes are written; interrupt again to exit immediately";
+const FOREIGN_ENDPOINTS_MESSAGE: &str = "ignoring endpoints that belong to a different cluster (to back up that cluster instead, \
+     start capture with only its endpoints)";
+const AUTH_REQUIRED_MESSAGE: &str = "cannot take base backups: etcd requires a user with the root role. The user is missing, \
+     lacks this role, or has a new password. Key changes are still backed up, but users and \
+     passwords are not, so a restored cluster may have no access control. Restart capture with \
+     --user root";
+
+fn join_endpoints(endpoints: &[Endpoint]) -> String {
+    endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Prints the events and the status of a capture.
+pub(super) struct CaptureReporter {
+    locations: Vec<String>,
+    bar: Option<ProgressBar>,
+    line: Option<Instant>,
+    failures: BTreeMap<String, Instant>,
+    /// The stop flag, if JSON lines are printed. It is set when standard output is closed.
+    stop_on_closed_stdout: Option<Arc<AtomicBool>>,
+}
+
+impl CaptureReporter {
+    pub(super) fn new(locations: Vec<String>, listener: Option<Arc<AtomicBool>>) -> Self {
+        let bar = progress::add_bar(None, "{spinner} {msg}");
+        Self {
+            locations,
+            bar,
+            line: None,
+            failures: BTreeMap::new(),
+            stop_on_closed_stdout: listener,
+        }
+    }
+
+    pub(super) fn report(&mut self, event: &CaptureEvent) {
+        if let CaptureEvent::CaptureStatus(status) = event {
+            return self.report_status(status);
+        }
+        let line = self.line(event);
+        match &line {
+            CaptureLine::Note { failed: true, text, .. }
+            | CaptureLine::Base { revision: None, text, .. } => {
+                self.report_failure(text);
+            }
+            CaptureLine::Gap { text, .. }
+            | CaptureLine::AnotherHistory { text }
+            | CaptureLine::Base { contradicts: true, text, .. } => {
+                tracing::warn!("{text}");
+            }
+            CaptureLine::Members { differ: true, text } => tracing::error!("{text}"),
+            CaptureLine::Note { text, .. }
+            | CaptureLine::Base { text, .. }
+            | CaptureLine::Members { text, .. } => {
+                tracing::info!("{text}");
+            }
+            CaptureLine::Status { .. } => {}
+        }
+        self.print_line(&line);
+    }
+
+    /// Converts an event to its JSON line, which includes the message for people.
+    fn line(&self, event: &CaptureEvent) -> CaptureLine {
+        let note = |text: String| CaptureLine::Note { failed: false, archive: None, text };
+        let failed = |text: String| CaptureLine::Note { failed: true, archive: None, text };
+        let of_archive = |failed: bool, archive: usize, text: String| {
+            let archive = Some(self.location(archive).to_owned());
+            CaptureLine::Note { failed, archive, text }
+        };
+        match event {
+            CaptureEvent::MembersChanged { endpoints } => {
+                note(format!("cluster member endpoints: {}", join_endpoints(endpoints)))
+            }
+            CaptureEvent::HashesMatch { members, revision, lagging } => CaptureLine::Members {
+                differ: false,
+                text: format_agreement(*members, *revision, lagging),
+            },
+            CaptureEvent::Disagreement(disagreement) => {
+                CaptureLine::Members { differ: true, text: format_disagreement(disagreement) }
+            }
+            CaptureEvent::HashCheckFailed { cause } => {
+                failed(format!("cannot compare member hashes: {cause}"))
+            }
+            CaptureEvent::HashWriteFailed { archive, error } => {
+                let location = self.location(*archive);
+                failed(format!("cannot store the member hashes in {location}: {error}"))
+            }
+            CaptureEvent::Unreadable { archive, cause } => {
+                let location = self.location(*archive);
+                failed(format!(
+                    "cannot reuse earlier data for the base backup in {location}: {cause}"
+                ))
+            }
+            CaptureEvent::BacklogUploaded { archive, cluster, until } => {
+                let (location, until) = (self.location(*archive), group_digits(until.get()));
+                let text = format!(
+                    "wrote the missing changes of cluster {cluster} to {location}, up to revision \
+                     {until}"
+                );
+                of_archive(false, *archive, text)
+            }
+            CaptureEvent::Stopping => note(STOPPING_MESSAGE.to_owned()),
+            CaptureEvent::Notice(notice) => self.notice_line(notice),
+            CaptureEvent::ClusterUnreachable { cause, until } => failed(format!(
+                "{cause}; waiting for the cluster. Meanwhile, the changes buffered on this host \
+                 (up to revision {}) are written to the archives",
+                group_digits(until.get())
+            )),
+            CaptureEvent::WatchFailed { cause } => failed(format!("the etcd watch ended: {cause}")),
+            CaptureEvent::SpoolFull => failed(SPOOL_FULL_MESSAGE.to_owned()),
+            CaptureEvent::Unauthenticated => failed(AUTH_REQUIRED_MESSAGE.to_owned()),
+            CaptureEvent::ForeignEndpoints { endpoints } => {
+                failed(format!("{FOREIGN_ENDPOINTS_MESSAGE}: {}", join_endpoints(endpoints)))
+            }
+            CaptureEvent::SnapshotFailed { cause } => {
+                failed(format!("cannot take a snapshot: {cause}"))
+            }
+            CaptureEvent::ArchiveFailed { archive, cause } => {
+                let text = format!("cannot write to archive {}: {cause}", self.location(*archive));
+                of_archive(true, *archive, text)
+            }
+            CaptureEvent::ArchiveRecovered { archive } => {
+                let text = format!("archive {} is writable again", self.location(*archive));
+                of_archive(false, *archive, text)
+            }
+            CaptureEvent::StandingBy { archive, host } => {
+                let location = self.location(*archive);
+                let text = format!("standing by: host {host} is writing to {location}");
+                of_archive(false, *archive, text)
+            }
+            CaptureEvent::BecameWriter { archive } => of_archive(
+                false,
+                *archive,
+                format!("writing to archive {}", self.location(*archive)),
+            ),
+            CaptureEvent::BaseWritten { archive, written } => self.base_line(*archive, written),
+            CaptureEvent::BaseFailed { archive, error } => {
+                let archive = self.location(*archive).to_owned();
+                let text = format!("base backup to {archive} failed: {error}");
+                let (revision, time, new_bytes, contradicts) = (None, None, 0, false);
+                CaptureLine::Base { archive, revision, time, new_bytes, contradicts, text }
+            }
+            CaptureEvent::CaptureStatus(status) => self.status_line(status),
+        }
+    }
+
+    fn status_line(&self, status: &CaptureStatus) -> CaptureLine {
+        let archive = |(location, it): (&String, &ArchiveStatus)| ArchiveLine {
+            archive: location.clone(),
+            written: it.written.map(rekindle_etcd::Revision::get),
+            stands_by: it.is_standby,
+            record_bytes: it.record_bytes,
+            stored_bytes: it.stored_bytes,
+            base: it.base.map(|(revision, _)| revision.get()),
+            base_time: it.base.and_then(|(_, at)| Timestamp::from_millisecond(at.0).ok()),
+            proven: it.verified.map(rekindle_etcd::Revision::get),
+        };
+        CaptureLine::Status {
+            head: status.head.map(rekindle_etcd::Revision::get),
+            behind: status.lag_revisions,
+            behind_seconds: status.lag_duration.as_secs_f64(),
+            silent_seconds: status.silent_for.map(|silent| silent.as_secs_f64()),
+            archives: self.locations.iter().zip(&status.archives).map(archive).collect(),
+        }
+    }
+
+    /// Prints a JSON line for the parent process. Stops the capture if the reader has gone.
+    fn print_line(&self, line: &CaptureLine) {
+        if let Some(stop) = &self.stop_on_closed_stdout
+            && writeln!(std::io::stdout(), "{}", line.to_json()).is_err()
+        {
+            stop.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Removes the live status line.
+    pub(super) fn finish(&mut self) {
+        if let Some(bar) = self.bar.take() {
+            progress::remove_bar(&bar);
+        }
+    }
+
+    pub(super) fn location(&self, archive: usize) -> &str {
+        self.locations.get(archive).map_or("an archive", String::as_str)
+    }
+
+    /// Logs a failure, unless the same message was logged recently.
+    fn report_failure(&mut self, what: &str) {
+        self.failures.retain(|_, event| event.elapsed() < FAILURE_REPEAT_INTERVAL);
+        if !self.failures.contains_key(what) {
+            tracing::warn!("{what}");
+            if self.failures.len() >= MAX_TRACKED_FAILURES {
+                self.failures.clear();
+            }
+            self.failures.insert(what.to_owned(), Instant::now());
+        }
+    }
+
+    fn report_status(&mut self, status: &CaptureStatus) {
+        if self.stop_on_closed_stdout.is_some() {
+            self.print_line(&self.status_line(status));
+        }
+        let state = self.format_status(status);
+        if let Some(bar) = &self.bar {
+            bar.set_message(state);
+            bar.tick();
+        } else if self.line.is_none_or(|line| line.elapsed() >= STATUS_INTERVAL)
+            && status.archives.iter().any(|archive| archive.written.is_some())
+        {
+            self.line = Some(Instant::now());
+            tracing::info!("{state}");
+        }
+    }
+
+    pub(super) fn format_status(&self, status: &CaptureStatus) -> String {
+        let revision = |revision: Option<rekindle_etcd::Revision>| {
+            revision.map_or_else(|| "none".to_owned(), |revision| group_digits(revision.get()))
+        };
+        let mut text = match (status.is_silent, status.silent_for) {
+            (false, _) => String::new(),
+            (true, None) => "NOT BACKING UP: no member has responded yet; ".to_owned(),
+            (true, Some(silent)) => {
+                format!("NOT BACKING UP: no member has responded for {} s; ", silent.as_secs())
+            }
+        };
+        text += &format!("last received revision: {}", revision(status.head));
+        if status.lag_revisions > 0 {
+            let seconds = status.lag_duration.as_secs_f64();
+            text += &format!(
+                ", {} revisions ({seconds:.1} s) behind the cluster",
+                group_digits(status.lag_revisions)
+            );
+        }
+        for (location, archive) in self.locations.iter().zip(&status.archives) {
+            match archive.is_standby {
+                true => text += &format!("; another host is writing to {location}"),
+                false if archive.written.is_none() => {
+                    text += &format!("; no revision is known to be stored in {location} yet");
+                }
+                false => {
+                    text += &format!("; {location} is at revision {}", revision(archive.written))
+                }
+            }
+            text += &format_archive_details(archive);
+        }
+        text
+    }
+
+    fn notice_line(&self, notice: &Notice) -> CaptureLine {
+        match notice {
+            Notice::WatchStarted { from } => {
+                let text =
+                    format!("continuous backup started at revision {}", group_digits(from.get()));
+                CaptureLine::Note { failed: false, archive: None, text }
+            }
+            Notice::MemberUnresponsive { member } => {
+                let text = format!(
+                    "member {member} is not responding; restarting the watch, on another member \
+                     if one is available"
+                );
+                CaptureLine::Note { failed: true, archive: None, text }
+            }
+            Notice::WatchLagging { revisions } => {
+                let text = format!(
+                    "continuous backup is {} revisions behind; stopped the watch to reduce the \
+                     load on etcd, and now catching up from a snapshot",
+                    group_digits(*revisions)
+                );
+                CaptureLine::Note { failed: true, archive: None, text }
+            }
+            Notice::MemberLagging { cluster } => {
+                let text = format!(
+                    "the watched member is lagging: it has not reached the cluster's revision {}; \
+                     switching to another member",
+                    group_digits(cluster.get())
+                );
+                CaptureLine::Note { failed: true, archive: None, text }
+            }
+            Notice::RevisionsSkipped { first } => {
+                let first = group_digits(first.get());
+                let text = format!(
+                    "the watch skipped revision {first}; restarting the watch at that revision"
+                );
+                CaptureLine::Note { failed: true, archive: None, text }
+            }
+            Notice::Diverged { at } => CaptureLine::AnotherHistory {
+                text: format!(
+                    "the cluster's data at revision {} differs from what was recorded. The \
+                     cluster was restored or replaced, or its members are inconsistent. The next \
+                     base backup starts a new timeline",
+                    group_digits(at.get())
+                ),
+            },
+            Notice::NewTimeline { archive, timeline } => {
+                let location = self.location(*archive).to_owned();
+                let text = format!(
+                    "started new timeline {timeline} in {location}: cannot confirm that the new base \
+                     backup continues the history of an existing timeline"
+                );
+                CaptureLine::Note { failed: false, archive: Some(location), text }
+            }
+            Notice::Gap { archive, first, last } => {
+                let (archive, first, last) =
+                    (self.location(*archive).to_owned(), first.get(), last.get());
+                let text = format!(
+                    "revisions {} to {} cannot be restored from {archive}: they were never \
+                     archived, because etcd compacted them or the journal (local buffer) dropped \
+                     them first",
+                    group_digits(first),
+                    group_digits(last),
+                );
+                CaptureLine::Gap { archive, first, last, text }
+            }
+        }
+    }
+
+    fn base_line(&self, archive: usize, written: &PublishedBase) -> CaptureLine {
+        let facts = &written.facts;
+        let compared = match &written.comparison {
+            BaseComparison::First => "first base backup of its timeline".to_owned(),
+            BaseComparison::Unknown { reason } => format!("written in full: {reason}"),
+            BaseComparison::Agreed { older, counts, skips_log } => {
+                let but = match (skips_log, counts.unverified) {
+                    (true, _) => {
+                        ", except for the change log after that revision, which this host cannot \
+                         check"
+                            .to_owned()
+                    }
+                    (false, 0) => String::new(),
+                    (false, keys) => {
+                        format!(
+                            ", except for {} keys that were deleted while capture was not running",
+                            group_digits(keys)
+                        )
+                    }
+                };
+                format!(
+                    "consistent with the archive since revision {}{but}",
+                    group_digits(older.get())
+                )
+            }
+            BaseComparison::Contradicted { older, contradiction } => format!(
+                "the new backup CONFLICTS with the archive's data since revision {}: \
+                 {contradiction}; saved as a full backup on a new timeline",
+                group_digits(older.get())
+            ),
+        };
+        let archive = self.location(archive).to_owned();
+        let text = format!(
+            "saved base backup of revision {} ({}, {} written) to {archive}: {compared}",
+            group_digits(facts.last.get()),
+            format_time(facts.state_at),
+            text::format_bytes(facts.new_bytes),
+        );
+        CaptureLine::Base {
+            archive,
+            revision: Some(facts.last.get()),
+            time: Timestamp::from_millisecond(facts.state_at.0).ok(),
+            new_bytes: facts.new_bytes,
+            contradicts: matches!(written.comparison, BaseComparison::Contradicted { .. }),
+            text,
+        }
+    }
+}
+
+/// Details of an archive for the status line: compression, last base backup and last verification.
+fn format_archive_details(archive: &ArchiveStatus) -> String {
+    let mut facts = Vec::new();
+    let (records, stored) = (archive.record_bytes, archive.stored_bytes);
+    if records > 0 && stored > 0 {
+        #[expect(clippy::cast_precision_loss, reason = "one digit of it is shown")]
+        let ratio = records as f64 / stored as f64;
+        let (records, stored) = (text::format_bytes(records), text::format_bytes(stored));
+        facts.push(format!(
+            "{records} of changes stored as {stored} (compression ratio {ratio:.1})"
+        ));
+    }
+    if let Some((revision, at)) = archive.base {
+        facts.push(format!(
+            "base backup of revision {} at {}",
+            group_digits(revision.get()),
+            format_time(at)
+        ));
+    }
+    if let Some(proven) = archive.verified {
+        facts.push(format!(
+            "verified against the cluster at revision {}",
+            group_digits(proven.get())
+        ));
+    }
+    match facts.is_empty() {
+        true => String::new(),
+        false => format!(" ({})", facts.join("; ")),
+    }
+}
+
+/// The message for members whose hashes match.
+fn format_agreement(
+    members: usize,
+    revision: rekindle_etcd::Revision,
+    lagging: &[MemberId],
+) -> String {
+    let names: Vec<_> = lagging.iter().map(ToString::to_string).collect();
+    let lagging = match lagging.len() {
+        0 => String::new(),
+        _ => format!("; lagging members: {}", names.join(", ")),
+    };
+    let revision = group_digits(revision.get());
+    format!(
+        "all checked members reported the same HashKV at revision {revision} (members checked: \
+         {members}){lagging}"
+    )
+}
+
+fn format_disagreement(disagreement: &Disagreement) -> String {
+    let hashes = |(member, hash): &(_, _)| format!("{member} has HashKV {hash}");
+    let hashes: Vec<_> = disagreement.hashes.iter().map(hashes).collect();
+    let suspects: Vec<_> = disagreement.suspects.iter().map(ToString::to_string).collect();
+    let what = match suspects.is_empty() {
+        true => "cannot determine which member is correct".to_owned(),
+        false => {
+            format!("replace member {}; no snapshots will be taken from it", suspects.join(", "))
+        }
+    };
+    format!(
+        "ALERT: members have inconsistent data at revision {}: {}; {what}",
+        group_digits(disagreement.revision.get()),
+        hashes.join(", ")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rekindle_archive::format::header::Moment;
+    use rekindle_etcd::Revision;
+
+    #[test]
+    fn status_shows_potential_data_loss() {
+        let reporter = CaptureReporter::new(vec!["/a".to_owned(), "/b".to_owned()], None);
+        let revision = |number| Revision::new(number).unwrap();
+        let here = ArchiveStatus {
+            written: Some(revision(4700)),
+            record_bytes: 4_200_000,
+            stored_bytes: 1_000_000,
+            base: Some((revision(4000), Moment(0))),
+            verified: Some(revision(4000)),
+            ..ArchiveStatus::default()
+        };
+        let elsewhere = ArchiveStatus { is_standby: true, ..ArchiveStatus::default() };
+        let status = CaptureStatus {
+            head: Some(revision(4711)),
+            lag_revisions: 12,
+            lag_duration: Duration::from_millis(1500),
+            silent_for: None,
+            is_silent: false,
+            archives: vec![here, elsewhere],
+        };
+        let base = format_time(Moment(0));
+        assert_eq!(
+            reporter.format_status(&status),
+            format!(
+                "last received revision: 4,711, 12 revisions (1.5 s) behind the cluster; /a \
+                     is at revision 4,700 (4.2 MB of changes stored as 1.0 MB, 4.2x; base backup \
+                     of revision 4,000 at {base}; verified against the cluster at revision \
+                     4,000); another host is writing to /b"
+            )
+        );
+        let nothing =
+            CaptureStatus { head: None, lag_revisions: 0, archives: Vec::new(), ..status };
+        assert_eq!(reporter.format_status(&nothing), "last received revision: none");
+    }
+}

@@ -1,0 +1,129 @@
+//! `rekindle convert`: converts another tool's settings to an agent or operator configuration.
+
+use crate::ops::error::Failure;
+use crate::output::print;
+use clap::{Args as ClapArgs, ValueEnum};
+use rekindle_import::OutputForm;
+use rekindle_protocol::exit::Code;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+/// Maximum number of bytes read from the input. Real settings files are much smaller.
+const MAX_INPUT_BYTES: u64 = 4 << 20;
+
+/// Convert another backup tool's settings to an agent or operator configuration
+///
+/// Supported inputs: an etcd-druid Etcd resource, etcdbrctl flags, a k3s or rke2 configuration, an
+/// OpenShift Backup, an Alauda EtcdBackupConfiguration, and CronJobs or a crontab that run `etcdctl
+/// snapshot save`. If the file contains several of these, all are converted. Comments in the output
+/// list the settings that were not converted. Secrets are never copied.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct ConvertArgs {
+    /// File with the other tool's settings, or - for standard input
+    pub file: PathBuf,
+    /// Output format: a configuration file for rekindle agent, or an EtcdBackupConfiguration
+    /// resource for rekindle operator
+    #[arg(long = "as", value_name = "FORMAT", default_value = "agent")]
+    pub form: ConvertFormat,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum ConvertFormat {
+    Agent,
+    Resource,
+}
+
+pub(crate) fn run(args: &ConvertArgs) -> Result<(), Failure> {
+    let text =
+        read_input(&args.file).map_err(|error| Failure::io("reading", &args.file, &error))?;
+    let name = args.file.display().to_string();
+    let form = match args.form {
+        ConvertFormat::Agent => OutputForm::Agent,
+        ConvertFormat::Resource => OutputForm::Resource,
+    };
+    let converted = rekindle_import::convert(&text, &name, form).map_err(|fault| {
+        Failure::new(Code::BadData, format!("{name}: {fault}"))
+            .remedy("see docs/configuration.md to write the agent configuration by hand")
+    })?;
+    print(&converted)
+}
+
+fn read_input(path: &Path) -> std::io::Result<String> {
+    let input: Box<dyn Read> = match path.to_str() {
+        Some("-") => Box::new(std::io::stdin()),
+        _ => Box::new(std::fs::File::open(path)?),
+    };
+    let mut text = String::new();
+    if input.take(MAX_INPUT_BYTES + 1).read_to_string(&mut text)? as u64 > MAX_INPUT_BYTES {
+        let message = "the file is larger than 4 MiB, the limit for settings";
+        return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, message));
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use rekindle_config::Config;
+    use rekindle_operator::resources::EtcdBackupConfiguration;
+    use serde_json::Value;
+
+    /// The path and text of each sample in `crates/import` whose name ends with `end`.
+    fn samples(end: &str) -> Vec<(String, String)> {
+        let samples = concat!(env!("CARGO_MANIFEST_DIR"), "/../import/samples");
+        let paths = std::fs::read_dir(samples).unwrap().map(|entry| entry.unwrap().path());
+        let made = paths.filter(|it| it.to_str().unwrap().ends_with(end));
+        let read = |path: std::path::PathBuf| {
+            (path.display().to_string(), std::fs::read_to_string(&path).unwrap())
+        };
+        let made: Vec<_> = made.map(read).collect();
+        assert!(!made.is_empty());
+        made
+    }
+
+    #[test]
+    fn oversized_settings_are_rejected_instead_of_truncated() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(super::MAX_INPUT_BYTES + 1).unwrap();
+        assert!(super::read_input(file.path()).is_err());
+    }
+
+    #[test]
+    fn output_is_a_valid_configuration() {
+        for (name, text) in samples(".agent.yaml") {
+            let parsed = Config::parse(&text);
+            assert!(parsed.is_ok(), "{name}: {:?}", parsed.err());
+        }
+    }
+
+    /// A converted resource must have no unknown fields, because the API server would drop them.
+    #[test]
+    fn output_is_a_valid_resource() {
+        for (name, text) in samples(".resource.yaml") {
+            for converted in serde_saphyr::from_multiple::<Value>(&text).unwrap() {
+                check_resource(&name, &converted);
+            }
+        }
+    }
+
+    #[track_caller]
+    fn check_resource(name: &str, converted: &Value) {
+        let parsed: EtcdBackupConfiguration = serde_json::from_value(converted.clone()).unwrap();
+        let mut kept = serde_json::to_value(&parsed).unwrap();
+        // Omitted fields are serialized as false or empty, so remove them before the comparison.
+        if converted["spec"].get("paused").is_none() {
+            kept["spec"].as_object_mut().unwrap().remove("paused");
+        }
+        let s3 = |whole: &str| format!("/spec/remoteStorage/s3{whole}");
+        if converted.pointer(&s3("/skipTLSVerify")).is_none()
+            && let Some(s3) = kept.pointer_mut(&s3(""))
+        {
+            s3.as_object_mut().unwrap().remove("skipTLSVerify");
+        }
+        let encryption = kept["spec"].get_mut("encryption").and_then(Value::as_object_mut);
+        if let Some(encryption) = encryption {
+            encryption.remove("unencrypted");
+            encryption.insert("recipients".to_owned(), serde_json::json!([]));
+        }
+        assert_eq!(converted, &kept, "{name}");
+    }
+}

@@ -1,0 +1,116 @@
+//! `member list` and `alarm list`.
+
+use super::report::{EtcdctlReport, QueryArgs, without_defaults};
+use crate::args::ENVIRONMENT_HELP;
+use crate::ops::access::cluster::connect;
+use crate::ops::calls::CallRunner;
+use crate::ops::error::Failure;
+use crate::terminal::stop_flag;
+use clap::{Subcommand, ValueEnum};
+use rekindle_client::{AlarmKind, MemberList, Role};
+use rekindle_protocol::exit::Code;
+use serde_json::json;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum MemberCommand {
+    /// List the members of the cluster.
+    #[command(after_help = ENVIRONMENT_HELP)]
+    List {
+        /// Read consistency.
+        #[arg(long, value_enum, default_value_t = Consistency::L)]
+        consistency: Consistency,
+        #[command(flatten)]
+        query: Box<QueryArgs>,
+    },
+}
+
+/// The consistency of a read, with etcdctl's names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Consistency {
+    /// Linearizable: requires a quorum.
+    L,
+    /// Serializable: one member answers, and may be out of date.
+    S,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AlarmCommand {
+    /// List the active alarms of the cluster (NOSPACE, CORRUPT).
+    #[command(after_help = ENVIRONMENT_HELP)]
+    List(Box<QueryArgs>),
+}
+
+pub(crate) fn member(command: &MemberCommand) -> Result<(), Failure> {
+    let MemberCommand::List { consistency, query } = command;
+    let calls = CallRunner::new(stop_flag()?)?;
+    let client = connect(&query.connect)?.client;
+    if *consistency == Consistency::S {
+        return print_members(query, &calls.wait(client.known_members())?);
+    }
+    match calls.wait(client.member_list()) {
+        Ok(list) => print_members(query, &list),
+        Err(failure) if failure.code == Code::Transient => {
+            Err(match calls.wait(client.known_members()) {
+                Ok(_) => failure.remedy("add --consistency s to list the members without a quorum"),
+                Err(_) => failure,
+            })
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+fn print_members(args: &QueryArgs, list: &MemberList) -> Result<(), Failure> {
+    let columns = &["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
+    let mut report = EtcdctlReport::new(args, columns);
+    let (header, mut members) = (report.add_header(list.header), Vec::new());
+    for member in &list.members {
+        let is_learner = member.role == Role::Learner;
+        report.rows.push(vec![
+            format!("{:x}", member.id),
+            if member.name.is_empty() { "unstarted" } else { "started" }.to_owned(),
+            member.name.clone(),
+            member.peer_urls.join(","),
+            member.client_urls.join(","),
+            is_learner.to_string(),
+        ]);
+        report.add_id_field("ID", member.id);
+        report.add_quoted_field("Name", &member.name);
+        for (name, urls) in [("PeerURL", &member.peer_urls), ("ClientURL", &member.client_urls)] {
+            for url in urls {
+                report.add_quoted_field(name, url);
+            }
+        }
+        report.add_field("IsLearner", is_learner);
+        report.end_fields();
+        members.push(without_defaults(json!({
+            "ID": report.id_json(member.id), "name": member.name, "peerURLs": member.peer_urls,
+            "clientURLs": member.client_urls, "isLearner": is_learner,
+        })));
+    }
+    report.print(args.format(), &json!({ "header": header, "members": members }))
+}
+
+pub(crate) fn alarm(AlarmCommand::List(args): &AlarmCommand) -> Result<(), Failure> {
+    let calls = CallRunner::new(stop_flag()?)?;
+    let client = connect(&args.connect)?.client;
+    let (header, active) = calls.wait(client.alarm_list())?;
+    let mut report = EtcdctlReport::new(args, &["MEMBER ID", "ALARM"]);
+    let (header, mut alarms, mut lines) = (report.add_header(header), Vec::new(), Vec::new());
+    for alarm in active {
+        let name = match alarm.kind {
+            AlarmKind::NoSpace => "NOSPACE".to_owned(),
+            AlarmKind::Corrupt => "CORRUPT".to_owned(),
+            other => other.number().to_string(),
+        };
+        lines.push(format!("memberID:{} alarm:{name} ", alarm.member_id));
+        report.add_id_field("MemberID", alarm.member_id);
+        report.add_field("AlarmType", &name);
+        report.end_fields();
+        alarms.push(
+            json!({ "memberID": report.id_json(alarm.member_id), "alarm": alarm.kind.number() }),
+        );
+        report.rows.push(vec![format!("{:x}", alarm.member_id), name]);
+    }
+    report.simple = Some(lines);
+    report.print(args.format(), &without_defaults(json!({ "header": header, "alarms": alarms })))
+}

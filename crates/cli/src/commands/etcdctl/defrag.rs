@@ -1,0 +1,69 @@
+//! `defrag`: defragments the given endpoints, whatever their free space.
+
+use super::targets::{query_all, resolve_targets};
+use crate::args::{ConnectArgs, ENVIRONMENT_HELP};
+use crate::ops::access::cluster::explain;
+use crate::ops::calls::CallRunner;
+use crate::ops::error::Failure;
+use crate::output::print;
+use crate::terminal::stop_flag;
+use clap::Args as ClapArgs;
+use rekindle_protocol::exit::Code;
+use std::path::PathBuf;
+use std::time::Instant;
+
+/// Defragment the members at the given endpoints, as etcdctl does.
+///
+/// A member serves no requests while it is defragmented. Members are defragmented one at a time,
+/// the leader last. Nothing starts unless every endpoint answers, and the first failure stops the
+/// run. `rekindle defragment` selects the members that need it and waits for each to catch up.
+#[derive(Debug, ClapArgs)]
+#[command(after_help = ENVIRONMENT_HELP)]
+pub(crate) struct DefragArgs {
+    /// Print the plan and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Ignored: like etcdctl, this command does not ask for confirmation.
+    #[arg(long, hide = true)]
+    yes: bool,
+    /// Not supported; use etcdutl defrag to defragment a stopped member.
+    #[arg(long, hide = true)]
+    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+pub(crate) fn defrag(args: &DefragArgs) -> Result<(), Failure> {
+    if args.data_dir.is_some() {
+        return Err(Failure::usage("rekindle defrag works only on running members")
+            .remedy("run etcdutl defrag --data-dir DIR to defragment a stopped member"));
+    }
+    let calls = CallRunner::new(stop_flag()?)?;
+    let targets = resolve_targets(&args.connect, &calls)?;
+    let statuses = query_all(&calls, &targets, async |member| member.status().await)?;
+    let mut plan = Vec::new();
+    for (target, status) in targets.iter().zip(statuses) {
+        let status = status.map_err(|error| explain(error).append("no member was defragmented"))?;
+        let id = (status.header.cluster_id, status.header.member_id);
+        if plan.iter().all(|(_, planned, _)| *planned != id) {
+            plan.push((status.leader == status.header.member_id, id, target));
+        }
+    }
+    plan.sort_by_key(|(is_leader, ..)| *is_leader);
+    for (.., target) in plan {
+        if args.dry_run {
+            print(&format!("Will defragment etcd member[{}].\n", target.name))?;
+            continue;
+        }
+        let began = Instant::now();
+        calls.wait(target.member.defragment()).map_err(|mut failure| {
+            if failure.code == Code::Interrupted {
+                failure.message = format!("interrupted; {} continues to defragment", target.name);
+            }
+            failure
+        })?;
+        let took = began.elapsed();
+        print(&format!("Finished defragmenting etcd member[{}]. took {took:?}\n", target.name))?;
+    }
+    Ok(())
+}

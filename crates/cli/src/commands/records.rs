@@ -1,0 +1,184 @@
+//! `rekindle records`: shows the agent's job runs and their results.
+
+use crate::args::{OutputArgs, StoreArgs};
+use crate::ops::access::archive::try_open_archive;
+use crate::ops::context;
+use crate::ops::error::Failure;
+use crate::ops::text::{self, group_digits};
+use crate::ops::time::{parse_duration, parse_time};
+use crate::output::Output;
+use clap::Args as ClapArgs;
+use jiff::Timestamp;
+use rekindle_agent::jobs::records::{self, Outcome, Record};
+use rekindle_archive::Store;
+use rekindle_config::Archive;
+use rekindle_protocol::exit::Code;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+/// Maximum length of a failure reason in the table, in characters.
+const MAX_REASON_CHARS: usize = 100;
+
+/// Show the agent's scheduled job runs and their results
+///
+/// Each job run is recorded on the agent's host and in the cluster's archives.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct RecordsArgs {
+    /// Archive to read the job runs from [default: the archives in --config, and this host's state
+    /// directory]
+    pub archive: Option<String>,
+    /// Show only job runs since this time, such as 24h, yesterday or 2026-11-20
+    #[arg(long, value_name = "TIME", default_value = "24h")]
+    pub since: String,
+    /// Show only job runs of the cluster with this name in the configuration
+    #[arg(long, value_name = "NAME")]
+    pub cluster: Option<String>,
+    /// Show only runs of this job
+    #[arg(long, value_name = "NAME")]
+    pub job: Option<String>,
+    /// Show only job runs that did not succeed
+    #[arg(long)]
+    pub failed: bool,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+pub(crate) fn run(args: &RecordsArgs) -> Result<(), Failure> {
+    let now = Timestamp::now();
+    let since = match parse_duration(&args.since) {
+        Ok(age) => now.checked_sub(age).unwrap_or(Timestamp::UNIX_EPOCH),
+        Err(_) => parse_time(&args.since, now)?,
+    };
+    let configured = context::cluster().map(|cluster| cluster.name.clone());
+    let cluster = args.cluster.clone().or(configured);
+    let mut found = match &args.archive {
+        Some(location) => {
+            records::since(&open_history_store(location, args)?, cluster.as_deref(), since)?
+        }
+        None => configured_records(args, cluster.as_deref(), since)?,
+    };
+    let jobs: BTreeSet<_> = found.iter().map(|record| record.job.clone()).collect();
+    if let Some(job) = args.job.as_ref().filter(|job| !jobs.contains(*job)) {
+        let jobs = jobs.into_iter().collect::<Vec<_>>().join(", ");
+        eprintln!(
+            "warning: no runs of job {job} were recorded in this period; jobs with recorded runs: \
+             {jobs}"
+        );
+    }
+    found.retain(|record| {
+        args.job.as_ref().is_none_or(|job| *job == record.job)
+            && (!args.failed || record.outcome != Outcome::Done)
+    });
+    records_output(&found).print(args.output.format())
+}
+
+/// Opens the storage that holds the job history at `place`.
+fn open_history_store(location: &str, args: &RecordsArgs) -> Result<Store, Failure> {
+    let named = args.store.location(Some(location))?;
+    let archive = try_open_archive(&named, &args.store)?;
+    // An agent's state directory also holds job history.
+    let own =
+        || Path::new(&named).join("records").is_dir().then(|| Store::directory(Path::new(&named)));
+    match archive {
+        Some(archive) => Ok(archive.store().clone()),
+        None => own().transpose()?.ok_or_else(|| {
+            Failure::new(
+                Code::NotFound,
+                format!(
+                    "no job history found: {named} is neither an archive nor an agent's state \
+                     directory"
+                ),
+            )
+            .remedy(
+                "specify an archive that an agent writes to, or the agent's configuration \
+                     with --config",
+            )
+        }),
+    }
+}
+
+/// Merges the job runs from the first readable archive with those on this host. Runs from a time
+/// when the archive was unreachable exist only on this host.
+fn configured_records(
+    args: &RecordsArgs,
+    name: Option<&str>,
+    since: Timestamp,
+) -> Result<Vec<Record>, Failure> {
+    let Some(cluster) = context::cluster() else {
+        return Err(Failure::usage(
+            "no archive or configuration was specified to read the job history from",
+        )
+        .remedy("specify an archive, or the agent's configuration with --config"));
+    };
+    let read = |store: &Store| records::since(store, name, since).map_err(Failure::from);
+    let of_archive = |archive: &Archive| match try_open_archive(&archive.place, &args.store)? {
+        Some(archive) => read(archive.store()),
+        None => Err(Failure::new(Code::NotFound, format!("{} is not an archive", archive.place))),
+    };
+    let warned = |found: Result<Vec<Record>, Failure>| {
+        found.inspect_err(|failure| eprintln!("warning: {}", failure.message)).ok()
+    };
+    let archived = cluster.archives.iter().find_map(|archive| warned(of_archive(archive)));
+    let state = context::state_dir().filter(|state| state.is_dir());
+    let own = state.map(|state| Store::directory(&state).map_err(Failure::from));
+    let own = own.and_then(|own| warned(own.and_then(|own| read(&own))));
+    if archived.is_none() && own.is_none() {
+        return Err(Failure::new(
+            Code::NotFound,
+            "cannot read the job history from any archive or from this host",
+        )
+        .remedy(
+            "run the command on the agent's host as the agent's user, or on a host that can \
+                 reach one of the archives",
+        ));
+    }
+    let all = archived.into_iter().chain(own).flatten();
+    let key =
+        |it: &Record| (it.slot, it.job.clone(), it.cluster.clone(), it.attempt, it.agent.clone());
+    let all: BTreeMap<_, _> = all.map(|record| (key(&record), record)).collect();
+    Ok(all.into_values().collect())
+}
+
+/// Truncates `text` to [`MAX_REASON_CHARS`] for the table. `-w json` has the full text.
+fn truncate_reason(text: &str) -> String {
+    match text.char_indices().nth(MAX_REASON_CHARS) {
+        Some((end, _)) => format!("{}…", text.get(..end).unwrap_or_default()),
+        None => text.to_owned(),
+    }
+}
+
+fn records_output(found: &[Record]) -> Output {
+    let failed = found.iter().filter(|record| record.outcome != Outcome::Done).count();
+    let mut out = Output { simple: format!("{}, {failed}", found.len()), ..Output::default() };
+    out.add("runs", "Runs", found.len());
+    out.add("notDone", "Not done", failed);
+    let all: Vec<_> = found.iter().filter_map(|it| serde_json::to_value(it).ok()).collect();
+    out.json.insert("records".to_owned(), Value::Array(all));
+    let row = |record: &Record| {
+        let took = record.ended.duration_since(record.began);
+        let made = match &record.reason {
+            Some(reason) => truncate_reason(reason.lines().next().unwrap_or_default()),
+            None => record.summary().unwrap_or_default(),
+        };
+        vec![
+            record.slot.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+            record.cluster.clone(),
+            record.job.clone(),
+            record.outcome.label().to_owned(),
+            format!("{:.1} s", took.as_secs_f64()),
+            record.bytes().map(text::format_bytes).unwrap_or_default(),
+            record.host.clone(),
+            made,
+        ]
+    };
+    let rows: Vec<_> = found.iter().map(row).collect();
+    let header = ["SCHEDULED", "CLUSTER", "JOB", "RESULT", "DURATION", "SIZE", "HOST", "DETAILS"];
+    out.text = text::table(&header, &rows);
+    let count =
+        format!("{} in total, {} unsuccessful", group_digits(found.len()), group_digits(failed));
+    out.text += &text::key_value_lines(&[("runs", count)]);
+    out
+}

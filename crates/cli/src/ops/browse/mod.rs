@@ -1,0 +1,6 @@
+//! Reads keys and Kubernetes objects from a backup or a running cluster.
+
+pub(crate) mod live;
+pub(crate) mod objects;
+pub(crate) mod open;
+pub(crate) mod render;

@@ -1,0 +1,84 @@
+//! Output formatting for keys, values and changes.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use rekindle_browse::{FieldChange, printable, printable_text};
+use serde_json::{Value, json};
+use std::ffi::OsStr;
+use std::fmt;
+use std::os::unix::ffi::OsStrExt;
+
+/// Maximum number of characters shown of a changed value.
+const MAX_VALUE_CHARS: usize = 200;
+
+/// Returns the raw bytes of a key argument, which need not be UTF-8.
+pub(crate) fn key_bytes(typed: &OsStr) -> &[u8] {
+    typed.as_bytes()
+}
+
+/// Encodes a key or value as in etcdctl's JSON output.
+pub(crate) fn base64(bytes: &[u8]) -> String {
+    STANDARD.encode(bytes)
+}
+
+/// Formats a lease ID in hexadecimal as etcdctl does, or as a dash for no lease.
+pub(crate) fn format_lease(id: i64) -> String {
+    if id == 0 { "-".to_owned() } else { format!("{id:x}") }
+}
+
+/// One row of the streamed key table. The key is the last column, because its width is unknown.
+pub(crate) struct KeyRow<'a> {
+    pub revision: &'a str,
+    pub version: &'a str,
+    pub size: &'a str,
+    pub format_lease: &'a str,
+    pub key: &'a str,
+}
+
+impl KeyRow<'_> {
+    pub(crate) const HEADER: Self = Self {
+        revision: "REVISION",
+        version: "VERSION",
+        size: "SIZE",
+        format_lease: "LEASE",
+        key: "KEY",
+    };
+}
+
+impl fmt::Display for KeyRow<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { revision, version, size, format_lease: lease, key } = self;
+        write!(f, "{revision:>12} {version:>8} {size:>7} {lease:>16}  {key}")
+    }
+}
+
+/// Formats a field change on one line.
+pub(crate) fn format_change(change: &FieldChange) -> String {
+    let path = printable(change.path.as_bytes());
+    let name = if path.is_empty() { path } else { format!("{path}: ") };
+    match (&change.before, &change.after) {
+        (Some(before), Some(after)) => {
+            format!("{name}{} -> {}", format_truncated(before), format_truncated(after))
+        }
+        (Some(before), None) => format!("{name}{} -> (removed)", format_truncated(before)),
+        (None, Some(after)) => format!("{name}(not set) -> {}", format_truncated(after)),
+        (None, None) => name,
+    }
+}
+
+/// Formats a field change as JSON.
+pub(crate) fn change_json(change: &FieldChange) -> Value {
+    json!({"field": change.path, "before": change.before, "after": change.after})
+}
+
+/// Formats a value on one line, truncated if necessary.
+fn format_truncated(value: &Value) -> String {
+    let text = match value {
+        Value::String(text) => printable_text(text.as_bytes()).replace('\n', "\\n"),
+        value => printable_text(value.to_string().as_bytes()),
+    };
+    match text.char_indices().nth(MAX_VALUE_CHARS) {
+        Some((end, _)) => format!("{}... ({} characters)", &text[..end], text.chars().count()),
+        None => text,
+    }
+}

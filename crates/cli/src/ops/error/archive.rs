@@ -1,0 +1,275 @@
+//! Maps archive and storage errors to exit codes and remedies.
+
+use super::Failure;
+use rekindle_archive::format::Generation;
+use rekindle_archive::{Error, KeyUnavailableReason, RekeyError, StoreError, StoreErrorKind};
+use rekindle_protocol::exit::Code;
+
+const UPGRADE_REMEDY: &str = "upgrade rekindle; the archive is not corrupt";
+const OTHER_POINT_REMEDY: &str = "choose another restore point from `rekindle archive list`, or recover the object from a copy \
+     of the archive";
+
+impl From<StoreError> for Failure {
+    fn from(fault: StoreError) -> Self {
+        let failure = Self::new(store_error_code(fault.kind), fault.to_string());
+        match store_error_remedy(fault.kind) {
+            Some(remedy) => failure.remedy(remedy),
+            None => failure,
+        }
+    }
+}
+
+fn store_error_code(kind: StoreErrorKind) -> Code {
+    use StoreErrorKind as K;
+    match kind {
+        K::NotFound | K::NoBucket | K::Unmounted => Code::NotFound,
+        K::TooLarge => Code::BadData,
+        K::InvalidLocation => Code::Usage,
+        K::Throttled | K::Unavailable | K::Unreachable => Code::Transient,
+        _ => Code::Failed,
+    }
+}
+
+fn store_error_remedy(kind: StoreErrorKind) -> Option<&'static str> {
+    use StoreErrorKind as K;
+    Some(match kind {
+        K::NotFound => "check the path",
+        K::NoBucket => {
+            "check the bucket name, --endpoint-url and --region. Rekindle does not create \
+             buckets: create the bucket with your storage provider's tools"
+        }
+        K::Unmounted => {
+            "check that the file system is mounted; nothing was written to the mount point"
+        }
+        K::Exists => "check the existing file or object of that name; it was not overwritten",
+        K::TooLarge => OTHER_POINT_REMEDY,
+        K::Full => "free up storage space; the partially written data was removed",
+        K::Denied => {
+            "grant this user permission to read, write, list and delete in the storage location, \
+             or run as a user who has these permissions"
+        }
+        K::InvalidCredentials => {
+            "check that the credentials are correct for this storage: AWS_ACCESS_KEY_ID and \
+             AWS_SECRET_ACCESS_KEY (S3), GOOGLE_APPLICATION_CREDENTIALS (Google Cloud), or \
+             AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY (Azure)"
+        }
+        K::NoCredentials => {
+            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (S3), GOOGLE_APPLICATION_CREDENTIALS \
+             (Google Cloud), or AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY (Azure). Profiles in \
+             ~/.aws are not read"
+        }
+        K::ExpiredCredentials => {
+            "renew the credentials, session token or shared access signature, and try again"
+        }
+        K::ClockSkew => {
+            "correct this host's clock; signed requests are valid for only a few minutes"
+        }
+        K::WrongRegion => "set the bucket's region with --region or AWS_REGION",
+        K::Certificate => {
+            "specify the CA that signed the storage server's certificate with --store-cacert \
+             FILE. If the certificate has expired or is for another host name, renew it or \
+             correct --endpoint-url"
+        }
+        K::Tls => {
+            "check the scheme of --endpoint-url: use https:// if the storage server uses \
+                   TLS, and http:// if it does not"
+        }
+        K::NotStorageApi => {
+            "check --endpoint-url: the server at that address is not the expected type of object \
+             storage"
+        }
+        K::Unreachable => {
+            "check the host and port in --endpoint-url, the proxy settings, and that the storage \
+             server is running"
+        }
+        K::Throttled => "try again later, or limit the transfer rate with --bandwidth",
+        K::Unavailable => "check the status of the storage service and the network",
+        K::InvalidLocation => {
+            "specify a local path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
+        }
+        _ => return None,
+    })
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        if let Some(refused) = crate::commands::host_files::host_files_failure(&error) {
+            return refused;
+        }
+        let message = error.to_string();
+        match error {
+            Error::Store(fault) => fault.into(),
+            Error::InvalidSnapshot(error) => error.into(),
+            Error::Interrupted => Self::interrupted(),
+            Error::NoArchive { place } => Self::new(Code::NotFound, message).remedy(format!(
+                "check the path, or create the archive with `rekindle archive init {place}`"
+            )),
+            Error::ArchiveExists { .. } | Error::NotEmpty { .. } => Self::refused(message)
+                .remedy("choose a location that is empty or does not exist yet"),
+            Error::UnsupportedVersion { .. } | Error::UnsupportedFeature { .. } => {
+                Self::refused(message).remedy(UPGRADE_REMEDY)
+            }
+            Error::Corrupt { fault, .. } if fault.is_too_new() => {
+                Self::refused(message).remedy(UPGRADE_REMEDY)
+            }
+            Error::Missing { .. } | Error::LogMissing { .. } | Error::LogMismatch { .. } => {
+                Self::new(Code::BadData, message).remedy(OTHER_POINT_REMEDY)
+            }
+            Error::Replaced { .. } => Self::new(Code::Transient, message).remedy(
+                "specify only a time or a revision, so that the replacement backup is selected \
+                 automatically; or select the replacement by name",
+            ),
+            Error::Forked { revision, .. } => {
+                let before = revision.get().saturating_sub(1);
+                Self::new(Code::BadData, message).remedy(format!(
+                    "restore the last revision before the conflict with --to-revision {before}. \
+                     The archive does not show which of the conflicting versions is correct"
+                ))
+            }
+            Error::Json { ref object, .. } if object.ends_with("archive.json") => {
+                Self::new(Code::BadData, message).remedy(
+                    "copy archive.json from a copy of the archive (this file never changes). The \
+                     rest of the archive was not checked",
+                )
+            }
+            Error::Json { ref object, .. } if object.contains("/keys/") => {
+                Self::new(Code::BadData, message).remedy(
+                    "recover the keys from a copy of the archive: `rekindle archive repair \
+                     ARCHIVE --from OTHER`",
+                )
+            }
+            Error::Corrupt { .. } | Error::Json { .. } | Error::Misplaced { .. } => {
+                Self::new(Code::BadData, message).remedy(OTHER_POINT_REMEDY)
+            }
+            error => match of_writing(&error).or_else(|| explain_key_error(&error)) {
+                Some((code, remedy)) => Self::new(code, message).remedy(remedy),
+                None => Self::new(Code::Failed, message),
+            },
+        }
+    }
+}
+
+/// The exit code and remedy for an error that occurs while writing a backup.
+fn of_writing(error: &Error) -> Option<(Code, &'static str)> {
+    Some(match error {
+        Error::Lagging => (
+            Code::Transient,
+            "list all members in --endpoints so that an up-to-date member can be used, and \
+             try again",
+        ),
+        Error::TimeLimitExceeded | Error::Vanished { .. } => {
+            (Code::Transient, "run the command again; it will then write a full base backup")
+        }
+        Error::ClockAhead { .. } => (
+            Code::Refused,
+            "correct the clock that is wrong; otherwise recent restore points may be treated \
+             as old",
+        ),
+        Error::WriterSuperseded { .. } => (
+            Code::Refused,
+            "stop either this process or the other process that writes to the archive; an archive \
+             allows only one writer at a time",
+        ),
+        Error::ClaimMissing { .. } => (
+            Code::NotFound,
+            "check that the archive's file system is mounted, and never delete files from an \
+             archive manually",
+        ),
+        Error::Spool { .. } | Error::Journal { .. } => (
+            Code::Failed,
+            "check the free space and permissions of the staging directory, or choose another \
+             with --spool; each capture process needs its own staging directory",
+        ),
+        _ => return None,
+    })
+}
+
+/// The exit code and remedy for an error about encryption or signing keys.
+fn explain_key_error(error: &Error) -> Option<(Code, &'static str)> {
+    Some(match error {
+        Error::KeyUnavailable { why, generation, .. } => explain_decrypt_error(why, *generation),
+        Error::WrongIdentity { .. } => (
+            Code::Refused,
+            "use --identity with a private key that matches one of the archive's recipients. \
+             `rekindle archive init` printed their public keys, and each identity file contains \
+             its own public key",
+        ),
+        Error::KeyFileMissing { .. } => (
+            Code::BadData,
+            "recover the encrypted keys from a copy of the archive: `rekindle archive repair \
+             ARCHIVE --from OTHER`. Without them, the archive cannot be decrypted",
+        ),
+        Error::KeysChanged { .. } => (
+            Code::Transient,
+            "run the command again with --fingerprint set to the fingerprint of the new keys",
+        ),
+        Error::InvalidKeyFile { .. } => (
+            Code::BadData,
+            "recover the key object from a copy of the archive with `rekindle archive repair \
+             ARCHIVE --from OTHER`, or use another recipient's private key",
+        ),
+        Error::KeyMismatch { .. } | Error::Unendorsed { .. } => (
+            Code::Refused,
+            "check who has write access to the storage, and compare the fingerprint with the one \
+             printed by `rekindle archive init` or `rekindle archive rekey`. Then recover \
+             archive.json and keys/ from a copy of the archive",
+        ),
+        Error::NotEncrypted { .. } | Error::Unsigned { .. } | Error::WrongSignature { .. } => (
+            Code::BadData,
+            "investigate who wrote this object, and choose another restore point from `rekindle \
+             archive list`",
+        ),
+        Error::NoSigningKey { .. } => {
+            (Code::Usage, "specify the signing key file with --signing-key or REKINDLE_SIGNING_KEY")
+        }
+        Error::UntrustedSigningKey { .. } => (
+            Code::Refused,
+            "use another signing key, or authorize this key with `rekindle archive rekey \
+             --add-signer`",
+        ),
+        Error::NoRecipients => (
+            Code::Usage,
+            "specify the public keys to encrypt to with --recipient, or create a key pair with \
+             --generate-keys",
+        ),
+        Error::Rekey(RekeyError::Unencrypted) => {
+            (Code::Refused, "create a new, encrypted archive with --recipient or --generate-keys")
+        }
+        Error::Rekey(RekeyError::ConcurrentChange) => {
+            (Code::Transient, "review the plan again with `rekindle archive rekey --dry-run`")
+        }
+        Error::Rekey(_) => (Code::Usage, "see `rekindle archive rekey --help`"),
+        _ => return None,
+    })
+}
+
+fn explain_decrypt_error(
+    why: &KeyUnavailableReason,
+    generation: Generation,
+) -> (Code, &'static str) {
+    match why {
+        KeyUnavailableReason::NoIdentity => (
+            Code::Usage,
+            "specify a private key file for this archive with --identity or REKINDLE_IDENTITY",
+        ),
+        KeyUnavailableReason::OtherRecipients { open }
+            if open.iter().all(|it| *it > generation) =>
+        {
+            (
+                Code::Refused,
+                "use a private key that was a recipient when this backup was written; the given key \
+             was added later and cannot decrypt older backups",
+            )
+        }
+        KeyUnavailableReason::OtherRecipients { .. } => (
+            Code::Refused,
+            "use the private key of a current recipient, or choose an older restore point; the \
+             given key was removed before this backup was written",
+        ),
+        _ => (
+            Code::BadData,
+            "recover the archive's keys/ directory from a copy: `rekindle archive repair ARCHIVE \
+             --from OTHER`",
+        ),
+    }
+}

@@ -1,0 +1,21 @@
+//! Backup and restore workflows.
+
+pub(crate) mod access;
+pub(crate) mod browse;
+pub(crate) mod calls;
+pub(crate) mod capture;
+pub(crate) mod context;
+pub mod defragment;
+pub(crate) mod drill;
+pub(crate) mod error;
+pub mod host_files;
+pub(crate) mod import;
+pub(crate) mod init;
+pub(crate) mod preflight;
+pub(crate) mod put_back;
+pub(crate) mod restore;
+pub(crate) mod save;
+pub(crate) mod snapshots;
+pub(crate) mod source;
+pub(crate) mod text;
+pub(crate) mod time;

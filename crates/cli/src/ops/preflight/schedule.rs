@@ -1,0 +1,53 @@
+//! Describes a cluster's schedule and effective retention.
+
+use super::format_columns;
+use crate::commands::agent::pause_reason;
+use crate::ops::drill::find_etcd;
+use crate::ops::error::Failure;
+use jiff::Timestamp;
+use rekindle_agent::jobs::{Job, jobs_of};
+use rekindle_config::{Cluster, Config};
+
+pub(super) fn describe(config: &Config, cluster: &Cluster) -> Result<String, Failure> {
+    let mut text = "\n  Schedule\n".to_owned();
+    if let Some((why, remedy)) = pause_reason(config, cluster) {
+        text += &format!("    paused: {why}; to resume: {remedy}\n");
+    }
+    let continuous = cluster.has_capture().then(|| {
+        let archives: Vec<_> = cluster.archives.iter().map(|it| it.place.as_str()).collect();
+        let when = format!("every {} to {}", cluster.capture.flush_interval, archives.join(", "));
+        ("    continuous backup".to_owned(), when)
+    });
+    let jobs = jobs_of(cluster).map_err(Failure::usage)?;
+    let jobs = jobs.iter().map(|job| (format!("    {}", label(job)), describe_job(cluster, job)));
+    text += &format_columns(continuous.into_iter().chain(jobs));
+    text += "\n  Retention\n";
+    let retention = cluster.retention().into_iter();
+    Ok(text + &format_columns(retention.map(|it| (format!("    {}", it.subject), it.summary))))
+}
+
+/// The job's name. The jobs `base` and `base-ARCHIVE` are labelled with what they do.
+fn label(job: &Job) -> &str {
+    if job.name == "base" || job.name.starts_with("base-") { "base backup" } else { &job.name }
+}
+
+fn describe_job(cluster: &Cluster, job: &Job) -> String {
+    let mut text = match job.schedule.next(Timestamp::now()) {
+        Some(next) => format!("{}, next run {}", job.schedule, next.strftime("%Y-%m-%dT%H:%M:%SZ")),
+        None => format!("{}, no further runs", job.schedule),
+    };
+    if !job.location.is_empty() {
+        text += &format!(", {}", job.location);
+    }
+    text + &drill_note(cluster, &job.name).unwrap_or_default()
+}
+
+/// Names the etcd that a drill starts. Returns `None` for other jobs.
+fn drill_note(cluster: &Cluster, job: &str) -> Option<String> {
+    let name = job.strip_prefix("drill-")?;
+    let drill = cluster.archives.iter().find(|it| it.name == name)?.drill.as_ref()?;
+    Some(match find_etcd(drill.etcd.as_deref(), !drill.probes.is_empty()).ok()? {
+        Some(etcd) => format!("\nstarts {} on the restored data", etcd.display()),
+        None => "\nchecks the restored data without starting etcd, which is not in PATH".to_owned(),
+    })
+}

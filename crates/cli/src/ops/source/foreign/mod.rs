@@ -1,0 +1,4 @@
+//! Opens other tools' backups as a source.
+
+pub(crate) mod ingest;
+pub(crate) mod objects;

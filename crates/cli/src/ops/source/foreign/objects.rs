@@ -1,0 +1,213 @@
+//! Finds, downloads, decompresses and decrypts other tools' backups.
+
+use crate::args::StoreArgs;
+use crate::ops::access::key_files::load_identities;
+use crate::ops::access::spool::Spool;
+use crate::ops::error::Failure;
+use crate::ops::restore::free_space;
+use crate::ops::snapshots::configured_identities;
+use crate::ops::source::SourceOptions;
+use crate::ops::source::download::unnamed_file;
+use crate::ops::text;
+use rekindle_archive::{Location, ObjectReader, Store, decrypt_stream};
+use rekindle_bolt::ReadAt;
+use rekindle_datadir::FileSource;
+use rekindle_import::{DeltaChange, DeltaReader, SnapshotName};
+use rekindle_protocol::exit::Code;
+use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::path::Path;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+
+/// Number of changes per batch sent by the reader thread. At most `MAX_QUEUED_BATCHES` batches are queued.
+const BATCH_SIZE: usize = 256;
+const MAX_QUEUED_BATCHES: usize = 8;
+/// Bytes that must stay free on the spool's file system.
+const SPACE_MARGIN: u64 = 64 << 20;
+
+/// A location that contains etcdbrctl backups, with their parsed names.
+#[derive(Debug)]
+pub(crate) struct BrctlBackups {
+    pub store: Store,
+    pub names: Vec<SnapshotName>,
+}
+
+impl BrctlBackups {
+    /// Lists the etcdbrctl backups at `place`; `None` if there are none.
+    pub(crate) fn find(location: &Location, store: &StoreArgs) -> Result<Option<Self>, Failure> {
+        let may_be_one = match location {
+            Location::Directory(path) => looks_like_brctl_directory(path),
+            // A name with a file extension is a single snapshot.
+            Location::Bucket { prefix, .. } => {
+                !prefix.rsplit('/').next().is_some_and(|it| it.contains('.'))
+            }
+        };
+        if !may_be_one {
+            return Ok(None);
+        }
+        let store = store.clone().read_only().open(location)?;
+        let listed = store.list("")?;
+        let names: Vec<_> = listed.iter().filter_map(|it| SnapshotName::parse(&it.name)).collect();
+        Ok((!names.is_empty()).then_some(Self { store, names }))
+    }
+}
+
+/// Checks whether the top level of `path` looks like etcdbrctl's, so that a mistyped path does not
+/// cause a recursive listing of a whole disk.
+fn looks_like_brctl_directory(path: &Path) -> bool {
+    let entries = std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok);
+    entries.filter_map(|entry| entry.file_name().into_string().ok()).any(|name| {
+        let is_folder = name == "v1" || name == "v2" || name.starts_with("Backup-");
+        is_folder || SnapshotName::parse(&name).is_some()
+    })
+}
+
+/// Adapts an object's downloaded chunks to [`Read`].
+struct ChunkReader {
+    reader: ObjectReader,
+    chunk: io::Cursor<Vec<u8>>,
+}
+
+impl Read for ChunkReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.fill_buf()?.is_empty() {
+            match self.reader.next() {
+                Some(piece) => {
+                    self.chunk = io::Cursor::new(piece.map_err(io::Error::other)?.into());
+                }
+                None => return Ok(0),
+            }
+        }
+        self.chunk.read(buffer)
+    }
+}
+
+fn open_object(store: &Store, object: &SnapshotName) -> Result<Box<dyn Read + Send>, Failure> {
+    let reader = store.reader(&object.name)?;
+    let pieces = BufReader::new(ChunkReader { reader, chunk: io::Cursor::default() });
+    object
+        .codec
+        .decompress(pieces)
+        .map_err(|error| bad_object_error(store, object, &error.to_string()))
+}
+
+fn bad_object_error(store: &Store, object: &SnapshotName, fault: &str) -> Failure {
+    let message = format!("{}: {fault}", store.full_name(&object.name));
+    Failure::new(Code::BadData, message)
+        .remedy("set --to-revision to a revision before this snapshot")
+}
+
+/// Downloads and decompresses a full snapshot into an unnamed spool file, which disappears when it
+/// is closed.
+pub(crate) fn fetch_full_snapshot(
+    store: &Store,
+    object: &SnapshotName,
+    spool: &Spool,
+) -> Result<FileSource, Failure> {
+    let mut file = unnamed_file(spool)?;
+    let max_bytes = available_space(spool)?;
+    let mut input = open_object(store, object)?.take(max_bytes.saturating_add(1));
+    let copied = io::copy(&mut input, &mut file);
+    let copied = copied.map_err(|error| bad_object_error(store, object, &error.to_string()))?;
+    if copied > max_bytes {
+        return Err(too_large_error(&store.full_name(&object.name), max_bytes));
+    }
+    FileSource::of(file).map_err(|error| Failure::io("opening", &spool.file, &error))
+}
+
+pub(crate) fn available_space(spool: &Spool) -> Result<u64, Failure> {
+    Ok(free_space(spool.directory())?.saturating_sub(SPACE_MARGIN))
+}
+
+pub(crate) fn too_large_error(name: &str, max_bytes: u64) -> Failure {
+    let message = format!(
+        "not enough free space in the staging directory: {name} needs more than the available {} \
+         when decompressed",
+        text::format_bytes(max_bytes)
+    );
+    Failure::refused(message)
+        .remedy("use --spool to choose a staging directory with more free space")
+}
+
+/// The magic bytes at the start of an age-encrypted file.
+const AGE_MAGIC: &[u8; 21] = b"age-encryption.org/v1";
+
+/// Decrypts an age-encrypted file, such as talos-backup writes, into the spool. Returns `None` if
+/// the file is not encrypted.
+pub(crate) fn decrypt_to_spool(
+    sealed: &FileSource,
+    path: &Path,
+    access: &SourceOptions<'_>,
+) -> Result<Option<FileSource>, Failure> {
+    let mut head = [0; AGE_MAGIC.len()];
+    if sealed.read_exact_at(&mut head, 0).is_err() || head != *AGE_MAGIC {
+        return Ok(None);
+    }
+    let name = path.display().to_string();
+    if access.keys.fingerprint.is_some() {
+        let message = format!("--fingerprint requires an archive, but {name} is not an archive");
+        return Err(Failure::usage(message).remedy("remove --fingerprint"));
+    }
+    let identities = load_identities(&name, access.keys, configured_identities())?;
+    let failed = |fault: &str| {
+        Failure::new(Code::BadData, format!("{name}: {fault}")).remedy(
+            "set --identity to the private key that this snapshot was encrypted for, or use \
+             another copy of the snapshot",
+        )
+    };
+    let mut input = sealed.file();
+    input.rewind().map_err(|error| Failure::io("reading", path, &error))?;
+    let opened = decrypt_stream(&identities, BufReader::new(input)).map_err(failed)?;
+    let spool = Spool::new(access.spool, &format!("unseal-{}.db", std::process::id()))?;
+    spool.check_space(sealed.size())?;
+    let mut file = unnamed_file(&spool)?;
+    io::copy(&mut BufReader::new(opened), &mut file).map_err(|error| match error.kind() {
+        io::ErrorKind::StorageFull => Failure::io("writing to", spool.directory(), &error),
+        _ => failed(&error.to_string()),
+    })?;
+    let file = FileSource::of(file);
+    file.map(Some).map_err(|error| Failure::io("opening", &spool.file, &error))
+}
+
+/// Reads delta snapshots on a separate thread and sends their changes in batches. An empty batch
+/// marks the end of each delta snapshot.
+pub(crate) fn stream_changes(
+    store: &Store,
+    objects: &[SnapshotName],
+) -> Receiver<Result<Vec<DeltaChange>, Failure>> {
+    let (to, changes) = sync_channel(MAX_QUEUED_BATCHES);
+    let (store, objects) = (store.clone(), objects.to_vec());
+    std::thread::spawn(move || {
+        for object in &objects {
+            if let Err(failure) = read_delta(&store, object, &to) {
+                // A send error only means that the receiver has stopped.
+                let _ = to.send(Err(failure));
+                return;
+            }
+        }
+    });
+    changes
+}
+
+fn read_delta(
+    store: &Store,
+    object: &SnapshotName,
+    to: &SyncSender<Result<Vec<DeltaChange>, Failure>>,
+) -> Result<(), Failure> {
+    let mut changes = DeltaReader::new(open_object(store, object)?);
+    let mut batch = Vec::with_capacity(BATCH_SIZE);
+    loop {
+        let change =
+            changes.next_change().map_err(|it| bad_object_error(store, object, &it.to_string()))?;
+        let is_end = change.is_none();
+        batch.extend(change);
+        let is_full = is_end && !batch.is_empty() || batch.len() == BATCH_SIZE;
+        if is_full && to.send(Ok(std::mem::take(&mut batch))).is_err() {
+            return Ok(());
+        }
+        if is_end {
+            // A send error only means that the receiver has stopped.
+            let _ = to.send(Ok(batch));
+            return Ok(());
+        }
+    }
+}

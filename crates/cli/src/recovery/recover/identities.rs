@@ -1,0 +1,57 @@
+//! Only the cluster that the hosts have started counts as recovered, whatever else answers at the endpoints.
+
+use super::Recovery;
+use crate::recovery::member::MemberIdentity;
+use rekindle_recovery::health::{EndpointProbe, ObservedCluster};
+use std::sync::PoisonError;
+
+impl Recovery<'_> {
+    pub(super) fn record_started(&self, member: Option<MemberIdentity>) {
+        self.started.lock().unwrap_or_else(PoisonError::into_inner).extend(member);
+    }
+
+    /// Removes the answers of other clusters. Also returns a description of one, for an error message.
+    pub(super) fn filter_started_cluster(
+        &self,
+        observed: ObservedCluster,
+    ) -> (ObservedCluster, Option<String>) {
+        let started = self.started.lock().unwrap_or_else(PoisonError::into_inner);
+        match started.first() {
+            Some(member) => filter_cluster(member.cluster, observed),
+            None => (observed, None),
+        }
+    }
+}
+
+fn filter_cluster(
+    cluster: u64,
+    mut observed: ObservedCluster,
+) -> (ObservedCluster, Option<String>) {
+    if let Some(other) = observed.cluster.filter(|listed| *listed != cluster) {
+        let why = format!(
+            "the endpoints belong to cluster {other:x} instead of the expected cluster {cluster:x}"
+        );
+        return (
+            ObservedCluster { list_error: Some(why.clone()), ..ObservedCluster::default() },
+            Some(why),
+        );
+    }
+    let mut foreign = None;
+    for seen in observed.members.iter_mut().flat_map(|member| &mut member.probes) {
+        let answered = seen.status.as_ref().ok().map(|status| status.header.cluster_id);
+        if let Some(other) = answered.filter(|answered| *answered != cluster) {
+            let why = format!(
+                "{} belongs to cluster {other:x} instead of the expected cluster {cluster:x}",
+                seen.endpoint
+            );
+            *seen =
+                EndpointProbe { status: Err(why.clone()), read: Err(why.clone()), ..seen.clone() };
+            foreign = Some(why);
+        }
+    }
+    if observed.cluster.is_some() {
+        // An endpoint that is none of the listed members has no peer URL.
+        observed.members.retain(|member| !member.peer_urls.is_empty());
+    }
+    (observed, foreign)
+}

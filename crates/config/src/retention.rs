@@ -1,0 +1,125 @@
+//! Describes the effective retention of a configuration. Explicit rules replace all default rules,
+//! which is easy to overlook.
+
+use crate::units::is_dated;
+use crate::{Archive, Cluster, Keep, Period, Snapshots};
+use std::time::Duration;
+
+/// The effective retention of one archive or snapshot job.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EffectiveRetention {
+    /// The archive or job, such as `archive main`.
+    pub subject: String,
+    /// Description of the backups that are kept.
+    pub summary: String,
+    /// Set if the rules drop or shorten the window for point-in-time recovery.
+    pub warning: Option<String>,
+}
+
+impl Cluster {
+    /// The effective retention of each archive and snapshot job.
+    #[must_use]
+    pub fn retention(&self) -> Vec<EffectiveRetention> {
+        let archives = self.archives.iter().map(|archive| self.archive_retention(archive));
+        archives.chain(self.snapshots.iter().map(snapshot_retention)).collect()
+    }
+
+    fn archive_retention(&self, archive: &Archive) -> EffectiveRetention {
+        let subject = format!("archive {}", archive.name);
+        let Some(keep) = archive.prune.as_ref().map(|prune| &prune.keep) else {
+            let summary =
+                "all backups are kept, because this agent does not prune the archive".to_owned();
+            return EffectiveRetention { subject, summary, warning: None };
+        };
+        let log = keep.log.filter(|log| !log.0.is_zero());
+        let window = log.map_or("none".to_owned(), |log| log.to_string());
+        let summary =
+            format!("point-in-time recovery window: {window}; base backups: {}", describe(keep));
+        let warning = match log {
+            // Another host may capture into the archive that this one only prunes.
+            None if keep.log.is_none() || self.has_capture() => Some(
+                "the retention rules keep no change log, so each prune deletes the restore points \
+                 between base backups. Add \"pitrWindow: 7d\" to the rules to allow point-in-time \
+                 recovery for the last 7 days (the default)"
+                    .to_owned(),
+            ),
+            None => None,
+            Some(log) => limit_warning(keep, log),
+        };
+        EffectiveRetention { subject, summary, warning }
+    }
+}
+
+/// Warns if `maxAge` or `maxBackups` can delete the base backups that the kept change log starts
+/// from.
+fn limit_warning(keep: &Keep, log: Period) -> Option<String> {
+    let limit = match (keep.max_age_seconds(), keep.max_backups) {
+        (Some(age), _) if age < log.0.as_secs() && keep.ttl.is_some() => "ttl",
+        (Some(age), _) if age < log.0.as_secs() => "maxAge",
+        (_, Some(_)) => "maxBackups",
+        _ => return None,
+    };
+    Some(format!(
+        "the retention rule {limit} takes precedence over pitrWindow, so the window for \
+         point-in-time recovery may be shorter than {log}"
+    ))
+}
+
+fn snapshot_retention(job: &Snapshots) -> EffectiveRetention {
+    let summary = match job.to.iter().any(|to| is_dated(to)) {
+        true => describe(&job.keep),
+        false => "only the newest snapshot, because each run overwrites the file".to_owned(),
+    };
+    EffectiveRetention { subject: format!("snapshots {}", job.name), summary, warning: None }
+}
+
+/// Describes all rules except `pitrWindow`.
+fn describe(keep: &Keep) -> String {
+    let counts = [
+        (keep.last, "newest"),
+        (keep.hourly, "hourly"),
+        (keep.daily, "daily"),
+        (keep.weekly, "weekly"),
+        (keep.monthly, "monthly"),
+    ];
+    let counts = counts.iter().filter(|(count, _)| *count > 0);
+    let mut parts: Vec<_> =
+        keep.within.iter().map(|age| format!("all from the last {age}")).collect();
+    parts.extend(counts.map(|(count, unit)| format!("{count} {unit}")));
+    let max_age = keep.max_age_seconds();
+    if parts.is_empty() && (keep.log.is_some() || max_age.is_none() && keep.max_backups.is_none()) {
+        let rest = if keep.log.is_some() { "only those that the change log needs" } else { "all" };
+        parts.push(rest.to_owned());
+    }
+    parts
+        .extend(max_age.map(|ttl| format!("none older than {}", Period(Duration::from_secs(ttl)))));
+    parts.extend(keep.max_backups.map(|count| format!("at most {count}")));
+    parts.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::Config;
+
+    #[test]
+    fn rules_that_cut_the_log_window_are_warned_about() {
+        let rows = [
+            ("", false),
+            (", prune: {}", false),
+            (", prune: {keep: {log: 3d, daily: 7}}", false),
+            (", prune: {keep: {log: 1d, ttl: 864000}}", false),
+            (", prune: {keep: {daily: 7}}", true),
+            (", prune: {keep: {ttl: 864000}}", true),
+            (", prune: {keep: {log: 0s, daily: 7}}", true),
+            (", prune: {keep: {log: 7d, ttl: 3600}}", true),
+            (", prune: {keep: {log: 7d, maxBackups: 3}}", true),
+        ];
+        for (prune, warns) in rows {
+            let yaml = format!(
+                "clusters:\n- {{name: a, endpoints: ['h:1'], archives: [{{place: /a{prune}}}]}}\n"
+            );
+            let retention = Config::parse(&yaml).unwrap().clusters[0].retention();
+            assert_eq!(retention[0].warning.is_some(), warns, "{prune}");
+        }
+    }
+}

@@ -1,0 +1,272 @@
+//! Parsers for durations, sizes, date patterns and secrets.
+
+use jiff::tz::TimeZone;
+use jiff::{Span, SpanRelativeTo, Timestamp};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::de::{Deserialize, Deserializer, Error as _};
+use std::borrow::Cow;
+use std::fmt;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+/// Parses a duration in Go's syntax (`500ms`, `5s`, `1m30s`), with 24-hour days and weeks added
+/// (`7d`). `0` needs no unit.
+///
+/// # Errors
+/// The text is not a non-negative duration. The message shows valid examples.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let wrong =
+        || format!("invalid duration \"{text}\": expected a value such as 500ms, 5s, 1m30s or 7d");
+    if text == "0" {
+        return Ok(Duration::ZERO);
+    }
+    let span: Span = text.parse().map_err(|_| wrong())?;
+    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| wrong())?;
+    Duration::try_from(duration).map_err(|_| wrong())
+}
+
+/// Expands the date patterns (`%Y`, `%m`, …) in a name, in UTC.
+///
+/// # Errors
+/// A pattern is invalid.
+pub fn fill_pattern(name: &str, now: Timestamp) -> Result<String, String> {
+    let now = now.to_zoned(TimeZone::UTC);
+    jiff::fmt::strtime::format(name, &now).map_err(|error| error.to_string())
+}
+
+/// The inverse of [`fill_pattern`]: returns the time for which `pattern` expands to exactly `name`.
+#[must_use]
+pub fn parse_date_from_name(pattern: &str, name: &str) -> Option<Timestamp> {
+    let parsed = jiff::fmt::strtime::parse(pattern, name).ok()?;
+    let of_day = || parsed.to_date().ok().map(|day| day.at(0, 0, 0, 0));
+    let at = parsed.to_timestamp().ok().or_else(|| {
+        let at = parsed.to_datetime().ok().or_else(of_day)?;
+        Some(at.to_zoned(TimeZone::UTC).ok()?.timestamp())
+    })?;
+    (fill_pattern(pattern, at).ok()? == name).then_some(at)
+}
+
+/// Parses a positive size in bytes, such as `50MiB`.
+///
+/// # Errors
+/// The text is not a valid size. The message shows valid examples.
+pub fn parse_bytes(text: &str) -> Result<NonZeroU64, String> {
+    const UNITS: &[(&str, u64)] = &[
+        ("KiB", 1 << 10),
+        ("MiB", 1 << 20),
+        ("GiB", 1 << 30),
+        ("KB", 1_000),
+        ("MB", 1_000_000),
+        ("GB", 1_000_000_000),
+        ("B", 1),
+    ];
+    let unit = UNITS.iter().find_map(|(unit, bytes)| Some((text.strip_suffix(unit)?, *bytes)));
+    let (number, unit) = unit.unwrap_or((text, 1));
+    let bytes = number.trim().parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
+    bytes.and_then(NonZeroU64::new).ok_or_else(|| {
+        "invalid size: expected a positive number of bytes, such as 1048576, 512KiB or 50MiB"
+            .to_owned()
+    })
+}
+
+/// A duration, such as `5s` or `7d`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Period(pub Duration);
+
+impl fmt::Display for Period {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const UNITS: [(u128, &str); 4] =
+            [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s")];
+        let ms = self.0.as_millis();
+        let whole = UNITS.iter().find(|(unit, _)| ms > 0 && ms.is_multiple_of(*unit));
+        match whole {
+            Some((unit, name)) => write!(f, "{}{name}", ms / unit),
+            None if ms == 0 => f.write_str("0s"),
+            None => write!(f, "{ms}ms"),
+        }
+    }
+}
+
+/// A number of bytes, such as `50MiB`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bytes(pub NonZeroU64);
+
+impl fmt::Display for Bytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const UNITS: [(u64, &str); 3] = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+        let bytes = self.0.get();
+        match UNITS.iter().find(|(unit, _)| bytes.is_multiple_of(*unit)) {
+            Some((unit, name)) => write!(f, "{}{name}", bytes / unit),
+            None => write!(f, "{bytes}"),
+        }
+    }
+}
+
+/// Implements serialization and a JSON schema for a newtype that is written as a string.
+macro_rules! as_text {
+    ($name:ident, $parse:expr, $format:literal) => {
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let text = String::deserialize(deserializer)?;
+                $parse(&text).map(Self).map_err(D::Error::custom)
+            }
+        }
+
+        impl serde::Serialize for $name {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.collect_str(self)
+            }
+        }
+
+        impl JsonSchema for $name {
+            fn inline_schema() -> bool {
+                true
+            }
+
+            fn schema_name() -> Cow<'static, str> {
+                stringify!($name).into()
+            }
+
+            fn json_schema(_: &mut SchemaGenerator) -> Schema {
+                json_schema!({ "type": "string", "format": $format })
+            }
+        }
+    };
+}
+
+as_text!(Period, parse_duration, "time");
+as_text!(Bytes, parse_bytes, "bytes");
+
+/// A value that is never printed. It is written literally, as `${NAME}` for an environment
+/// variable, or as `file:PATH` for the first line of a file.
+#[derive(Clone, PartialEq, Eq, serde::Deserialize)]
+#[serde(transparent)]
+pub struct Secret(String);
+
+impl Secret {
+    /// The value, if the configuration contains it literally.
+    #[must_use]
+    pub(super) fn literal(&self) -> Option<&str> {
+        let is_elsewhere = self.0.starts_with("file:") || self.0.starts_with("${");
+        (!is_elsewhere).then_some(&*self.0)
+    }
+
+    /// Resolves the value. `env` looks up environment variables. A byte order mark in a file is
+    /// ignored.
+    ///
+    /// # Errors
+    /// The variable is not set, or the file is unreadable or empty. The message never contains the
+    /// secret.
+    pub fn reveal(&self, env: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
+        if let Some(name) = self.0.strip_prefix("${").and_then(|rest| rest.strip_suffix('}')) {
+            return env(name).ok_or_else(|| format!("environment variable {name} is not set"));
+        }
+        let Some(path) = self.0.strip_prefix("file:") else { return Ok(self.0.clone()) };
+        let text =
+            std::fs::read_to_string(path).map_err(|error| format!("reading {path}: {error}"))?;
+        match text.trim_start_matches('\u{feff}').lines().next() {
+            Some(line) if !line.is_empty() => Ok(line.to_owned()),
+            _ => Err(format!("secret file {path} is empty: write the value on its first line")),
+        }
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(…)")
+    }
+}
+
+impl JsonSchema for Secret {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "Secret".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "type": "string", "format": "secret" })
+    }
+}
+
+/// Whether a destination contains a date pattern such as `%Y`.
+#[must_use]
+pub fn is_dated(place: &str) -> bool {
+    place.replace("%%", "").contains('%')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_go_durations() {
+        let parsed = |text| parse_duration(text).ok();
+        assert_eq!(parsed("5s"), Some(Duration::from_secs(5)));
+        assert_eq!(parsed("500ms"), Some(Duration::from_millis(500)));
+        assert_eq!(parsed("1m30s"), Some(Duration::from_secs(90)));
+        assert_eq!(parsed("7d"), Some(Duration::from_secs(7 * 86_400)));
+        // Help texts show a bare 0, so it must be accepted.
+        assert_eq!(parsed("0"), Some(Duration::ZERO));
+        assert_eq!(parsed("1w 2h"), Some(Duration::from_secs(7 * 86_400 + 7200)));
+        for bad in ["", "5", "-5s", "five", "1mo", "1y"] {
+            assert_eq!(parsed(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn durations_display_as_written() {
+        for text in ["5s", "90s", "7d", "36h", "250ms", "0s", "1m"] {
+            assert_eq!(Period(parse_duration(text).unwrap()).to_string(), text);
+        }
+    }
+
+    #[test]
+    fn fills_and_parses_date_patterns() {
+        let now: Timestamp = "2026-11-20T09:05:03Z".parse().unwrap();
+        let filled = |name| fill_pattern(name, now);
+        assert_eq!(filled("snap.db").as_deref(), Ok("snap.db"));
+        assert_eq!(filled("b/%Y-%m-%d/%H%M%S.db").as_deref(), Ok("b/2026-11-20/090503.db"));
+        assert_eq!(filled("100%%.db").as_deref(), Ok("100%.db"));
+        assert!(filled("%!").is_err());
+    }
+
+    #[test]
+    fn parses_sizes_with_units() {
+        let parsed = |text| parse_bytes(text).ok().map(NonZeroU64::get);
+        assert_eq!(parsed("1000"), Some(1000));
+        assert_eq!(parsed("50MiB"), Some(50 << 20));
+        assert_eq!(parsed("5 KB"), Some(5000));
+        for bad in ["", "0", "MiB", "-1", "1.5MiB", "99999999999GiB"] {
+            assert_eq!(parsed(bad), None, "{bad}");
+        }
+        assert_eq!(Bytes(parse_bytes("2048MiB").unwrap()).to_string(), "2GiB");
+        assert_eq!(Bytes(parse_bytes("1000").unwrap()).to_string(), "1000");
+    }
+
+    #[test]
+    fn secrets_resolve_and_are_redacted() {
+        let env = |name: &str| (name == "TOKEN").then(|| "canary".to_owned());
+        let secret = |text: &str| Secret(text.to_owned());
+        assert_eq!(secret("${TOKEN}").reveal(&env).as_deref(), Ok("canary"));
+        assert_eq!(secret("$x").reveal(&env).as_deref(), Ok("$x"));
+        let missing = secret("${OTHER}").reveal(&env).unwrap_err();
+        assert_eq!(missing, "environment variable OTHER is not set");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("token");
+        std::fs::write(&path, "canary\n").unwrap();
+        let file = secret(&format!("file:{}", path.display()));
+        assert_eq!(file.reveal(&env).as_deref(), Ok("canary"));
+        std::fs::write(&path, "\u{feff}canary\r\n").unwrap();
+        assert_eq!(file.reveal(&env).as_deref(), Ok("canary"));
+        for empty in ["", "\n", "\u{feff}"] {
+            std::fs::write(&path, empty).unwrap();
+            assert!(file.reveal(&env).unwrap_err().contains("is empty"));
+        }
+        std::fs::remove_file(&path).unwrap();
+        assert!(file.reveal(&env).unwrap_err().contains("No such file"));
+        assert_eq!(format!("{:?}", secret("canary")), "Secret(…)");
+    }
+}

@@ -1,0 +1,309 @@
+//! Values that are encrypted at rest, and the keys of an EncryptionConfiguration that open them.
+//!
+//! The keys are never shown, not even by `{:?}`.
+
+use crate::Fault;
+use crate::decode::{CBOR, PROTOBUF};
+use aes::{Aes128, Aes192, Aes256};
+use aes_gcm::AesGcm;
+use aes_gcm::aead::consts::U12;
+use aes_gcm::aead::{Aead, KeyInit, Payload};
+use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
+use base64::{Engine, alphabet};
+use cbc::Decryptor;
+use cbc::cipher::block_padding::Pkcs7;
+use cbc::cipher::{BlockDecryptMut, KeyIvInit};
+use crypto_secretbox::XSalsa20Poly1305;
+use serde_json::Value;
+use std::fmt;
+
+/// As an API server reads keys: whatever the last bits are.
+const LENIENT: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
+);
+
+/// What every encrypted value begins with; `PROVIDER:VERSION:KEY:` follows.
+const MARK: &[u8] = b"k8s:enc:";
+
+const PROVIDERS: &[(&str, Provider)] = &[
+    ("aescbc", Provider::AesCbc),
+    ("aesgcm", Provider::AesGcm),
+    ("secretbox", Provider::SecretBox),
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Provider {
+    AesCbc,
+    AesGcm,
+    SecretBox,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct Key {
+    provider: Provider,
+    /// All that a value begins with which this key opens.
+    prefix: Vec<u8>,
+    secret: Vec<u8>,
+}
+
+/// The keys with which an API server encrypts what it keeps.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Keys {
+    all: Vec<Key>,
+}
+
+impl fmt::Debug for Keys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Keys({})", self.all.len())
+    }
+}
+
+/// Why a file is no EncryptionConfiguration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum KeysFault {
+    /// It is of another kind.
+    #[error("the file's kind is not EncryptionConfiguration")]
+    Kind,
+    /// A key without a name, or whose secret is no base64 of 16, 24 or 32 bytes (32 for secretbox).
+    #[error(
+        "invalid {provider} key: the name is missing, or the secret is not a base64-encoded key \
+         of a valid length"
+    )]
+    Key {
+        /// `aescbc`, `aesgcm` or `secretbox`.
+        provider: &'static str,
+    },
+}
+
+impl Keys {
+    /// Takes the keys out of an EncryptionConfiguration, the file of an API server's
+    /// `--encryption-provider-config`. KMS has its keys elsewhere.
+    ///
+    /// # Errors
+    /// When it is none, or has a key in it that is none.
+    pub fn of_configuration(configuration: &Value) -> Result<Self, KeysFault> {
+        if configuration.get("kind").and_then(Value::as_str) != Some("EncryptionConfiguration") {
+            return Err(KeysFault::Kind);
+        }
+        let list = |value: &Value, name| {
+            value.get(name).and_then(Value::as_array).cloned().unwrap_or_default()
+        };
+        let mut all = Vec::new();
+        for entry in
+            list(configuration, "resources").iter().flat_map(|rule| list(rule, "providers"))
+        {
+            for &(name, provider) in PROVIDERS {
+                let keys =
+                    entry.get(name).map(|settings| list(settings, "keys")).unwrap_or_default();
+                for key in keys {
+                    all.push(
+                        Key::of(name, provider, &key).ok_or(KeysFault::Key { provider: name })?,
+                    );
+                }
+            }
+        }
+        Ok(Self { all })
+    }
+
+    /// The value as it was before it was encrypted; none where it isn't.
+    pub(crate) fn open(&self, key: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+        let Some(rest) = value.strip_prefix(MARK) else { return Ok(None) };
+        let mut fitting =
+            self.all.iter().filter(|known| value.starts_with(&known.prefix)).peekable();
+        let is_known = fitting.peek().is_some();
+        // Rules for several resources may have different keys of one name.
+        if let Some(opened) = fitting.find_map(|known| known.open(key, value)) {
+            return Ok(Some(opened));
+        }
+        let mut parts =
+            rest.split(|&byte| byte == b':').map(|part| String::from_utf8_lossy(part).into_owned());
+        let (provider, key) = (parts.next().unwrap_or_default(), parts.nth(1).unwrap_or_default());
+        Err(if is_known {
+            Fault::NotOpened { provider, key }
+        } else {
+            Fault::Sealed { provider, key }
+        })
+    }
+}
+
+impl Key {
+    fn of(provider_name: &str, provider: Provider, key: &Value) -> Option<Self> {
+        let text = |name| key.get(name)?.as_str().filter(|text| !text.is_empty());
+        let secret = LENIENT.decode(text("secret")?).ok()?;
+        let fits = match provider {
+            Provider::SecretBox => secret.len() == 32,
+            _ => [16, 24, 32].contains(&secret.len()),
+        };
+        let prefix = format!("k8s:enc:{provider_name}:v1:{}:", text("name")?).into_bytes();
+        fits.then_some(Self { provider, prefix, secret })
+    }
+
+    fn open(&self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+        let sealed = value.strip_prefix(self.prefix.as_slice())?;
+        match (self.provider, self.secret.len()) {
+            (Provider::AesCbc, len) => match len {
+                16 => open_cbc::<Decryptor<Aes128>>(&self.secret, sealed),
+                24 => open_cbc::<Decryptor<Aes192>>(&self.secret, sealed),
+                _ => open_cbc::<Decryptor<Aes256>>(&self.secret, sealed),
+            }
+            .filter(|value| is_plain(value)),
+            // The key in etcd is part of what is signed: a value moved elsewhere does not open.
+            (Provider::AesGcm, 16) => {
+                open_aead::<AesGcm<Aes128, U12>>(&self.secret, sealed, 12, key)
+            }
+            (Provider::AesGcm, 24) => {
+                open_aead::<AesGcm<Aes192, U12>>(&self.secret, sealed, 12, key)
+            }
+            (Provider::AesGcm, _) => {
+                open_aead::<AesGcm<Aes256, U12>>(&self.secret, sealed, 12, key)
+            }
+            (Provider::SecretBox, _) => {
+                open_aead::<XSalsa20Poly1305>(&self.secret, sealed, 24, b"")
+            }
+        }
+    }
+}
+
+/// Whether it is what API servers keep. Nothing signs what aescbc has encrypted: of wrong keys one in 256 opens it, too.
+fn is_plain(value: &[u8]) -> bool {
+    [PROTOBUF, CBOR, b"{"].iter().any(|start| value.starts_with(start))
+}
+
+/// 16 bytes to begin with, then the blocks.
+fn open_cbc<C: KeyIvInit + BlockDecryptMut>(secret: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+    let (start, blocks) = sealed.split_at_checked(16)?;
+    C::new_from_slices(secret, start).ok()?.decrypt_padded_vec_mut::<Pkcs7>(blocks).ok()
+}
+
+/// The nonce, then what is sealed with it.
+fn open_aead<C: KeyInit + Aead>(
+    secret: &[u8],
+    sealed: &[u8],
+    nonce_len: usize,
+    aad: &[u8],
+) -> Option<Vec<u8>> {
+    let (nonce, msg) = sealed.split_at_checked(nonce_len)?;
+    let cipher = C::new_from_slice(secret).ok()?;
+    cipher.decrypt(aes_gcm::aead::Nonce::<C>::from_slice(nonce), Payload { msg, aad }).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use aes_gcm::aead::AeadCore;
+    use cbc::cipher::BlockEncryptMut;
+    use serde_json::json;
+
+    const KEY: &[u8] = b"/registry/secrets/shop/db";
+
+    fn a_configuration(provider: &str, secret: &[u8]) -> Value {
+        let keys = json!([{"name": "old", "secret": LENIENT.encode([9; 32])},
+                          {"name": "key1", "secret": LENIENT.encode(secret)}]);
+        json!({"kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1", "resources": [
+            {"resources": ["secrets"], "providers": [{provider: {"keys": keys}}, {"identity": {}}]}
+        ]})
+    }
+
+    fn seal<C: KeyInit + Aead + AeadCore>(secret: &[u8], nonce: &[u8], aad: &[u8]) -> Vec<u8> {
+        let cipher = C::new_from_slice(secret).unwrap();
+        let sealed = cipher
+            .encrypt(aes_gcm::aead::Nonce::<C>::from_slice(nonce), Payload { msg: b"k8s\0", aad });
+        [nonce, &sealed.unwrap()].concat()
+    }
+
+    #[track_caller]
+    fn check_open(provider: &str, secret: &[u8], sealed: &[u8]) {
+        let keys = Keys::of_configuration(&a_configuration(provider, secret)).unwrap();
+        let value = [format!("k8s:enc:{provider}:v1:key1:").as_bytes(), sealed].concat();
+        assert_eq!(keys.open(KEY, &value), Ok(Some(b"k8s\0".to_vec())), "{provider}");
+        let (provider, key) = (provider.to_owned(), "key1".to_owned());
+        let sealed = Fault::Sealed { provider: provider.clone(), key: key.clone() };
+        assert_eq!(Keys::default().open(KEY, &value), Err(sealed));
+        let other = Keys::of_configuration(&a_configuration(&provider, &[7; 32])).unwrap();
+        assert_eq!(other.open(KEY, &value), Err(Fault::NotOpened { provider, key }));
+        for len in 0..value.len() {
+            assert_ne!(keys.open(KEY, &value[..len]).ok().flatten(), Some(b"k8s\0".to_vec()));
+        }
+    }
+
+    #[test]
+    fn each_provider_is_opened() {
+        let (start, secret) = ([3; 16], [1; 32]);
+        for len in [16, 24, 32] {
+            let secret = &secret[..len];
+            let sealed = match len {
+                16 => cbc::Encryptor::<Aes128>::new_from_slices(secret, &start)
+                    .unwrap()
+                    .encrypt_padded_vec_mut::<Pkcs7>(b"k8s\0"),
+                24 => cbc::Encryptor::<Aes192>::new_from_slices(secret, &start)
+                    .unwrap()
+                    .encrypt_padded_vec_mut::<Pkcs7>(b"k8s\0"),
+                _ => cbc::Encryptor::<Aes256>::new_from_slices(secret, &start)
+                    .unwrap()
+                    .encrypt_padded_vec_mut::<Pkcs7>(b"k8s\0"),
+            };
+            check_open("aescbc", secret, &[&start[..], &sealed].concat());
+        }
+        check_open(
+            "aesgcm",
+            &secret[..16],
+            &seal::<AesGcm<Aes128, U12>>(&secret[..16], &[5; 12], KEY),
+        );
+        check_open(
+            "aesgcm",
+            &secret[..24],
+            &seal::<AesGcm<Aes192, U12>>(&secret[..24], &[5; 12], KEY),
+        );
+        check_open("aesgcm", &secret, &seal::<AesGcm<Aes256, U12>>(&secret, &[5; 12], KEY));
+        check_open("secretbox", &secret, &seal::<XSalsa20Poly1305>(&secret, &[5; 24], b""));
+    }
+
+    /// Two rules each have a different key named key1. Among this many values, the wrong key
+    /// appears to decrypt some.
+    #[test]
+    fn a_wrong_key_that_seems_to_open_a_value() {
+        let rule = |secret: [u8; 32]| a_configuration("aescbc", &secret)["resources"][0].clone();
+        let both =
+            json!({"kind": "EncryptionConfiguration", "resources": [rule([1; 32]), rule([2; 32])]});
+        let keys = Keys::of_configuration(&both).unwrap();
+        for number in 0..2000_u16 {
+            let start = [&number.to_le_bytes()[..], &[0; 14]].concat();
+            let sealed = cbc::Encryptor::<Aes256>::new_from_slices(&[2; 32], &start)
+                .unwrap()
+                .encrypt_padded_vec_mut::<Pkcs7>(b"k8s\0");
+            let value = [b"k8s:enc:aescbc:v1:key1:", &start[..], &sealed].concat();
+            assert_eq!(keys.open(KEY, &value), Ok(Some(b"k8s\0".to_vec())), "{number}");
+        }
+    }
+
+    #[test]
+    fn kms_is_named() {
+        let fault = Keys::default().open(KEY, b"k8s:enc:kms:v2:cloud:\x0a\x0b");
+        assert_eq!(
+            fault,
+            Err(Fault::Sealed { provider: "kms".to_owned(), key: "cloud".to_owned() })
+        );
+    }
+
+    #[test]
+    fn what_is_no_configuration() {
+        assert_eq!(Keys::of_configuration(&json!({"kind": "Pod"})), Err(KeysFault::Kind));
+        let short = a_configuration("secretbox", &[1; 16]);
+        assert_eq!(Keys::of_configuration(&short), Err(KeysFault::Key { provider: "secretbox" }));
+        assert_eq!(
+            format!("{:?}", Keys::of_configuration(&a_configuration("aescbc", &[1; 16]))),
+            "Ok(Keys(2))"
+        );
+    }
+
+    #[test]
+    fn keys_are_read_as_an_api_server_does() {
+        let mut configuration = a_configuration("aescbc", &[7; 32]);
+        let secret = configuration.pointer_mut("/resources/0/providers/0/aescbc/keys/1/secret");
+        // Its last two bits say nothing, and are set.
+        *secret.unwrap() = ("B".repeat(43) + "=").into();
+        assert!(Keys::of_configuration(&configuration).is_ok());
+    }
+}

@@ -1,0 +1,538 @@
+//! Translates one `EtcdBackupConfiguration` into a cluster entry of the agent configuration, with
+//! the files that it references.
+//!
+//! The agent's own parser validates the result, so an agent never receives a configuration that it
+//! would reject. Each error names the field of the custom resource. The entry uses the original key
+//! names, which agents of every version accept.
+
+use crate::resources::{
+    Azure, ConfigurationSpec, EncryptedSnapshots, Etcd, EtcdBackupConfiguration, Gcs, NamedSecret,
+    RemoteStorage, Retention, S3,
+};
+use crate::url_policy;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use rekindle_config::Config;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+/// The agents' state directory. It has the same path on a control-plane node and in the container,
+/// so the configuration can be used on the node while Kubernetes is down.
+pub const STATE_DIR: &str = "/var/lib/rekindle";
+/// Directory for the agent configuration and the files that it references.
+pub const CONFIG_DIR: &str = "/var/lib/rekindle/given";
+/// Path of etcd's static pod manifest on kubeadm-style nodes.
+const ETCD_MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
+/// Directory with a control-plane node's certificates, keys and manifests.
+pub const NODE_FILES_DIR: &str = "/etc/kubernetes";
+/// Placeholder for the node's IP address, which the agent's pod substitutes.
+pub const NODE_IP: &str = "${NODE_IP}";
+
+/// The Secrets of the namespace, by name.
+pub type Secrets = BTreeMap<String, Arc<Secret>>;
+
+/// A validation error in a configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FieldError {
+    /// Path of the field below `spec`, such as `remoteStorage.s3.secretRef`.
+    pub field: String,
+    /// Description of the problem, with advice.
+    pub message: String,
+}
+
+impl fmt::Display for FieldError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "spec.{}: {}", self.field, self.message)
+    }
+}
+
+/// Joins `faults` into one line.
+pub(crate) fn join_errors(errors: &[FieldError]) -> String {
+    errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+}
+
+fn field_error(field: &str, message: impl Into<String>) -> FieldError {
+    FieldError { field: field.to_owned(), message: message.into() }
+}
+
+/// An archive that the agent's pod creates if it is missing.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Archive {
+    /// Name of the cluster in the agent configuration.
+    pub cluster: String,
+    /// Path or URL of the archive.
+    pub place: String,
+    /// Public keys to encrypt the archive to. If empty, the archive is unencrypted.
+    pub recipients: Vec<String>,
+}
+
+/// Everything that an agent needs to run one configuration.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ClusterPlan {
+    /// The cluster's entry in the agent configuration.
+    pub cluster: Value,
+    /// Contents of the files that the entry references, by file name.
+    pub files: BTreeMap<String, Vec<u8>>,
+    /// Archives to create if they are missing.
+    pub archives: Vec<Archive>,
+    /// Errors that affect only a part of the configuration. The rest runs.
+    pub partial_errors: Vec<FieldError>,
+}
+
+/// One storage location for backups.
+struct Storage {
+    name: String,
+    /// Base path or URL, without a trailing slash.
+    location: String,
+    store: Value,
+    /// Maximum age of snapshots in this location, in seconds.
+    ttl: Option<i64>,
+}
+
+impl ClusterPlan {
+    /// Translates a configuration. `before` is its currently deployed version, whose files replace
+    /// missing Secrets.
+    ///
+    /// # Errors
+    /// Returns the faults that prevent the whole configuration from running.
+    pub fn build(
+        configuration: &EtcdBackupConfiguration,
+        secrets: &Secrets,
+        before: Option<&Self>,
+    ) -> Result<Self, Vec<FieldError>> {
+        let (name, spec) = (configuration.name_any(), &configuration.spec);
+        let mut maker =
+            PlanBuilder { name: &name, secrets, deployed: before, plan: Self::default() };
+        for (field, _, remote) in remotes(spec) {
+            if let Remote::S3(S3 { endpoint: Some(endpoint), .. }) = remote {
+                let refused = |message| vec![field_error(&format!("{field}.endpoint"), message)];
+                url_policy::check_url(endpoint).map_err(refused)?;
+            }
+        }
+        let mut cluster = json!({"name": name});
+        match &spec.etcd {
+            None => cluster["manifest"] = ETCD_MANIFEST.into(),
+            Some(etcd) => maker.add_connection(&mut cluster, etcd).map_err(|fault| vec![fault])?,
+        }
+        if spec.paused {
+            cluster["paused"] = "spec.paused is true in the EtcdBackupConfiguration".into();
+        }
+        let storages = maker.storages(spec);
+        if storages.is_empty() {
+            return Err(maker.plan.partial_errors);
+        }
+        if let Some(schedule) = &spec.schedule {
+            let node = if spec.etcd.is_none() { NODE_IP } else { &name };
+            let job = |storage: &Storage| snapshot_job(storage, schedule, spec, node);
+            cluster["snapshots"] = storages.iter().map(job).collect();
+        }
+        if let Some(capture) = &spec.capture {
+            let archives: Result<Vec<_>, _> =
+                storages.iter().map(|storage| maker.archive(storage, spec)).collect();
+            cluster["archives"] = archives.map_err(|fault| vec![fault])?.into();
+            let mut how = json!({});
+            set_if_some(&mut how, "flushInterval", capture.flush_interval.as_ref());
+            set_if_some(&mut how, "bases", capture.bases.as_ref());
+            // The default schedule is an hourly interval, which has no time zone.
+            let bases = capture.bases.as_deref().unwrap_or(INTERVAL_PREFIX);
+            set_if_some(&mut how, "timeZone", time_zone_for(spec, Some(bases)));
+            cluster["capture"] = how;
+        }
+        maker.plan.cluster = cluster;
+        maker.plan.validate()?;
+        Ok(maker.plan)
+    }
+
+    /// Returns the cluster's name in the agent configuration.
+    pub(crate) fn name(&self) -> &str {
+        self.cluster["name"].as_str().unwrap_or_default()
+    }
+
+    /// Whether any archive also backs up the node's files.
+    pub(crate) fn has_host_files(&self) -> bool {
+        let archives = self.cluster["archives"].as_array().into_iter().flatten();
+        archives.into_iter().any(|archive| !archive["hostFiles"].is_null())
+    }
+
+    /// Returns the storage endpoint and file name pattern of each snapshot job. Pruning treats
+    /// every file that matches a job's pattern as its own.
+    pub(crate) fn snapshot_patterns(&self) -> impl Iterator<Item = String> {
+        let jobs = self.cluster["snapshots"].as_array().into_iter().flatten();
+        jobs.map(|job| format!("{} {}", job["store"]["endpointUrl"], job["to"][0]))
+    }
+
+    /// Checks that no other configuration uses the same snapshot names.
+    pub(crate) fn ensure_unique_patterns(
+        &self,
+        owners: &BTreeMap<String, String>,
+    ) -> Result<(), Vec<FieldError>> {
+        match self.snapshot_patterns().find_map(|name| owners.get(&name)) {
+            None => Ok(()),
+            Some(owner) => Err(vec![field_error(
+                "localStorage or remoteStorage",
+                format!(
+                    "configuration {owner} already writes snapshots to this location, and the \
+                         two configurations would delete each other's snapshots. Choose another \
+                         `path` or `dir`"
+                ),
+            )]),
+        }
+    }
+
+    /// Validates the entry with the agent's configuration parser.
+    fn validate(&self) -> Result<(), Vec<FieldError>> {
+        let whole = json!({"state": STATE_DIR, "clusters": [self.cluster]});
+        let parsed = Config::parse(&whole.to_string());
+        parsed.map(drop).map_err(|errors| {
+            let told = |found: rekindle_config::ConfigError| {
+                field_error(resource_field(&found.path), found.message)
+            };
+            errors.into_iter().map(told).collect()
+        })
+    }
+}
+
+/// Maps a path in the agent configuration to the field of the custom resource. The path may use the
+/// original or the current key names.
+fn resource_field(path: &str) -> &'static str {
+    const FIELDS: [(&str, &str); 13] = [
+        (".recipients", "encryption.recipients"),
+        (".hostFiles", "hostFiles"),
+        (".capture.bases", "capture.bases"),
+        (".capture.baseBackupSchedule", "capture.bases"),
+        (".capture.flushInterval", "capture.flushInterval"),
+        (".verify.", "verify.schedule"),
+        (".drill.", "drill.schedule"),
+        (".prune.", "retention"),
+        (".keep", "retention"),
+        (".retention", "retention"),
+        (".schedule", "schedule"),
+        (".timeZone", "timeZone"),
+        (".endpoints", "etcd.endpoints"),
+    ];
+    let found = FIELDS.iter().find(|(part, _)| path.contains(part));
+    found.map_or("localStorage or remoteStorage", |(_, field)| field)
+}
+
+/// Default point-in-time recovery window of archives.
+const DEFAULT_PITR_WINDOW: &str = "7d";
+/// Prefix of interval schedules, which take no time zone.
+const INTERVAL_PREFIX: &str = "@every";
+
+fn time_zone_for<'a>(spec: &'a ConfigurationSpec, schedule: Option<&str>) -> Option<&'a String> {
+    spec.time_zone.as_ref().filter(|_| !schedule.is_some_and(|it| it.starts_with(INTERVAL_PREFIX)))
+}
+
+fn set_if_some(object: &mut Value, name: &str, value: Option<impl serde::Serialize>) {
+    if let Some(value) = value {
+        object[name] = json!(value);
+    }
+}
+
+fn snapshot_job(storage: &Storage, schedule: &str, spec: &ConfigurationSpec, node: &str) -> Value {
+    let to = format!("{}/snapshot-etcd-%Y%m%d-%H%M%S-{node}.db", storage.location);
+    let mut job = json!({"name": storage.name, "schedule": schedule, "to": [to]});
+    set_if_some(&mut job, "timeZone", time_zone_for(spec, Some(schedule)));
+    if !storage.store.is_null() {
+        job["store"] = storage.store.clone();
+    }
+    let mut keep = spec.retention.as_ref().map_or(json!({}), retention_rules);
+    if let Some(rules) = keep.as_object_mut() {
+        // Snapshots have no change log.
+        rules.remove("log");
+    }
+    set_if_some(&mut keep, "ttl", storage.ttl);
+    job["keep"] = keep;
+    if let Some(encryption) = spec.encryption.as_ref().filter(|it| !it.recipients.is_empty()) {
+        let is_remote = storage.location.contains("://");
+        match encryption.snapshots.unwrap_or_default() {
+            EncryptedSnapshots::None => job["unencrypted"] = true.into(),
+            EncryptedSnapshots::Remote if !is_remote => {}
+            EncryptedSnapshots::Remote | EncryptedSnapshots::All => {
+                job["recipients"] = json!(encryption.recipients);
+            }
+        }
+    }
+    job
+}
+
+fn retention_rules(retention: &Retention) -> Value {
+    let mut keep = json!({});
+    set_if_some(&mut keep, "log", retention.log.as_ref());
+    set_if_some(&mut keep, "within", retention.within.as_ref());
+    set_if_some(&mut keep, "hourly", retention.hourly);
+    set_if_some(&mut keep, "daily", retention.daily);
+    set_if_some(&mut keep, "weekly", retention.weekly);
+    set_if_some(&mut keep, "monthly", retention.monthly);
+    set_if_some(&mut keep, "last", retention.last);
+    keep
+}
+
+struct PlanBuilder<'a> {
+    name: &'a str,
+    secrets: &'a Secrets,
+    deployed: Option<&'a ClusterPlan>,
+    plan: ClusterPlan,
+}
+
+impl PlanBuilder<'_> {
+    /// Adds the endpoints and credentials of an external cluster to `cluster`.
+    fn add_connection(&mut self, cluster: &mut Value, etcd: &Etcd) -> Result<(), FieldError> {
+        for endpoint in &etcd.endpoints {
+            url_policy::check_url(endpoint)
+                .map_err(|message| field_error("etcd.endpoints", message))?;
+        }
+        cluster["endpoints"] = json!(etcd.endpoints);
+        if let Some(secret) = &etcd.tls_secret_ref {
+            let field = "etcd.tlsSecretRef";
+            cluster["cacert"] = self.add_file(field, secret, "ca.crt", "etcd")?.into();
+            if self.has_secret_key(secret, "tls.crt") {
+                cluster["cert"] = self.add_file(field, secret, "tls.crt", "etcd")?.into();
+                cluster["key"] = self.add_file(field, secret, "tls.key", "etcd")?.into();
+            }
+        }
+        if let Some(secret) = &etcd.user_secret_ref {
+            let field = "etcd.userSecretRef";
+            let user = self.read_secret_key(field, secret, "username")?;
+            cluster["user"] = String::from_utf8_lossy(&user).trim().into();
+            let password = self.add_file(field, secret, "password", "etcd")?;
+            cluster["password"] = format!("file:{password}").into();
+        }
+        Ok(())
+    }
+
+    /// Returns the usable storage locations, and records a fault for each unusable one.
+    fn storages(&mut self, spec: &ConfigurationSpec) -> Vec<Storage> {
+        let local = spec.local_storage.as_ref().map(|local| Storage {
+            name: "local".to_owned(),
+            location: local.path.trim_end_matches('/').to_owned(),
+            store: Value::Null,
+            ttl: local.ttl,
+        });
+        let mut storages: Vec<_> = local.into_iter().collect();
+        for (field, name, remote) in remotes(spec) {
+            let made = match remote {
+                Remote::S3(s3) => self.s3(&field, name, s3),
+                Remote::Gcs(gcs) => self.gcs(&field, name, gcs),
+                Remote::Azure(azure) => self.azure(&field, name, azure),
+            };
+            match made {
+                Ok((place, store)) => {
+                    storages.push(Storage {
+                        name: name.to_owned(),
+                        location: place,
+                        store,
+                        ttl: None,
+                    });
+                }
+                Err(fault) => self.plan.partial_errors.push(fault),
+            }
+        }
+        storages
+    }
+
+    fn s3(&mut self, field: &str, name: &str, s3: &S3) -> Result<(String, Value), FieldError> {
+        let secret_ref = format!("{field}.secretRef");
+        let key = self.add_file(&secret_ref, &s3.secret_ref, "ACCESS_KEY", name)?;
+        let secret = self.add_file(&secret_ref, &s3.secret_ref, "SECRET_KEY", name)?;
+        let mut store = json!({"variables": {
+            "AWS_ACCESS_KEY_ID": format!("file:{key}"),
+            "AWS_SECRET_ACCESS_KEY": format!("file:{secret}"),
+        }});
+        if let Some(endpoint) = &s3.endpoint {
+            store["endpointUrl"] = endpoint.trim_end_matches('/').into();
+        }
+        set_if_some(&mut store, "region", s3.region.as_ref());
+        if let Some(secret) = &s3.ca_secret_ref {
+            store["ca"] =
+                self.add_file(&format!("{field}.caSecretRef"), secret, "ca.crt", name)?.into();
+        }
+        if s3.skip_tls_verify {
+            store["skipTlsVerify"] = true.into();
+        }
+        Ok((bucket_url("s3", &s3.bucket, s3.dir.as_deref()), store))
+    }
+
+    fn gcs(&mut self, field: &str, name: &str, gcs: &Gcs) -> Result<(String, Value), FieldError> {
+        let key =
+            self.add_file(&format!("{field}.secretRef"), &gcs.secret_ref, "key.json", name)?;
+        let store = json!({"variables": {"GOOGLE_SERVICE_ACCOUNT": key}});
+        Ok((bucket_url("gs", &gcs.bucket, gcs.dir.as_deref()), store))
+    }
+
+    fn azure(
+        &mut self,
+        field: &str,
+        name: &str,
+        azure: &Azure,
+    ) -> Result<(String, Value), FieldError> {
+        let field = format!("{field}.secretRef");
+        let account = self.add_file(&field, &azure.secret_ref, "ACCOUNT", name)?;
+        let key = self.add_file(&field, &azure.secret_ref, "ACCOUNT_KEY", name)?;
+        let store = json!({"variables": {
+            "AZURE_STORAGE_ACCOUNT_NAME": format!("file:{account}"),
+            "AZURE_STORAGE_ACCOUNT_KEY": format!("file:{key}"),
+        }});
+        Ok((bucket_url("az", &azure.container, azure.dir.as_deref()), store))
+    }
+
+    /// Builds the configuration entry for the archive in `storage`.
+    fn archive(
+        &mut self,
+        storage: &Storage,
+        spec: &ConfigurationSpec,
+    ) -> Result<Value, FieldError> {
+        let place = format!("{}/archive-{}", storage.location, self.name);
+        let mut archive = json!({"name": storage.name, "place": place});
+        if !storage.store.is_null() {
+            archive["store"] = storage.store.clone();
+        }
+        let encryption = spec.encryption.clone().unwrap_or_default();
+        let identity = encryption.identity_secret_ref.as_ref().map(|secret| {
+            self.add_file("encryption.identitySecretRef", secret, "identity", "encryption")
+        });
+        let identity = identity.transpose()?;
+        // Pruning, verification and drills of an encrypted archive need a private key.
+        if identity.is_some() || encryption.recipients.is_empty() {
+            let keep = spec.retention.as_ref().map(retention_rules).map(|mut keep| {
+                // Rules that limit snapshots must not implicitly remove the point-in-time recovery
+                // window.
+                if keep["log"].is_null() {
+                    keep["log"] = DEFAULT_PITR_WINDOW.into();
+                }
+                keep
+            });
+            archive["prune"] = json!({});
+            set_if_some(&mut archive["prune"], "keep", keep);
+            archive["verify"] = json!({});
+            let verify = spec.verify.as_ref().and_then(|verify| verify.schedule.as_ref());
+            set_if_some(&mut archive["verify"], "schedule", verify);
+            if let Some(drill) = &spec.drill {
+                archive["drill"] = json!({});
+                set_if_some(&mut archive["drill"], "schedule", drill.schedule.as_ref());
+            }
+            for job in ["prune", "verify", "drill"] {
+                if let Some(job) = archive.get_mut(job) {
+                    let zone = time_zone_for(spec, job["schedule"].as_str());
+                    set_if_some(job, "timeZone", zone);
+                }
+            }
+        }
+        set_if_some(&mut archive, "identities", identity.map(|path| [path]));
+        if let Some(files) = &spec.host_files {
+            let mut kept = json!({"paths": [NODE_FILES_DIR]});
+            set_if_some(&mut kept, "schedule", files.schedule.as_ref());
+            set_if_some(
+                &mut kept,
+                "timeZone",
+                time_zone_for(spec, files.schedule.as_deref().or(Some(INTERVAL_PREFIX))),
+            );
+            archive["hostFiles"] = kept;
+        }
+        let (cluster, recipients) = (self.name.to_owned(), encryption.recipients);
+        self.plan.archives.push(Archive { cluster, place, recipients });
+        Ok(archive)
+    }
+
+    fn has_secret_key(&self, secret: &NamedSecret, key: &str) -> bool {
+        let data = self.secrets.get(&secret.name).and_then(|secret| secret.data.as_ref());
+        data.is_some_and(|data| data.contains_key(key))
+    }
+
+    fn read_secret_key(
+        &self,
+        field: &str,
+        secret: &NamedSecret,
+        key: &str,
+    ) -> Result<Vec<u8>, FieldError> {
+        let name = &secret.name;
+        let Some(found) = self.secrets.get(name) else {
+            return Err(field_error(
+                field,
+                format!("Secret {name} not found in this namespace; create the Secret"),
+            ));
+        };
+        let data = found.data.iter().flatten();
+        let mut keys = data.map(|(key, value)| (key.as_str(), &value.0));
+        if let Some((_, value)) =
+            keys.clone().find(|(name, value)| *name == key && !value.is_empty())
+        {
+            return Ok(value.clone());
+        }
+        let has = match keys.next() {
+            None => "none".to_owned(),
+            Some((first, _)) => {
+                keys.fold(first.to_owned(), |all, (key, _)| format!("{all}, {key}"))
+            }
+        };
+        Err(field_error(
+            field,
+            format!(
+                "Secret {name} has no value for the key {key} (keys found: {has}); add the key"
+            ),
+        ))
+    }
+
+    /// Adds one key of a Secret to the agent's files, and returns its path in the pod.
+    fn add_file(
+        &mut self,
+        field: &str,
+        secret: &NamedSecret,
+        key: &str,
+        of: &str,
+    ) -> Result<String, FieldError> {
+        let name = format!("{}.{of}.{key}", self.name);
+        let value = match self.read_secret_key(field, secret, key) {
+            Ok(value) => value,
+            // Keep using the deployed value, and report the missing Secret or key.
+            Err(fault) => match self.deployed.and_then(|before| before.files.get(&name)) {
+                Some(before) => {
+                    if !self.plan.partial_errors.contains(&fault) {
+                        self.plan.partial_errors.push(fault);
+                    }
+                    before.clone()
+                }
+                None => return Err(fault),
+            },
+        };
+        let path = format!("{CONFIG_DIR}/{name}");
+        self.plan.files.insert(name, value);
+        Ok(path)
+    }
+}
+
+/// Builds the URL of a directory in a bucket.
+fn bucket_url(scheme: &str, bucket: &str, dir: Option<&str>) -> String {
+    let dir = dir.unwrap_or_default().trim_matches('/');
+    format!("{scheme}://{bucket}/{dir}").trim_end_matches('/').to_owned()
+}
+
+enum Remote<'a> {
+    S3(&'a S3),
+    Gcs(&'a Gcs),
+    Azure(&'a Azure),
+}
+
+/// Lists each object storage location with its field path and its name.
+fn remotes(spec: &ConfigurationSpec) -> Vec<(String, &str, Remote<'_>)> {
+    let of = |s3, gcs, azure| {
+        let (s3, gcs, azure): (&Option<S3>, &Option<Gcs>, &Option<Azure>) = (s3, gcs, azure);
+        let s3 = s3.as_ref().map(|it| ("s3", Remote::S3(it)));
+        let gcs = gcs.as_ref().map(|it| ("gcs", Remote::Gcs(it)));
+        let azure = azure.as_ref().map(|it| ("azure", Remote::Azure(it)));
+        [s3, gcs, azure].into_iter().flatten()
+    };
+    let first = spec.remote_storage.iter().flat_map(|it| {
+        let RemoteStorage { s3, gcs, azure } = it;
+        of(s3, gcs, azure).map(|(kind, it)| (format!("remoteStorage.{kind}"), kind, it))
+    });
+    let more = spec.more_remote_storage.iter().flat_map(|it| {
+        let stores = of(&it.s3, &it.gcs, &it.azure);
+        stores.map(|(kind, store)| {
+            (format!("moreRemoteStorage[{}].{kind}", it.name), &*it.name, store)
+        })
+    });
+    first.chain(more).collect()
+}

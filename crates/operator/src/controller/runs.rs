@@ -1,0 +1,210 @@
+//! On-demand requests: `EtcdBackup`, `EtcdDrill`, and the annotation that creates an `EtcdBackup`.
+
+use super::agents::Agents;
+use super::cache::WatchCache;
+use crate::agent_status::AgentStatuses;
+use crate::desired::DesiredState;
+use crate::progress::{JobTrigger, RunRequest, progress};
+use crate::resources::{EtcdBackup, EtcdBackupConfiguration, EtcdBackupSpec, EtcdDrill, RunStatus};
+use crate::workloads::MANAGER;
+use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::{Api, Client, Resource, ResourceExt};
+use rekindle_agent::jobs::jobs_of;
+use rekindle_config::Cluster;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Annotation on a configuration that requests a backup. Any value triggers one.
+pub const BACKUP_ANNOTATION: &str = "rekindle.dev/backup";
+/// Delay before a job is requested again from an agent that has no record of running it.
+const RETRIGGER_DELAY: Duration = Duration::from_secs(120);
+/// Seconds for which an `EtcdBackup` created from the annotation is kept after it finishes.
+const ANNOTATION_BACKUP_TTL_SECS: i64 = 86_400;
+
+pub(super) struct OnDemandRequests {
+    client: Client,
+    namespace: String,
+    triggered: BTreeMap<(String, JobTrigger), Instant>,
+}
+
+impl OnDemandRequests {
+    pub(super) fn new(client: Client, namespace: &str) -> Self {
+        Self { client, namespace: namespace.to_owned(), triggered: BTreeMap::new() }
+    }
+
+    pub(super) async fn reconcile(
+        &mut self,
+        watched: &WatchCache,
+        desired: &DesiredState,
+        statuses: &AgentStatuses,
+        agents: &Agents,
+    ) -> Result<(), kube::Error> {
+        self.triggered.retain(|_, at| at.elapsed() < RETRIGGER_DELAY);
+        let mut result = Ok(());
+        for configuration in watched.configurations() {
+            result = result.and(self.handle_annotation(&configuration, watched).await);
+        }
+        let context = RequestContext { desired, statuses, agents };
+        for backup in watched.backups.state() {
+            let of = (&*backup.spec.configuration, &["base", "snapshot-"][..]);
+            let ttl = backup.spec.ttl_seconds_after_finished;
+            let status = backup.status.as_ref();
+            result = result.and(match is_expired(status, ttl) {
+                true => self.delete(&*backup).await,
+                false => self.advance(&*backup, status, of, &context).await,
+            });
+        }
+        for drill in watched.drills.state() {
+            let drill: &EtcdDrill = &drill;
+            let of = (&*drill.spec.configuration, &["drill-"][..]);
+            let status = drill.status.as_ref();
+            result = result.and(match is_expired(status, drill.spec.ttl_seconds_after_finished) {
+                true => self.delete(drill).await,
+                false => self.advance(drill, status, of, &context).await,
+            });
+        }
+        result
+    }
+
+    /// Creates an `EtcdBackup` for the annotation, then removes the annotation. This order and a
+    /// name derived from the annotation ensure exactly one `EtcdBackup`, even if the operator stops
+    /// in between.
+    async fn handle_annotation(
+        &self,
+        configuration: &EtcdBackupConfiguration,
+        watched: &WatchCache,
+    ) -> Result<(), kube::Error> {
+        let Some(value) = configuration.annotations().get(BACKUP_ANNOTATION) else { return Ok(()) };
+        let mut hasher = DefaultHasher::new();
+        (value, configuration.uid()).hash(&mut hasher);
+        let name = configuration.name_any();
+        let ttl_seconds_after_finished = Some(ANNOTATION_BACKUP_TTL_SECS);
+        let spec = EtcdBackupSpec { configuration: name.clone(), ttl_seconds_after_finished };
+        let mut own = format!("{name}-{:016x}", hasher.finish());
+        let before = watched.backups.state();
+        let is_done = |it: &Arc<EtcdBackup>| {
+            let is_final = it.status.as_ref().is_some_and(|status| status.phase.is_final());
+            it.name_any() == own && is_final
+        };
+        // Setting the same value again is a new request.
+        if before.iter().any(is_done) {
+            own += &format!("-{}", configuration.resource_version().unwrap_or_default());
+        }
+        let backup = EtcdBackup::new(&own, spec);
+        let backups: Api<EtcdBackup> = Api::namespaced(self.client.clone(), &self.namespace);
+        match backups.create(&PostParams::default(), &backup).await {
+            Ok(_) => {}
+            Err(kube::Error::Api(answer)) if answer.code == 409 => {}
+            Err(error) => return Err(error),
+        }
+        let api: Api<EtcdBackupConfiguration> =
+            Api::namespaced(self.client.clone(), &self.namespace);
+        // The resource version protects a newer value, which is a new request.
+        let patch = json!({"metadata": {
+            "resourceVersion": configuration.resource_version(), "annotations": {BACKUP_ANNOTATION: null},
+        }});
+        match api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await {
+            Ok(_) => Ok(()),
+            Err(kube::Error::Api(answer)) if [404, 409].contains(&answer.code) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Deletes only the Kubernetes resource, never a backup.
+    async fn delete<K>(&self, object: &K) -> Result<(), kube::Error>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
+        K: Clone + Debug + DeserializeOwned,
+    {
+        let api: Api<K> = Api::namespaced(self.client.clone(), &self.namespace);
+        let uid = object.uid();
+        let how =
+            DeleteParams::default().preconditions(Preconditions { uid, resource_version: None });
+        match api.delete(&object.name_any(), &how).await {
+            Ok(_) => Ok(()),
+            Err(kube::Error::Api(answer)) if [404, 409].contains(&answer.code) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Computes a request's progress, triggers the jobs that have not run, and updates its status.
+    async fn advance<K>(
+        &mut self,
+        object: &K,
+        before: Option<&RunStatus>,
+        (configuration, jobs): (&str, &[&str]),
+        context: &RequestContext<'_>,
+    ) -> Result<(), kube::Error>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
+        K: Clone + Debug + DeserializeOwned,
+    {
+        if before.is_some_and(|status| status.phase.is_final()) {
+            return Ok(());
+        }
+        let verdict = context.desired.verdicts.get(configuration);
+        let jobs = verdict.map(|verdict| job_names(&verdict.cluster, jobs)).unwrap_or_default();
+        let created = object.meta().creation_timestamp.as_ref();
+        let wanted = RunRequest {
+            cluster: configuration,
+            workload: verdict.and_then(|verdict| verdict.workload.as_deref()),
+            jobs: &jobs,
+            first_run_since: created.map_or(Timestamp::UNIX_EPOCH, |time| time.0),
+        };
+        let (mut status, asks) = progress(wanted, context.statuses);
+        let uid = object.uid().unwrap_or_default();
+        for ask in asks {
+            let key = (uid.clone(), ask);
+            let is_silent =
+                context.statuses.get(&key.1.agent).is_some_and(|it| it.poll_error.is_some());
+            if is_silent || self.triggered.contains_key(&key) {
+                continue;
+            }
+            match context.agents.trigger_job(&key.1).await {
+                Ok(()) => drop(self.triggered.insert(key, Instant::now())),
+                Err(why) => status.message = format!("{}: {why}", key.1.agent),
+            }
+        }
+        if before == Some(&status) {
+            return Ok(());
+        }
+        let api: Api<K> = Api::namespaced(self.client.clone(), &self.namespace);
+        let patch = json!({
+            "apiVersion": K::api_version(&()), "kind": K::kind(&()), "status": status,
+        });
+        let how = PatchParams::apply(MANAGER).force();
+        match api.patch_status(&object.name_any(), &how, &Patch::Apply(patch)).await {
+            Ok(_) => Ok(()),
+            Err(kube::Error::Api(answer)) if answer.code == 404 => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Whether a request has finished and its TTL, in seconds, has expired.
+fn is_expired(status: Option<&RunStatus>, ttl: Option<i64>) -> bool {
+    let ended = status.filter(|it| it.phase.is_final()).and_then(|it| it.completion_time);
+    let stays = ttl.map(SignedDuration::from_secs);
+    ended.zip(stays).is_some_and(|(ended, stays)| Timestamp::now().duration_since(ended) >= stays)
+}
+
+struct RequestContext<'a> {
+    desired: &'a DesiredState,
+    statuses: &'a AgentStatuses,
+    agents: &'a Agents,
+}
+
+/// Returns the names of the cluster's jobs that start with one of the prefixes in `begin`.
+fn job_names(cluster: &Value, prefixes: &[&str]) -> Vec<String> {
+    let cluster: Result<Cluster, _> = serde_json::from_value(cluster.clone());
+    let jobs = cluster.ok().and_then(|cluster| jobs_of(&cluster).ok()).unwrap_or_default();
+    let names = jobs.into_iter().map(|job| job.name);
+    names.filter(|name| prefixes.iter().any(|prefixes| name.starts_with(prefixes))).collect()
+}

@@ -1,0 +1,10 @@
+//! The messages and files that Rekindle processes exchange.
+//!
+//! The writer and the reader share each type, so a renamed field fails to compile. Serialised names
+//! are a released interface.
+
+pub mod capture;
+pub mod diagnostics;
+pub mod exit;
+pub mod host_files;
+pub mod unattended;

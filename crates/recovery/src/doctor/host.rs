@@ -1,0 +1,345 @@
+//! Checks the flags, data directory and disk of a member.
+
+use super::finding;
+use crate::health::{Finding, Severity};
+use crate::plan::reconfigure::{KEEP_DATA_REMEDY, describe_if_ahead};
+use crate::plan::unattended;
+use rekindle_client::Status;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// etcd's flags according to one source.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FlagSource {
+    /// Description of the source, such as a manifest, a process or the member list.
+    pub description: String,
+    /// Flag values by name, without leading dashes.
+    pub flags: BTreeMap<String, String>,
+}
+
+/// Flags that must have the same value in every source.
+const MUST_MATCH_FLAGS: [&str; 6] = [
+    "name",
+    "data-dir",
+    "wal-dir",
+    "initial-advertise-peer-urls",
+    "advertise-client-urls",
+    "quota-backend-bytes",
+];
+
+/// Reports the flags whose values differ between the sources.
+#[must_use]
+pub fn check_flag_sources(claims: &[FlagSource]) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for flag in MUST_MATCH_FLAGS {
+        let said: Vec<_> = claims
+            .iter()
+            .filter_map(|it| Some((&it.description, normalize(it.flags.get(flag)?))))
+            .collect();
+        let Some((first, value)) = said.first() else { continue };
+        if let Some((other, differs)) = said.iter().find(|(_, it)| it != value) {
+            let message =
+                format!("--{flag} mismatch: {value} in {first}, but {differs} in {other}");
+            let remedy = "use the same value in both places. Restart etcd to apply changed flags. Use \
+                 `etcdctl member update` to change the member list";
+            found.push(finding(("Flags", Severity::Warning), message, remedy));
+        }
+    }
+    found
+}
+
+/// Normalises a comma-separated value by sorting it and removing spaces and trailing slashes.
+fn normalize(value: &str) -> String {
+    let mut parts: Vec<_> =
+        value.split(',').map(|part| part.trim().trim_end_matches('/')).collect();
+    parts.sort_unstable();
+    parts.join(",")
+}
+
+/// The facts about a member's data directory.
+#[derive(Clone, Debug, Default)]
+pub struct DataDirFacts {
+    /// Path of the data directory.
+    pub path: String,
+    /// ID of the fence at this path, if any.
+    pub fence: Option<String>,
+    /// Path of the journal of an unfinished restore, if any.
+    pub restore_journal: Option<String>,
+    /// Permissions (`st_mode`) of the directory.
+    pub mode: Option<u32>,
+    /// A path inside the directory that has a different owner.
+    pub foreign_owned_path: Option<String>,
+    /// The cluster ID and member ID in the WAL.
+    pub wal_ids: Option<(u64, u64)>,
+    /// Revision of the database.
+    pub revision: Option<i64>,
+    /// Why the data is corrupt or unreadable, if it is.
+    pub corruption: Option<String>,
+    /// Whether etcd is running on this directory.
+    pub is_running: bool,
+    /// ID of an etcd process that still uses this directory although its files were deleted.
+    pub orphan_pid: Option<u32>,
+    /// Static pod manifests that were moved out of the kubelet's directory.
+    pub held_manifests: Vec<String>,
+    /// Description of this host's etcd, if it is too old for the data.
+    pub incompatible_etcd: Option<String>,
+    /// Whether the directory has no member data and no etcd is running on it.
+    pub is_empty: bool,
+    /// Free bytes on the file system. `None` if unknown.
+    pub free_bytes: Option<u64>,
+    /// The error of a test write on the file system, if it failed.
+    pub write_error: Option<String>,
+}
+
+/// Minimum free space in bytes. etcd preallocates its next 64 MB WAL file, and exits if that fails
+/// (`SegmentSizeBytes` in `server/storage/wal/wal.go`).
+const FREE_BYTES_MIN: u64 = 2 * 64 * 1000 * 1000;
+
+/// Returns the findings for a data directory. `listed` has the running cluster's ID and member IDs,
+/// and `serving` has its revision.
+#[must_use]
+pub fn check_data_dir(
+    dir: &DataDirFacts,
+    listed: Option<(u64, &[u64])>,
+    serving: Option<i64>,
+) -> Vec<Finding> {
+    let mut found = check_startup(dir);
+    let path = &dir.path;
+    let mut add = |kind, message: String, remedy| found.push(finding(kind, message, remedy));
+    if let Some(own) = &dir.incompatible_etcd {
+        let message = format!(
+            "the data in {path} was written by a newer etcd version. etcd {own} rejects this data \
+             or does not support it"
+        );
+        add(
+            ("NewerData", Severity::Urgent),
+            message,
+            "install the newer etcd version again. `rekindle status DATA-DIR` lists the versions \
+             that can use this data",
+        );
+    }
+    if let Some(journal) = &dir.restore_journal {
+        let message = format!("a restore into {path} has not finished (journal: {journal})");
+        add(
+            ("Unfinished", Severity::Urgent),
+            message,
+            "run `rekindle restore` with --resume or --rollback",
+        );
+    }
+    if let Some(mode) = dir.mode.filter(|mode| mode & 0o077 != 0) {
+        let message = format!(
+            "data directory {path} has mode {:o}, so other users may be able to read all keys",
+            mode & 0o7777
+        );
+        add(("DataReadable", Severity::Warning), message, "run `chmod 700` on the data directory");
+    }
+    if let Some(stranger) = &dir.foreign_owned_path {
+        let message = format!(
+            "{stranger} and {path} have different owners, so etcd may be unable to open the file"
+        );
+        add(
+            ("Owner", Severity::Urgent),
+            message,
+            "run `chown -R` on the data directory with the user that runs etcd",
+        );
+    }
+    if let Some(damage) = dir.corruption.as_ref().filter(|_| !dir.is_running) {
+        let message = format!("the data in {path} is corrupt or unreadable: {damage}");
+        add(
+            ("Damaged", Severity::Urgent),
+            message,
+            "run `rekindle status DATA-DIR` for details. Then run `rekindle replace` if the other \
+             members have a quorum, or `rekindle recover` if not",
+        );
+    }
+    found.extend(check_membership(dir, listed, serving));
+    found
+}
+
+fn check_membership(
+    dir: &DataDirFacts,
+    listed: Option<(u64, &[u64])>,
+    serving: Option<i64>,
+) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let path = &dir.path;
+    let mut add = |kind, message: String, remedy| found.push(finding(kind, message, remedy));
+    if let (Some((cluster, member)), Some((theirs, members))) = (dir.wal_ids, listed) {
+        if cluster != theirs {
+            let message = format!(
+                "cluster ID mismatch: the data in {path} belongs to cluster {cluster:x}, but the \
+                 endpoints belong to cluster {theirs:x}"
+            );
+            add(
+                ("OtherCluster", Severity::Urgent),
+                message,
+                "find out which cluster is correct, then run `rekindle replace` on the hosts of \
+                 the other cluster",
+            );
+        } else if let Some(why) =
+            describe_if_ahead(dir.revision, serving).filter(|_| !dir.is_running)
+        {
+            add(("KnowsMore", Severity::Urgent), format!("{path}: {why}"), KEEP_DATA_REMEDY);
+        } else if !members.contains(&member) {
+            let message = format!(
+                "the data in {path} belongs to member {member:x}, which was removed from the \
+                 cluster"
+            );
+            add(("Removed", Severity::Urgent), message, "run `rekindle replace` on this host");
+        }
+    }
+    found
+}
+
+/// Reports conditions that prevent etcd from starting, or make a start unsafe.
+fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let path = &dir.path;
+    let mut add = |kind, message: String, remedy| found.push(finding(kind, message, remedy));
+    if let Some(id) = &dir.fence {
+        let message = format!("{path} is fenced by operation {id}, so etcd cannot start");
+        let remedy = match id.starts_with(unattended::FENCE_PREFIX) {
+            true => {
+                "do not intervene while the agents recover the cluster. Run `rekindle check` \
+                     to see their progress and whether they need help"
+            }
+            false => {
+                "run the interrupted command again (`rekindle replace` or `rekindle recover \
+                      --resume ID`), or add --rollback to roll it back"
+            }
+        };
+        add(("Fenced", Severity::Urgent), message, remedy);
+    }
+    if let Some(pid) = dir.orphan_pid {
+        let message = format!(
+            "etcd (process {pid}) is still running, but its files in {path} were deleted. Its \
+             data will be lost when it stops"
+        );
+        add(
+            ("FilesGone", Severity::Urgent),
+            message,
+            "do not restart etcd. Run `rekindle save FILE` while it still responds, then \
+             `rekindle replace` or `rekindle recover FILE`",
+        );
+    }
+    if dir.is_empty && dir.orphan_pid.is_none() && dir.fence.is_none() {
+        let message =
+            format!("no member data in {path}: the data is lost, or its disk is not mounted");
+        add(
+            ("NoData", Severity::Urgent),
+            message,
+            "check for a missing mount (`findmnt`, /etc/fstab), and do not start etcd on an empty \
+             directory. If the data is lost, run `rekindle replace` if the other members have a \
+             quorum, or `rekindle recover` if not",
+        );
+    }
+    if let Some(why) = &dir.write_error {
+        let message = format!("cannot write to the file system of {path}: {why}");
+        add(
+            ("NotWritable", Severity::Urgent),
+            message,
+            "free some space, or find out why the file system is read-only (`dmesg`, `findmnt`). \
+             etcd will exit at its next write",
+        );
+    } else if let Some(free) = dir.free_bytes.filter(|free| *free < FREE_BYTES_MIN) {
+        let message = format!("only {} MB is free on the file system of {path}", free / 1_000_000);
+        add(
+            ("DiskFull", Severity::Urgent),
+            message,
+            "free some space. etcd exits if it cannot create its next WAL file (64 MB)",
+        );
+    }
+    if let Some(first) = dir.held_manifests.first().filter(|_| dir.fence.is_none()) {
+        let message = format!(
+            "{} static pod manifest(s) were moved out of the kubelet's manifest directory, so \
+             their pods are not running (for example, {first})",
+            dir.held_manifests.len()
+        );
+        add(
+            ("Held", Severity::Urgent),
+            message,
+            "run the interrupted command again (`rekindle replace` or `rekindle recover --resume \
+             ID`), or move the manifests back when etcd is healthy",
+        );
+    }
+    found
+}
+
+/// Reports a database with so much unused space that defragmentation is worthwhile.
+#[must_use]
+pub fn check_fragmentation(member: &str, status: &Status) -> Option<Finding> {
+    /// Unused space below this many bytes is not reported.
+    const BYTES_MIN: u64 = 100 << 20;
+    let free = status.db_size.saturating_sub(status.db_size_in_use);
+    let percent = free.saturating_mul(100).checked_div(status.db_size).unwrap_or_default();
+    (free >= BYTES_MIN && percent >= 45).then(|| {
+        let message = format!("{percent}% of the database file is unused ({} MiB)", free >> 20);
+        let found =
+            finding(("Fragmented", Severity::Warning), message, "run `rekindle defragment`");
+        Finding { member: Some(member.to_owned()), ..found }
+    })
+}
+
+/// Reports a slow disk, given the durations of repeated fsync calls near the data directory.
+#[must_use]
+pub fn check_disk_latency(path: &str, mut durations: Vec<Duration>) -> Option<Finding> {
+    /// etcd's recommended limit for WAL fsync latency ("Hardware recommendations" in its docs).
+    const SLOW: Duration = Duration::from_millis(10);
+    durations.sort_unstable();
+    let at = durations.len() * 99 / 100;
+    let slow =
+        durations.get(at.min(durations.len().checked_sub(1)?)).filter(|slow| **slow > SLOW)?;
+    let message = format!(
+        "slow disk: the slowest of {} fsync calls next to {path} took {:.0} ms, but etcd needs at \
+         most 10 ms",
+        durations.len(),
+        slow.as_secs_f64() * 1000.0
+    );
+    Some(finding(
+        ("SlowDisk", Severity::Warning),
+        message,
+        "give etcd a dedicated SSD, and check which other processes write to this disk (`iotop`)",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_missing_or_full_directory() {
+        let found = |dir: &DataDirFacts| {
+            check_data_dir(dir, None, None).iter().map(|finding| finding.name).collect::<Vec<_>>()
+        };
+        let none = DataDirFacts {
+            is_empty: true,
+            free_bytes: Some(FREE_BYTES_MIN),
+            ..DataDirFacts::default()
+        };
+        assert_eq!(found(&none), ["NoData"]);
+        // A fence or a running process explains the missing data.
+        assert_eq!(
+            found(&DataDirFacts { fence: Some("r1".to_owned()), ..none.clone() }),
+            ["Fenced"]
+        );
+        assert_eq!(found(&DataDirFacts { orphan_pid: Some(7), ..none }), ["FilesGone"]);
+        let full = DataDirFacts { free_bytes: Some(FREE_BYTES_MIN - 1), ..DataDirFacts::default() };
+        assert_eq!(found(&full), ["DiskFull"]);
+        assert_eq!(
+            found(&DataDirFacts { write_error: Some(String::new()), ..full }),
+            ["NotWritable"]
+        );
+    }
+
+    /// A removed member is normally replaced, but not if its data may be the last intact copy.
+    #[test]
+    fn never_advises_replacing_data_ahead_of_cluster() {
+        let found = |revision| {
+            let dir = DataDirFacts { wal_ids: Some((7, 2)), revision, ..DataDirFacts::default() };
+            let found = check_data_dir(&dir, Some((7, &[1])), Some(11));
+            found.iter().map(|finding| finding.name).collect::<Vec<_>>()
+        };
+        assert_eq!(found(Some(11)), ["Removed"]);
+        assert_eq!(found(Some(41)), ["KnowsMore"]);
+    }
+}

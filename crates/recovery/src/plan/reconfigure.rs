@@ -1,0 +1,521 @@
+//! Decides how etcd must start: as a new cluster, unchanged, as a new member, or restored. Pure.
+//!
+//! Invariant: etcd never bootstraps from an empty directory if a cluster existed before. With the
+//! same flags, it would form a healthy, empty cluster with the same IDs.
+
+use super::replace::ListedMember;
+
+/// The contents of the data directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LocalData {
+    /// No member data.
+    Empty,
+    /// A member's data.
+    Member {
+        /// The cluster ID in the WAL.
+        cluster: u64,
+        /// The member ID in the WAL.
+        id: u64,
+        /// Revision of the database. `None` if it cannot be read.
+        revision: Option<i64>,
+    },
+    /// Data whose identity cannot be read.
+    Unreadable,
+    /// A fence with this ID.
+    Fenced(String),
+}
+
+/// The result of querying the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ClusterAnswer {
+    /// No member is available.
+    Unavailable,
+    /// The cluster is available.
+    Serving {
+        /// The cluster ID.
+        cluster: u64,
+        /// The current revision. `None` if the user may not query it.
+        revision: Option<i64>,
+        /// The member list.
+        members: Vec<ListedMember>,
+    },
+}
+
+/// The archives' knowledge of an earlier cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ArchiveState {
+    /// No archive is configured.
+    NoArchive,
+    /// An archive is unreachable or unreadable, for this reason.
+    Unreachable(String),
+    /// The archives are empty, so no cluster existed before.
+    Empty,
+    /// An archive holds the cluster.
+    Cluster {
+        /// Number of hosts that have reported their data as lost.
+        gone: usize,
+        /// Total number of hosts in the cluster.
+        all: usize,
+    },
+}
+
+/// The decision on how etcd starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StartDecision {
+    /// Bootstrap a new, empty cluster.
+    Bootstrap,
+    /// Start with the existing data.
+    Restart,
+    /// Join the running cluster as a new member.
+    Join,
+    /// Restore from the archive, as all other members do.
+    Restore,
+    /// Do not start yet, for the given reason.
+    Wait(String),
+    /// Do not start. Holds the reason and the remedy.
+    Refuse(String, &'static str),
+}
+
+const REPLACE_REMEDY: &str = "run `rekindle replace` on this host";
+const RECOVER_REMEDY: &str = "run `rekindle recover` to recover the cluster";
+/// Remedy for data that is ahead of the running cluster, and so may be the only copy left.
+pub(crate) const KEEP_DATA_REMEDY: &str = "do not replace or start this member. Copy its data directory to a safe location, then run \
+     `rekindle recover COPY --allow-healthy-cluster` with all hosts to restore the cluster from \
+     that copy";
+
+/// Describes the problem if a member's data has a higher revision than the running cluster. The
+/// cluster was then started empty or from older data, and the member would stay inconsistent with
+/// it forever.
+#[must_use]
+pub fn describe_if_ahead(own: Option<i64>, serving: Option<i64>) -> Option<String> {
+    let (own, serving) = own.zip(serving).filter(|(own, serving)| own > serving)?;
+    Some(format!(
+        "the member's data is at revision {own}, but the running cluster is only at revision \
+         {serving}. The cluster was started empty or from older data"
+    ))
+}
+
+/// Decides how the member with these peer URLs starts. `allow_fresh` is the user's assurance that
+/// no cluster existed, and applies only without an archive.
+#[must_use]
+pub fn decide_start(
+    local: &LocalData,
+    answer: &ClusterAnswer,
+    archives: &ArchiveState,
+    peer_urls: &[String],
+    allow_fresh: bool,
+) -> StartDecision {
+    match (local, answer) {
+        (LocalData::Fenced(id), _) => StartDecision::Refuse(
+            format!("the data directory is fenced by operation {id}"),
+            "finish or roll back that operation",
+        ),
+        (
+            LocalData::Member { cluster, id, revision },
+            ClusterAnswer::Serving { cluster: theirs, revision: serving, members },
+        ) => match describe_if_ahead(*revision, *serving).filter(|_| cluster == theirs) {
+            Some(why) => StartDecision::Refuse(why, KEEP_DATA_REMEDY),
+            None => decide_with_data((*cluster, *id), *theirs, members),
+        },
+        (LocalData::Member { .. }, ClusterAnswer::Unavailable) => StartDecision::Restart,
+        (LocalData::Unreadable, ClusterAnswer::Serving { .. }) => StartDecision::Refuse(
+            "the data directory is unreadable, but the other members are available".to_owned(),
+            REPLACE_REMEDY,
+        ),
+        (LocalData::Unreadable, ClusterAnswer::Unavailable) => StartDecision::Refuse(
+            "the data directory is unreadable, and no other member is available".to_owned(),
+            RECOVER_REMEDY,
+        ),
+        (LocalData::Empty, ClusterAnswer::Serving { members, .. }) => {
+            decide_without_data(members, peer_urls)
+        }
+        (LocalData::Empty, ClusterAnswer::Unavailable) => {
+            decide_without_cluster(archives, allow_fresh)
+        }
+    }
+}
+
+fn decide_with_data(
+    (cluster, id): (u64, u64),
+    theirs: u64,
+    members: &[ListedMember],
+) -> StartDecision {
+    if cluster != theirs {
+        let why = format!(
+            "cluster ID mismatch: the member's data belongs to cluster {cluster:x}, but the \
+             running cluster is {theirs:x}"
+        );
+        return StartDecision::Refuse(
+            why,
+            "find out which cluster is correct, then run `rekindle replace` on the hosts of the \
+             other cluster",
+        );
+    }
+    match members.iter().any(|member| member.id == id) {
+        true => StartDecision::Restart,
+        false => {
+            let why = format!("member {id:x} was removed from the cluster");
+            StartDecision::Refuse(why, REPLACE_REMEDY)
+        }
+    }
+}
+
+fn decide_without_data(members: &[ListedMember], peer_urls: &[String]) -> StartDecision {
+    let is_own = |it: &&ListedMember| it.peer_urls.iter().any(|url| peer_urls.contains(url));
+    match members.iter().find(is_own) {
+        Some(member) if !member.has_started => StartDecision::Join,
+        Some(_) => StartDecision::Refuse(
+            "the member's data is lost, but the member is still registered in the cluster and has \
+             run before"
+                .to_owned(),
+            REPLACE_REMEDY,
+        ),
+        None => StartDecision::Refuse(
+            "the running cluster does not list this member".to_owned(),
+            "run `rekindle replace` on this host",
+        ),
+    }
+}
+
+fn decide_without_cluster(archives: &ArchiveState, allow_fresh: bool) -> StartDecision {
+    match archives {
+        ArchiveState::Empty => StartDecision::Bootstrap,
+        ArchiveState::NoArchive if allow_fresh => StartDecision::Bootstrap,
+        ArchiveState::NoArchive => StartDecision::Refuse(
+            "the data directory is empty, and no archive is configured to check whether a cluster \
+             existed before"
+                .to_owned(),
+            "add --allow-new-cluster once if this is a new cluster. Otherwise, run `rekindle \
+             recover`",
+        ),
+        ArchiveState::Unreachable(why) => StartDecision::Wait(format!(
+            "cannot read an archive that may have the newest data of the cluster: {why}. If that \
+             archive is permanently lost, select another with `rekindle reconfigure ARCHIVE`"
+        )),
+        ArchiveState::Cluster { gone, all } if gone >= all && *all > 0 => StartDecision::Restore,
+        ArchiveState::Cluster { gone, all } => StartDecision::Wait(format!(
+            "this host's data is lost, and {gone} of {all} hosts have reported lost data. Waiting \
+             until the other members are available, or until all hosts report lost data"
+        )),
+    }
+}
+
+/// A note that a host writes to the shared storage before its etcd starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostNote {
+    /// Name of the host's member.
+    pub member: String,
+    /// Time of the note by the host's clock, in milliseconds since the Unix epoch.
+    pub at_ms: i64,
+    /// The reported state.
+    pub state: NoteState,
+}
+
+/// The state of a host's data, as reported in a [`HostNote`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoteState {
+    /// The host's data is lost.
+    DataLost,
+    /// The host has data of this cluster. This overrides an earlier `DataLost`, for example after a
+    /// disk was mounted late.
+    HasData(u64),
+    /// The host is restoring the archive's point at this revision.
+    Restoring(i64),
+    /// The host was restored from the archive, or joined members that were.
+    Restored {
+        /// Revision of the restore point.
+        revision: i64,
+        /// ID of the cluster that the restore created.
+        cluster: u64,
+    },
+}
+
+/// Age, in milliseconds, after which a note no longer counts.
+const NOTE_TTL_MS: i64 = 15 * 60 * 1000;
+/// Age, in milliseconds, after which a note is written again. A waiting etcd restarts every few
+/// seconds, which is too often for a new note.
+const NOTE_REFRESH_MS: i64 = NOTE_TTL_MS / 3;
+
+impl HostNote {
+    /// The note's object name, relative to the notes directory. The name encodes the whole note.
+    #[must_use]
+    pub fn name(&self) -> String {
+        let Self { member, at_ms: at, state: said } = self;
+        match said {
+            NoteState::DataLost => format!("{member}/{at:020}-gone"),
+            NoteState::HasData(cluster) => format!("{member}/{at:020}-here-{cluster:x}"),
+            NoteState::Restoring(revision) => format!("{member}/{at:020}-restoring-{revision}"),
+            NoteState::Restored { revision, cluster } => {
+                format!("{member}/{at:020}-restored-{revision}-{cluster:x}")
+            }
+        }
+    }
+
+    /// Parses an object name. `None` if it is not a valid note.
+    #[must_use]
+    pub fn parse(name: &str) -> Option<Self> {
+        let (member, rest) = name.rsplit_once('/')?;
+        let (at, said) = rest.split_once('-')?;
+        let cluster = |text| u64::from_str_radix(text, 16).ok();
+        let said = match *said.split('-').collect::<Vec<_>>() {
+            ["gone"] => NoteState::DataLost,
+            ["here", of] => NoteState::HasData(cluster(of)?),
+            ["restoring", revision] => NoteState::Restoring(revision.parse().ok()?),
+            ["restored", revision, of] => {
+                NoteState::Restored { revision: revision.parse().ok()?, cluster: cluster(of)? }
+            }
+            _ => return None,
+        };
+        Some(Self { member: member.to_owned(), at_ms: at.parse().ok()?, state: said })
+    }
+}
+
+/// The note that a host with data of `cluster` must write, unless its last note already says so.
+/// Otherwise other hosts could count its data as lost, and after a total loss the cluster ID would
+/// be unknown.
+#[must_use]
+pub fn correcting_note(notes: &[HostNote], own: &str, cluster: u64) -> Option<NoteState> {
+    let last = notes.iter().filter(|note| note.member == own).max_by_key(|note| note.at_ms);
+    match last.map(|note| note.state) {
+        // The restore succeeded, but was interrupted before it wrote its note.
+        Some(NoteState::Restoring(revision)) => Some(NoteState::Restored { revision, cluster }),
+        Some(NoteState::HasData(said) | NoteState::Restored { cluster: said, .. })
+            if said == cluster =>
+        {
+            None
+        }
+        _ => Some(NoteState::HasData(cluster)),
+    }
+}
+
+/// Whether the member's last note equals `said` and is recent enough not to need repeating.
+#[must_use]
+pub fn is_already_noted(notes: &[HostNote], own: &str, said: NoteState, now: i64) -> bool {
+    let last = notes.iter().filter(|note| note.member == own).max_by_key(|note| note.at_ms);
+    last.is_some_and(|last| {
+        last.state == said && now.abs_diff(last.at_ms) < NOTE_REFRESH_MS.unsigned_abs()
+    })
+}
+
+/// The cluster ID that these hosts reported most recently. Each restore creates a new ID, so an
+/// archive may hold several.
+#[must_use]
+pub fn last_cluster(notes: &[HostNote], all: &[String]) -> Option<u64> {
+    let of = |note: &HostNote| match note.state {
+        NoteState::HasData(cluster) | NoteState::Restored { cluster, .. } => {
+            Some((note.at_ms, cluster))
+        }
+        NoteState::DataLost | NoteState::Restoring(_) => None,
+    };
+    let notes = notes.iter().filter(|note| all.contains(&note.member));
+    notes.filter_map(of).max().map(|(_, cluster)| cluster)
+}
+
+/// Counts the hosts, including this one, that report lost data or a restore from `revision`.
+/// Returns 0 if this host was already restored from that point, because a second restore would
+/// discard writes that it has acknowledged since.
+#[must_use]
+pub fn count_lost_hosts(
+    notes: &[HostNote],
+    own: &str,
+    all: &[String],
+    revision: i64,
+    now: i64,
+) -> usize {
+    let is_restored = |note: &HostNote| matches!(note.state, NoteState::Restored { revision: of, .. } if of == revision);
+    if notes.iter().any(|note| note.member == own && is_restored(note)) {
+        return 0;
+    }
+    let is_gone = |name: &&String| {
+        let last = notes.iter().filter(|note| note.member == **name).max_by_key(|note| note.at_ms);
+        let is_recent = |note: &&HostNote| now.abs_diff(note.at_ms) <= NOTE_TTL_MS.unsigned_abs();
+        let is_gone = |said| said == NoteState::DataLost || said == NoteState::Restoring(revision);
+        last.filter(is_recent).is_some_and(|note| is_gone(note.state) || is_restored(note))
+    };
+    all.iter().filter(is_gone).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const URL: &str = "http://h1:2380";
+
+    fn serving_cluster(id: u64, started: bool, url: &str) -> ClusterAnswer {
+        let (name, peer_urls) = (format!("m{id}"), vec![url.to_owned()]);
+        let listed = ListedMember { id, name, has_started: started, peer_urls, is_voter: true };
+        ClusterAnswer::Serving { cluster: 7, revision: Some(11), members: vec![listed] }
+    }
+
+    /// The decision as one letter.
+    fn letter(
+        local: &LocalData,
+        answer: &ClusterAnswer,
+        archives: &ArchiveState,
+        allow_fresh: bool,
+    ) -> char {
+        match decide_start(local, answer, archives, &[URL.to_owned()], allow_fresh) {
+            StartDecision::Bootstrap => 'F',
+            StartDecision::Restart => 'S',
+            StartDecision::Join => 'J',
+            StartDecision::Restore => 'R',
+            StartDecision::Wait(_) => 'w',
+            StartDecision::Refuse(..) => '-',
+        }
+    }
+
+    /// Covers every combination of local data, cluster response and archive state.
+    #[test]
+    fn never_bootstraps_over_an_earlier_cluster() {
+        let locals = [
+            LocalData::Empty,
+            LocalData::Member { cluster: 7, id: 1, revision: Some(11) },
+            LocalData::Member { cluster: 8, id: 1, revision: Some(11) },
+            LocalData::Member { cluster: 7, id: 2, revision: Some(11) },
+            LocalData::Unreadable,
+            LocalData::Fenced("r1".to_owned()),
+        ];
+        let answers = [
+            ClusterAnswer::Unavailable,
+            serving_cluster(1, true, URL),
+            serving_cluster(1, false, URL),
+            serving_cluster(1, true, "http://h2:2380"),
+        ];
+        let archives = [
+            ArchiveState::NoArchive,
+            ArchiveState::Unreachable(String::new()),
+            ArchiveState::Empty,
+            ArchiveState::Cluster { gone: 1, all: 3 },
+            ArchiveState::Cluster { gone: 3, all: 3 },
+        ];
+        let want = [
+            // Without local data: no cluster, already started, newly added, not listed.
+            ["-wFwR", "-----", "JJJJJ", "-----"],
+            ["SSSSS", "SSSSS", "SSSSS", "SSSSS"],
+            ["SSSSS", "-----", "-----", "-----"],
+            ["SSSSS", "-----", "-----", "-----"],
+            ["-----", "-----", "-----", "-----"],
+            ["-----", "-----", "-----", "-----"],
+        ];
+        for (local, want) in locals.iter().zip(want) {
+            for (answer, want) in answers.iter().zip(want) {
+                let got: String = archives
+                    .iter()
+                    .map(|archives| letter(local, answer, archives, false))
+                    .collect();
+                assert_eq!(got, want, "{local:?} {answer:?}");
+            }
+        }
+        // `allow_fresh` matters only if no archive is configured.
+        let got: String = archives
+            .iter()
+            .map(|archives| letter(&LocalData::Empty, &ClusterAnswer::Unavailable, archives, true))
+            .collect();
+        assert_eq!(got, "FwFwR");
+    }
+
+    /// The other members were emptied and bootstrapped again, so the cluster has the same ID but no
+    /// history. This member's data may be the only copy, whether or not it is listed.
+    #[test]
+    fn keeps_data_that_is_ahead_of_the_cluster() {
+        for id in [1, 2] {
+            let of = |revision| LocalData::Member { cluster: 7, id, revision };
+            let start = |local| {
+                decide_start(
+                    &local,
+                    &serving_cluster(1, true, URL),
+                    &ArchiveState::NoArchive,
+                    &[],
+                    false,
+                )
+            };
+            let StartDecision::Refuse(why, remedy) = start(of(Some(41))) else {
+                panic!("it starts")
+            };
+            assert!(
+                why.contains("at revision 41, but the running cluster is only at revision 11"),
+                "{why}"
+            );
+            assert_eq!(remedy, KEEP_DATA_REMEDY);
+            assert_eq!(start(of(Some(11))), start(of(None)));
+        }
+    }
+
+    fn note(member: &str, at: i64, said: NoteState) -> HostNote {
+        HostNote { member: member.to_owned(), at_ms: at, state: said }
+    }
+
+    #[test]
+    fn only_the_latest_note_of_a_host_counts() {
+        let all = ["a", "b", "c"].map(str::to_owned);
+        let now = 10_000_000;
+        let gone = |member, ago: i64| note(member, now - ago, NoteState::DataLost);
+        let restored = |member, ago: i64, revision| {
+            note(member, now - ago, NoteState::Restored { revision, cluster: 7 })
+        };
+        let count = |notes: &[HostNote]| count_lost_hosts(notes, "a", &all, 50, now);
+        assert_eq!(count(&[]), 0);
+        assert_eq!(count(&[gone("a", 0), gone("b", 60_000), gone("x", 0)]), 2);
+        assert_eq!(count(&[gone("a", 0), gone("b", 0), gone("c", NOTE_TTL_MS + 1)]), 2);
+        // A faster host has already restored the same point.
+        assert_eq!(count(&[gone("a", 0), gone("b", 9), gone("c", 9), restored("c", 5, 50)]), 3);
+        // A restore from another point does not count.
+        assert_eq!(count(&[gone("a", 0), gone("b", 9), gone("c", 9), restored("c", 5, 40)]), 2);
+        // This host was already restored from that point, and has lost its data again.
+        let once_more = [restored("a", 9, 50), gone("a", 0), gone("b", 0), gone("c", 0)];
+        assert_eq!(count(&once_more), 0);
+        // One host's disk was mounted late, so it has data after all.
+        let late =
+            [gone("a", 9), gone("b", 9), gone("c", 9), note("c", now, NoteState::HasData(7))];
+        assert_eq!(count(&late), 2);
+        // A failed restore is retried, on this host and on others.
+        let failed = |member| note(member, now - 5, NoteState::Restoring(50));
+        assert_eq!(count(&[gone("a", 9), failed("a"), gone("a", 0), gone("b", 9), failed("c")]), 3);
+        for note in once_more.into_iter().chain(late).chain([failed("a")]) {
+            assert_eq!(HostNote::parse(&note.name()), Some(note));
+        }
+        assert_eq!(HostNote::parse("a/5-other"), None);
+        assert_eq!(HostNote::parse("a/5-gone-5"), None);
+    }
+
+    #[test]
+    fn host_with_data_reports_its_cluster() {
+        let restored = |cluster| NoteState::Restored { revision: 5, cluster };
+        let amended = |said: &[NoteState]| {
+            let notes = said.iter().zip(0..).map(|(said, at)| note("a", at, *said));
+            let others = [note("b", 99, NoteState::DataLost)];
+            correcting_note(&notes.chain(others).collect::<Vec<_>>(), "a", 7)
+        };
+        assert_eq!(amended(&[]), Some(NoteState::HasData(7)));
+        assert_eq!(amended(&[NoteState::DataLost]), Some(NoteState::HasData(7)));
+        assert_eq!(amended(&[NoteState::DataLost, NoteState::HasData(7)]), None);
+        assert_eq!(amended(&[NoteState::DataLost, NoteState::Restoring(5)]), Some(restored(7)));
+        assert_eq!(amended(&[NoteState::DataLost, NoteState::Restoring(5), restored(7)]), None);
+        // The cluster was recovered manually in the meantime.
+        assert_eq!(amended(&[restored(6)]), Some(NoteState::HasData(7)));
+        assert_eq!(amended(&[NoteState::HasData(6)]), Some(NoteState::HasData(7)));
+    }
+
+    #[test]
+    fn recent_note_is_not_repeated() {
+        let said = [note("a", 0, NoteState::DataLost), note("b", 9, NoteState::HasData(7))];
+        assert!(is_already_noted(&said, "a", NoteState::DataLost, NOTE_REFRESH_MS - 1));
+        assert!(!is_already_noted(&said, "a", NoteState::DataLost, NOTE_REFRESH_MS));
+        assert!(!is_already_noted(&said, "b", NoteState::DataLost, 10));
+        assert!(!is_already_noted(&said, "c", NoteState::DataLost, 10));
+    }
+
+    #[test]
+    fn last_cluster_is_the_most_recently_reported() {
+        let all = ["a", "b"].map(str::to_owned);
+        let said = [
+            note("a", 3, NoteState::HasData(1)),
+            note("a", 5, NoteState::Restored { revision: 9, cluster: 2 }),
+            note("b", 4, NoteState::HasData(1)),
+            note("b", 6, NoteState::DataLost),
+            note("other", 9, NoteState::HasData(3)),
+        ];
+        assert_eq!(last_cluster(&said, &all), Some(2));
+        assert_eq!(last_cluster(&said[3..], &all), None);
+    }
+}
