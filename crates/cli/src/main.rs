@@ -40,7 +40,7 @@ use commands::browse::{diff, get, history, keys};
 use commands::convert;
 use commands::etcdctl::{defrag, endpoint};
 use ops::error::Failure;
-use ops::{context, put_back};
+use ops::{configured, put_back};
 use recovery::member::steps;
 use recovery::{diagnose, participant, reconfigure, replace};
 use rekindle_protocol::exit::Code;
@@ -137,7 +137,7 @@ fn run(args: Args) -> Result<(), Failure> {
         return commands::top::run(&args, config.as_deref());
     }
     match &config {
-        Some(path) => context::load(path, config_cluster.as_deref())?,
+        Some(path) => configured::load(path, config_cluster.as_deref())?,
         None if config_cluster.is_some() => {
             return Err(Failure::usage("--config-cluster requires --config"));
         }

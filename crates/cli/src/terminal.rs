@@ -2,6 +2,7 @@
 
 use crate::ops::calls::STOP_POLL_INTERVAL;
 use crate::ops::error::Failure;
+use crate::ops::ui::{Progress, Ui};
 use rekindle_protocol::exit::Code;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::io::{BufRead, IsTerminal, Write};
@@ -10,6 +11,50 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 
 pub(crate) use crate::progress::{transferring, watching};
+
+/// The [`Ui`] of the binary: standard output, the log, progress bars and signals.
+pub(crate) struct Terminal;
+
+impl Ui for Terminal {
+    fn print(&self, text: &str) -> Result<(), Failure> {
+        crate::output::print(text)
+    }
+
+    fn show(&self, text: &str) {
+        eprint!("{text}");
+    }
+
+    fn info(&self, line: &str) {
+        eprintln!("{line}");
+    }
+
+    fn warn(&self, line: &str) {
+        eprintln!("warning: {line}");
+    }
+
+    fn confirm(&self, question: &str) -> Result<(), Failure> {
+        confirm(question)
+    }
+
+    fn password(&self, user: &str) -> Result<Option<String>, Failure> {
+        if !std::io::stdin().is_terminal() {
+            return Ok(None);
+        }
+        let failed = |error| Failure::new(Code::Failed, format!("reading the password: {error}"));
+        rpassword::prompt_password(format!("Password for {user}: ")).map(Some).map_err(failed)
+    }
+
+    fn progress(&self, progress: Progress<'_>, work: &mut dyn FnMut()) {
+        match progress.position {
+            Some(position) => watching(progress.label, progress.total, position, work),
+            None => transferring(progress.label, work),
+        }
+    }
+
+    fn stop_flag(&self) -> Result<Arc<AtomicBool>, Failure> {
+        stop_flag()
+    }
+}
 
 /// A flag that SIGINT, SIGTERM and SIGHUP set. A second signal exits the process immediately.
 pub(crate) fn stop_flag() -> Result<Arc<AtomicBool>, Failure> {
@@ -73,7 +118,7 @@ pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
                 return Err(Failure::interrupted());
             }
             Err(RecvTimeoutError::Timeout) => {}
-            _ => return Err(Failure { unchanged: true, ..Failure::refused("not confirmed") }),
+            _ => return Err(Failure::not_confirmed()),
         }
     }
 }

@@ -1,6 +1,72 @@
 //! File permissions and atomic file writes.
 
+use std::fs::{File, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
 /// Sets the umask so that only the owner can read the files that this process creates.
 pub fn set_private_umask() {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+}
+
+/// Whether a write must survive a power failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Durability {
+    /// The file and its directory are synced before the write returns.
+    Synced,
+    /// Nothing is synced. For caches and status files that are written again soon.
+    Cached,
+}
+
+/// Replaces the file at `path` so that readers see the old or the new contents, never a mixture.
+///
+/// The file gets `mode`, reduced by the umask. It is first written as `.NAME.RANDOM.part` in the same
+/// directory. The kubelet ignores names that start with a dot, so a manifest is never read twice.
+///
+/// # Errors
+/// Any file system error. The temporary file is then removed.
+pub fn write_atomic(
+    path: &Path,
+    contents: impl AsRef<[u8]>,
+    mode: u32,
+    durability: Durability,
+) -> io::Result<()> {
+    let directory = path.parent().filter(|parent| *parent != Path::new(""));
+    let directory = directory.unwrap_or(Path::new("."));
+    let prefix = format!(".{}.", path.file_name().unwrap_or_default().display());
+    let mut file = tempfile::Builder::new()
+        .prefix(&prefix)
+        .suffix(".part")
+        .permissions(Permissions::from_mode(mode))
+        .tempfile_in(directory)?;
+    file.write_all(contents.as_ref())?;
+    if durability == Durability::Synced {
+        file.as_file().sync_all()?;
+    }
+    file.persist(path)?;
+    match durability {
+        Durability::Synced => File::open(directory)?.sync_all(),
+        Durability::Cached => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_replaces_the_file_and_leaves_nothing_else() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("state");
+        write_atomic(&path, "old", 0o644, Durability::Cached).unwrap();
+        write_atomic(&path, "new", 0o600, Durability::Synced).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "new");
+        assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+
+        let occupied = directory.path().join("directory");
+        std::fs::create_dir(&occupied).unwrap();
+        assert!(write_atomic(&occupied, "new", 0o600, Durability::Synced).is_err());
+        assert_eq!(directory.path().read_dir().unwrap().count(), 2);
+    }
 }

@@ -1,6 +1,9 @@
-//! Child processes, thread priority, panics, shell quoting, PATH lookup and atomic file writes.
+//! Child processes, thread priority, panics, shell quoting, PATH lookup, atomic file writes and
+//! backoff.
 
+pub mod backoff;
 pub mod child;
+pub mod exec;
 pub mod fs;
 pub mod panics;
 pub mod priority;

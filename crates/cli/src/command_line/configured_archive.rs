@@ -1,7 +1,7 @@
 //! Supplies the archive argument from `--config` when the command line leaves it out.
 
 use super::tokens::Invocation;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use rekindle_config::is_same_location;
 use std::ffi::{OsStr, OsString};
@@ -132,7 +132,7 @@ fn only_archive(invocation: &Invocation) -> Result<Option<OsString>, Failure> {
 fn configured_archives(invocation: &Invocation) -> Result<Vec<String>, Failure> {
     let path = Path::new(invocation.value("config").unwrap_or_default());
     let name = invocation.value("config-cluster").map(OsStr::to_string_lossy);
-    let config = context::read(path)?;
-    let cluster = context::select_cluster(&config, path, name.as_deref())?;
+    let config = configured::read(path)?;
+    let cluster = configured::select_cluster(&config, path, name.as_deref())?;
     Ok(cluster.archives.iter().map(|archive| archive.place.clone()).collect())
 }

@@ -5,7 +5,7 @@ use crate::ops::access::archive::open_configured;
 use crate::ops::access::key_pin::KeyPin;
 use crate::ops::error::Failure;
 use crate::ops::time::parse_duration;
-use crate::ops::{context, preflight};
+use crate::ops::{configured, preflight};
 use crate::output::print;
 use crate::terminal;
 use clap::{Args as ClapArgs, Subcommand};
@@ -121,13 +121,13 @@ pub(crate) fn run(
     let path =
         path.map_err(|error| Failure::io("resolving", Path::new(DEFAULT_CONFIG_PATH), &error))?;
     match &args.command {
-        _ if args.check => preflight::run(&path, &context::read(&path)?, args.strict),
+        _ if args.check => preflight::run(&path, &configured::read(&path)?, args.strict),
         Some(AgentCommand::Pause(args)) => pause(&load_effective_config(&path)?, cluster, args),
         Some(AgentCommand::Resume(_)) => resume(&load_effective_config(&path)?, cluster),
         Some(AgentCommand::BackupNow(args)) => {
             backup_now(&load_effective_config(&path)?, cluster, args)
         }
-        None => run_daemon(path.clone(), &context::read(&path)?, args.log_format),
+        None => run_daemon(path.clone(), &configured::read(&path)?, args.log_format),
     }
 }
 
@@ -144,10 +144,10 @@ pub(crate) fn config_reference() -> String {
 /// The configuration that the agent uses. If the file has become invalid while an agent runs, this
 /// is the agent's copy of the last valid one.
 fn load_effective_config(path: &Path) -> Result<Config, Failure> {
-    context::read(path).or_else(|failure| {
+    configured::read(path).or_else(|failure| {
         let text = std::fs::read_to_string(path).unwrap_or_default();
         let kept = supervisor::saved_config_path(&Config::state_dir_from_text(&text));
-        let before = context::read(&kept).ok().filter(is_agent_running).ok_or(failure)?;
+        let before = configured::read(&kept).ok().filter(is_agent_running).ok_or(failure)?;
         eprintln!(
             "warning: {} is invalid; the running agent still uses its previous configuration",
             path.display()
@@ -323,7 +323,7 @@ fn run_daemon(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), F
     let log: Log = Arc::new(logging::log);
     let path = file.clone();
     let load = Box::new(move || {
-        let loaded = context::read_with_text(&path).map_err(|failure| failure.message)?;
+        let loaded = configured::read_with_text(&path).map_err(|failure| failure.message)?;
         log_retention(&loaded.0);
         Ok(loaded)
     });

@@ -2,7 +2,7 @@
 
 use crate::args::{OutputArgs, StoreArgs};
 use crate::ops::access::archive::try_open_archive;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use crate::ops::text::{self, group_digits};
 use crate::ops::time::{parse_duration, parse_time};
@@ -52,7 +52,7 @@ pub(crate) fn run(args: &RecordsArgs) -> Result<(), Failure> {
         Ok(age) => now.checked_sub(age).unwrap_or(Timestamp::UNIX_EPOCH),
         Err(_) => parse_time(&args.since, now)?,
     };
-    let configured = context::cluster().map(|cluster| cluster.name.clone());
+    let configured = configured::cluster().map(|cluster| cluster.name.clone());
     let cluster = args.cluster.clone().or(configured);
     let mut found = match &args.archive {
         Some(location) => {
@@ -107,7 +107,7 @@ fn configured_records(
     name: Option<&str>,
     since: Timestamp,
 ) -> Result<Vec<Record>, Failure> {
-    let Some(cluster) = context::cluster() else {
+    let Some(cluster) = configured::cluster() else {
         return Err(Failure::usage(
             "no archive or configuration was specified to read the job history from",
         )
@@ -122,7 +122,7 @@ fn configured_records(
         found.inspect_err(|failure| eprintln!("warning: {}", failure.message)).ok()
     };
     let archived = cluster.archives.iter().find_map(|archive| warned(of_archive(archive)));
-    let state = context::state_dir().filter(|state| state.is_dir());
+    let state = configured::state_dir().filter(|state| state.is_dir());
     let own = state.map(|state| Store::directory(&state).map_err(Failure::from));
     let own = own.and_then(|own| warned(own.and_then(|own| read(&own))));
     if archived.is_none() && own.is_none() {

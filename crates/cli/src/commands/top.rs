@@ -3,7 +3,7 @@
 
 use crate::color::{self, Tone};
 use crate::ops::calls::CallRunner;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use crate::ops::time::parse_duration;
 use crate::output::print;
@@ -236,7 +236,7 @@ fn read_token(path: &Path) -> Result<String, Failure> {
 
 /// The URL of the local agent, according to its configuration.
 fn configured_url(path: &Path) -> Result<String, Failure> {
-    let config = context::read(path)?;
+    let config = configured::read(path)?;
     let scheme = if config.http.tls.is_some() { "https" } else { "http" };
     match config.listen().map_err(Failure::usage)? {
         Some(listen) if listen.ip().is_unspecified() => {

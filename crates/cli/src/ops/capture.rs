@@ -4,7 +4,7 @@
 use super::access::archive::open_archive_at;
 use super::access::key_files::with_signing_key;
 use super::access::key_pin::KeyPin;
-use super::context;
+use super::configured;
 use super::error::Failure;
 use crate::args::StoreArgs;
 use crate::args::keys::WriteKeyArgs;
@@ -164,7 +164,7 @@ impl ArchiveConnector {
         let _ = earlier.map(|earlier| earlier.recv_timeout(STARTUP_TIMEOUT));
         self.opened.register(archive.id(), location)?;
         let expected =
-            context::fingerprint(self.fingerprints.get(location).copied(), archive.store());
+            configured::fingerprint(self.fingerprints.get(location).copied(), archive.store());
         let pin = KeyPin::check(&self.spool, &archive, expected)?;
         let keys = WriteKeyArgs { signing_key: self.signing_key.clone(), fingerprint: expected };
         let archive = with_signing_key(archive, &keys)?;

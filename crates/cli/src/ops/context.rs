@@ -1,99 +1,155 @@
-//! The configuration given with `--config`, for any command. Flags override it, and it overrides
-//! the environment.
+//! The environment of a workflow: its user interface and its configuration.
 
+use super::calls::CallRunner;
+use super::configured;
 use super::error::Failure;
+use super::ui::{Progress, Ui};
 use rekindle_archive::Store;
 use rekindle_archive::format::Fingerprint;
 use rekindle_config::{Archive, Cluster, Config};
-use rekindle_protocol::exit::Code;
 use std::ffi::OsString;
-use std::fmt::Write;
+use std::fmt::{self, Display};
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
-/// The configuration and the name of the selected cluster. Set once, before a command runs.
-static CONFIGURED: OnceLock<(Config, String)> = OnceLock::new();
-
-/// Path of the configuration file.
-static CONFIG_PATH: OnceLock<PathBuf> = OnceLock::new();
-
-/// Loads the configuration and selects a cluster.
-pub(crate) fn load(path: &Path, cluster: Option<&str>) -> Result<(), Failure> {
-    let config = read(path)?;
-    let name = select_cluster(&config, path, cluster)?.name.clone();
-    let _ = CONFIGURED.set((config, name));
-    let _ = CONFIG_PATH.set(path.to_owned());
-    Ok(())
+/// The user interface, and the configuration given with `--config`. Cheap to clone.
+///
+/// Options override the configuration, and the configuration overrides the environment.
+#[derive(Clone)]
+pub(crate) struct Context {
+    ui: Arc<dyn Ui>,
+    selection: Option<Arc<Selection>>,
 }
 
-/// The named cluster of the configuration read from `path`, or its only cluster.
-pub(crate) fn select_cluster<'a>(
-    config: &'a Config,
-    path: &Path,
-    cluster: Option<&str>,
-) -> Result<&'a Cluster, Failure> {
-    config.cluster(cluster).ok_or_else(|| {
-        let names: Vec<_> = config.clusters.iter().map(|it| &*it.name).collect();
-        let message = match cluster {
-            Some(name) => format!("{} has no cluster named {name}", path.display()),
-            None => format!("{} has more than one cluster", path.display()),
+/// A configuration and the cluster that was selected from it.
+struct Selection {
+    path: PathBuf,
+    config: Config,
+    cluster: String,
+}
+
+impl fmt::Debug for Context {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let path = self.selection.as_ref().map(|selection| &selection.path);
+        f.debug_struct("Context").field("config", &path).finish_non_exhaustive()
+    }
+}
+
+impl Context {
+    /// A context without a configuration.
+    pub(crate) fn new(ui: Arc<dyn Ui>) -> Self {
+        Self { ui, selection: None }
+    }
+
+    /// The same user interface with the configuration at `path`. `cluster` selects one of several.
+    ///
+    /// # Errors
+    /// The file is unreadable or invalid, or the cluster is missing or ambiguous.
+    pub(crate) fn with_config(&self, path: &Path, cluster: Option<&str>) -> Result<Self, Failure> {
+        let config = configured::read(path)?;
+        let cluster = configured::select_cluster(&config, path, cluster)?.name.clone();
+        let selection = Selection { path: path.to_owned(), config, cluster };
+        Ok(Self { ui: Arc::clone(&self.ui), selection: Some(Arc::new(selection)) })
+    }
+
+    /// The selected cluster.
+    pub(crate) fn cluster(&self) -> Option<&Cluster> {
+        let selection = self.selection.as_ref()?;
+        selection.config.cluster(Some(&selection.cluster))
+    }
+
+    /// The selected cluster's staging directory.
+    pub(crate) fn spool_dir(&self) -> Option<PathBuf> {
+        Some(self.selection.as_ref()?.config.spool_dir_of(self.cluster()?))
+    }
+
+    /// The selected cluster's state directory.
+    pub(crate) fn state_dir(&self) -> Option<PathBuf> {
+        Some(self.selection.as_ref()?.config.state_dir_of(self.cluster()?))
+    }
+
+    /// The configuration of the archive in this store.
+    pub(crate) fn archive(&self, store: &Store) -> Option<&Archive> {
+        self.cluster()?.archive(store.location())
+    }
+
+    /// The expected fingerprint: the given one, else the configured one.
+    pub(crate) fn fingerprint(
+        &self,
+        given: Option<Fingerprint>,
+        store: &Store,
+    ) -> Option<Fingerprint> {
+        given.or_else(|| self.archive(store)?.fingerprint)
+    }
+
+    /// The arguments that pass this configuration to a child process.
+    pub(crate) fn child_args(&self) -> Vec<OsString> {
+        let Some(Selection { path, cluster, .. }) = self.selection.as_deref() else {
+            return Vec::new();
         };
-        let remedy = format!("select a cluster with --config-cluster: {}", names.join(", "));
-        Failure::usage(message).remedy(remedy)
-    })
-}
+        vec!["--config".into(), path.into(), "--config-cluster".into(), cluster.into()]
+    }
 
-/// Reads a configuration. The error lists every problem.
-pub(crate) fn read(path: &Path) -> Result<Config, Failure> {
-    read_with_text(path).map(|(config, _)| config)
-}
+    /// See [`Ui::print`].
+    pub(crate) fn print(&self, text: &str) -> Result<(), Failure> {
+        self.ui.print(text)
+    }
 
-/// Reads a configuration and also returns its text.
-pub(crate) fn read_with_text(path: &Path) -> Result<(Config, String), Failure> {
-    let text =
-        std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))?;
-    let config = Config::parse(&text).map_err(|faults| {
-        let mut message = format!("invalid configuration in {}:", path.display());
-        for fault in faults {
-            let _ = write!(message, "\n  {fault}");
-        }
-        Failure::new(Code::Usage, message)
-            .remedy("correct the file; rekindle agent --reference describes every key")
-    })?;
-    Ok((config, text))
-}
+    /// See [`Ui::show`].
+    pub(crate) fn show(&self, text: &str) {
+        self.ui.show(text);
+    }
 
-/// The arguments that pass this configuration to a child process.
-pub(crate) fn child_args() -> Vec<OsString> {
-    let Some((_, name)) = CONFIGURED.get() else { return Vec::new() };
-    let path = CONFIG_PATH.get().cloned().unwrap_or_default();
-    vec!["--config".into(), path.into_os_string(), "--config-cluster".into(), name.into()]
-}
+    /// See [`Ui::info`].
+    pub(crate) fn info(&self, line: impl Display) {
+        self.ui.info(&line.to_string());
+    }
 
-/// The selected cluster, if `--config` was given.
-pub(crate) fn cluster() -> Option<&'static Cluster> {
-    let (config, name) = CONFIGURED.get()?;
-    config.cluster(Some(name))
-}
+    /// See [`Ui::warn`].
+    pub(crate) fn warn(&self, line: impl Display) {
+        self.ui.warn(&line.to_string());
+    }
 
-/// The selected cluster's staging directory.
-pub(crate) fn spool_dir() -> Option<PathBuf> {
-    let (config, _) = CONFIGURED.get()?;
-    Some(config.spool_dir_of(cluster()?))
-}
+    /// See [`Ui::confirm`].
+    pub(crate) fn confirm(&self, question: &str) -> Result<(), Failure> {
+        self.ui.confirm(question)
+    }
 
-/// The selected cluster's state directory.
-pub(crate) fn state_dir() -> Option<PathBuf> {
-    let (config, _) = CONFIGURED.get()?;
-    Some(config.state_dir_of(cluster()?))
-}
+    /// See [`Ui::password`].
+    pub(crate) fn password(&self, user: &str) -> Result<Option<String>, Failure> {
+        self.ui.password(user)
+    }
 
-/// The configuration of the archive in this store.
-pub(crate) fn archive(store: &Store) -> Option<&'static Archive> {
-    cluster()?.archive(store.location())
-}
+    /// See [`Ui::stop_flag`].
+    pub(crate) fn stop_flag(&self) -> Result<Arc<AtomicBool>, Failure> {
+        self.ui.stop_flag()
+    }
 
-/// The expected fingerprint: from the flag, else from the configuration.
-pub(crate) fn fingerprint(from_flag: Option<Fingerprint>, store: &Store) -> Option<Fingerprint> {
-    from_flag.or_else(|| archive(store)?.fingerprint)
+    /// A runner for async calls that the user can interrupt.
+    pub(crate) fn calls(&self) -> Result<CallRunner, Failure> {
+        CallRunner::new(self.stop_flag()?)
+    }
+
+    /// Runs `work` and shows its progress. `position` and `total` are in bytes.
+    pub(crate) fn with_progress<T>(
+        &self,
+        label: &str,
+        total: Option<u64>,
+        position: impl Fn() -> u64 + Sync,
+        work: impl FnOnce() -> T,
+    ) -> T {
+        self.run(Progress { label, total, position: Some(&position) }, work)
+    }
+
+    /// Runs `work` and shows its traffic to and from object storage.
+    pub(crate) fn with_traffic<T>(&self, label: &str, work: impl FnOnce() -> T) -> T {
+        self.run(Progress { label, total: None, position: None }, work)
+    }
+
+    fn run<T>(&self, progress: Progress<'_>, work: impl FnOnce() -> T) -> T {
+        let (mut work, mut result) = (Some(work), None);
+        self.ui.progress(progress, &mut || result = work.take().map(|work| work()));
+        result.expect("a Ui calls the work exactly once")
+    }
 }

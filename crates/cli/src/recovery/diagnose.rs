@@ -8,7 +8,7 @@ use crate::ops::access::cluster::connect;
 use crate::ops::access::key_files::unlock;
 use crate::ops::access::manifest::{KUBEADM_PATH, Manifest};
 use crate::ops::calls::CallRunner;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::drill::find_in_path;
 use crate::ops::error::Failure;
 use crate::ops::source::{AuthPolicy, Source, SourceKind, SourceOptions};
@@ -111,7 +111,7 @@ fn critical_finding(name: &'static str, what: String) -> Finding {
 }
 
 fn load_manifest(args: &DoctorArgs) -> Result<Option<Manifest>, Failure> {
-    let configured = context::cluster().and_then(|cluster| cluster.manifest.clone());
+    let configured = configured::cluster().and_then(|cluster| cluster.manifest.clone());
     let path = args.connect.from_manifest.clone().or(configured);
     let path = path.or_else(|| {
         current_manifest_path(Path::new(KUBEADM_PATH)).exists().then(|| PathBuf::from(KUBEADM_PATH))
@@ -350,7 +350,7 @@ fn measure_fsyncs(directory: &Path) -> std::io::Result<Vec<Duration>> {
 
 /// Checks the configured archives and the risks in the backup configuration.
 fn check_backups(revision: Option<i64>, now: Timestamp, keys: &ReadKeyArgs) -> Vec<Finding> {
-    let Some(cluster) = context::cluster() else { return Vec::new() };
+    let Some(cluster) = configured::cluster() else { return Vec::new() };
     let mut found = Vec::new();
     for archive in &cluster.archives {
         let seen =

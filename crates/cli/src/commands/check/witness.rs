@@ -1,7 +1,7 @@
 //! Shows the latest member hashes that an archive has recorded, without querying the members.
 
 use crate::ops::access::archive::open_configured;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use crate::ops::time::{format_time, now};
 use crate::output::Output;
@@ -30,7 +30,7 @@ pub(super) fn add_recorded_hashes(
     out: &mut Output,
     observed: &ObservedCluster,
 ) -> Result<(), Failure> {
-    let archive = context::cluster().and_then(|cluster| cluster.archives.first());
+    let archive = configured::cluster().and_then(|cluster| cluster.archives.first());
     let archive = archive.ok_or_else(|| {
         Failure::usage("--show-recorded-hashes requires a configured archive")
             .remedy("add --config FILE with a configuration that lists the cluster's archives")

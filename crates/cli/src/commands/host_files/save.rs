@@ -7,7 +7,7 @@ use crate::ops::access::archive::open_archive;
 use crate::ops::access::key_files::with_signing_key;
 use crate::ops::access::key_pin::KeyPin;
 use crate::ops::access::spool::Spool;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use crate::ops::host_files::{CollectedFiles, certificates, collect, default_paths};
 use crate::ops::text::{self, group_digits};
@@ -58,7 +58,7 @@ pub(crate) fn run(args: &SaveFilesArgs) -> Result<(), Failure> {
     set_private_umask();
     let spool = Spool::new(args.spool.directory(), "files")?;
     let archive = open_archive(&args.archive, &args.store)?;
-    let said = context::fingerprint(args.keys.fingerprint, archive.store());
+    let said = configured::fingerprint(args.keys.fingerprint, archive.store());
     let pin = KeyPin::check(spool.directory(), &archive, said)?;
     let archive = with_signing_key(archive, &args.keys)?;
     let requested = requested_paths(args)?;

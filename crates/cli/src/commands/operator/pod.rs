@@ -8,7 +8,7 @@
 use crate::commands::agent::{self, AgentArgs};
 use crate::logging::{self, LogFormat, Mode};
 use crate::ops::access::archive::open_configured;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use clap::Args as ClapArgs;
 use rekindle_agent::supervisor::{Level, LogLine};
@@ -173,7 +173,7 @@ fn create_archives(config_dir: &Path) {
 
 fn create_archive(config_dir: &Path, archive: &Archive) -> Result<(), String> {
     let file = config_dir.join(CONFIG_KEY);
-    let config = context::read(&file).map_err(|failure| failure.message)?;
+    let config = configured::read(&file).map_err(|failure| failure.message)?;
     let cluster = config.cluster(Some(&archive.cluster));
     let found = cluster.and_then(|it| it.archive(&archive.place));
     let found = found.ok_or("the archive is not in the agent's configuration")?;

@@ -4,7 +4,7 @@
 use super::manifest::{KUBEADM_PATH, Manifest};
 use crate::args::ConnectArgs;
 use crate::command_line::parse_switch;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use crate::ops::time::parse_duration;
 use rekindle_client::{
@@ -30,9 +30,10 @@ pub(crate) struct Connection {
 pub(crate) type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 pub(crate) fn connect(args: &ConnectArgs) -> Result<Connection, Failure> {
-    let configured = context::cluster();
+    let configured = configured::cluster();
     let path = configured.and_then(|cluster| cluster.manifest.as_ref());
-    let manifest = match path.zip(context::state_dir()).filter(|_| args.from_manifest.is_none()) {
+    let manifest = match path.zip(configured::state_dir()).filter(|_| args.from_manifest.is_none())
+    {
         Some((path, state)) => Some(Manifest::read_or_cached(path, &state)?),
         None => load_manifest(args, &env_var, configured)?,
     };

@@ -1,7 +1,7 @@
 //! Determines which cluster the given endpoints belong to, and how to reach it while they are down.
 //! [`Client::discover`] verifies every endpoint that was not given.
 
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use rekindle_agent::state::health::STATE_FILE;
 use rekindle_capture::snapshot::{foreign_endpoints, query_statuses_within};
@@ -14,7 +14,8 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The members that this host's agent remembers of the configured cluster; empty without `--config`.
 pub(crate) fn cached_members() -> Membership {
-    let bytes = context::state_dir().and_then(|state| std::fs::read(state.join(STATE_FILE)).ok());
+    let bytes =
+        configured::state_dir().and_then(|state| std::fs::read(state.join(STATE_FILE)).ok());
     bytes.and_then(|bytes| HealthHistory::parse(&bytes)).unwrap_or_default().membership
 }
 

@@ -5,7 +5,7 @@
 
 use super::cluster::env_var;
 use crate::args::keys::{ReadKeyArgs, WriteKeyArgs};
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use rekindle_archive::{Archive, Error, Identity, KeyError, Recipient, Signer, SigningKey, Store};
 use rekindle_protocol::exit::Code;
@@ -55,14 +55,14 @@ fn unlock_with(
     keys: &ReadKeyArgs,
     open: impl FnOnce(Archive, &[Identity]) -> Result<Archive, Error>,
 ) -> Result<Archive, Failure> {
-    check_fingerprint(&archive, context::fingerprint(keys.fingerprint, archive.store()))?;
+    check_fingerprint(&archive, configured::fingerprint(keys.fingerprint, archive.store()))?;
     if !archive.is_encrypted() {
         if !keys.identities.is_empty() {
             eprintln!("warning: {} is not encrypted", archive.store().location());
         }
         return Ok(archive);
     }
-    let configured = context::archive(archive.store()).map(|it| it.identities.clone());
+    let configured = configured::archive(archive.store()).map(|it| it.identities.clone());
     let identities =
         load_identities(archive.store().location(), keys, configured.unwrap_or_default())?;
     Ok(open(archive, &identities)?)
@@ -93,7 +93,7 @@ pub(crate) fn load_identities(
 /// Attaches the signing key if the archive requires signatures, and checks that it is writable.
 pub(crate) fn with_signing_key(archive: Archive, keys: &WriteKeyArgs) -> Result<Archive, Failure> {
     let from_environment = || env_var("REKINDLE_SIGNING_KEY").map(PathBuf::from);
-    let configured = || context::archive(archive.store())?.signing_key.clone();
+    let configured = || configured::archive(archive.store())?.signing_key.clone();
     let file = keys.signing_key.clone().or_else(configured).or_else(from_environment);
     let archive = match file {
         Some(file) if !archive.signers().is_empty() => {

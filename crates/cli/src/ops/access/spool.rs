@@ -25,7 +25,7 @@ impl Spool {
     /// Selects the spool directory and the staging file `name` in it. Two commands that use the
     /// same name wait for each other.
     pub(crate) fn new(directory: Option<&Path>, name: &str) -> Result<Self, Failure> {
-        let named = directory.map(Path::to_owned).or_else(crate::ops::context::spool_dir);
+        let named = directory.map(Path::to_owned).or_else(crate::ops::configured::spool_dir);
         let directory = named.or_else(default_directory).ok_or_else(|| {
             Failure::usage("no staging directory (spool) is available for the snapshot")
                 .remedy("set a staging directory with --spool")

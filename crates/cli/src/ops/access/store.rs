@@ -4,7 +4,7 @@
 use super::cluster::EnvLookup;
 use super::credentials;
 use crate::args::{LocationRole, LockMode, OtherStoreArgs, StoreArgs};
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use crate::ops::time::parse_duration;
 use rekindle_archive::{Location, Provider, Retention, RetentionMode, Store, StoreOptions};
@@ -182,7 +182,7 @@ impl StoreArgs {
 
     /// The configured storage settings for `place`; `None` if `--storage-provider` is given.
     fn configured(&self, location: &Location) -> Option<&'static rekindle_config::Store> {
-        let cluster = context::cluster().filter(|_| self.storage_provider.is_none())?;
+        let cluster = configured::cluster().filter(|_| self.storage_provider.is_none())?;
         cluster.store_of(&location.to_string())
     }
 

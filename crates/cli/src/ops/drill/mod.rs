@@ -311,7 +311,7 @@ impl DrillSettings {
 /// The configured drill settings for the archive that `source` names, if any.
 fn configured_drill(source: &Path) -> Option<&'static Drill> {
     let text = source.to_str()?;
-    let cluster = super::context::cluster()?;
+    let cluster = super::configured::cluster()?;
     let place = text.rsplit_once('@').map_or(text, |(place, _)| place);
     cluster.archive(text).or_else(|| cluster.archive(place))?.drill.as_ref()
 }

@@ -32,6 +32,11 @@ impl Failure {
         Self { unchanged: true, ..Self::new(Code::Interrupted, "interrupted") }
     }
 
+    /// The user declined the plan.
+    pub(crate) fn not_confirmed() -> Self {
+        Self { unchanged: true, ..Self::refused("not confirmed") }
+    }
+
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(Code::Usage, message)
     }

@@ -124,7 +124,7 @@ impl Quota {
 
 /// The quota in the manifest that `--config` names, if it sets one.
 pub(crate) fn configured_bytes() -> Option<u64> {
-    let manifest = Manifest::read(crate::ops::context::cluster()?.manifest.as_ref()?).ok()?;
+    let manifest = Manifest::read(crate::ops::configured::cluster()?.manifest.as_ref()?).ok()?;
     parse_setting(manifest.flag("quota-backend-bytes")?)
 }
 

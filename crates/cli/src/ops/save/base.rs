@@ -44,7 +44,7 @@ impl ArchiveTarget {
         // The file name is per archive, so a second concurrent save on this host is refused.
         let spool = Spool::new(args.spool.directory(), &format!("{}.db", archive.id()))?;
         // The keys are checked before the first request to the cluster.
-        let said = crate::ops::context::fingerprint(args.keys.fingerprint, archive.store());
+        let said = crate::ops::configured::fingerprint(args.keys.fingerprint, archive.store());
         let pin = KeyPin::check(spool.directory(), &archive, said)?;
         let archive = with_signing_key(archive, &args.keys)?;
         let logged = archive.log_ranges()?;

@@ -3,7 +3,7 @@
 use crate::args::SaveArgs;
 use crate::ops::access::key_files::read_recipients;
 use crate::ops::calls::CallRunner;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use crate::ops::snapshots::Encryption;
 use bytes::Bytes;
@@ -29,7 +29,7 @@ pub(super) fn recipients(args: &SaveArgs, target: &str) -> Result<Vec<Recipient>
         }
         recipients.extend(listed);
     }
-    let Some(cluster) = context::cluster().filter(|_| recipients.is_empty()) else {
+    let Some(cluster) = configured::cluster().filter(|_| recipients.is_empty()) else {
         return Ok(recipients);
     };
     if let Some(job) = cluster.snapshots_to(target) {

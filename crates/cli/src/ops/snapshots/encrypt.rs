@@ -3,7 +3,7 @@
 use super::Storage;
 use crate::args::StoreArgs;
 use crate::ops::access::cluster::env_var;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use bytes::Bytes;
 use rekindle_archive::{Location, Recipient, SnapshotEncryptor};
@@ -59,7 +59,7 @@ pub(crate) fn is_encrypted(source: &Path, store: &StoreArgs) -> bool {
 /// Identity files to try on an encrypted snapshot when no flag names one: those of the configured archives that exist on
 /// this host, and those of the environment. The operator encrypts snapshots and archives to the same recipients.
 pub(crate) fn configured_identities() -> Vec<PathBuf> {
-    let archives = context::cluster().into_iter().flat_map(|cluster| &cluster.archives);
+    let archives = configured::cluster().into_iter().flat_map(|cluster| &cluster.archives);
     let files = archives.flat_map(|archive| &archive.identities).filter(|file| file.exists());
     let from_environment = env_var("REKINDLE_IDENTITY");
     files.cloned().chain(from_environment.iter().flat_map(std::env::split_paths)).collect()

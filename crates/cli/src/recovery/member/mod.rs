@@ -18,7 +18,7 @@ pub(crate) use wal_replay::ReplayedCopy;
 
 use crate::args::ConnectArgs;
 use crate::ops::access::manifest::{KUBEADM_PATH, Manifest, USE_COMMANDS_REMEDY};
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use crate::ops::restore::{real_path, resolve_directories};
 use clap::Args as ClapArgs;
@@ -111,7 +111,7 @@ impl MemberArgs {
     /// Resolves the member's settings. Flags take precedence over the configuration, and the
     /// configuration over the manifest.
     pub(crate) fn resolve(&self, connect: &ConnectArgs) -> Result<LocalMember, Failure> {
-        let configured = context::cluster();
+        let configured = configured::cluster();
         let member = configured.and_then(|cluster| cluster.member.as_ref());
         let runs_else = self.unit.is_some() || self.start_command.is_some() || member.is_some();
         let implied = || {

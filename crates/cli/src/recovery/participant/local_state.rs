@@ -1,6 +1,6 @@
 //! This host's durable state for automatic recovery, which survives crashes and restarts.
 
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -45,7 +45,7 @@ pub(super) struct FencePromise {
 }
 
 pub(super) fn state_dir() -> Result<PathBuf, Failure> {
-    context::state_dir().ok_or_else(|| {
+    configured::state_dir().ok_or_else(|| {
         Failure::usage("automatic recovery is not configured")
             .remedy("add --config FILE with a configuration that has `autoRecovery`")
     })

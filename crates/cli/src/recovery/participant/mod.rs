@@ -30,7 +30,7 @@ use crate::ops::access::archive::open_configured;
 use crate::ops::access::cluster::connect;
 use crate::ops::access::key_files::create_signing_key;
 use crate::ops::calls::CallRunner;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use crate::output::print;
 use crate::terminal;
@@ -166,7 +166,7 @@ impl Participant {
     fn new(args: &ConnectArgs) -> Result<Self, Failure> {
         // Read the parent first, because the agent may exit during the slower setup below.
         let agent = getppid();
-        let cluster = context::cluster().ok_or_else(not_configured)?;
+        let cluster = configured::cluster().ok_or_else(not_configured)?;
         let settings = cluster.unattended.as_ref().ok_or_else(not_configured)?;
         let lock = local_state::lock_process()?;
         let here = local_member(args)?;

@@ -10,7 +10,7 @@ use super::{empty_start, local_member, not_configured};
 use crate::args::ConnectArgs;
 use crate::ops::access::cluster::connect;
 use crate::ops::calls::CallRunner;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use crate::output::print;
 use crate::terminal::{self, confirm};
@@ -25,7 +25,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(130);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 fn open_ledger() -> Result<(&'static Unattended, Ledger, LedgerContents, Epoch), Failure> {
-    let cluster = context::cluster().ok_or_else(not_configured)?;
+    let cluster = configured::cluster().ok_or_else(not_configured)?;
     let settings = cluster.unattended.as_ref().ok_or_else(not_configured)?;
     let mut ledger = Ledger::open(cluster, settings)?;
     let pages = ledger.read()?;
@@ -141,7 +141,7 @@ fn ensure_no_agent_replies(
 
 /// Registers a manually recovered cluster for automatic recovery. A failure is only a warning.
 pub(crate) fn adopt_or_warn(connect_args: &ConnectArgs) {
-    if context::cluster().is_none_or(|cluster| cluster.unattended.is_none()) {
+    if configured::cluster().is_none_or(|cluster| cluster.unattended.is_none()) {
         return;
     }
     if let Err(failure) = adopt(connect_args) {

@@ -7,7 +7,7 @@
 use super::ledger::Ledger;
 use super::local_state::{self, DurableState, FencePromise};
 use super::messages::{BeginRecord, ClusterOrigin, unknown_cluster};
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use crate::recovery::member::{LocalMember, data_dir};
 use rekindle_protocol::exit::Code;
@@ -19,7 +19,7 @@ const BOOT_CHECK_FILE: &str = "unattended.boot";
 
 /// Refuses if automatic recovery relies on this host's etcd staying stopped.
 pub(crate) fn ensure_may_start(here: &LocalMember) -> Result<(), Failure> {
-    let Some(cluster) = context::cluster() else { return Ok(()) };
+    let Some(cluster) = configured::cluster() else { return Ok(()) };
     let Some(settings) = &cluster.unattended else { return Ok(()) };
     match DurableState::load()?.fenced {
         Some(FencePromise { epoch, is_kept: false }) => {
@@ -88,7 +88,7 @@ pub(crate) fn ensure_may_start(here: &LocalMember) -> Result<(), Failure> {
 /// Suspends automatic recovery on this host until the returned lock is dropped. `None` if automatic
 /// recovery is not configured.
 pub(crate) fn suspend_auto_recovery() -> Result<Option<File>, Failure> {
-    if context::cluster().is_none_or(|cluster| cluster.unattended.is_none()) {
+    if configured::cluster().is_none_or(|cluster| cluster.unattended.is_none()) {
         return Ok(None);
     }
     let hand = local_state::open_action_lock()?;
@@ -105,7 +105,7 @@ pub(crate) fn suspend_auto_recovery() -> Result<Option<File>, Failure> {
 /// Records that this host's member is about to join the current cluster. Later recoveries then wait
 /// for its vote, even if no agent runs here.
 pub(crate) fn record_join(here: &LocalMember) -> Result<(), Failure> {
-    let Some(cluster) = context::cluster() else { return Ok(()) };
+    let Some(cluster) = configured::cluster() else { return Ok(()) };
     let Some(settings) = &cluster.unattended else { return Ok(()) };
     let mut ledger = Ledger::open(cluster, settings)?;
     let pages = ledger.read()?;
@@ -121,7 +121,7 @@ pub(crate) fn record_join(here: &LocalMember) -> Result<(), Failure> {
 
 /// Refuses to start a new cluster if the ledger knows an earlier cluster on these hosts.
 pub(crate) fn ensure_no_prior_cluster(here: &LocalMember) -> Result<(), Failure> {
-    let Some(cluster) = context::cluster() else { return Ok(()) };
+    let Some(cluster) = configured::cluster() else { return Ok(()) };
     let Some(settings) = &cluster.unattended else { return Ok(()) };
     let pages = Ledger::open(cluster, settings)?.read()?;
     match pages.clusters().first() {
@@ -141,7 +141,7 @@ pub(crate) fn ensure_no_prior_cluster(here: &LocalMember) -> Result<(), Failure>
 /// Refuses a restore by `reconfigure` if automatic recovery is configured, because two restores
 /// would create two clusters.
 pub(crate) fn ensure_no_auto_recovery(here: &LocalMember) -> Result<(), Failure> {
-    match context::cluster().is_some_and(|cluster| cluster.unattended.is_some()) {
+    match configured::cluster().is_some_and(|cluster| cluster.unattended.is_some()) {
         true => Err(Failure::new(
             Code::Transient,
             format!(

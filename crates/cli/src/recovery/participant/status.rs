@@ -1,7 +1,7 @@
 //! Publishes the status of automatic recovery to the agent and to `rekindle check`.
 
 use super::local_state;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_protocol::exit::Code;
@@ -23,8 +23,8 @@ pub(super) struct StatusPublisher {
 
 /// The status that this host's automatic recovery process last published.
 pub(crate) fn read_status() -> Option<Standing> {
-    context::cluster()?.unattended.as_ref()?;
-    let text = std::fs::read_to_string(context::state_dir()?.join(STATUS_FILE)).ok()?;
+    configured::cluster()?.unattended.as_ref()?;
+    let text = std::fs::read_to_string(configured::state_dir()?.join(STATUS_FILE)).ok()?;
     Standing::parse(&text)
 }
 

@@ -77,7 +77,7 @@ pub(crate) struct ReconfigureArgs {
 
 impl ReconfigureArgs {
     fn archives(&self, rendezvous: Rendezvous) -> CandidateArchives {
-        let configured = crate::ops::context::cluster().into_iter().flat_map(|it| &it.archives);
+        let configured = crate::ops::configured::cluster().into_iter().flat_map(|it| &it.archives);
         let places = match &self.archive {
             Some(place) => vec![place.clone()],
             None => configured.map(|archive| archive.place.clone()).collect(),

@@ -281,7 +281,7 @@ impl RecoverArgs {
             ("--cert", path(cert)),
             ("--key", path(key)),
         ];
-        let mut words = crate::ops::context::child_args();
+        let mut words = crate::ops::configured::child_args();
         for (flag, value) in flags {
             if let Some(value) = value {
                 let mut word = OsString::from(format!("{flag}="));

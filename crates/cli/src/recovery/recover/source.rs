@@ -100,7 +100,7 @@ impl super::Recovery<'_> {
         self.is_activated
             .fetch_or(seen.iter().any(|it| it.opened), std::sync::atomic::Ordering::Relaxed);
         let has_nothing = backup.is_none() && seen.iter().all(|it| !it.runs && it.data.is_none());
-        match crate::ops::context::cluster().map(|cluster| &cluster.archives[..]) {
+        match crate::ops::configured::cluster().map(|cluster| &cluster.archives[..]) {
             Some([archive]) if has_nothing && self.args.from.is_none() => {
                 self.find_sources(Some(archive.place.clone().into()))
             }

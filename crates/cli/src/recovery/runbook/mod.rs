@@ -9,7 +9,7 @@ use crate::ops::access::cluster::connect;
 use crate::ops::access::key_files::unlock;
 use crate::ops::access::manifest::Manifest;
 use crate::ops::calls::CallRunner;
-use crate::ops::context;
+use crate::ops::configured;
 use crate::ops::error::Failure;
 use crate::ops::text::group_digits;
 use crate::ops::time::format_time;
@@ -44,7 +44,7 @@ const STOPPED_MANIFESTS_DIR: &str = "/etc/kubernetes/stopped";
 pub(crate) struct RunbookArgs {}
 
 pub(crate) fn run(_: &RunbookArgs) -> Result<(), Failure> {
-    let Some(cluster) = context::cluster() else {
+    let Some(cluster) = configured::cluster() else {
         return Err(Failure::usage(
             "a runbook requires a configuration that describes the cluster",
         )

@@ -1,7 +1,7 @@
 //! The runbook's sections on `rekindle replace` and `rekindle recover`.
 
 use super::{DATA_DIR_PLACEHOLDER, POINT_PLACEHOLDER, RunbookFacts};
-use crate::ops::context;
+use crate::ops::configured;
 use crate::recovery::recover::shell_quote;
 use rekindle_client::MemberInfo;
 use rekindle_config::LocalMember;
@@ -56,7 +56,7 @@ impl RunbookFacts<'_> {
         if hosts.is_empty() {
             hosts = " --host=HOST --host=...".to_owned();
         }
-        let own: String = context::child_args()
+        let own: String = configured::child_args()
             .iter()
             .map(|it| format!(" {}", quote_path(it.as_ref())))
             .collect();
