@@ -1,35 +1,24 @@
 //! Colour for errors, warnings and status words on a terminal.
 
+use crate::ops::report::Tone;
 use anstyle::{AnsiColor, Style};
 use rekindle_protocol::diagnostics::{ERROR_PREFIX, REMEDY_PREFIX, WARNING_PREFIX};
 use std::io::IsTerminal;
-
-/// The meaning of a highlighted word.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tone {
-    Good,
-    Warning,
-    Bad,
-    /// Emphasis without a status.
-    Label,
-}
 
 /// Prefixes that are highlighted in all output for people.
 const PREFIXES: [(&str, Tone); 3] =
     [(ERROR_PREFIX, Tone::Bad), (WARNING_PREFIX, Tone::Warning), (REMEDY_PREFIX, Tone::Label)];
 
-impl Tone {
-    /// Wraps the text in escape sequences.
-    pub(crate) fn paint(self, text: &str) -> String {
-        let color = match self {
-            Self::Good => Some(AnsiColor::Green),
-            Self::Warning => Some(AnsiColor::Yellow),
-            Self::Bad => Some(AnsiColor::Red),
-            Self::Label => None,
-        };
-        let style = Style::new().bold().fg_color(color.map(Into::into));
-        format!("{style}{text}{style:#}")
-    }
+/// Wraps the text in escape sequences.
+pub(crate) fn paint(tone: Tone, text: &str) -> String {
+    let color = match tone {
+        Tone::Good => Some(AnsiColor::Green),
+        Tone::Warning => Some(AnsiColor::Yellow),
+        Tone::Bad => Some(AnsiColor::Red),
+        Tone::Label => None,
+    };
+    let style = Style::new().bold().fg_color(color.map(Into::into));
+    format!("{style}{text}{style:#}")
 }
 
 /// Whether a stream is a terminal that understands escape sequences.
@@ -59,7 +48,7 @@ pub(crate) fn highlight(text: &str, words: &[(String, Tone)]) -> String {
         let found = words.iter().filter(|_| is_start).find_map(|(word, tone)| {
             let after = rest.strip_prefix(word)?;
             let is_complete = after.chars().next().is_none_or(|c| " \n:,;".contains(c));
-            is_complete.then(|| (tone.paint(word), after))
+            is_complete.then(|| (paint(*tone, word), after))
         });
         if let Some((word, after)) = found {
             painted += &word;
@@ -85,7 +74,7 @@ mod tests {
             ("| OK | OKAY |", "| <OK> | OKAY |"),
             ("not OK, an error: x", "not OK, an error: x"),
         ] {
-            let want = want.replace("<OK>", &Tone::Good.paint("OK"));
+            let want = want.replace("<OK>", &paint(Tone::Good, "OK"));
             assert_eq!(highlight(text, &words), want);
         }
         assert_eq!(highlight("error: x", &[]), "\x1b[1m\x1b[31merror:\x1b[0m x");

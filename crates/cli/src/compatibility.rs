@@ -2,7 +2,7 @@
 //!
 //! These checks need the binary's own types. `tests/real_compatibility` has the others.
 
-use crate::args::Args;
+use crate::commands::Args;
 use crate::recovery::member::{HostReport, StagedSummary};
 use clap::{Arg, Command, CommandFactory};
 use rekindle_protocol::exit::Code;

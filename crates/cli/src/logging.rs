@@ -3,10 +3,11 @@
 //! Only events of Rekindle's own crates are logged, because those of dependencies can contain
 //! credentials and request bodies.
 
-use crate::color::{self, Tone};
+use crate::color;
 use crate::ops::access::cluster::env_var;
 use crate::ops::error::Failure;
-use crate::{progress, redact_secrets};
+use crate::ops::report::Tone;
+use crate::progress;
 use clap::{Args as ClapArgs, ValueEnum};
 use jiff::Timestamp;
 use rekindle_agent::supervisor::{Level, LogLine};
@@ -232,7 +233,7 @@ impl Fields {
             LogLevel::Trace => ("trace", None),
         };
         let paint = |word: &str| match tone.filter(|_| is_colored) {
-            Some(tone) => tone.paint(word),
+            Some(tone) => color::paint(tone, word),
             None => word.to_owned(),
         };
         // Log processors match the JSON level "alarm", so it differs from the text label.
@@ -256,6 +257,24 @@ impl Fields {
             (_, LogLevel::Info) => text,
         }
     }
+}
+
+/// Redacts age private keys, so that a key passed to the wrong flag does not reach a terminal or
+/// log. Returns `None` if the text has none.
+pub(crate) fn redact_secrets(text: &str) -> Option<String> {
+    const SECRET: &str = "AGE-SECRET-KEY-";
+    let upper = text.to_ascii_uppercase();
+    let mut kept = String::new();
+    let mut at = 0;
+    while let Some(found) = upper.get(at..)?.find(SECRET) {
+        let begin = at + found + SECRET.len();
+        let key = upper.get(begin..)?.find(|c: char| !c.is_ascii_alphanumeric());
+        kept += text.get(at..begin)?;
+        kept += "…";
+        at = key.map_or(text.len(), |len| begin + len);
+    }
+    kept += text.get(at..)?;
+    (kept != text).then_some(kept)
 }
 
 #[cfg(test)]
@@ -290,5 +309,13 @@ mod tests {
         );
         assert_eq!(render(LogLevel::Warn, Mode::Foreground), "warning: one\n two");
         assert_eq!(render(LogLevel::Info, Mode::Foreground), "one\n two");
+    }
+
+    #[test]
+    fn secret_keys_are_not_printed() {
+        let text = "invalid value 'AGE-SECRET-KEY-1ABC' for '--recipient': age-secret-key-1xyz";
+        let want = "invalid value 'AGE-SECRET-KEY-…' for '--recipient': age-secret-key-…";
+        assert_eq!(redact_secrets(text).as_deref(), Some(want));
+        assert_eq!(redact_secrets("none"), None);
     }
 }

@@ -1,6 +1,6 @@
 //! The `rekindle` command: parses flags, runs a command, and prints its result.
 //!
-//! Errors are returned as [`failure::Failure`] and printed once, here.
+//! Errors are returned as [`Failure`] and printed once, here.
 
 /// Prints a line to standard error through [`logging`]. Unlike the macro in std, it does not panic
 /// if the reader has gone (`2>&1 | head`).
@@ -34,19 +34,16 @@ mod recovery;
 mod screen;
 mod terminal;
 
-use args::{Args, Command};
 use command_line::ParseError;
-use commands::browse::{diff, get, history, keys};
-use commands::convert;
-use commands::etcdctl::{defrag, endpoint};
+use commands::{Args, Command};
+use ops::context::Context;
 use ops::error::Failure;
-use ops::{configured, put_back};
-use recovery::member::steps;
-use recovery::{diagnose, participant, reconfigure, replace};
 use rekindle_protocol::exit::Code;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
+use terminal::Terminal;
 
 /// Megabyte buffers are allocated and freed on several threads. glibc returns each to the kernel,
 /// which took a large part of the time of `archive verify`, and musl has one global lock. The cost
@@ -54,30 +51,12 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Redacts age private keys, so that a key passed to the wrong flag does not reach a terminal or
-/// log. Returns `None` if the text has none.
-fn redact_secrets(text: &str) -> Option<String> {
-    const SECRET: &str = "AGE-SECRET-KEY-";
-    let upper = text.to_ascii_uppercase();
-    let mut kept = String::new();
-    let mut at = 0;
-    while let Some(found) = upper.get(at..)?.find(SECRET) {
-        let begin = at + found + SECRET.len();
-        let key = upper.get(begin..)?.find(|c: char| !c.is_ascii_alphanumeric());
-        kept += text.get(at..begin)?;
-        kept += "…";
-        at = key.map_or(text.len(), |len| begin + len);
-    }
-    kept += text.get(at..)?;
-    (kept != text).then_some(kept)
-}
-
-/// What was typed. As a plugin of kubectl it is the operator's: `kubectl rekindle backup`.
-fn normalize_args(mut typed: impl Iterator<Item = OsString>) -> Vec<OsString> {
-    let program = typed.next().unwrap_or_default();
+/// Inserts `operator` if the program runs as a kubectl plugin, as in `kubectl rekindle backup`.
+fn normalize_args(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let program = arguments.next().unwrap_or_default();
     let is_plugin = Path::new(&program).file_name().is_some_and(|name| name == "kubectl-rekindle");
-    let begin = [Some(program), is_plugin.then(|| "operator".into())];
-    begin.into_iter().flatten().chain(typed).collect()
+    let prefix = [Some(program), is_plugin.then(|| "operator".into())];
+    prefix.into_iter().flatten().chain(arguments).collect()
 }
 
 fn main() -> ExitCode {
@@ -87,7 +66,7 @@ fn main() -> ExitCode {
         Err(ParseError::Clap(error)) => {
             // clap returns help and version as errors too.
             let code = if error.use_stderr() { Code::Usage as u8 } else { 0 };
-            match redact_secrets(&error.to_string()) {
+            match logging::redact_secrets(&error.to_string()) {
                 Some(text) => eprint!("{text}"),
                 None => _ = error.print(),
             }
@@ -126,60 +105,66 @@ fn run(args: Args) -> Result<(), Failure> {
     {
         rekindle_os::panics::on_uncaught(exit_after_panic);
     }
-    if let Command::Init(args) = command {
-        return ops::init::run(&args, config.as_deref(), config_cluster.as_deref());
-    }
-    if let Command::Agent(args) = command {
-        return commands::agent::run(&args, config.as_deref(), config_cluster.as_deref());
-    }
-    // `top` shows all clusters, so none is selected.
-    if let Command::Top(args) = command {
-        return commands::top::run(&args, config.as_deref());
-    }
-    match &config {
-        Some(path) => configured::load(path, config_cluster.as_deref())?,
-        None if config_cluster.is_some() => {
+    let (config, cluster) = (config.as_deref(), config_cluster.as_deref());
+    let context = Context::new(Arc::new(Terminal));
+    let context = match (&command, config) {
+        // `init` creates the configuration, and the others work with all of its clusters.
+        (Command::Init(_) | Command::Agent(_) | Command::Top(_), _) => context,
+        (_, Some(path)) => context.with_config(path, cluster)?,
+        (_, None) if cluster.is_some() => {
             return Err(Failure::usage("--config-cluster requires --config"));
         }
-        None => {}
-    }
+        (_, None) => context,
+    };
+    dispatch(&context, command, config, cluster)
+}
+
+/// Runs a command. `config` and `cluster` are the values of `--config` and `--config-cluster`.
+fn dispatch(
+    context: &Context,
+    command: Command,
+    config: Option<&Path>,
+    cluster: Option<&str>,
+) -> Result<(), Failure> {
     match command {
-        Command::Save(args) => ops::save::run(&args),
-        Command::Capture(args) => commands::capture::run(&args),
-        Command::Status(args) => commands::status::run(&args),
-        Command::Hashkv(args) => commands::hashkv::run(&args),
-        Command::Restore(args) => ops::restore::run(&args),
-        Command::Keys(args) => keys(&args),
-        Command::Get(args) => get(&args),
-        Command::History(args) => history(&args),
-        Command::Diff(args) => diff(&args),
-        Command::PutBack(args) => put_back::run(&args),
-        Command::Archive(args) => commands::archive::run(&args.command),
-        Command::Drill(args) => ops::drill::run(&args),
-        Command::Runbook(args) => recovery::runbook::run(&args),
-        Command::Convert(args) => convert::run(&args),
-        Command::Check(args) => commands::check::run(&args),
-        Command::Doctor(args) => diagnose::run(&args),
-        Command::Replace(args) => replace::run(&args),
-        Command::Reconfigure(args) => reconfigure::run(&args),
-        Command::Recover(args) => recovery::recover::run(&args),
-        Command::OnHost(args) => steps::run(&args),
-        Command::Unattended(args) => participant::run(&args),
-        Command::Defragment(args) => commands::defragment::run(&args),
-        Command::SaveFiles(args) => commands::host_files::save(&args),
-        Command::RestoreFiles(args) => commands::host_files::restore(&args),
-        Command::Operator(args) => commands::operator::run(&args),
-        Command::Records(args) => commands::records::run(&args),
-        Command::PruneSnapshots(args) => commands::prune_snapshots::run(&args),
-        Command::Snapshot(command) => commands::etcdctl::snapshot(command),
-        Command::Member(command) => commands::etcdctl::member(&command),
-        Command::Endpoint(command) => endpoint(&command),
-        Command::Alarm(command) => commands::etcdctl::alarm(&command),
-        Command::Defrag(args) => defrag(&args),
+        Command::Init(args) => commands::init::run(context, &args, config, cluster),
+        Command::Agent(args) => commands::agent::run(context, &args, config, cluster),
+        Command::Top(args) => commands::top::run(&args, config),
+        Command::Save(args) => commands::save::run(context, &args),
+        Command::Capture(args) => commands::capture::run(context, &args),
+        Command::Status(args) => commands::status::run(context, &args),
+        Command::Hashkv(args) => commands::hashkv::run(context, &args),
+        Command::Restore(args) => commands::restore::run(context, &args),
+        Command::Keys(args) => commands::browse::keys::run(context, &args),
+        Command::Get(args) => commands::browse::get::run(context, &args),
+        Command::History(args) => commands::browse::history::run(context, &args),
+        Command::Diff(args) => commands::browse::diff::run(context, &args),
+        Command::PutBack(args) => commands::put_back::run(context, &args),
+        Command::Archive(args) => commands::archive::run(context, &args),
+        Command::Drill(args) => commands::drill::run(context, &args),
+        Command::Runbook(args) => commands::runbook::run(context, &args),
+        Command::Convert(args) => commands::convert::run(context, &args),
+        Command::Check(args) => commands::check::run(context, &args),
+        Command::Doctor(args) => commands::doctor::run(context, &args),
+        Command::Replace(args) => commands::replace::run(context, &args),
+        Command::Reconfigure(args) => commands::reconfigure::run(context, &args),
+        Command::Recover(args) => commands::recover::run(context, &args),
+        Command::OnHost(args) => commands::on_host::run(context, &args),
+        Command::Unattended(args) => commands::unattended::run(context, &args),
+        Command::Defragment(args) => commands::defragment::run(context, &args),
+        Command::SaveFiles(args) => commands::host_files::save::run(context, &args),
+        Command::RestoreFiles(args) => commands::host_files::restore::run(context, &args),
+        Command::Operator(args) => commands::operator::run(context, &args),
+        Command::Records(args) => commands::records::run(context, &args),
+        Command::PruneSnapshots(args) => commands::prune_snapshots::run(context, &args),
+        Command::Snapshot(command) => commands::etcdctl::snapshot(context, command),
+        Command::Member(command) => commands::etcdctl::member(context, &command),
+        Command::Endpoint(command) => commands::etcdctl::endpoint(context, &command),
+        Command::Alarm(command) => commands::etcdctl::alarm(context, &command),
+        Command::Defrag(args) => commands::etcdctl::defrag(context, &args),
         Command::Version => commands::etcdctl::version(),
         Command::Completion(args) => manual::completion(&args),
         Command::Manual(args) => manual::manual(&args),
-        Command::Init(_) | Command::Agent(_) | Command::Top(_) => Ok(()),
     }
 }
 
@@ -189,18 +174,10 @@ mod tests {
 
     #[test]
     fn kubectl_plugin_runs_operator_commands() {
-        let typed =
+        let arguments =
             |program: &str| normalize_args([program, "backup"].map(OsString::from).into_iter());
-        assert_eq!(typed("/usr/bin/rekindle"), ["/usr/bin/rekindle", "backup"]);
+        assert_eq!(arguments("/usr/bin/rekindle"), ["/usr/bin/rekindle", "backup"]);
         let plugin = "/usr/local/bin/kubectl-rekindle";
-        assert_eq!(typed(plugin), [plugin, "operator", "backup"]);
-    }
-
-    #[test]
-    fn secret_keys_are_not_printed() {
-        let text = "invalid value 'AGE-SECRET-KEY-1ABC' for '--recipient': age-secret-key-1xyz";
-        let want = "invalid value 'AGE-SECRET-KEY-…' for '--recipient': age-secret-key-…";
-        assert_eq!(redact_secrets(text).as_deref(), Some(want));
-        assert_eq!(redact_secrets("none"), None);
+        assert_eq!(arguments(plugin), [plugin, "operator", "backup"]);
     }
 }

@@ -2,31 +2,14 @@
 //! definition.
 
 use crate::command_line::definition;
+use crate::commands::{CompletionArgs, ManualArgs};
 use crate::ops::error::Failure;
 use crate::output::print;
-use clap::{Arg, Args as ClapArgs, Command};
-use clap_complete::Shell;
+use clap::{Arg, Command};
 use clap_mangen::Man;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
-use std::path::{Path, PathBuf};
-
-/// Print a shell completion script.
-///
-/// For bash: rekindle completion bash > /etc/bash_completion.d/rekindle
-#[derive(Debug, ClapArgs)]
-pub(crate) struct CompletionArgs {
-    /// Shell to generate the script for.
-    pub shell: Shell,
-}
-
-/// Print a reference of all commands, or write their man pages.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct ManualArgs {
-    /// Write a man page for each command into this directory.
-    #[arg(long, value_name = "DIR")]
-    pub man: Option<PathBuf>,
-}
+use std::path::Path;
 
 pub(crate) fn completion(args: &CompletionArgs) -> Result<(), Failure> {
     let mut script = Vec::new();

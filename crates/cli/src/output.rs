@@ -1,59 +1,43 @@
 //! Results in the four formats of etcdutl.
 
-use crate::args::Format;
-use crate::color::{self, Tone};
+use crate::color;
+use crate::ops::browse::halt::Halt;
 use crate::ops::error::Failure;
+use crate::ops::report::Output;
+use clap::ValueEnum;
 use rekindle_protocol::exit::Code;
-use serde_json::{Map, Value};
+use serde_json::Value;
 use std::io::{BufWriter, IsTerminal, Write};
 
-/// A result that can be printed in every format.
-#[derive(Debug, Default)]
-pub(crate) struct Output {
-    /// The output of `-w simple`, as in etcdutl.
-    pub simple: String,
-    /// Names and values for `-w fields`.
-    pub fields: Vec<(String, String)>,
-    /// The object for `-w json`.
-    pub json: Map<String, Value>,
-    /// Tables and lines for people.
-    pub text: String,
-    /// Status words in `text` that are coloured on a terminal.
-    pub highlights: Vec<(String, Tone)>,
+/// How results are printed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    /// Human-readable text.
+    #[default]
+    Table,
+    /// JSON, with etcdutl's field names where they exist.
+    Json,
+    /// One `"Name" : value` pair on each line.
+    Fields,
+    /// One line of comma-separated values, as etcdutl prints.
+    Simple,
 }
 
-impl Output {
-    /// Adds a value to JSON and fields.
-    pub(crate) fn add(&mut self, json: &str, field: &str, value: impl Into<Value>) {
-        let value = value.into();
-        let text = match &value {
-            Value::String(text) => text.clone(),
-            value => value.to_string(),
-        };
-        self.fields.push((field.to_owned(), text));
-        self.json.insert(json.to_owned(), value);
-    }
-
-    /// Colours a status word wherever it starts a line, a column or a table cell of `text`.
-    pub(crate) fn highlight(&mut self, word: &str, tone: Tone) {
-        self.highlights.push((word.to_owned(), tone));
-    }
-
-    pub(crate) fn print(&self, format: Format) -> Result<(), Failure> {
-        let text = match format {
-            Format::Table if color::is_enabled(&std::io::stdout()) => {
-                color::highlight(&self.text, &self.highlights)
-            }
-            Format::Table => self.text.clone(),
-            Format::Simple => format!("{}\n", self.simple),
-            Format::Json => format!("{}\n", Value::Object(self.json.clone())),
-            Format::Fields => {
-                let line = |(name, value): &(String, String)| format!("\"{name}\" : {value}\n");
-                self.fields.iter().map(line).collect()
-            }
-        };
-        print(&text)
-    }
+/// Prints a result to standard output.
+pub(crate) fn print_report(report: &Output, format: Format) -> Result<(), Failure> {
+    let text = match format {
+        Format::Table if color::is_enabled(&std::io::stdout()) => {
+            color::highlight(&report.text, &report.highlights)
+        }
+        Format::Table => report.text.clone(),
+        Format::Simple => format!("{}\n", report.simple),
+        Format::Json => format!("{}\n", Value::Object(report.json.clone())),
+        Format::Fields => {
+            let line = |(name, value): &(String, String)| format!("\"{name}\" : {value}\n");
+            report.fields.iter().map(line).collect()
+        }
+    };
+    print(&text)
 }
 
 /// Prints to standard output. A closed pipe is not an error.
@@ -69,31 +53,6 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
 /// Streams lines to standard output. A closed pipe stops the producer with [`Halt::Stopped`].
 pub(crate) struct LineWriter {
     out: Box<dyn Write>,
-}
-
-/// The reason why a producer of lines stops early.
-#[derive(Debug)]
-pub(crate) enum Halt {
-    /// The reader closed the pipe, or the requested number of lines was printed.
-    Stopped,
-    Failed(Failure),
-}
-
-impl<E> From<E> for Halt
-where
-    Failure: From<E>,
-{
-    fn from(error: E) -> Self {
-        Self::Failed(error.into())
-    }
-}
-
-/// Treats [`Halt::Stopped`] as success.
-pub(crate) fn ignore_early_stop(done: Result<(), Halt>) -> Result<(), Failure> {
-    match done {
-        Ok(()) | Err(Halt::Stopped) => Ok(()),
-        Err(Halt::Failed(failure)) => Err(failure),
-    }
 }
 
 impl LineWriter {

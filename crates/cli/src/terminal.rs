@@ -3,14 +3,13 @@
 use crate::ops::calls::STOP_POLL_INTERVAL;
 use crate::ops::error::Failure;
 use crate::ops::ui::{Progress, Ui};
+use crate::progress::{transferring, watching};
 use rekindle_protocol::exit::Code;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::io::{BufRead, IsTerminal, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
-
-pub(crate) use crate::progress::{transferring, watching};
 
 /// The [`Ui`] of the binary: standard output, the log, progress bars and signals.
 pub(crate) struct Terminal;
@@ -92,7 +91,7 @@ fn ignores_signal(status: &str, signal: i32) -> bool {
 ///
 /// # Errors
 /// Refuses if the answer is anything else, or if the session is not interactive.
-pub(crate) fn confirm(question: &str) -> Result<(), Failure> {
+fn confirm(question: &str) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
         return Err(Failure::refused(
             "confirmation is required, but the session is not interactive",

@@ -5,12 +5,14 @@
 
 mod aliases;
 pub mod drill_probe;
+pub mod etcd_flags;
 mod http;
 mod load;
 pub mod reference;
 mod retention;
 pub mod risks;
 pub mod schedule;
+pub mod static_pod;
 mod unattended;
 pub mod units;
 mod validate;

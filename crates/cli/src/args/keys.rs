@@ -1,6 +1,6 @@
 //! Flags for an archive's encryption and signing keys.
 
-use super::{OutputArgs, StoreArgs};
+use crate::ops::options::{CaptureKeyOptions, EncryptOptions, ReadKeyOptions, WriteKeyOptions};
 use clap::Args as ClapArgs;
 use rekindle_archive::format::Fingerprint;
 use rekindle_archive::{Recipient, Signer};
@@ -46,6 +46,13 @@ pub(crate) struct EncryptArgs {
     pub recipients_files: Vec<PathBuf>,
 }
 
+impl From<&EncryptArgs> for EncryptOptions {
+    fn from(args: &EncryptArgs) -> Self {
+        let EncryptArgs { recipients, recipients_files } = args.clone();
+        Self { recipients, recipients_files }
+    }
+}
+
 /// Keys for reading an encrypted archive.
 #[derive(Clone, Debug, Default, ClapArgs)]
 #[command(next_help_heading = "Keys")]
@@ -57,6 +64,13 @@ pub(crate) struct ReadKeyArgs {
     /// Expected fingerprint of the archive's keys. An archive with other keys is refused.
     #[arg(long, value_name = "FINGERPRINT", value_parser = parse_fingerprint)]
     pub fingerprint: Option<Fingerprint>,
+}
+
+impl From<&ReadKeyArgs> for ReadKeyOptions {
+    fn from(args: &ReadKeyArgs) -> Self {
+        let ReadKeyArgs { identities, fingerprint } = args.clone();
+        Self { identities, fingerprint }
+    }
 }
 
 /// Keys for writing to an encrypted or signed archive.
@@ -71,6 +85,13 @@ pub(crate) struct WriteKeyArgs {
     /// [default: the fingerprint that this host recorded when it first saved to the archive]
     #[arg(long, value_name = "FINGERPRINT", value_parser = parse_fingerprint)]
     pub fingerprint: Option<Fingerprint>,
+}
+
+impl From<&WriteKeyArgs> for WriteKeyOptions {
+    fn from(args: &WriteKeyArgs) -> Self {
+        let WriteKeyArgs { signing_key, fingerprint } = args.clone();
+        Self { signing_key, fingerprint }
+    }
 }
 
 /// Keys for continuous backup to encrypted or signed archives.
@@ -88,47 +109,18 @@ pub(crate) struct CaptureKeyArgs {
     pub fingerprints: Vec<(Option<String>, Fingerprint)>,
 }
 
-/// Add or remove recipients and signers.
-///
-/// A new recipient can decrypt the whole archive, including older backups. A removed recipient can
-/// still decrypt older backups. After a removal, new backups use a new key pair, and each host that
-/// writes to the archive needs the new fingerprint once.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct RekeyArgs {
-    /// Archive directory or URL.
-    pub archive: String,
-    /// Add a recipient (an age public key).
-    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_recipient)]
-    pub add: Vec<Recipient>,
-    /// Remove a recipient (an age public key).
-    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_recipient)]
-    pub remove: Vec<Recipient>,
-    /// Add an allowed signer (the public key of a signing key).
-    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_signer)]
-    pub add_signer: Vec<Signer>,
-    /// Stop accepting new backups from this signer. If the signing key was stolen, create a new
-    /// archive instead, because the thief can still sign backups with an earlier date.
-    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_signer)]
-    pub remove_signer: Vec<Signer>,
-    /// Print the plan and change nothing.
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Do not ask for confirmation.
-    #[arg(long)]
-    pub yes: bool,
-    #[command(flatten)]
-    pub store: StoreArgs,
-    #[command(flatten)]
-    pub keys: ReadKeyArgs,
-    #[command(flatten)]
-    pub output: OutputArgs,
+impl From<&CaptureKeyArgs> for CaptureKeyOptions {
+    fn from(args: &CaptureKeyArgs) -> Self {
+        let CaptureKeyArgs { signing_key, fingerprints } = args.clone();
+        Self { signing_key, fingerprints }
+    }
 }
 
-fn parse_recipient(text: &str) -> Result<Recipient, String> {
+pub(crate) fn parse_recipient(text: &str) -> Result<Recipient, String> {
     text.parse().map_err(|error: rekindle_archive::KeyError| error.to_string())
 }
 
-fn parse_signer(text: &str) -> Result<Signer, String> {
+pub(crate) fn parse_signer(text: &str) -> Result<Signer, String> {
     text.parse().map_err(|error: rekindle_archive::KeyError| error.to_string())
 }
 

@@ -7,14 +7,13 @@ mod ignored;
 mod tests;
 mod tokens;
 
-use crate::args::Args;
+use crate::commands::Args;
 use crate::ops::error::Failure;
 use clap::{Command, CommandFactory, FromArgMatches};
 use std::ffi::OsString;
 #[cfg(test)]
 pub(crate) use tests::check_syntax;
 use tokens::Invocation;
-pub(crate) use tokens::parse_switch;
 
 /// Why a command line gives no command to run.
 #[derive(Debug)]

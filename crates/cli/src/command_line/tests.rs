@@ -1,5 +1,6 @@
 use super::*;
-use crate::args::{ArchiveCommand, Command as Parsed};
+use crate::commands::Command as Parsed;
+use crate::commands::archive::ArchiveCommand;
 
 /// Splits a line as a shell does, up to the first operator. `...` is a placeholder and is dropped.
 fn split(line: &str) -> Vec<OsString> {

@@ -1,6 +1,7 @@
 //! Splits a command line into command, flags and positional arguments, in any order that etcdctl
 //! accepts. clap then validates the result.
 
+use crate::ops::access::cluster::parse_switch;
 use clap::{Arg, ArgAction, Command};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -185,11 +186,3 @@ fn find_flag<'a>(
     Some((arg, (!value.is_empty()).then(|| OsStr::from_bytes(attached))))
 }
 
-/// Parses a boolean with the spellings that etcdctl accepts.
-pub(crate) fn parse_switch(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
-        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
-        _ => None,
-    }
-}

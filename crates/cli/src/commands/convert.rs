@@ -1,7 +1,7 @@
 //! `rekindle convert`: converts another tool's settings to an agent or operator configuration.
 
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::output::print;
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_import::OutputForm;
 use rekindle_protocol::exit::Code;
@@ -33,7 +33,7 @@ pub(crate) enum ConvertFormat {
     Resource,
 }
 
-pub(crate) fn run(args: &ConvertArgs) -> Result<(), Failure> {
+pub(crate) fn run(context: &Context, args: &ConvertArgs) -> Result<(), Failure> {
     let text =
         read_input(&args.file).map_err(|error| Failure::io("reading", &args.file, &error))?;
     let name = args.file.display().to_string();
@@ -45,7 +45,7 @@ pub(crate) fn run(args: &ConvertArgs) -> Result<(), Failure> {
         Failure::new(Code::BadData, format!("{name}: {fault}"))
             .remedy("see docs/configuration.md to write the agent configuration by hand")
     })?;
-    print(&converted)
+    context.print(&converted)
 }
 
 fn read_input(path: &Path) -> std::io::Result<String> {

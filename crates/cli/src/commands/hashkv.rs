@@ -1,14 +1,49 @@
 //! `rekindle hashkv`: computes etcd's HashKV from a backup.
 
-use crate::args::HashkvArgs;
+use crate::args::keys::ReadKeyArgs;
+use crate::args::{OutputArgs, SpoolArgs, StoreArgs};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::StorageOptions;
+use crate::ops::report::Output;
 use crate::ops::source::{AuthPolicy, Source, SourceOptions};
 use crate::ops::text;
-use crate::output::Output;
+use crate::output::print_report;
+use clap::Args as ClapArgs;
 use rekindle_etcd::{HashRequest, Revision, TombstonesAtCompaction};
 use rekindle_protocol::exit::Code;
+use std::path::PathBuf;
 
-pub(crate) fn run(args: &HashkvArgs) -> Result<(), Failure> {
+/// Compute the HashKV of a backup or data directory.
+///
+/// Compare the result with `etcdctl endpoint hashkv`. At the same revision and compact revision,
+/// equal hashes mean equal data. The source is never modified.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct HashkvArgs {
+    /// Snapshot file, db file, data directory of a stopped member, or ARCHIVE[@POINT].
+    #[arg(required_unless_present = "storage_provider")]
+    pub source: Option<PathBuf>,
+    #[command(flatten)]
+    pub spool: SpoolArgs,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    /// Hash the keys up to this revision; 0 means the latest.
+    #[arg(long, default_value_t = 0, value_name = "REVISION")]
+    pub rev: i64,
+    /// Hash as if compacted at this revision [default: the source's compact revision]
+    #[arg(long, value_name = "REVISION", allow_negative_numbers = true)]
+    pub compact_rev: Option<i64>,
+    /// Compute the hash as etcd before 3.4.34 and 3.5.16 does: include keys that were deleted at
+    /// exactly the compact revision.
+    #[arg(long)]
+    pub old_tombstone_rule: bool,
+    #[command(flatten)]
+    pub keys: ReadKeyArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+pub(crate) fn run(context: &Context, args: &HashkvArgs) -> Result<(), Failure> {
     let revision = |flag: &str, number: i64| {
         Revision::new(number).ok_or_else(|| {
             Failure::usage(format!("invalid {flag} {number}: the revision must not be negative"))
@@ -26,19 +61,19 @@ pub(crate) fn run(args: &HashkvArgs) -> Result<(), Failure> {
             false => TombstonesAtCompaction::Skipped,
         },
     };
-    let path = args.store.source_path(args.source.as_deref())?;
-    let (store, keys) = (&args.store, &args.keys);
+    let store = StorageOptions::from(&args.store);
+    let path = store.source_path(args.source.as_deref())?;
     let access = SourceOptions {
-        store,
-        spool: args.spool.directory(),
-        keys,
+        store: &store,
+        spool: args.spool.spool.as_deref(),
+        keys: &(&args.keys).into(),
         point: None,
         auth_policy: AuthPolicy::Unchecked,
     };
-    let source = Source::open_any(&path, None, &access)?.with_read_ahead();
+    let source = Source::open_any(context, &path, None, &access)?.with_read_ahead();
     let backend = source.backend()?;
-    if let Some(cut) = source.describe_truncation(backend.db().page_size()) {
-        eprintln!("warning: {}: {cut}", source.path.display());
+    if let Some(truncation) = source.describe_truncation(backend.db().page_size()) {
+        context.warn(format!("{}: {truncation}", source.path.display()));
     }
     let hash = source.hash_kv(&request).map_err(|failure| match failure.code {
         Code::NotFound => failure.remedy("run rekindle status to see the available revisions"),
@@ -53,5 +88,5 @@ pub(crate) fn run(args: &HashkvArgs) -> Result<(), Failure> {
     out.add("compactRevision", "Compact revision", compact);
     let row = [number.to_string(), revision.to_string(), compact.to_string()];
     out.text = text::table(&["HASH", "HASH REVISION", "COMPACT REVISION"], &[row.to_vec()]);
-    out.print(args.output.format())
+    print_report(&out, args.output.format())
 }

@@ -2,11 +2,13 @@
 
 use crate::args::{OutputArgs, StoreArgs};
 use crate::ops::access::archive::try_open_archive;
-use crate::ops::configured;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::StorageOptions;
+use crate::ops::report::Output;
 use crate::ops::text::{self, group_digits};
 use crate::ops::time::{parse_duration, parse_time};
-use crate::output::Output;
+use crate::output::print_report;
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
 use rekindle_agent::jobs::records::{self, Outcome, Record};
@@ -46,19 +48,21 @@ pub(crate) struct RecordsArgs {
     pub output: OutputArgs,
 }
 
-pub(crate) fn run(args: &RecordsArgs) -> Result<(), Failure> {
+pub(crate) fn run(context: &Context, args: &RecordsArgs) -> Result<(), Failure> {
     let now = Timestamp::now();
     let since = match parse_duration(&args.since) {
         Ok(age) => now.checked_sub(age).unwrap_or(Timestamp::UNIX_EPOCH),
         Err(_) => parse_time(&args.since, now)?,
     };
-    let configured = configured::cluster().map(|cluster| cluster.name.clone());
+    let configured = context.cluster().map(|cluster| cluster.name.clone());
     let cluster = args.cluster.clone().or(configured);
     let mut found = match &args.archive {
-        Some(location) => {
-            records::since(&open_history_store(location, args)?, cluster.as_deref(), since)?
-        }
-        None => configured_records(args, cluster.as_deref(), since)?,
+        Some(location) => records::since(
+            &open_history_store(context, location, args)?,
+            cluster.as_deref(),
+            since,
+        )?,
+        None => configured_records(context, args, cluster.as_deref(), since)?,
     };
     let jobs: BTreeSet<_> = found.iter().map(|record| record.job.clone()).collect();
     if let Some(job) = args.job.as_ref().filter(|job| !jobs.contains(*job)) {
@@ -72,13 +76,18 @@ pub(crate) fn run(args: &RecordsArgs) -> Result<(), Failure> {
         args.job.as_ref().is_none_or(|job| *job == record.job)
             && (!args.failed || record.outcome != Outcome::Done)
     });
-    records_output(&found).print(args.output.format())
+    print_report(&records_output(&found), args.output.format())
 }
 
-/// Opens the storage that holds the job history at `place`.
-fn open_history_store(location: &str, args: &RecordsArgs) -> Result<Store, Failure> {
-    let named = args.store.location(Some(location))?;
-    let archive = try_open_archive(&named, &args.store)?;
+/// Opens the storage that holds the job history at `location`.
+fn open_history_store(
+    context: &Context,
+    location: &str,
+    args: &RecordsArgs,
+) -> Result<Store, Failure> {
+    let storage = StorageOptions::from(&args.store);
+    let named = storage.location(Some(location))?;
+    let archive = try_open_archive(context, &named, &storage)?;
     // An agent's state directory also holds job history.
     let own =
         || Path::new(&named).join("records").is_dir().then(|| Store::directory(Path::new(&named)));
@@ -103,18 +112,21 @@ fn open_history_store(location: &str, args: &RecordsArgs) -> Result<Store, Failu
 /// Merges the job runs from the first readable archive with those on this host. Runs from a time
 /// when the archive was unreachable exist only on this host.
 fn configured_records(
+    context: &Context,
     args: &RecordsArgs,
     name: Option<&str>,
     since: Timestamp,
 ) -> Result<Vec<Record>, Failure> {
-    let Some(cluster) = configured::cluster() else {
+    let storage = StorageOptions::from(&args.store);
+    let Some(cluster) = context.cluster() else {
         return Err(Failure::usage(
             "no archive or configuration was specified to read the job history from",
         )
         .remedy("specify an archive, or the agent's configuration with --config"));
     };
     let read = |store: &Store| records::since(store, name, since).map_err(Failure::from);
-    let of_archive = |archive: &Archive| match try_open_archive(&archive.place, &args.store)? {
+    let of_archive = |archive: &Archive| match try_open_archive(context, &archive.place, &storage)?
+    {
         Some(archive) => read(archive.store()),
         None => Err(Failure::new(Code::NotFound, format!("{} is not an archive", archive.place))),
     };
@@ -122,7 +134,7 @@ fn configured_records(
         found.inspect_err(|failure| eprintln!("warning: {}", failure.message)).ok()
     };
     let archived = cluster.archives.iter().find_map(|archive| warned(of_archive(archive)));
-    let state = configured::state_dir().filter(|state| state.is_dir());
+    let state = context.state_dir().filter(|state| state.is_dir());
     let own = state.map(|state| Store::directory(&state).map_err(Failure::from));
     let own = own.and_then(|own| warned(own.and_then(|own| read(&own))));
     if archived.is_none() && own.is_none() {

@@ -1,10 +1,11 @@
 //! `rekindle top`: a live terminal view of an agent's clusters. It uses the same API as the
 //! dashboard's first page.
 
-use crate::color::{self, Tone};
+use crate::color;
 use crate::ops::calls::CallRunner;
 use crate::ops::configured;
 use crate::ops::error::Failure;
+use crate::ops::report::Tone;
 use crate::ops::time::parse_duration;
 use crate::output::print;
 use crate::screen::{Screen, quit_flag};

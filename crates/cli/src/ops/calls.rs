@@ -15,6 +15,7 @@ pub(crate) struct CallRunner {
 }
 
 impl CallRunner {
+    /// Starts a single-threaded runtime. Setting `stop` interrupts its calls.
     pub(crate) fn new(stop: Arc<AtomicBool>) -> Result<Self, Failure> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| {

@@ -4,18 +4,18 @@
 use super::access::archive::open_archive_at;
 use super::access::key_files::with_signing_key;
 use super::access::key_pin::KeyPin;
-use super::configured;
+use super::context::Context;
 use super::error::Failure;
-use crate::args::StoreArgs;
-use crate::args::keys::WriteKeyArgs;
+use super::options::{StorageOptions, WriteKeyOptions};
+use parking_lot::Mutex;
 use rekindle_archive::format::{ArchiveId, Fingerprint};
 use rekindle_archive::{Archive, Location};
 use rekindle_capture::ArchiveOpener;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Time to wait for the archives at startup. After it, capture starts and keeps waiting in the
@@ -24,7 +24,11 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The settings needed to open archives.
 pub(crate) struct ArchiveConnector {
-    pub store: StoreArgs,
+    /// The user interface and the configuration.
+    pub context: Context,
+    /// Object storage settings.
+    pub store: StorageOptions,
+    /// The file with the key that signs objects.
     pub signing_key: Option<PathBuf>,
     /// Expected key fingerprints, by archive location.
     pub fingerprints: BTreeMap<String, Fingerprint>,
@@ -41,7 +45,7 @@ pub(crate) struct OpenedArchives(Mutex<BTreeMap<ArchiveId, String>>);
 
 impl OpenedArchives {
     fn register(&self, id: ArchiveId, location: &str) -> Result<(), Failure> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         let first = known.entry(id).or_insert_with(|| location.to_owned());
         if first == location {
             return Ok(());
@@ -60,7 +64,7 @@ impl OpenedArchives {
 /// Normalizes the archive locations, and refuses duplicates.
 pub(crate) fn resolve_locations(
     named: &[String],
-    store: &StoreArgs,
+    store: &StorageOptions,
 ) -> Result<Vec<String>, Failure> {
     let mut locations = Vec::new();
     for named in named {
@@ -77,7 +81,7 @@ pub(crate) fn resolve_locations(
 pub(crate) fn expected_fingerprints(
     fingerprints: &[(Option<String>, Fingerprint)],
     archives: &[String],
-    store: &StoreArgs,
+    store: &StorageOptions,
 ) -> Result<BTreeMap<String, Fingerprint>, Failure> {
     let mut expected = BTreeMap::new();
     for (named, fingerprint) in fingerprints {
@@ -111,28 +115,28 @@ impl ArchiveConnector {
     /// Returns a function to open each archive. Fails only if every archive fails permanently.
     pub(crate) fn openers(self, locations: &[String]) -> Result<Vec<ArchiveOpener>, Failure> {
         let this = Arc::new(self);
-        let (tell, results) = channel();
-        let mut ways: Vec<ArchiveOpener> = Vec::new();
+        let (report, results) = channel();
+        let mut openers: Vec<ArchiveOpener> = Vec::new();
         let mut before = None;
         for location in locations {
             let (found, first) = channel();
             let (settled, next) = channel();
             let earlier = before.replace(next);
-            let (reaching, its, tell) = (Arc::clone(&this), location.clone(), tell.clone());
+            let (connector, owned, report) = (Arc::clone(&this), location.clone(), report.clone());
             let search = move || {
-                let result = reaching.open(&its, earlier);
+                let result = connector.open(&owned, earlier);
                 drop(settled);
-                let _ = tell.send(result.as_ref().map(drop).map_err(Clone::clone));
+                let _ = report.send(result.as_ref().map(drop).map_err(Clone::clone));
                 let _ = found.send(result);
             };
             let thread = std::thread::Builder::new().name("reaches".to_owned()).spawn(search);
             thread.map_err(|error| {
                 Failure::new(Code::Failed, format!("cannot start a thread: {error}"))
             })?;
-            ways.push(Arc::clone(&this).opener(location.clone(), first));
+            openers.push(Arc::clone(&this).opener(location.clone(), first));
         }
-        drop(tell);
-        wait_for_any_archive(&results).map(|()| ways)
+        drop(report);
+        wait_for_any_archive(&results).map(|()| openers)
     }
 
     /// Returns a function that yields the result of the initial attempt first, and then opens the
@@ -152,7 +156,7 @@ impl ArchiveConnector {
     /// Opens an archive. Archives listed earlier take precedence, so the choice between an archive
     /// and its copy is deterministic.
     fn open(&self, location: &str, earlier: Option<Receiver<()>>) -> Result<Archive, Failure> {
-        let archive = match open_archive_at(location, &self.store) {
+        let archive = match open_archive_at(&self.context, location, &self.store) {
             Err(failure) if failure.code == Code::NotFound => {
                 KeyPin::ensure_not_pinned(&self.spool, location)?;
                 return Err(failure);
@@ -164,11 +168,11 @@ impl ArchiveConnector {
         let _ = earlier.map(|earlier| earlier.recv_timeout(STARTUP_TIMEOUT));
         self.opened.register(archive.id(), location)?;
         let expected =
-            configured::fingerprint(self.fingerprints.get(location).copied(), archive.store());
+            self.context.fingerprint(self.fingerprints.get(location).copied(), archive.store());
         let pin = KeyPin::check(&self.spool, &archive, expected)?;
-        let keys = WriteKeyArgs { signing_key: self.signing_key.clone(), fingerprint: expected };
-        let archive = with_signing_key(archive, &keys)?;
-        pin.save()?;
+        let keys = WriteKeyOptions { signing_key: self.signing_key.clone(), fingerprint: expected };
+        let archive = with_signing_key(&self.context, archive, &keys)?;
+        pin.save(&self.context)?;
         Ok(archive)
     }
 }
@@ -191,6 +195,7 @@ fn wait_for_any_archive(results: &Receiver<Result<(), Failure>>) -> Result<(), F
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ops::recording::test_context;
     use rekindle_archive::Store;
     use rekindle_archive::format::header::Moment;
 
@@ -221,17 +226,18 @@ mod tests {
         Archive::init_unencrypted(store, Moment(0)).unwrap().open_or_init_copy(other).unwrap();
         let locations = [original, copy].map(|location| location.display().to_string());
         for _ in 0..20 {
-            let reaching = ArchiveConnector {
-                store: StoreArgs::default(),
+            let connector = ArchiveConnector {
+                context: test_context(),
+                store: StorageOptions::default(),
                 signing_key: None,
                 fingerprints: BTreeMap::new(),
                 spool: folder.path().join("spool"),
                 opened: OpenedArchives::default(),
             };
-            let mut ways = reaching.openers(&locations).unwrap();
-            let refused = ways.pop().unwrap()().unwrap_err();
+            let mut openers = connector.openers(&locations).unwrap();
+            let refused = openers.pop().unwrap()().unwrap_err();
             assert!(refused.contains("copy is a copy of"), "{refused}");
-            ways.pop().unwrap()().unwrap();
+            openers.pop().unwrap()().unwrap();
         }
     }
 
@@ -243,7 +249,8 @@ mod tests {
         let archives = ["/a", "/b"].map(str::to_owned);
         let location = |location: &str| Some(location.to_owned());
         let check = |fingerprints: &[_], archives: &[String], want: &str| {
-            let is = match expected_fingerprints(fingerprints, archives, &StoreArgs::default()) {
+            let is = match expected_fingerprints(fingerprints, archives, &StorageOptions::default())
+            {
                 Ok(expected) => format!("{expected:?}"),
                 Err(failure) => failure.message,
             };
@@ -260,12 +267,12 @@ mod tests {
     #[test]
     fn fails_only_if_no_archive_can_be_opened() {
         let check = |answers: &[Result<(), Code>], want: Option<&str>| {
-            let (tell, results) = channel();
+            let (report, results) = channel();
             for (number, answer) in answers.iter().enumerate() {
                 let failure = |code: &Code| Failure::new(*code, number.to_string());
-                tell.send(answer.as_ref().copied().map_err(failure)).unwrap();
+                report.send(answer.as_ref().copied().map_err(failure)).unwrap();
             }
-            drop(tell);
+            drop(report);
             let is = wait_for_any_archive(&results);
             assert_eq!(is.err().map(|failure| failure.message).as_deref(), want);
         };

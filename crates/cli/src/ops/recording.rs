@@ -100,3 +100,9 @@ impl Ui for RecordingUi {
         Ok(Arc::clone(&self.stop))
     }
 }
+
+/// A context for unit tests that ignore what is reported.
+#[cfg(test)]
+pub(crate) fn test_context() -> Context {
+    RecordingUi::with_context(Answer::Yes).1
+}

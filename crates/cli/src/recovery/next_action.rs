@@ -1,10 +1,12 @@
 //! Recommends the next repair step from repeated health checks and the state of this host's member.
 
 use super::member::steps::excluded_marker_path;
-use super::member::{LocalMember, MemberArgs, data_dir};
-use crate::args::ConnectArgs;
+use super::member::{LocalMember, MemberOptions, data_dir};
+use crate::ops::context::Context;
+use crate::ops::options::ConnectOptions;
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::health::Next;
 use rekindle_recovery::health::{
     DebouncedState, Health, HealthHistory, ObservedCluster, ObservedMember, Thresholds,
 };
@@ -12,7 +14,6 @@ use rekindle_recovery::plan::decide::{
     MemberFacts, MemberState, RepairDecision, RepairInputs, RepairPolicy, RepairStep, decide,
 };
 use rekindle_recovery::plan::replace::DataDirState;
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// Prefix of the fence IDs that `rekindle replace` creates.
@@ -30,7 +31,8 @@ pub(crate) struct Recommendation {
 
 /// Decides the next step, assuming that every repair that loses no data may run automatically.
 pub(crate) fn recommend(
-    connect: &ConnectArgs,
+    context: &Context,
+    connect: &ConnectOptions,
     observed: &ObservedCluster,
     health: &Health,
     history: &HealthHistory,
@@ -41,11 +43,49 @@ pub(crate) fn recommend(
              `rekindle check` on another member's host";
         return Recommendation { decision: RepairDecision::Wait(why), is_local: false };
     }
-    // While no member answers, the member list is only a remembered one: no basis for acting on this host's member.
-    let here =
-        MemberArgs::default().resolve_paths(connect).ok().filter(|_| !observed.is_unreachable());
-    let found = |name: &str| health.findings.iter().any(|finding| finding.name == name);
-    // A given endpoint that belongs to no listed member is a fault of the configuration, not a member to repair.
+    // While no member answers, the member list comes from the cache and may be outdated, so it
+    // does not justify acting on this host's member.
+    let local = MemberOptions::default()
+        .resolve_paths(context, connect)
+        .ok()
+        .filter(|_| !observed.is_unreachable());
+    let has_finding = |name: &str| health.findings.iter().any(|finding| finding.name == name);
+    let mut members = listed_member_facts(observed, health, history, thresholds, local.as_ref());
+    members
+        .extend(local.as_ref().and_then(|local| removed_local_member(local, observed, thresholds)));
+    let versions: BTreeSet<_> =
+        observed.members.iter().filter_map(|member| Some(&member.status()?.version)).collect();
+    let inputs = RepairInputs {
+        members,
+        is_upgrading: versions.len() > 1,
+        has_clock_skew: has_finding("Clock"),
+        has_unstable_leader: has_finding("Elections"),
+        ..RepairInputs::default()
+    };
+    let policy = RepairPolicy {
+        is_automatic: true,
+        failure_threshold: thresholds.failures,
+        restarts_max: RESTARTS_MAX,
+    };
+    let decision = decide(&inputs, policy);
+    let subject = match &decision {
+        RepairDecision::Execute(step) | RepairDecision::NeedsApproval(_, step) => step_member(step),
+        RepairDecision::NoAction | RepairDecision::Wait(_) => None,
+    };
+    let is_local = local.is_some_and(|local| subject.is_some_and(|name| name == local.name));
+    Recommendation { decision, is_local }
+}
+
+/// The state of each member in the member list.
+fn listed_member_facts(
+    observed: &ObservedCluster,
+    health: &Health,
+    history: &HealthHistory,
+    thresholds: Thresholds,
+    local: Option<&LocalMember>,
+) -> Vec<MemberFacts> {
+    // An endpoint that belongs to no listed member is a configuration error, and not a member to
+    // repair.
     let has_list = observed.members.iter().any(ObservedMember::is_listed);
     let listed = || observed.members.iter().filter(|member| member.is_listed() || !has_list);
     let all_checked_serve = listed().all(|member| member.is_serving() || member.is_unchecked);
@@ -53,13 +93,13 @@ pub(crate) fn recommend(
     let quorum_is_hidden = (1..health.quorum).contains(&health.serving);
     let members = listed().map(|member| {
         let streak = history.streak(&member.label());
-        let times = match streak.fate {
+        let checks = match streak.fate {
             DebouncedState::Fails => thresholds.failures,
             DebouncedState::Well => streak.against,
         };
-        let is_believed = times >= thresholds.failures;
-        let own = here.as_ref().filter(|here| is_local_member(here, member));
-        let state = match member_state(member, health, own.filter(|_| is_believed)) {
+        let is_confirmed = checks >= thresholds.failures;
+        let own = local.filter(|local| is_local_member(local, member));
+        let state = match member_state(member, health, own.filter(|_| is_confirmed)) {
             MemberState::Unresponsive if member.is_unchecked && all_checked_serve => {
                 MemberState::Serving
             }
@@ -72,55 +112,33 @@ pub(crate) fn recommend(
             name: member.label(),
             is_voter: member.is_voter,
             state,
-            consecutive_checks: times,
+            consecutive_checks: checks,
         }
     });
-    let mut members: Vec<_> = members.collect();
-    members.extend(here.as_ref().and_then(|here| removed_local_member(here, observed, thresholds)));
-    let versions: BTreeSet<_> =
-        observed.members.iter().filter_map(|it| Some(&it.status()?.version)).collect();
-    let situation = RepairInputs {
-        members,
-        is_upgrading: versions.len() > 1,
-        has_clock_skew: found("Clock"),
-        has_unstable_leader: found("Elections"),
-        ..RepairInputs::default()
-    };
-    let policy = RepairPolicy {
-        is_automatic: true,
-        failure_threshold: thresholds.failures,
-        restarts_max: RESTARTS_MAX,
-    };
-    let decision = decide(&situation, policy);
-    let subject = match &decision {
-        RepairDecision::Execute(step) | RepairDecision::NeedsApproval(_, step) => step_member(step),
-        RepairDecision::NoAction | RepairDecision::Wait(_) => None,
-    };
-    let is_here = here.is_some_and(|here| subject.is_some_and(|name| name == here.name));
-    Recommendation { decision, is_local: is_here }
+    members.collect()
 }
 
-fn is_local_member(here: &LocalMember, member: &ObservedMember) -> bool {
-    member.peer_urls.iter().any(|url| here.peer_urls.contains(url))
+fn is_local_member(local: &LocalMember, member: &ObservedMember) -> bool {
+    member.peer_urls.iter().any(|url| local.peer_urls.contains(url))
 }
 
 /// Returns this host's member if a replacement was interrupted after removing it and before adding
 /// it again, so that the member list lacks it.
 fn removed_local_member(
-    here: &LocalMember,
+    local: &LocalMember,
     observed: &ObservedCluster,
     thresholds: Thresholds,
 ) -> Option<MemberFacts> {
-    let fence = fence_at(&RealDisk, &here.paths).ok().flatten();
-    let is_ours = fence.is_some_and(|id| id.starts_with(REPLACE_FENCE_PREFIX));
-    let is_listed = observed.members.iter().any(|member| is_local_member(here, member));
-    let is_it = is_ours && !is_listed && observed.list_error.is_none();
-    let (name, times) = (here.name.clone(), thresholds.failures);
-    is_it.then_some(MemberFacts {
+    let fence = fence_at(&RealDisk, &local.paths).ok().flatten();
+    let is_replacing = fence.is_some_and(|id| id.starts_with(REPLACE_FENCE_PREFIX));
+    let is_listed = observed.members.iter().any(|member| is_local_member(local, member));
+    let was_removed = is_replacing && !is_listed && observed.list_error.is_none();
+    let (name, checks) = (local.name.clone(), thresholds.failures);
+    was_removed.then_some(MemberFacts {
         name,
         is_voter: true,
         state: MemberState::DataLost,
-        consecutive_checks: times,
+        consecutive_checks: checks,
     })
 }
 
@@ -130,48 +148,48 @@ fn member_state(
     own: Option<&LocalMember>,
 ) -> MemberState {
     let label = member.label();
-    let found = |name: &str| {
+    let has_finding = |name: &str| {
         let mut findings = health.findings.iter();
-        findings.any(|it| it.name == name && it.member.as_ref() == Some(&label))
+        findings.any(|finding| finding.name == name && finding.member.as_ref() == Some(&label))
     };
     let own = || own.and_then(local_state);
     match member.is_serving() {
-        _ if found("Corrupt") => MemberState::Corrupt,
-        true if found("Slow") => MemberState::Slow,
+        _ if has_finding("Corrupt") => MemberState::Corrupt,
+        true if has_finding("Slow") => MemberState::Slow,
         true => MemberState::Serving,
-        false if found("NotStarted") => own().unwrap_or(MemberState::NeverStarted),
+        false if has_finding("NotStarted") => own().unwrap_or(MemberState::NeverStarted),
         false => own().unwrap_or(MemberState::Unresponsive),
     }
 }
 
 /// The member's state according to its local data. `None` if etcd is running or an administrator
 /// seems to be working on the host.
-fn local_state(here: &LocalMember) -> Option<MemberState> {
-    if data_dir::is_running(&here.paths).ok()? {
+fn local_state(local: &LocalMember) -> Option<MemberState> {
+    if data_dir::is_running(&local.paths).ok()? {
         return None;
     }
-    let lies = data_dir::classify(&here.paths).ok()?;
-    if excluded_marker_path(&here.paths).exists() {
+    let state = data_dir::classify(&local.paths).ok()?;
+    if excluded_marker_path(&local.paths).exists() {
         return Some(MemberState::DataLost);
     }
     // A manual stop or an unmounted disk is deliberate, so it must not trigger a repair.
-    if lies != DataDirState::Fenced
-        && (here.host.is_stopped_manually().ok()?
-            || data_dir::is_mount_missing(&here.paths.data_dir))
+    if state != DataDirState::Fenced
+        && (local.host.is_stopped_manually().ok()?
+            || data_dir::is_mount_missing(&local.paths.data_dir))
     {
         return None;
     }
-    Some(match lies {
-        DataDirState::Member(_) => match data_dir::verify_data(&here.paths) {
+    Some(match state {
+        DataDirState::Member(_) => match data_dir::verify_data(&local.paths) {
             Ok(()) => MemberState::Crashed { here: Some(0) },
-            Err(fault) if fault.code == Code::BadData => MemberState::DataLost,
+            Err(failure) if failure.code == Code::BadData => MemberState::DataLost,
             // For example, etcd has started in the meantime.
             Err(_) => return None,
         },
         DataDirState::Unreadable | DataDirState::Empty => MemberState::DataLost,
         // Only a replacement's fence counts as lost data. Other fences belong to other operations.
         DataDirState::Fenced => {
-            let fence = fence_at(&RealDisk, &here.paths).ok()??;
+            let fence = fence_at(&RealDisk, &local.paths).ok()??;
             fence.starts_with(REPLACE_FENCE_PREFIX).then_some(MemberState::DataLost)?
         }
     })
@@ -189,8 +207,9 @@ fn step_member(step: &RepairStep) -> Option<&str> {
 }
 
 impl Recommendation {
-    pub(crate) fn json(&self) -> Value {
-        let (word, why, step) = match &self.decision {
+    /// The recommendation as `check` prints it in JSON.
+    pub(crate) fn json(&self) -> Next {
+        let (decision, why, step) = match &self.decision {
             RepairDecision::NoAction => ("nothing", None, None),
             RepairDecision::Wait(why) => ("wait", Some(*why), None),
             RepairDecision::Execute(step) => ("do", None, Some(step)),
@@ -203,10 +222,14 @@ impl Recommendation {
             RepairStep::Compare(_) => "compare",
             RepairStep::Recover => "recover",
         });
-        json!({
-            "decision": word, "why": why, "step": verb, "member": step.and_then(step_member),
-            "here": self.is_local, "command": step.map(|step| self.command(step)),
-        })
+        Next {
+            decision: decision.to_owned(),
+            why: why.map(str::to_owned),
+            step: verb.map(str::to_owned),
+            member: step.and_then(step_member).map(str::to_owned),
+            here: self.is_local,
+            command: step.map(|step| self.command(step)),
+        }
     }
 
     /// Describes the command for `step` and the host to run it on.

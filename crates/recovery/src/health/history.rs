@@ -2,13 +2,13 @@
 //! member's state. Pure.
 
 use super::judge::{Finding, Health, Severity, Verdict};
-use super::membership::Membership;
 use super::observe::ObservedCluster;
 use jiff::{SignedDuration, Timestamp};
+use rekindle_client::Membership;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-const FORMAT_VERSION: u32 = 1;
+const FORMAT_VERSION: u32 = Membership::STATE_FORMAT;
 /// Number of leader changes within `ELECTION_WINDOW` that causes a warning.
 const ELECTIONS_MAX: usize = 3;
 const ELECTION_WINDOW: SignedDuration = SignedDuration::from_mins(10);

@@ -9,7 +9,7 @@ pub mod observe;
 
 pub use history::{DebouncedState, HealthHistory, Streak, Thresholds};
 pub use judge::{Finding, Health, Severity, Verdict, evaluate};
-pub use membership::Membership;
 pub use observe::{
     EndpointProbe, HashError, ObservedCluster, ObservedMember, observe, observe_with,
 };
+pub use rekindle_client::Membership;

@@ -1,8 +1,8 @@
 //! Queries all members of a cluster in parallel.
 
 use super::attribute::{Probe, attribute_probes};
-use super::membership::Membership;
 use jiff::{SignedDuration, Timestamp};
+use rekindle_client::Membership;
 use rekindle_client::{
     Client, EtcdFault, HashKv, Identity, Introduction, Member, MemberList, Status,
 };

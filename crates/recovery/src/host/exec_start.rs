@@ -1,5 +1,6 @@
 //! What a unit's `ExecStart` runs, and whether flags that are appended to it reach etcd.
 
+use super::is_etcd;
 use std::path::Path;
 
 /// Programs that execute the rest of their command line unchanged.
@@ -83,13 +84,6 @@ impl ExecStart {
             _ => LaunchKind::Direct,
         }
     }
-}
-
-/// Whether a word names etcd's binary, with or without a version: `etcd`, `etcd3`, `etcd-v3.5.16`.
-#[must_use]
-pub fn is_etcd(word: &str) -> bool {
-    let is_version = |rest: &str| rest.chars().all(|c| c.is_ascii_digit() || "-_.v".contains(c));
-    !word.contains('=') && file_name(word).strip_prefix("etcd").is_some_and(is_version)
 }
 
 fn file_name(path: &str) -> &str {

@@ -2,17 +2,17 @@
 
 mod command;
 mod exec_start;
-mod flags;
-mod manifest;
 mod static_pod;
 mod systemd;
 
-pub use exec_start::is_etcd;
-pub use flags::{Flags, env_var_name, flags_from_args, flags_from_env, forces_new_cluster};
-pub use manifest::patch;
-pub use static_pod::{current_manifest_path, held_manifests};
+pub use rekindle_config::etcd_flags::{
+    Flags, StartSettings, env_var_name, flags_from_args, flags_from_env, forces_new_cluster,
+    is_etcd,
+};
+pub use rekindle_config::static_pod::{current_manifest_path, patch};
+pub use static_pod::held_manifests;
 
-use std::collections::BTreeMap;
+use rekindle_config::static_pod::held_path;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -41,9 +41,6 @@ pub enum ServiceManager {
         manifest: PathBuf,
     },
 }
-
-/// The flags that etcd must start with, by name without leading dashes.
-pub type StartSettings = BTreeMap<&'static str, String>;
 
 /// An error from stopping, configuring or starting etcd.
 #[derive(Debug, thiserror::Error)]
@@ -238,7 +235,7 @@ impl ServiceManager {
                 format!("systemctl start {unit}"),
             ),
             Self::StaticPod { manifest } => {
-                let held = static_pod::held_path(manifest);
+                let held = held_path(manifest);
                 (
                     format!(
                         "move {} and the other control-plane manifests to {}",

@@ -1,14 +1,13 @@
 //! Stops and starts static pods by moving their manifests out of and into the kubelet's directory.
 
 use super::{HostError, START_STOP_TIMEOUT, StartSettings, io_error, patch};
+use rekindle_config::static_pod::{HELD_DIR, current_manifest_path, diff_lines, held_path};
 use serde::Deserialize;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Name of the directory, next to the kubelet's, that holds the manifests of stopped pods.
-const HELD_DIR: &str = "rekindle-held";
 /// Manifests of the control-plane components that depend on etcd and are stopped with it.
 const DEPENDENT_MANIFESTS: [&str; 3] =
     ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
@@ -34,20 +33,6 @@ struct Container {
     command: Vec<String>,
     #[serde(default)]
     args: Vec<String>,
-}
-
-/// Path of a manifest while its pod is stopped.
-pub(super) fn held_path(manifest: &Path) -> PathBuf {
-    let name = manifest.file_name().unwrap_or_default();
-    let directory = manifest.parent().and_then(Path::parent).unwrap_or(Path::new("/"));
-    directory.join(HELD_DIR).join(name)
-}
-
-/// The manifest's current path: in the kubelet's directory, or in the directory of stopped pods.
-#[must_use]
-pub fn current_manifest_path(manifest: &Path) -> PathBuf {
-    let held = held_path(manifest);
-    if !manifest.exists() && held.exists() { held } else { manifest.to_owned() }
 }
 
 /// The control-plane manifests that are currently in the directory of stopped pods.
@@ -118,7 +103,7 @@ pub(super) fn settings_diff(
     let text = std::fs::read_to_string(&now).map_err(io_error("reading", &now))?;
     let patched = patch(&text, settings)
         .map_err(|why| HostError::Unsupported(format!("{}: {why}", manifest.display())))?;
-    Ok(super::manifest::diff_lines(&text, &patched))
+    Ok(diff_lines(&text, &patched))
 }
 
 /// Starts the remaining components, and deletes the saved copy of the manifest.

@@ -2,11 +2,11 @@
 //! does not work on a unit file in `/etc`.
 
 use super::exec_start::{ExecStart, LaunchKind};
-use super::manifest::diff_lines as lines_of;
 use super::{
     Flags, HostError, START_STOP_TIMEOUT, StartSettings, command, env_var_name, flags_from_args,
     flags_from_env, io_error,
 };
+use rekindle_config::static_pod::diff_lines as lines_of;
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::{Path, PathBuf};

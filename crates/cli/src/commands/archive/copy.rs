@@ -2,15 +2,19 @@
 
 use super::init::create_store;
 use super::verify::{open_with_point, required_objects};
-use crate::args::CopyArgs;
+use crate::args::keys::ReadKeyArgs;
+use crate::args::{OtherStoreArgs, OutputArgs, StoreArgs};
 use crate::ops::access::key_files::unlock;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::StorageOptions;
+use crate::ops::report::Output;
 use crate::ops::source::point::PointSpec;
 use crate::ops::text;
 use crate::ops::text::group_digits;
 use crate::ops::time::now;
-use crate::output::Output;
-use crate::terminal;
+use crate::output::print_report;
+use clap::Args as ClapArgs;
 use rekindle_archive::{
     Error, Location, SkippedObject, Traffic, Transfer, TransferSummary, VerificationLevel,
     VerifyProgress, VerifyRequest,
@@ -20,13 +24,41 @@ use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub(super) fn run(args: &CopyArgs) -> Result<(), Failure> {
-    let (from, point) = open_with_point(&args.from, &args.store.for_first().read_only())?;
-    let from = unlock(from, &args.keys)?;
+/// Copy an archive to another location, or update an earlier copy.
+///
+/// Each object's checksums are verified before it is written, and data is copied before the base
+/// backups that use it. After an interruption, run the command again to copy the rest.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct CopyArgs {
+    /// Archive to copy, or one of its restore points: ARCHIVE[@POINT].
+    pub from: String,
+    /// Destination: a new or empty directory or URL, or an earlier copy.
+    pub to: String,
+    /// Copy only the newest restore point.
+    #[arg(long)]
+    pub latest: bool,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub other: OtherStoreArgs,
+    #[command(flatten)]
+    pub keys: ReadKeyArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+pub(super) fn run(context: &Context, args: &CopyArgs) -> Result<(), Failure> {
+    let storage = StorageOptions::from(&args.store);
+    let (from, point) = open_with_point(context, &args.from, &storage.for_first().read_only())?;
+    let from = unlock(context, from, &(&args.keys).into())?;
     let point = if args.latest { Some(PointSpec::Latest) } else { point };
-    let only = point.map(|point| required_objects(&from, &point)).transpose()?;
+    let only = point.map(|point| required_objects(context, &from, &point)).transpose()?;
     set_private_umask();
-    let store = create_store(&Location::parse(&args.to)?, &args.store.for_second(&args.other))?;
+    let store = create_store(
+        context,
+        &Location::parse(&args.to)?,
+        &storage.for_second(&(&args.other).into()),
+    )?;
     let to = from.open_or_init_copy(store).map_err(|error| match error {
         Error::Misplaced { .. } => Failure::refused(format!(
             "destination {} is a different archive, not a copy of {}",
@@ -37,14 +69,18 @@ pub(super) fn run(args: &CopyArgs) -> Result<(), Failure> {
     })?;
     let request = VerifyRequest { level: VerificationLevel::Listed, only, now: now() };
     let transfer = Transfer::copy(&from, to.store(), &request)?;
-    let done = run_transfer("copying", transfer)?;
-    transfer_output(&done, "copied", to.store().location()).print(args.output.format())?;
+    let done = run_transfer(context, "copying", transfer)?;
+    print_report(&transfer_output(&done, "copied", to.store().location()), args.output.format())?;
     ensure_all_copied(&done)
 }
 
 /// Runs a transfer with a progress bar.
-pub(super) fn run_transfer(what: &str, transfer: Transfer<'_>) -> Result<TransferSummary, Failure> {
-    let stop = terminal::stop_flag()?;
+pub(super) fn run_transfer(
+    context: &Context,
+    what: &str,
+    transfer: Transfer<'_>,
+) -> Result<TransferSummary, Failure> {
+    let stop = context.stop_flag()?;
     let (done, total) = (AtomicU64::new(0), transfer.bytes());
     let progress = VerifyProgress { done: &done, stop: &stop };
     let start = Traffic::total();
@@ -55,7 +91,7 @@ pub(super) fn run_transfer(what: &str, transfer: Transfer<'_>) -> Result<Transfe
         false => done.load(Ordering::Relaxed).max(Traffic::since(start).downloaded),
     };
     let run = || transfer.run(progress);
-    terminal::watching(what, Some(total), position, run).map_err(|error| match error {
+    context.with_progress(what, Some(total), position, run).map_err(|error| match error {
         Error::Interrupted => {
             Failure::new(Code::Interrupted, "interrupted; run the same command again to resume")
         }

@@ -2,17 +2,20 @@
 //!
 //! The file is written sequentially, then read back and verified before it gets its final name.
 
-use crate::args::ExportArgs;
+use crate::args::keys::ReadKeyArgs;
+use crate::args::{AuthFrom, OutputArgs, PointArgs, StoreArgs};
+use crate::ops::access::spool::free_space;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::ops::restore::{
-    CompactedSource, KeepHistory, free_space, max_database_size, page_layout,
-};
+use crate::ops::options::StorageOptions;
+use crate::ops::report::Output;
+use crate::ops::restore::{CompactedSource, KeepHistory, max_database_size, page_layout};
 use crate::ops::save::{ensure_replaceable, missing_directories};
 use crate::ops::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
 use crate::ops::text;
 use crate::ops::text::group_digits;
-use crate::output::Output;
-use crate::terminal;
+use crate::output::print_report;
+use clap::Args as ClapArgs;
 use rekindle_archive::Location;
 use rekindle_bolt::ReadAt;
 use rekindle_datadir::{Database, FileSource, NewSnapshot, Progress, RealDisk};
@@ -21,22 +24,55 @@ use rekindle_etcd::restore::UNKNOWN_LEASE_S;
 use rekindle_etcd::{Backend, HashKv, KeyCount, Revision};
 use rekindle_protocol::exit::Code;
 use std::path::Path;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Export a restore point as a plain etcd snapshot file.
+///
+/// The file contains the keys, values, users, leases and members of the restore point, and `etcdutl
+/// snapshot restore` accepts it. The file gets its final name only after it has been read back and
+/// its HashKV verified.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct ExportArgs {
+    /// Archive and restore point: ARCHIVE[@POINT]. The default point is the newest.
+    pub source: PathBuf,
+    /// Snapshot file to write.
+    pub file: PathBuf,
+    /// Replace an existing file after the new one is complete.
+    #[arg(long)]
+    pub force: bool,
+    /// Export only the current version of each key, mark all history as compacted, and clear a NOSPACE alarm.
+    #[arg(long)]
+    pub compact: bool,
+    #[command(flatten)]
+    pub point: PointArgs,
+    /// Which users, roles and passwords to export. The default is those of the restore point, with
+    /// a warning if they grant access that has since been revoked.
+    #[arg(long, value_name = "WHICH", value_enum)]
+    pub accept_auth_from: Option<AuthFrom>,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub keys: ReadKeyArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
 
 /// Read size in bytes for computing the checksum.
 const DIGEST_CHUNK_BYTES: usize = 1 << 20;
 
-pub(super) fn run(args: &ExportArgs) -> Result<(), Failure> {
-    let (store, keys, point) = (&args.store, &args.keys, Some(&args.point));
+pub(super) fn run(context: &Context, args: &ExportArgs) -> Result<(), Failure> {
+    let (store, keys, point) =
+        (&StorageOptions::from(&args.store), &(&args.keys).into(), &(&args.point).into());
     let accepted = args.accept_auth_from.map(|from| AuthPolicy::Enforce(Some(from.into())));
     let access = SourceOptions {
         store,
         spool: None,
         keys,
-        point,
+        point: Some(point),
         auth_policy: accepted.unwrap_or(AuthPolicy::Warn),
     };
-    let source = Source::open_any(&store.source_path(Some(&args.source))?, None, &access)?;
+    let source = Source::open_any(context, &store.source_path(Some(&args.source))?, None, &access)?;
     let SourceKind::Base(base) = &source.kind else {
         let message = format!("{} is not an archive", args.source.display());
         return Err(
@@ -44,16 +80,19 @@ pub(super) fn run(args: &ExportArgs) -> Result<(), Failure> {
         );
     };
     let keep = KeepHistory::from_flags(args.compact, None);
-    let history =
-        CompactedSource::new(&source, keep.compact_revision(&source, &source.backend()?.facts()?)?);
+    let history = CompactedSource::new(
+        context,
+        &source,
+        keep.compact_revision(&source, &source.backend()?.facts()?)?,
+    );
     check_target(args, &history)?;
     for directory in missing_directories(&args.file) {
         eprintln!("creating directory {}", directory.display());
     }
-    let progress = Progress { stop: terminal::stop_flag()?, ..Progress::default() };
-    let exported = export(&history, base, &args.file, &progress);
-    let exported = exported.map_err(|failure| source.suggest_intact_point(failure))?;
-    exported.output(base, &args.file).print(args.output.format())
+    let progress = Progress { stop: context.stop_flag()?, ..Progress::default() };
+    let exported = export(context, &history, base, &args.file, &progress);
+    let exported = exported.map_err(|failure| source.suggest_intact_point(context, failure))?;
+    print_report(&exported.output(base, &args.file), args.output.format())
 }
 
 /// Refuses a destination that must not be overwritten or has too little free space.
@@ -101,12 +140,13 @@ fn check_target(args: &ExportArgs, history: &CompactedSource<'_>) -> Result<(), 
 /// A snapshot file that was written and verified.
 struct ExportedSnapshot {
     database: Database,
-    compute_digest: Sha256Digest,
+    digest: Sha256Digest,
     hash: HashKv,
     is_compacted: bool,
 }
 
 fn export(
+    context: &Context,
     history: &CompactedSource<'_>,
     base: &ArchivePoint,
     path: &Path,
@@ -121,7 +161,7 @@ fn export(
         })
     };
     let written = || progress.written.load(Ordering::Relaxed);
-    let database = terminal::watching("exporting", None, written, write)?;
+    let database = context.with_progress("exporting", None, written, write)?;
     snapshot.flush()?;
     let part = snapshot.part().to_owned();
     let read = AtomicU64::new(0);
@@ -139,13 +179,13 @@ fn export(
         })
     };
     let position = || read.load(Ordering::Relaxed);
-    let (digest, hash) = terminal::watching("verifying", Some(database.size), position, verify);
+    let (digest, hash) = context.with_progress("verifying", Some(database.size), position, verify);
     let (digest, hash) = (digest?, hash?);
     snapshot.write(&[digest.0])?;
     snapshot.publish()?;
     Ok(ExportedSnapshot {
         database,
-        compute_digest: digest,
+        digest,
         hash,
         is_compacted: history.compact_revision.is_some(),
     })
@@ -219,7 +259,7 @@ impl ExportedSnapshot {
         out.add("records", "Records", self.database.records);
         out.add("unknownLeases", "Unknown leases", self.database.unknown_leases);
         out.add("totalSize", "Size", self.database.size);
-        out.add("sha256", "SHA-256", self.compute_digest.to_string());
+        out.add("sha256", "SHA-256", self.digest.to_string());
         out.add("hash", "Hash", self.hash.hash);
         let compact = self.hash.compact_revision.map_or(-1, Revision::get);
         out.add("compactRevision", "Compact revision", compact);
@@ -228,7 +268,7 @@ impl ExportedSnapshot {
             ("revision", format!("{revision}, as of {}", base.describe_time())),
             ("records", group_digits(self.database.records)),
             ("size", text::format_bytes(self.database.size)),
-            ("SHA-256", self.compute_digest.to_string()),
+            ("SHA-256", self.digest.to_string()),
             (
                 "HashKV",
                 match base.is_exactly_base() {

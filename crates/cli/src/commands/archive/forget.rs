@@ -1,16 +1,18 @@
 //! `rekindle archive forget`: erases a key from every restore point.
 
-use super::prune::add_undeleted;
-use crate::args::keys::{ReadKeyArgs, WriteKeyArgs};
+use super::prune::{undeleted_objects, undeleted_text};
+use crate::args::keys::ReadKeyArgs;
 use crate::args::{OutputArgs, StoreArgs};
 use crate::ops::access::archive::open_archive;
 use crate::ops::access::key_files::{unlock, with_signing_key};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::WriteKeyOptions;
+use crate::ops::report::Output;
 use crate::ops::text;
 use crate::ops::text::group_digits;
 use crate::ops::time::{format_time, now};
-use crate::output::Output;
-use crate::terminal;
+use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
     ForgetPlan, ForgetPoint, ForgetRequest, ForgetSummary, GRACE_PERIOD_MS, KeySelector,
@@ -62,14 +64,19 @@ pub(crate) struct ForgetArgs {
     pub output: OutputArgs,
 }
 
-pub(super) fn run(args: &ForgetArgs) -> Result<(), Failure> {
+pub(super) fn run(context: &Context, args: &ForgetArgs) -> Result<(), Failure> {
     if args.key.is_empty() {
         return Err(Failure::usage("the key must not be empty")
             .remedy("name a key or a prefix; to erase all data, delete the archive itself"));
     }
-    let archive = unlock(open_archive(&args.archive, &args.store)?, &args.keys)?;
-    let signing = WriteKeyArgs { signing_key: args.signing_key.clone(), fingerprint: None };
-    let archive = if args.dry_run { archive } else { with_signing_key(archive, &signing)? };
+    let archive = unlock(
+        context,
+        open_archive(context, &args.archive, &(&args.store).into())?,
+        &(&args.keys).into(),
+    )?;
+    let signing = WriteKeyOptions { signing_key: args.signing_key.clone(), fingerprint: None };
+    let archive =
+        if args.dry_run { archive } else { with_signing_key(context, archive, &signing)? };
     set_private_umask();
     let to = args.to_revision.and_then(Revision::new);
     let what = KeySelector {
@@ -77,11 +84,12 @@ pub(super) fn run(args: &ForgetArgs) -> Result<(), Failure> {
         is_prefix: args.prefix,
         max_revision: to,
     };
-    let (done, stop) = (AtomicU64::new(0), terminal::stop_flag()?);
+    let (done, stop) = (AtomicU64::new(0), context.stop_flag()?);
     let progress = VerifyProgress { done: &done, stop: &stop };
     let request = ForgetRequest { selector: &what, now: &now, progress };
     let position = || done.load(Ordering::Relaxed);
-    let plan = terminal::watching("searching", None, position, || plan_forget(&archive, &request))?;
+    let plan =
+        context.with_progress("searching", None, position, || plan_forget(&archive, &request))?;
     if plan.is_empty() && !args.prefix && args.key.ends_with('/') {
         eprintln!(
             "warning: only the exact key {} was searched for; add --prefix to erase all keys with \
@@ -90,21 +98,21 @@ pub(super) fn run(args: &ForgetArgs) -> Result<(), Failure> {
         );
     }
     if args.dry_run || plan.is_empty() {
-        return plan_output(&plan).print(args.output.format());
+        return print_report(&plan_output(&plan), args.output.format());
     }
     if !args.yes {
         eprint!("{}", plan_output(&plan).text);
-        terminal::confirm("These key versions will be erased permanently.")?;
+        context.confirm("These key versions will be erased permanently.")?;
     }
     let points: Vec<_> = plan.points().map(point_json).collect();
     let carry_out = || plan.execute(&archive, &request);
-    let forgot = terminal::watching("erasing", None, position, carry_out).map_err(|error| {
+    let forgot = context.with_progress("erasing", None, position, carry_out).map_err(|error| {
         Failure::from(error).append(
             "the erasure is incomplete: each restore point is either unchanged or no longer \
              contains the key; run the command again to finish",
         )
     })?;
-    result_output(&forgot, points).print(args.output.format())?;
+    print_report(&result_output(&forgot, points), args.output.format())?;
     match forgot.undeletable.len() {
         0 => Ok(()),
         count => {
@@ -235,6 +243,7 @@ fn result_output(forgot: &ForgetSummary, points: Vec<Value>) -> Output {
                 .into(),
         ),
     ]);
-    add_undeleted(&mut out, &forgot.undeletable);
+    out.json.insert("held".to_owned(), json!(undeleted_objects(&forgot.undeletable)));
+    out.text += &undeleted_text(&forgot.undeletable);
     out
 }

@@ -1,12 +1,16 @@
 //! `rekindle archive init`: creates an archive in an empty location.
 
-use super::probe;
 use crate::args::keys::ProtectionArgs;
-use crate::args::{ArchiveInitArgs, StoreArgs};
+use crate::args::{OutputArgs, StoreArgs};
 use crate::ops::access::key_files::{NewKeyFile, generate_identity, read_recipients};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::StorageOptions;
+use crate::ops::storage_check::{check_for_archive, ensure_empty};
 use crate::ops::text;
 use crate::ops::time::now;
+use crate::output::print_report;
+use clap::Args as ClapArgs;
 use rekindle_archive::{
     Archive, EncryptionMode, Error, Identity, Location, Protection, Recipient, SigningKey, Store,
 };
@@ -15,21 +19,43 @@ use rekindle_protocol::exit::Code;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
-pub(super) fn run(args: &ArchiveInitArgs) -> Result<(), Failure> {
-    let location = Location::parse(&args.store.location(args.place.as_deref())?)?;
+/// Create an empty archive.
+///
+/// The location is a directory or a URL: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
+/// az://CONTAINER/PREFIX. The storage is tested first, and refused if it cannot prevent an object
+/// from being overwritten. To also write a configuration and take a first backup, use `rekindle
+/// init`.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct ArchiveInitArgs {
+    /// Directory, network mount or URL.
+    #[arg(required_unless_present = "storage_provider")]
+    pub place: Option<String>,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub protect: ProtectionArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+pub(super) fn run(context: &Context, args: &ArchiveInitArgs) -> Result<(), Failure> {
+    let storage = StorageOptions::from(&args.store);
+    let location = Location::parse(&storage.location(args.place.as_deref())?)?;
     require_encryption_choice(&args.protect)?;
     let mut keys = NewKeys::generate(&args.protect)?;
     set_private_umask();
-    let store = create_store(&location, &args.store)?;
+    let store = create_store(context, &location, &storage)?;
     ensure_empty(&store)?;
-    probe::check_for_archive(&store)?;
+    check_for_archive(context, &store)?;
     let archive = keys.create_archive(store)?;
     keys.verify_identities(&archive)?;
     if let Location::Directory(path) = &location {
         warn_of_open_permissions(path);
     }
-    super::rekey::keys_output(&archive, keys.result_text(&archive))
-        .print(args.output.format.unwrap_or_default())?;
+    print_report(
+        &super::rekey::keys_output(&archive, keys.result_text(&archive)),
+        args.output.format.unwrap_or_default(),
+    )?;
     if let [_] = &keys.recipients[..] {
         eprintln!("{SINGLE_RECIPIENT_WARNING}");
     }
@@ -37,23 +63,16 @@ pub(super) fn run(args: &ArchiveInitArgs) -> Result<(), Failure> {
 }
 
 /// Opens the store at a location, and creates the directory if it is a local one.
-pub(super) fn create_store(location: &Location, args: &StoreArgs) -> Result<Store, Failure> {
+pub(super) fn create_store(
+    context: &Context,
+    location: &Location,
+    storage: &StorageOptions,
+) -> Result<Store, Failure> {
     if let Location::Directory(path) = location {
         let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
         made.map_err(|error| Failure::io("creating", path, &error))?;
     }
-    args.open(location)
-}
-
-/// Fails unless the location is empty. Call it before probing, which writes test objects.
-pub(crate) fn ensure_empty(store: &Store) -> Result<(), Failure> {
-    let location = store.location().to_owned();
-    match Archive::open(store.clone()) {
-        Ok(_) => Err(Error::ArchiveExists { place: location }.into()),
-        Err(Error::NoArchive { .. }) if Archive::can_init(store)? => Ok(()),
-        Err(Error::NoArchive { .. }) => Err(Error::NotEmpty { place: location }.into()),
-        Err(error) => Err(error.into()),
-    }
+    storage.open(context, location)
 }
 
 fn warn_of_open_permissions(path: &Path) {

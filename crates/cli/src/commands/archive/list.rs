@@ -1,25 +1,47 @@
 //! `rekindle archive list`: prints an archive's restore points.
 
 use super::verify::level_name;
-use crate::args::ListArgs;
+use crate::args::keys::parse_fingerprint;
+use crate::args::{OutputArgs, StoreArgs};
 use crate::ops::access::archive::open_archive_at;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::StorageOptions;
+use crate::ops::report::Output;
 use crate::ops::text;
 use crate::ops::text::group_digits;
 use crate::ops::time::format_time;
-use crate::output::Output;
+use crate::output::print_report;
+use clap::Args as ClapArgs;
 use rekindle_archive::{Archive, BaseEntry, Dispute, Listing, LogRange, VerificationRecord};
 use rekindle_etcd::Revision;
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::jobs::{LogDispute, LogGap, LogSpan};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+
+/// List the restore points of an archive.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct ListArgs {
+    /// Expected fingerprint of the archive's keys. An archive with other keys is refused.
+    #[arg(long, value_name = "FINGERPRINT", value_parser = parse_fingerprint)]
+    pub fingerprint: Option<rekindle_archive::format::Fingerprint>,
+    /// Archive directory or URL.
+    #[arg(required_unless_present = "storage_provider")]
+    pub archive: Option<String>,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
 
 /// Stored verification results, keyed by the object name of the base backup.
 type VerificationResults = BTreeMap<String, VerificationRecord>;
 
-pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
-    let location = args.store.location(args.archive.as_deref())?;
-    let archive = open_archive_at(&location, &args.store)?;
+pub(super) fn run(context: &Context, args: &ListArgs) -> Result<(), Failure> {
+    let storage = StorageOptions::from(&args.store);
+    let location = storage.location(args.archive.as_deref())?;
+    let archive = open_archive_at(context, &location, &storage)?;
     crate::ops::access::key_files::check_fingerprint(&archive, args.fingerprint)?;
     let listing = archive.list()?;
     for error in &listing.unreadable {
@@ -37,12 +59,15 @@ pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
         VerificationResults::new()
     });
     let mut out = listing_output(&listing, &verified);
-    let log = add_log_ranges(&mut out, &archive, &listing)?;
-    out.text += &text::key_value_lines(&log);
+    let log = summarize_log(&archive, &listing)?;
+    out.add("log", "Log", json!(log.ranges));
+    out.add("gaps", "Gaps", json!(log.gaps));
+    out.add("disputed", "Disputed", json!(log.disputes));
+    out.text += &text::key_value_lines(&log.rows);
     out.add("encrypted", "Encrypted", archive.is_encrypted());
     out.add("signed", "Signed", !archive.signers().is_empty());
     out.add("fingerprint", "Fingerprint", archive.fingerprint().to_string());
-    out.print(args.output.format())?;
+    print_report(&out, args.output.format())?;
     match listing.unreadable.len() {
         0 => Ok(()),
         count => {
@@ -55,22 +80,23 @@ pub(super) fn run(args: &ListArgs) -> Result<(), Failure> {
     }
 }
 
-/// Adds the change log's ranges, gaps and disputes to `out`. Every revision in a range is a restore
-/// point.
-///
-/// Returns the text rows, so that the caller can align them with its own.
-pub(super) fn add_log_ranges(
-    out: &mut Output,
-    archive: &Archive,
-    listing: &Listing,
-) -> Result<Vec<(&'static str, String)>, Failure> {
-    let (mut rows, mut told, log) =
+/// The state of the change log. Every revision in a range is a restore point.
+pub(super) struct LogSummary {
+    pub ranges: Vec<LogSpan>,
+    pub gaps: Vec<LogGap>,
+    pub disputes: Vec<LogDispute>,
+    /// The same as text rows, which the caller aligns with its own.
+    pub rows: Vec<(&'static str, String)>,
+}
+
+pub(super) fn summarize_log(archive: &Archive, listing: &Listing) -> Result<LogSummary, Failure> {
+    let (mut rows, mut ranges, log) =
         (Vec::new(), Vec::new(), archive.restorable_log_ranges(listing)?);
     for of_timeline in log.chunk_by(|one, next| one.timeline == next.timeline) {
-        for (location, range) in of_timeline.iter().enumerate() {
+        for (index, range) in of_timeline.iter().enumerate() {
             // Only a timeline's last range needs an end time: a later range shows that the others
             // ended.
-            let until = match location + 1 == of_timeline.len() {
+            let until = match index + 1 == of_timeline.len() {
                 true => archive.log_end_time(range)?.map(format_time),
                 false => None,
             };
@@ -82,9 +108,7 @@ pub(super) fn add_log_ranges(
                 format!("revisions {first} to {last}{as_of} (timeline {timeline})"),
             ));
             let (first, last) = (range.first.get(), range.last.get());
-            told.push(
-                json!({ "timeline": timeline, "first": first, "last": last, "until": until }),
-            );
+            ranges.push(LogSpan { timeline, first, last, until });
         }
     }
     let (mut gaps, mut disputes) = (Vec::new(), Vec::new());
@@ -97,20 +121,17 @@ pub(super) fn add_log_ranges(
                  pruned (timeline {timeline})"
             ),
         ));
-        gaps.push(
-            json!({ "timeline": timeline.to_string(), "first": first.get(), "last": last.get() }),
-        );
+        gaps.push(LogGap { timeline: timeline.to_string(), first: first.get(), last: last.get() });
     }
     for dispute @ Dispute { timeline, first, disputed_by: by } in archive.disputes(listing)? {
         rows.push(("disputed", dispute.to_string()));
-        disputes.push(
-            json!({ "timeline": timeline.to_string(), "first": first.get(), "by": by.to_string() }),
-        );
+        disputes.push(LogDispute {
+            timeline: timeline.to_string(),
+            first: first.get(),
+            by: by.to_string(),
+        });
     }
-    out.add("log", "Log", told);
-    out.add("gaps", "Gaps", gaps);
-    out.add("disputed", "Disputed", disputes);
-    Ok(rows)
+    Ok(LogSummary { ranges, gaps, disputes, rows })
 }
 
 fn listing_output(listing: &Listing, verified: &VerificationResults) -> Output {

@@ -12,27 +12,63 @@ mod repair;
 mod stats;
 mod verify;
 
-pub(crate) use forget::ForgetArgs;
-pub(crate) use init::ensure_empty;
-pub(crate) use probe::check_for_archive;
-pub(crate) use prune::{PruneArgs, RetentionArgs};
+pub(crate) use prune::RetentionArgs;
 
-use crate::args::ArchiveCommand;
+use super::import::{self, ImportArgs};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use clap::{Args as ClapArgs, Subcommand};
+use copy::CopyArgs;
+use export::ExportArgs;
+use forget::ForgetArgs;
+use init::ArchiveInitArgs;
+use list::ListArgs;
+use probe::ProbeArgs;
+use prune::PruneArgs;
+use rekey::RekeyArgs;
+use repair::RepairArgs;
+use stats::StatsArgs;
+use verify::VerifyArgs;
 
-pub(crate) fn run(command: &ArchiveCommand) -> Result<(), Failure> {
-    match command {
-        ArchiveCommand::Init(args) => init::run(args),
-        ArchiveCommand::Probe(args) => probe::run(args),
-        ArchiveCommand::List(args) => list::run(args),
-        ArchiveCommand::Verify(args) => verify::run(args),
-        ArchiveCommand::Export(args) => export::run(args),
-        ArchiveCommand::Stats(args) => stats::run(args),
-        ArchiveCommand::Copy(args) => copy::run(args),
-        ArchiveCommand::Repair(args) => repair::run(args),
-        ArchiveCommand::Rekey(args) => rekey::run(args),
-        ArchiveCommand::Prune(args) => prune::run(args),
-        ArchiveCommand::Forget(args) => forget::run(args),
-        ArchiveCommand::Import(args) => crate::ops::import::run(args),
+/// Create, inspect and maintain archives.
+///
+/// An archive stores each key version of a cluster once, compressed and with a checksum. Add a base
+/// backup with `rekindle save ARCHIVE`. Restore with `rekindle restore ARCHIVE[@POINT]`.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct ArchiveArgs {
+    #[command(subcommand)]
+    pub command: ArchiveCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ArchiveCommand {
+    Init(Box<ArchiveInitArgs>),
+    Probe(ProbeArgs),
+    List(ListArgs),
+    Verify(VerifyArgs),
+    Export(ExportArgs),
+    Stats(StatsArgs),
+    Copy(CopyArgs),
+    Repair(RepairArgs),
+    Rekey(Box<RekeyArgs>),
+    Prune(Box<PruneArgs>),
+    Forget(Box<ForgetArgs>),
+    Import(Box<ImportArgs>),
+}
+
+pub(crate) fn run(context: &Context, args: &ArchiveArgs) -> Result<(), Failure> {
+    match &args.command {
+        ArchiveCommand::Init(args) => init::run(context, args),
+        ArchiveCommand::Probe(args) => probe::run(context, args),
+        ArchiveCommand::List(args) => list::run(context, args),
+        ArchiveCommand::Verify(args) => verify::run(context, args),
+        ArchiveCommand::Export(args) => export::run(context, args),
+        ArchiveCommand::Stats(args) => stats::run(context, args),
+        ArchiveCommand::Copy(args) => copy::run(context, args),
+        ArchiveCommand::Repair(args) => repair::run(context, args),
+        ArchiveCommand::Rekey(args) => rekey::run(context, args),
+        ArchiveCommand::Prune(args) => prune::run(context, args),
+        ArchiveCommand::Forget(args) => forget::run(context, args),
+        ArchiveCommand::Import(args) => import::run(context, args),
     }
 }

@@ -1,62 +1,41 @@
 //! `rekindle archive probe`: tests whether a storage location supports the requests that Rekindle
 //! uses.
 
-use crate::args::ProbeArgs;
+use crate::args::{OutputArgs, StoreArgs};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::StorageOptions;
+use crate::ops::report::Output;
+use crate::ops::storage_check::{ensure_checks_passed, probe_store};
 use crate::ops::text;
-use crate::output::Output;
+use crate::output::print_report;
+use clap::Args as ClapArgs;
 use rekindle_archive::{Location, Probe, ProbeFinding, Store};
 use serde_json::{Value, json};
 
-pub(super) fn run(args: &ProbeArgs) -> Result<(), Failure> {
-    let location = Location::parse(&args.store.location(args.place.as_deref())?)?;
-    let store = args.store.open(&location)?;
+/// Test whether a storage location is suitable for an archive.
+///
+/// Sends every kind of request that archives and plain snapshots use, with a few small objects that
+/// are removed afterwards. With --object-lock, one of them is locked for 20 minutes. Exit code 4 if
+/// a check fails.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct ProbeArgs {
+    /// Directory, network mount or URL.
+    #[arg(required_unless_present = "storage_provider")]
+    pub place: Option<String>,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+pub(super) fn run(context: &Context, args: &ProbeArgs) -> Result<(), Failure> {
+    let storage = StorageOptions::from(&args.store);
+    let location = Location::parse(&storage.location(args.place.as_deref())?)?;
+    let store = storage.open(context, &location)?;
     let probe = probe_store(&store)?;
-    probe_output(&store, &probe).print(args.output.format())?;
+    print_report(&probe_output(&store, &probe), args.output.format())?;
     ensure_checks_passed(&store, &probe.findings)
-}
-
-/// Runs the probe with object names that are unique to this process.
-fn probe_store(store: &Store) -> Result<Probe, Failure> {
-    let unique = format!("{}-{}", std::process::id(), crate::ops::time::now().0);
-    Ok(Probe::run_with_snapshots(store, &unique)?)
-}
-
-/// Refuses a store that cannot hold an archive. Warns if it cannot hold plain snapshots.
-pub(crate) fn check_for_archive(store: &Store) -> Result<(), Failure> {
-    let (for_snapshots, required): (Vec<_>, Vec<_>) = probe_store(store)?
-        .findings
-        .into_iter()
-        .partition(|finding| finding.capability.is_for_snapshots());
-    ensure_checks_passed(store, &required)?;
-    if let Err(failure) = ensure_checks_passed(store, &for_snapshots) {
-        eprintln!("warning: {}", failure.message);
-    }
-    Ok(())
-}
-
-/// Refuses a store that failed any of these checks.
-fn ensure_checks_passed(store: &Store, findings: &[ProbeFinding]) -> Result<(), Failure> {
-    let problems: Vec<_> = findings
-        .iter()
-        .filter_map(|finding| Some((finding.capability, finding.error.as_deref()?)))
-        .map(|(wanted, fault)| format!("\n  {}: {fault}", wanted.name()))
-        .collect();
-    if problems.is_empty() {
-        return Ok(());
-    }
-    let mut failed = findings.iter().filter(|finding| finding.error.is_some());
-    let needs = match failed.all(|finding| finding.capability.is_for_snapshots()) {
-        true => {
-            "is suitable for an archive, but not for snapshot files: some storage checks failed"
-        }
-        false => "is not suitable for an archive: required storage checks failed",
-    };
-    let message = format!("{} {needs}:{}", store.location(), problems.concat());
-    Err(Failure::refused(message).remedy(
-        "grant read, write, list and delete permissions. If the checks still fail, upgrade the \
-         storage server, or use other object storage or a directory",
-    ))
 }
 
 fn probe_output(store: &Store, probe: &Probe) -> Output {

@@ -5,19 +5,22 @@ use crate::args::keys::ReadKeyArgs;
 use crate::args::{OutputArgs, StoreArgs};
 use crate::ops::access::archive::open_archive;
 use crate::ops::access::key_files::unlock;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::report::Output;
 use crate::ops::text::{self, group_digits};
 use crate::ops::time::{format_time, now, parse_duration};
-use crate::output::Output;
-use crate::terminal;
+use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
-    BaseEntry, Error, GRACE_PERIOD_MS, LogRange, PrunePlan, PruneRequest, PruneSummary,
-    RetentionPolicy, RetentionReason, plan_prune,
+    BaseEntry, Error, GRACE_PERIOD_MS, ListedObject, LogRange, PrunePlan, PruneRequest,
+    PruneSummary, RetentionPolicy, RetentionReason, plan_prune,
 };
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
-use serde_json::{Value, json};
+use rekindle_protocol::jobs::{
+    PruneOutput, PrunePlanOutput, RestorePointDecision, UndeletedObject,
+};
 use std::time::Duration;
 
 /// Delete old restore points from an archive according to retention rules
@@ -109,8 +112,12 @@ impl RetentionArgs {
     }
 }
 
-pub(super) fn run(args: &PruneArgs) -> Result<(), Failure> {
-    let archive = unlock(open_archive(&args.archive, &args.store)?, &args.keys)?;
+pub(super) fn run(context: &Context, args: &PruneArgs) -> Result<(), Failure> {
+    let archive = unlock(
+        context,
+        open_archive(context, &args.archive, &(&args.store).into())?,
+        &(&args.keys).into(),
+    )?;
     set_private_umask();
     let (policy, bases_max) = (args.rules.policy(), args.max_removals);
     let request =
@@ -130,20 +137,23 @@ pub(super) fn run(args: &PruneArgs) -> Result<(), Failure> {
         );
     }
     if args.dry_run {
-        return plan_output(&plan, args.rules.keep_log.is_some()).print(args.output.format());
+        return print_report(
+            &plan_output(&plan, args.rules.keep_log.is_some()),
+            args.output.format(),
+        );
     }
     let to_delete = plan.bases_to_delete().count();
     if (to_delete > 0 || !plan.log.is_empty()) && !args.yes {
-        eprint!("{}", plan_output(&plan, args.rules.keep_log.is_some()).text);
+        eprint!("{}", plan_text(&plan, args.rules.keep_log.is_some()));
         let what = match to_delete {
             0 => "Part of the change log will be deleted.".to_owned(),
             to_delete => format!("{} restore point(s) will be deleted.", group_digits(to_delete)),
         };
-        terminal::confirm(&what)?;
+        context.confirm(&what)?;
     }
-    let bases: Vec<_> = plan.bases.iter().map(base_json).collect();
+    let bases: Vec<_> = plan.bases.iter().map(decision).collect();
     let done = plan.execute(&archive)?;
-    result_output(&done, bases).print(args.output.format())?;
+    print_report(&result_output(&done, bases), args.output.format())?;
     match done.undeletable.len() {
         0 => Ok(()),
         count => {
@@ -172,33 +182,51 @@ fn planning_error(error: Error) -> Failure {
     }
 }
 
-fn base_json((base, reason): &(BaseEntry, RetentionReason)) -> Value {
+fn decision((base, reason): &(BaseEntry, RetentionReason)) -> RestorePointDecision {
     let facts = &base.header.facts;
-    json!({
-        "object": base.name,
-        "time": format_time(facts.state_at),
-        "revision": facts.last.get(),
-        "stays": reason.is_kept(),
-        "reason": reason.to_string(),
-    })
+    RestorePointDecision {
+        object: base.name.clone(),
+        time: format_time(facts.state_at),
+        revision: facts.last.get(),
+        stays: reason.is_kept(),
+        reason: reason.to_string(),
+    }
 }
 
 fn plan_output(plan: &PrunePlan, keeps_log: bool) -> Output {
     let to_delete = plan.bases_to_delete().count();
     let simple = format!("{to_delete}, {}, {}", plan.marked.len(), plan.collected.len());
     let mut out = Output { simple, ..Output::default() };
-    out.add("removed", "Removed", to_delete);
-    out.add("marked", "Marked", plan.marked.len());
-    out.add("collected", "Collected", plan.collected.len());
-    let size =
-        |found: &[rekindle_archive::ListedObject]| found.iter().map(|it| it.bytes).sum::<u64>();
-    out.add("unfinished", "Unfinished", plan.staged);
-    out.add("hostFiles", "Host files", plan.files.len());
-    out.add("markedBytes", "Marked bytes", size(&plan.marked));
-    out.add("collectedBytes", "Collected bytes", size(&plan.collected));
-    out.json.insert("restorePoints".to_owned(), plan.bases.iter().map(base_json).collect());
-    let range = |range: &LogRange| json!([range.first.get(), range.last.get()]);
-    out.json.insert("logGoing".to_owned(), plan.log.iter().map(range).collect());
+
+    let result = PrunePlanOutput {
+        removed: to_delete,
+        marked: plan.marked.len(),
+        collected: plan.collected.len(),
+        unfinished: plan.staged,
+        host_files: plan.files.len(),
+        marked_bytes: total_bytes(&plan.marked),
+        collected_bytes: total_bytes(&plan.collected),
+        restore_points: plan.bases.iter().map(decision).collect(),
+        log_going: plan.log.iter().map(|range| [range.first.get(), range.last.get()]).collect(),
+    };
+    out.set_json(&result);
+    out.add_field("Removed", result.removed);
+    out.add_field("Marked", result.marked);
+    out.add_field("Collected", result.collected);
+    out.add_field("Unfinished", result.unfinished);
+    out.add_field("Host files", result.host_files);
+    out.add_field("Marked bytes", result.marked_bytes);
+    out.add_field("Collected bytes", result.collected_bytes);
+    out.text = plan_text(plan, keeps_log);
+    out
+}
+
+fn total_bytes(objects: &[ListedObject]) -> u64 {
+    objects.iter().map(|it| it.bytes).sum()
+}
+
+fn plan_text(plan: &PrunePlan, keeps_log: bool) -> String {
+    let to_delete = plan.bases_to_delete().count();
     let row = |(base, reason): &(BaseEntry, RetentionReason)| {
         let facts = &base.header.facts;
         let fate = if reason.is_kept() { "keep" } else { "delete" };
@@ -206,43 +234,46 @@ fn plan_output(plan: &PrunePlan, keeps_log: bool) -> Output {
         vec![time, revision, facts.cluster.to_string(), fate.to_owned(), reason.to_string()]
     };
     let rows: Vec<_> = plan.bases.iter().map(row).collect();
-    out.text = text::table(&["TIME", "REVISION", "CLUSTER", "ACTION", "REASON"], &rows);
-    out.text += &text::key_value_lines(&[
-        ("base backups", format!("{} restore point(s) will be deleted", group_digits(to_delete))),
-        ("change log", describe_log_pruning(plan, keeps_log)),
-        (
-            "unused data",
-            format_objects(
-                plan.marked.len(),
-                size(&plan.marked),
-                "will be marked as unused now; a prune can delete them 24 hours later",
+    let table = text::table(&["TIME", "REVISION", "CLUSTER", "ACTION", "REASON"], &rows);
+    table
+        + &text::key_value_lines(&[
+            (
+                "base backups",
+                format!("{} restore point(s) will be deleted", group_digits(to_delete)),
             ),
-        ),
-        (
-            "marked data",
-            format_objects(
-                plan.collected.len(),
-                size(&plan.collected),
-                "will be deleted (an earlier prune marked them as unused)",
+            ("change log", describe_log_pruning(plan, keeps_log)),
+            (
+                "unused data",
+                format_objects(
+                    plan.marked.len(),
+                    total_bytes(&plan.marked),
+                    "will be marked as unused now; a prune can delete them 24 hours later",
+                ),
             ),
-        ),
-        (
-            "host files",
-            format_objects(
-                plan.files.len(),
-                size(&plan.files),
-                "will be deleted (they are older than every restore point)",
+            (
+                "marked data",
+                format_objects(
+                    plan.collected.len(),
+                    total_bytes(&plan.collected),
+                    "will be deleted (an earlier prune marked them as unused)",
+                ),
             ),
-        ),
-        (
-            "partial files",
-            format!(
-                "{} file(s) left by an interrupted process will be deleted",
-                group_digits(plan.staged)
+            (
+                "host files",
+                format_objects(
+                    plan.files.len(),
+                    total_bytes(&plan.files),
+                    "will be deleted (they are older than every restore point)",
+                ),
             ),
-        ),
-    ]);
-    out
+            (
+                "partial files",
+                format!(
+                    "{} file(s) left by an interrupted process will be deleted",
+                    group_digits(plan.staged)
+                ),
+            ),
+        ])
 }
 
 /// Describes the change log ranges that will be deleted or will lose their timestamps.
@@ -288,15 +319,23 @@ fn format_objects(count: usize, bytes: u64, which: &str) -> String {
     }
 }
 
-fn result_output(done: &PruneSummary, bases: Vec<Value>) -> Output {
+fn result_output(done: &PruneSummary, bases: Vec<RestorePointDecision>) -> Output {
     let simple = format!("{}, {}, {}", done.bases, done.marked, done.collected);
     let mut out = Output { simple, ..Output::default() };
-    out.add("removed", "Removed", done.bases);
-    out.add("marked", "Marked", done.marked);
-    out.add("collected", "Collected", done.collected);
-    out.add("collectedBytes", "Collected bytes", done.collected_bytes);
-    out.add("unfinished", "Unfinished", done.staged);
-    out.json.insert("restorePoints".to_owned(), bases.into());
+    out.add_field("Removed", done.bases);
+    out.add_field("Marked", done.marked);
+    out.add_field("Collected", done.collected);
+    out.add_field("Collected bytes", done.collected_bytes);
+    out.add_field("Unfinished", done.staged);
+    out.set_json(&PruneOutput {
+        removed: done.bases,
+        marked: done.marked,
+        collected: done.collected,
+        collected_bytes: done.collected_bytes,
+        unfinished: done.staged,
+        restore_points: bases,
+        held: undeleted_objects(&done.undeletable),
+    });
     out.text = text::key_value_lines(&[
         ("deleted", format!("{} restore points", group_digits(done.bases))),
         (
@@ -315,16 +354,19 @@ fn result_output(done: &PruneSummary, bases: Vec<Value>) -> Output {
             ),
         ),
     ]);
-    add_undeleted(&mut out, &done.undeletable);
+    out.text += &undeleted_text(&done.undeletable);
     out
 }
 
-/// Adds the objects that the storage backend refused to delete, each with its reason.
-pub(super) fn add_undeleted(out: &mut Output, undeleted: &[(String, String)]) {
-    let json = |(name, reason): &(String, String)| json!({ "object": name, "reason": reason });
-    out.json.insert("held".to_owned(), undeleted.iter().map(json).collect());
+/// The objects that the storage backend refused to delete, each with its reason.
+pub(super) fn undeleted_objects(undeleted: &[(String, String)]) -> Vec<UndeletedObject> {
+    undeleted.iter().cloned().map(|(object, reason)| UndeletedObject { object, reason }).collect()
+}
+
+/// Formats the same list as [`undeleted_objects`].
+pub(super) fn undeleted_text(undeleted: &[(String, String)]) -> String {
     let line = |(name, reason): &(String, String)| ("not deleted", format!("{name}: {reason}"));
-    out.text += &text::key_value_lines(&undeleted.iter().map(line).collect::<Vec<_>>());
+    text::key_value_lines(&undeleted.iter().map(line).collect::<Vec<_>>())
 }
 
 #[cfg(test)]

@@ -1,19 +1,64 @@
 //! `rekindle archive rekey`: changes the recipients and signers of future backups.
 
 use super::init::{SINGLE_RECIPIENT_WARNING, protection_text};
-use crate::args::Format;
-use crate::args::keys::RekeyArgs;
+use crate::args::keys::{ReadKeyArgs, parse_recipient, parse_signer};
+use crate::args::{OutputArgs, StoreArgs};
 use crate::ops::access::archive::open_archive;
 use crate::ops::access::key_files::unlock;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::report::Output;
 use crate::ops::text;
 use crate::ops::time::now;
-use crate::{output, terminal};
+use crate::output::Format;
+use crate::output::print_report;
+use clap::Args as ClapArgs;
 use rekindle_archive::{Archive, RekeyPlan, RekeyRequest};
+use rekindle_archive::{Recipient, Signer};
 use rekindle_os::fs::set_private_umask;
 
-pub(super) fn run(args: &RekeyArgs) -> Result<(), Failure> {
-    let archive = unlock(open_archive(&args.archive, &args.store)?, &args.keys)?;
+/// Add or remove recipients and signers.
+///
+/// A new recipient can decrypt the whole archive, including older backups. A removed recipient can
+/// still decrypt older backups. After a removal, new backups use a new key pair, and each host that
+/// writes to the archive needs the new fingerprint once.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct RekeyArgs {
+    /// Archive directory or URL.
+    pub archive: String,
+    /// Add a recipient (an age public key).
+    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_recipient)]
+    pub add: Vec<Recipient>,
+    /// Remove a recipient (an age public key).
+    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_recipient)]
+    pub remove: Vec<Recipient>,
+    /// Add an allowed signer (the public key of a signing key).
+    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_signer)]
+    pub add_signer: Vec<Signer>,
+    /// Stop accepting new backups from this signer. If the signing key was stolen, create a new
+    /// archive instead, because the thief can still sign backups with an earlier date.
+    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_signer)]
+    pub remove_signer: Vec<Signer>,
+    /// Print the plan and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub keys: ReadKeyArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+pub(super) fn run(context: &Context, args: &RekeyArgs) -> Result<(), Failure> {
+    let archive = unlock(
+        context,
+        open_archive(context, &args.archive, &(&args.store).into())?,
+        &(&args.keys).into(),
+    )?;
     let plan = archive.plan_rekey(&RekeyRequest {
         add: args.add.clone(),
         remove: args.remove.clone(),
@@ -23,7 +68,7 @@ pub(super) fn run(args: &RekeyArgs) -> Result<(), Failure> {
     // Only the flag selects a format: scripts that set ETCDCTL_WRITE_OUT keep getting text.
     let format = args.output.format.unwrap_or_default();
     match format {
-        Format::Table => output::print(&plan_text(&archive, &plan))?,
+        Format::Table => context.print(&plan_text(&archive, &plan))?,
         _ => eprint!("{}", plan_text(&archive, &plan)),
     }
     if let [_] = &plan.recipients[..] {
@@ -33,18 +78,18 @@ pub(super) fn run(args: &RekeyArgs) -> Result<(), Failure> {
         return Ok(());
     }
     if !args.yes {
-        terminal::confirm("This will change which keys can decrypt the archive.")?;
+        context.confirm("This will change which keys can decrypt the archive.")?;
     }
     set_private_umask();
     let rekeyed = archive.rekey(&plan, now())?;
-    keys_output(&rekeyed, result_text(&rekeyed, &plan)).print(format)
+    print_report(&keys_output(&rekeyed, result_text(&rekeyed, &plan)), format)
 }
 
 /// The result of creating an archive or changing its keys.
-pub(super) fn keys_output(archive: &Archive, text: String) -> output::Output {
+pub(super) fn keys_output(archive: &Archive, text: String) -> Output {
     let (place, fingerprint) = (archive.store().location(), archive.fingerprint().to_string());
     let simple = format!("{place}, {fingerprint}");
-    let mut out = output::Output { simple, text, ..Default::default() };
+    let mut out = Output { simple, text, ..Default::default() };
     out.add("archive", "Archive", place);
     out.add("encrypted", "Encrypted", archive.is_encrypted());
     out.add("fingerprint", "Fingerprint", fingerprint);

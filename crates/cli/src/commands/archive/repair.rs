@@ -1,16 +1,21 @@
 //! `rekindle archive repair`: restores missing or corrupt objects from a copy of the archive.
 
 use super::copy::{ensure_all_copied, run_transfer, skipped_json, skipped_table, transfer_output};
+use super::verify::VerifyLevel;
 use super::verify::level_from_flag;
-use crate::args::RepairArgs;
+use crate::args::keys::ReadKeyArgs;
+use crate::args::{OtherStoreArgs, OutputArgs, StoreArgs};
 use crate::ops::access::archive::open_archive;
 use crate::ops::access::key_files::unlock_with_copy;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::StorageOptions;
+use crate::ops::report::Output;
 use crate::ops::text;
 use crate::ops::text::group_digits;
 use crate::ops::time::now;
-use crate::output::Output;
-use crate::terminal;
+use crate::output::print_report;
+use clap::Args as ClapArgs;
 use rekindle_archive::{
     Archive, ListedObject, Location, Transfer, TransferItem, Verification, VerifyProgress,
     VerifyRequest,
@@ -20,66 +25,109 @@ use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub(super) fn run(args: &RepairArgs) -> Result<(), Failure> {
-    let other = open_archive(&args.from, &args.store.for_second(&args.other).read_only())?;
-    let archive = open_and_repair_keys(&other, args)?;
+/// Replace an archive's missing or corrupt objects from a copy.
+///
+/// The archive is verified first. A corrupt object is removed only after its replacement has been
+/// read and verified.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct RepairArgs {
+    /// Archive to repair.
+    pub archive: String,
+    /// Copy of the archive to take objects from.
+    #[arg(long, value_name = "ARCHIVE")]
+    pub from: String,
+    /// Verification level.
+    #[arg(long, value_enum, default_value_t = VerifyLevel::Read)]
+    pub level: VerifyLevel,
+    /// Confirm that all keys erased from this archive (rekindle archive forget) were also erased
+    /// from the copy. Missing parts of the change log can then be taken from the copy.
+    #[arg(long = "copy-already-erased", alias = "erased-there")]
+    pub erased_there: bool,
+    /// Print the plan and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation before replacing a corrupt object.
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub other: OtherStoreArgs,
+    #[command(flatten)]
+    pub keys: ReadKeyArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+pub(super) fn run(context: &Context, args: &RepairArgs) -> Result<(), Failure> {
+    let storage = StorageOptions::from(&args.store);
+    let other =
+        open_archive(context, &args.from, &storage.for_second(&(&args.other).into()).read_only())?;
+    let archive = open_and_repair_keys(context, &other, args)?;
     ensure_same_archive(&archive, &other)?;
     // The encrypted key files may be among the lost objects, so those of either side unlock both.
-    let (own_bases, there) = (archive.store().clone(), other.store().clone());
-    let archive = unlock_with_copy(archive, &args.keys, &there)?;
-    let other = unlock_with_copy(other, &args.keys, &own_bases)?;
+    let (here, there) = (archive.store().clone(), other.store().clone());
+    let archive = unlock_with_copy(context, archive, &(&args.keys).into(), &there)?;
+    let other = unlock_with_copy(context, other, &(&args.keys).into(), &here)?;
     set_private_umask();
     let request = VerifyRequest { level: level_from_flag(args.level), only: None, now: now() };
     let verification = Verification::begin(&archive, &request)?;
     let (done, total) = (AtomicU64::new(0), verification.bytes());
-    let stop = terminal::stop_flag()?;
+    let stop = context.stop_flag()?;
     let progress = VerifyProgress { done: &done, stop: &stop };
     let position = || done.load(Ordering::Relaxed);
     let verify = || verification.run(progress);
-    let verdict = terminal::watching("verifying", Some(total), position, verify)?;
+    let verdict = context.with_progress("verifying", Some(total), position, verify)?;
     report_copy_only_points(&archive, &other)?;
     done.store(0, Ordering::Relaxed);
     let compare = || Transfer::repair(&archive, &verdict, &other, &request, progress);
-    let transfer = terminal::watching("comparing", None, position, compare)?;
+    let transfer = context.with_progress("comparing", None, position, compare)?;
     let transfer = if args.erased_there { transfer.assume_source_erased() } else { transfer };
     if args.dry_run {
-        return plan_output(&transfer).print(args.output.format());
+        return print_report(&plan_output(&transfer), args.output.format());
     }
     if transfer.items().iter().any(|item| item.replaces) && !args.yes {
         eprint!("{}", plan_output(&transfer).text);
-        terminal::confirm("Corrupt objects will be replaced with those from the copy.")?;
+        context.confirm("Corrupt objects will be replaced with those from the copy.")?;
     }
-    let repaired = run_transfer("repairing", transfer)?;
-    transfer_output(&repaired, "repaired", archive.store().location())
-        .print(args.output.format())?;
+    let repaired = run_transfer(context, "repairing", transfer)?;
+    print_report(
+        &transfer_output(&repaired, "repaired", archive.store().location()),
+        args.output.format(),
+    )?;
     ensure_all_copied(&repaired)
 }
 
 /// Opens the archive. If its public key files are missing or corrupt, restores them from the copy
 /// first.
-fn open_and_repair_keys(other: &Archive, args: &RepairArgs) -> Result<Archive, Failure> {
-    let message = match open_archive(&args.archive, &args.store.for_first()) {
+fn open_and_repair_keys(
+    context: &Context,
+    other: &Archive,
+    args: &RepairArgs,
+) -> Result<Archive, Failure> {
+    let storage = StorageOptions::from(&args.store);
+    let message = match open_archive(context, &args.archive, &storage.for_first()) {
         Err(failure) if failure.code == Code::BadData && !args.dry_run => failure.message,
         Ok(archive) if archive.lacks_public_keys()? && !args.dry_run => {
             "some of the archive's public key files are missing".to_owned()
         }
         opened => return opened,
     };
-    let place = Location::parse(&args.store.for_first().location(Some(&args.archive))?)?;
-    let mended = other.repair_public_keys(&args.store.for_first().open(&place)?)?;
+    let place = Location::parse(&storage.for_first().location(Some(&args.archive))?)?;
+    let mended = other.repair_public_keys(&storage.for_first().open(context, &place)?)?;
     if mended > 0 {
         eprintln!("{message}; restored {mended} public key files from the copy");
     }
-    open_archive(&args.archive, &args.store.for_first())
+    open_archive(context, &args.archive, &storage.for_first())
 }
 
 fn ensure_same_archive(archive: &Archive, other: &Archive) -> Result<(), Failure> {
     if archive.id() == other.id() {
         return Ok(());
     }
-    let (own_bases, there) = (archive.store().location(), other.store().location());
+    let (here, there) = (archive.store().location(), other.store().location());
     let message = format!(
-        "cannot repair {own_bases} from {there}: they are different archives, not copies of one archive"
+        "cannot repair {here} from {there}: they are different archives, not copies of one archive"
     );
     Err(Failure::refused(message).remedy("check the archive location and --from"))
 }

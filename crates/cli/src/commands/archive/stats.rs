@@ -1,21 +1,48 @@
 //! `rekindle archive stats`: reports an archive's contents and storage use.
 
-use crate::args::StatsArgs;
+use crate::args::keys::ReadKeyArgs;
+use crate::args::{OutputArgs, StoreArgs};
 use crate::ops::access::archive::open_archive;
 use crate::ops::access::key_files::unlock;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::report::Output;
 use crate::ops::text;
 use crate::ops::text::group_digits;
 use crate::ops::time::now;
-use crate::output::Output;
+use crate::output::print_report;
+use clap::Args as ClapArgs;
 use rekindle_archive::format::ObjectKind;
 use rekindle_archive::{AgeUsage, KindUsage, Stats, stats};
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 
-pub(super) fn run(args: &StatsArgs) -> Result<(), Failure> {
-    let stats = stats(&unlock(open_archive(&args.archive, &args.store)?, &args.keys)?, now())?;
-    stats_output(&stats).print(args.output.format())?;
+/// Show the contents and storage use of an archive.
+///
+/// Only headers and base backups are read. The size of unused data (key versions that no base
+/// backup needs) is estimated from the number of key versions.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct StatsArgs {
+    /// Archive directory or URL.
+    pub archive: String,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub keys: ReadKeyArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+pub(super) fn run(context: &Context, args: &StatsArgs) -> Result<(), Failure> {
+    let stats = stats(
+        &unlock(
+            context,
+            open_archive(context, &args.archive, &(&args.store).into())?,
+            &(&args.keys).into(),
+        )?,
+        now(),
+    )?;
+    print_report(&stats_output(&stats), args.output.format())?;
     match stats.unreadable {
         0 => Ok(()),
         count => {

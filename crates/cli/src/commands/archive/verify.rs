@@ -1,27 +1,67 @@
 //! `rekindle archive verify`: reports which restore points are intact, and any problems.
 
-use super::list::add_log_ranges;
-use crate::args::{StoreArgs, VerifyArgs, VerifyLevel};
-use crate::color::Tone;
-use crate::ops::access::archive::parse_source;
+use super::list::{LogSummary, summarize_log};
+use crate::args::keys::ReadKeyArgs;
+use crate::args::{OutputArgs, StoreArgs};
 use crate::ops::access::key_files::unlock;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::StorageOptions;
+use crate::ops::report::Output;
+use crate::ops::report::Tone;
+use crate::ops::source::point::parse_source;
 use crate::ops::source::point::{PointSpec, ResolvedPoint};
 use crate::ops::text::{self, group_digits};
 use crate::ops::time::{format_time, now};
-use crate::output::Output;
-use crate::terminal;
+use crate::output::print_report;
+use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_archive::{
     Archive, Finding, FindingKind, PointResult as RestorePoint, Traffic, Verdict, Verification,
     VerificationLevel, VerifyProgress, VerifyRequest,
 };
 use rekindle_protocol::exit::Code;
-use serde_json::{Value, json};
+use rekindle_protocol::jobs::{SkippedComparison, VerifiedPoint, VerifyFinding, VerifyOutput};
+use serde_json::json;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub(super) fn run(args: &VerifyArgs) -> Result<(), Failure> {
-    let (archive, point) = open_with_point(&args.archive, &args.store)?;
-    let archive = unlock(archive, &args.keys)?;
+/// Verify that an archive's restore points can be restored.
+///
+/// Findings are LOST (an object is missing or corrupt), DELAYED (the storage cannot return the
+/// object now), UPLOADING (the object belongs to a save that is running or was interrupted less
+/// than a day ago) and ORPHAN (no base backup uses the object). Exit code 3 if an object is lost, 5
+/// if one is delayed.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct VerifyArgs {
+    /// Archive to verify, or one of its restore points: ARCHIVE[@POINT].
+    pub archive: String,
+    /// Verification level.
+    #[arg(long, value_enum, default_value_t = VerifyLevel::Read)]
+    pub level: VerifyLevel,
+    /// Verify only the newest restore point.
+    #[arg(long)]
+    pub latest: bool,
+    #[command(flatten)]
+    pub store: StoreArgs,
+    #[command(flatten)]
+    pub keys: ReadKeyArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+/// How thoroughly an archive is verified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum VerifyLevel {
+    /// Check that every required object exists and has the right size.
+    Listed,
+    /// Read every required object and verify its checksums.
+    Read,
+    /// Also rebuild each keyspace and compare its HashKV with that of the original snapshot.
+    Proven,
+}
+
+pub(super) fn run(context: &Context, args: &VerifyArgs) -> Result<(), Failure> {
+    let (archive, point) = open_with_point(context, &args.archive, &(&args.store).into())?;
+    let archive = unlock(context, archive, &(&args.keys).into())?;
     let point = match (point, args.latest) {
         (Some(_), true) => {
             return Err(Failure::usage(
@@ -32,9 +72,10 @@ pub(super) fn run(args: &VerifyArgs) -> Result<(), Failure> {
         (None, true) => Some(PointSpec::Latest),
     };
     let level = level_from_flag(args.level);
-    let only = point.as_ref().map(|point| required_objects(&archive, point)).transpose()?;
+    let only =
+        point.as_ref().map(|point| required_objects(context, &archive, point)).transpose()?;
     let request = VerifyRequest { level, only, now: now() };
-    let stop = terminal::stop_flag()?;
+    let stop = context.stop_flag()?;
     let verification = Verification::begin(&archive, &request)?;
     let (done, total) = (AtomicU64::new(0), verification.bytes());
     let progress = VerifyProgress { done: &done, stop: &stop };
@@ -42,23 +83,23 @@ pub(super) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     let start = Traffic::total();
     let position = || done.load(Ordering::Relaxed).max(Traffic::since(start).downloaded);
     let mut verdict =
-        terminal::watching("verifying", Some(total), position, || verification.run(progress))?;
+        context.with_progress("verifying", Some(total), position, || verification.run(progress))?;
     if let Some(point) = point.filter(|_| level >= VerificationLevel::Read) {
         let listing = archive.list()?;
-        let ResolvedPoint { entry, target: to, .. } = point.resolve(&archive, &listing)?;
+        let ResolvedPoint { entry, target: to, .. } = point.resolve(context, &archive, &listing)?;
         let to = to.unwrap_or(entry.header.facts.last);
         verdict.add_consistency(archive.check_point(&listing, &entry, to)?);
     }
     if let Err(error) = archive.save_verdict(&verdict, now()) {
         eprintln!("note: cannot store the verification result in the archive: {error}");
     }
-    let mut out = verdict_output(&verdict, level);
+
     let log = match request.only {
-        None => add_log_ranges(&mut out, &archive, &archive.list()?)?,
-        Some(_) => Vec::new(),
+        None => Some(summarize_log(&archive, &archive.list()?)?),
+        Some(_) => None,
     };
-    out.text = text(&verdict, level, log);
-    out.print(args.output.format())?;
+
+    print_report(&verdict_output(&verdict, level, log), args.output.format())?;
     ensure_intact(&verdict)
 }
 
@@ -73,10 +114,12 @@ pub(super) fn level_from_flag(level: VerifyLevel) -> VerificationLevel {
 /// Names of the objects that a restore point needs: its base backup and the following change log
 /// segments.
 pub(super) fn required_objects(
+    context: &Context,
     archive: &Archive,
     point: &PointSpec,
 ) -> Result<Vec<String>, Failure> {
-    let ResolvedPoint { entry, target: to, .. } = point.resolve(archive, &archive.list()?)?;
+    let ResolvedPoint { entry, target: to, .. } =
+        point.resolve(context, archive, &archive.list()?)?;
     let following = archive.log_after(&entry)?;
     let log = to.into_iter().flat_map(|to| following.segment_names(to)).map(str::to_owned);
     Ok(log.chain([entry.name.clone()]).collect())
@@ -84,15 +127,16 @@ pub(super) fn required_objects(
 
 /// Opens the archive in `ARCHIVE[@POINT]`, and returns the restore point if one was given.
 pub(super) fn open_with_point(
+    context: &Context,
     text: &str,
-    store: &StoreArgs,
+    store: &StorageOptions,
 ) -> Result<(Archive, Option<PointSpec>), Failure> {
     let text = &store.location(Some(text))?;
-    match parse_source(text, store)? {
+    match parse_source(context, text, store)? {
         // `Latest` is only the parser's default here, not the user's choice.
         Some((archive, PointSpec::Latest)) if !text.ends_with("@latest") => Ok((archive, None)),
         Some((archive, point)) => Ok((archive, Some(point))),
-        None => Ok((crate::ops::access::archive::open_archive_at(text, store)?, None)),
+        None => Ok((crate::ops::access::archive::open_archive_at(context, text, store)?, None)),
     }
 }
 
@@ -104,7 +148,7 @@ pub(super) fn level_name(level: VerificationLevel) -> &'static str {
     }
 }
 
-fn verdict_output(verdict: &Verdict, level: VerificationLevel) -> Output {
+fn verdict_output(verdict: &Verdict, level: VerificationLevel, log: Option<LogSummary>) -> Output {
     let good = verdict.points.iter().filter(|point| point.level.is_some()).count();
     let (all, word) = (verdict.points.len(), verdict_word(verdict));
     let mut out = Output { simple: format!("{word}, {good}, {all}"), ..Output::default() };
@@ -114,18 +158,38 @@ fn verdict_output(verdict: &Verdict, level: VerificationLevel) -> Output {
         Some(_) => Tone::Bad,
     };
     out.highlight(&word, tone);
-    out.add("verdict", "Verdict", word);
-    out.add("level", "Level", level_name(level));
-    out.add("restorePointsGood", "Restore points good", good);
-    out.add("restorePointsVerified", "Restore points verified", all);
-    out.add("witnesses", "Witnesses that agree", verdict.matching_witnesses);
-    let points: Vec<Value> = verdict.points.iter().map(point_json).collect();
-    out.json.insert("restorePoints".to_owned(), points.into());
-    let findings: Vec<Value> = verdict.findings.iter().map(finding_json).collect();
-    out.json.insert("findings".to_owned(), findings.into());
-    let not_compared = verdict.not_compared.iter();
-    let not_compared = not_compared.map(|(object, why)| json!({ "object": object, "why": why }));
-    out.json.insert("notCompared".to_owned(), not_compared.collect());
+    out.add_field("Verdict", &word);
+    out.add_field("Level", level_name(level));
+    out.add_field("Restore points good", good);
+    out.add_field("Restore points verified", all);
+    out.add_field("Witnesses that agree", verdict.matching_witnesses);
+    let skipped = |(object, why): (&String, &String)| SkippedComparison {
+        object: object.clone(),
+        why: why.clone(),
+    };
+    let mut result = VerifyOutput {
+        verdict: word,
+        level: level_name(level).to_owned(),
+        restore_points_good: good,
+        restore_points_verified: all,
+        witnesses: verdict.matching_witnesses,
+        restore_points: verdict.points.iter().map(verified_point).collect(),
+        findings: verdict.findings.iter().map(verify_finding).collect(),
+        not_compared: verdict.not_compared.iter().map(skipped).collect(),
+        log: None,
+        gaps: None,
+        disputed: None,
+    };
+    let mut log_rows = Vec::new();
+    if let Some(LogSummary { ranges, gaps, disputes, rows }) = log {
+        out.add_field("Log", json!(ranges));
+        out.add_field("Gaps", json!(gaps));
+        out.add_field("Disputed", json!(disputes));
+        (result.log, result.gaps, result.disputed) = (Some(ranges), Some(gaps), Some(disputes));
+        log_rows = rows;
+    }
+    out.set_json(&result);
+    out.text = verdict_text(verdict, level, log_rows);
     out
 }
 
@@ -134,7 +198,11 @@ fn verdict_word(verdict: &Verdict) -> String {
 }
 
 /// Formats the summary rows and the change log rows `log` as one aligned block, then the findings.
-fn text(verdict: &Verdict, level: VerificationLevel, log: Vec<(&'static str, String)>) -> String {
+fn verdict_text(
+    verdict: &Verdict,
+    level: VerificationLevel,
+    log: Vec<(&'static str, String)>,
+) -> String {
     let intact: Vec<_> = verdict.points.iter().filter(|point| point.level.is_some()).collect();
     let mut rows =
         vec![("verdict", verdict_word(verdict)), ("level", level_name(level).to_owned())];
@@ -213,28 +281,28 @@ fn finding_row(found: &Finding) -> Vec<String> {
     vec![found.kind.to_string(), revisions, takes, found.object.clone(), found.reason.clone()]
 }
 
-fn finding_json(found: &Finding) -> Value {
-    json!({
-        "found": found.kind.to_string(),
-        "object": found.object,
-        "why": found.reason,
-        "firstRevision": found.revisions.map(|(first, _)| first.get()),
-        "lastRevision": found.revisions.map(|(_, last)| last.get()),
-        "takesAway": found.affected_bases,
-    })
+fn verify_finding(found: &Finding) -> VerifyFinding {
+    VerifyFinding {
+        found: found.kind.to_string(),
+        object: found.object.clone(),
+        why: found.reason.clone(),
+        first_revision: found.revisions.map(|(first, _)| first.get()),
+        last_revision: found.revisions.map(|(_, last)| last.get()),
+        takes_away: found.affected_bases.clone(),
+    }
 }
 
-fn point_json(point: &RestorePoint) -> Value {
+fn verified_point(point: &RestorePoint) -> VerifiedPoint {
     let facts = &point.entry.header.facts;
-    json!({
-        "time": format_time(facts.state_at),
-        "revision": facts.last.get(),
-        "cluster": facts.cluster.to_string(),
-        "timeline": facts.timeline.to_string(),
-        "object": point.entry.name,
-        "level": point.level.map(level_name),
-        "erased": facts.has_erased,
-    })
+    VerifiedPoint {
+        time: format_time(facts.state_at),
+        revision: facts.last.get(),
+        cluster: facts.cluster.to_string(),
+        timeline: facts.timeline.to_string(),
+        object: point.entry.name.clone(),
+        level: point.level.map(|level| level_name(level).to_owned()),
+        erased: facts.has_erased,
+    }
 }
 
 fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {

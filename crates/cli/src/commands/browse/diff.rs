@@ -1,17 +1,21 @@
 //! `rekindle diff`: compares two keyspaces.
 
-use crate::args::{Format, OtherStoreArgs, OutputArgs, StoreArgs};
-use crate::ops::browse::objects::KubernetesArgs;
-use crate::ops::browse::open::{BrowseSource, SourceArgs};
+use super::flags::{KubernetesArgs, SourceArgs};
+use crate::args::{OtherStoreArgs, OutputArgs, StoreArgs};
+use crate::ops::browse::halt::{Halt, ignore_early_stop};
+use crate::ops::browse::objects::KubernetesOptions;
+use crate::ops::browse::open::{BrowseOptions, BrowseSource};
 use crate::ops::browse::render::{change_json, format_change, key_bytes};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::StorageOptions;
 use crate::ops::text::{format_bytes, group_digits};
-use crate::output::{Halt, LineWriter, ignore_early_stop};
+use crate::output::{Format, LineWriter};
 use clap::Args as ClapArgs;
 use rekindle_browse::{
     ChangeKind, Comparison, DiffTotals, Difference, Differences, DigestSeed, Entry, FieldChange,
-    KeyFilter, KeyGroup, KeyGrouper, KeyMetadata, Keyspace, RevisionDiff, StoredValue, printable,
-    printable_json,
+    KeyFilter, KeyGroup, KeyGrouper, KeyMetadata, Keyspace, RevisionDiff, Secrets, StoredValue,
+    printable, printable_json,
 };
 use rekindle_etcd::{KeyValue, Revision};
 use rekindle_k8s::Decoder;
@@ -50,15 +54,17 @@ pub(crate) struct DiffArgs {
     #[command(flatten)]
     pub other: OtherStoreArgs,
     #[command(flatten)]
-    pub reach: SourceArgs,
+    pub access: SourceArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
-pub(crate) fn run(args: &DiffArgs) -> Result<(), Failure> {
-    args.reach.check_connect_flags(&[&args.a, &args.b])?;
-    let a = args.reach.open_one_of_two(&args.a, &args.store.for_first())?;
-    let b = args.reach.open_one_of_two(&args.b, &args.store.for_second(&args.other))?;
+pub(crate) fn run(context: &Context, args: &DiffArgs) -> Result<(), Failure> {
+    let access = BrowseOptions::from(&args.access);
+    access.check_connect_flags(&[&args.a, &args.b])?;
+    let store = StorageOptions::from(&args.store);
+    let a = access.open_one_of_two(context, &args.a, &store.for_first())?;
+    let b = access.open_one_of_two(context, &args.b, &store.for_second(&(&args.other).into()))?;
     let key_filter = KeyFilter::prefix(key_bytes(&args.prefix));
     let differences = match diff_from_log(&a, &b, &key_filter)? {
         Some(differences) => differences,
@@ -70,12 +76,13 @@ pub(crate) fn run(args: &DiffArgs) -> Result<(), Failure> {
         }
         false => None,
     };
-    let decoder = args.kubernetes.decoder()?;
+    let kubernetes = KubernetesOptions::from(&args.kubernetes);
     let report = DiffReport {
         args,
-        decoder,
+        decoder: kubernetes.decoder()?,
+        secrets: kubernetes.secrets(),
         differences: &differences,
-        read_changed_entries: values,
+        changed_entries: values,
         revisions: (a.revision()?, b.revision()?),
     };
     ignore_early_stop(report.print())
@@ -166,8 +173,9 @@ fn read_changed_entries(
 struct DiffReport<'a> {
     args: &'a DiffArgs,
     decoder: Decoder,
+    secrets: Secrets,
     differences: &'a Differences,
-    read_changed_entries: Option<(ChangedEntries, ChangedEntries)>,
+    changed_entries: Option<(ChangedEntries, ChangedEntries)>,
     revisions: (Revision, Revision),
 }
 
@@ -199,15 +207,14 @@ impl DiffReport<'_> {
 
     fn field_changes(&self, difference: &Difference<'_>) -> Vec<FieldChange> {
         let key = difference.key;
-        let entries =
-            self.read_changed_entries.as_ref().and_then(|(a, b)| a.get(key).zip(b.get(key)));
+        let entries = self.changed_entries.as_ref().and_then(|(a, b)| a.get(key).zip(b.get(key)));
         let Some((before, after)) = entries else { return Vec::new() };
         let stored =
             |entry: &'_ Entry| (entry.value.clone().unwrap_or_default(), entry.mod_revision);
         let (one, other) = (stored(before), stored(after));
         let one = StoredValue { key, value: &one.0, mod_revision: one.1 };
         let other = StoredValue { key, value: &other.0, mod_revision: other.1 };
-        one.changes(&other, &self.decoder, self.args.kubernetes.secrets())
+        one.changes(&other, &self.decoder, self.secrets)
     }
 
     fn print_text(&self, lines: &mut LineWriter) -> Result<(), Halt> {
@@ -227,7 +234,7 @@ impl DiffReport<'_> {
                 for found in &changes {
                     lines.write_line(&format!("{:>24}{}", "", format_change(found)))?;
                 }
-                let is_same = self.read_changed_entries.is_some() && changes.is_empty();
+                let is_same = self.changed_entries.is_some() && changes.is_empty();
                 if is_same && difference.change == ChangeKind::Changed {
                     lines.write_line(&format!("{:>24}rewritten with the same content", ""))?;
                 }
@@ -287,7 +294,7 @@ impl DiffReport<'_> {
         let all = self.differences.iter().filter(|_| !self.args.sums);
         for (number, difference) in all.enumerate() {
             let mut key = key_json(&difference);
-            if self.read_changed_entries.is_some() {
+            if self.changed_entries.is_some() {
                 key["changes"] = self.field_changes(&difference).iter().map(change_json).collect();
             }
             lines.write(if number == 0 { b"" } else { b"," })?;

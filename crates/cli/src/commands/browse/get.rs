@@ -1,18 +1,22 @@
 //! `rekindle get`: prints values, raw or decoded as Kubernetes objects.
 
+use super::flags::{KubernetesArgs, SelectorArgs, SourceArgs};
 use super::history;
 use super::list::ListWriter;
-use crate::args::{Format, OutputArgs, StoreArgs};
-use crate::ops::browse::objects::{self, KubernetesArgs, ResourceArg};
-use crate::ops::browse::open::{BrowseSource, SourceArgs};
+use crate::args::{OutputArgs, StoreArgs};
+use crate::ops::browse::halt::{Halt, ignore_early_stop};
+use crate::ops::browse::objects::{self, KubernetesOptions, ResourceArg};
+use crate::ops::browse::open::{BrowseOptions, BrowseSource};
 use crate::ops::browse::render::{base64, key_bytes};
+use crate::ops::browse::selector::SelectorOptions;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::ops::text::format_bytes;
-use crate::output::{Halt, LineWriter, ignore_early_stop};
+use crate::output::{Format, LineWriter};
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_browse::{
-    Content, Entry, KeyFilter, Keyspace, LabelSelector, Namespaces, Secrets, Selection,
-    StoredValue, Target, printable, printable_json, printable_text,
+    Content, Entry, KeyFilter, Keyspace, Secrets, Selection, StoredValue, Target, printable,
+    printable_json, printable_text,
 };
 use rekindle_k8s::{Decoder, Object, ObjectKey};
 use rekindle_protocol::exit::Code;
@@ -40,33 +44,15 @@ pub(crate) struct GetArgs {
     #[arg(short = 'o', value_enum, value_name = "FORMAT", conflicts_with = "format")]
     pub form: Option<ValueFormat>,
     #[command(flatten)]
-    pub choice: SelectorArgs,
+    pub filter: SelectorArgs,
     #[command(flatten)]
     pub kubernetes: KubernetesArgs,
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub reach: SourceArgs,
+    pub access: SourceArgs,
     #[command(flatten)]
     pub output: OutputArgs,
-}
-
-/// Flags that select Kubernetes objects.
-#[derive(Debug, ClapArgs)]
-#[command(next_help_heading = "Kubernetes")]
-pub(crate) struct SelectorArgs {
-    /// Namespace of the objects [default: default]
-    #[arg(short, long, value_name = "NAME")]
-    pub namespace: Option<String>,
-    /// Select objects in all namespaces.
-    #[arg(short = 'A', long, conflicts_with = "namespace")]
-    pub all_namespaces: bool,
-    /// Select objects by label, such as app=web,tier!=cache.
-    #[arg(short = 'l', long, value_name = "LABELS", default_value = "")]
-    pub selector: String,
-    /// Select all objects of this kind; can be repeated.
-    #[arg(long, value_name = "KIND")]
-    pub kind: Vec<String>,
 }
 
 /// Output format for values.
@@ -82,57 +68,21 @@ pub(crate) enum ValueFormat {
     Raw,
 }
 
-impl SelectorArgs {
-    /// Whether any flag that selects Kubernetes objects was given.
-    pub(crate) fn is_set(&self) -> bool {
-        self.namespace.is_some()
-            || self.all_namespaces
-            || !self.selector.is_empty()
-            || !self.kind.is_empty()
-    }
-
-    /// Parses the values of `--kind`.
-    pub(crate) fn kinds(&self) -> Result<Vec<ResourceArg>, Failure> {
-        let mut all = Vec::new();
-        for kind in &self.kind {
-            // An empty shell variable must not select everything.
-            let named = objects::parse_resource_args(&[kind.into()]).ok_or_else(|| {
-                Failure::usage(format!("invalid --kind {kind:?}: not a Kubernetes resource type"))
-                    .remedy("use a resource type that kubectl accepts, such as --kind deploy")
-            });
-            all.extend(named?);
-        }
-        Ok(all)
-    }
-
-    pub(crate) fn selection(
-        &self,
-        targets: Vec<Target>,
-        decoder: &Decoder,
-    ) -> Result<Selection, Failure> {
-        let labels = LabelSelector::parse(&self.selector)
-            .map_err(|fault| Failure::usage(fault.to_string()))?;
-        let namespaces = match (&self.namespace, self.all_namespaces) {
-            (_, true) => Namespaces::All,
-            (Some(namespace), _) => Namespaces::One(namespace.clone()),
-            (None, _) => Namespaces::One("default".to_owned()),
-        };
-        Ok(Selection { decoder: decoder.clone(), targets, namespaces, labels })
-    }
-}
-
-pub(crate) fn run(args: &GetArgs) -> Result<(), Failure> {
-    args.reach.check_connect_flags(&[&args.source])?;
-    if args.what.is_empty() && !args.choice.is_set() {
+pub(crate) fn run(context: &Context, args: &GetArgs) -> Result<(), Failure> {
+    let access = BrowseOptions::from(&args.access);
+    access.check_connect_flags(&[&args.source])?;
+    if args.what.is_empty() && !SelectorOptions::from(&args.filter).is_set() {
         return Err(Failure::usage("no key or object was specified").remedy(
             "pass a key, or objects such as `deploy/web -n shop`; `rekindle keys` lists the \
              available keys",
         ));
     }
+    let kubernetes = KubernetesOptions::from(&args.kubernetes);
     let get = GetCommand {
-        source: &args.reach.open(&args.source, &args.store)?,
-        decoder: args.kubernetes.decoder()?,
-        secrets: args.kubernetes.secrets(),
+        filter: (&args.filter).into(),
+        source: &access.open(context, &args.source, &(&args.store).into())?,
+        decoder: kubernetes.decoder()?,
+        secrets: kubernetes.secrets(),
         args,
     };
     ignore_early_stop(get.run())
@@ -146,6 +96,7 @@ type Entries = BTreeMap<Box<[u8]>, Entry>;
 
 struct GetCommand<'a> {
     args: &'a GetArgs,
+    filter: SelectorOptions,
     source: &'a BrowseSource,
     decoder: Decoder,
     secrets: Secrets,
@@ -163,22 +114,22 @@ impl GetCommand<'_> {
     /// Treats arguments in kubectl's syntax as objects. Other arguments, and those that match no
     /// object, are treated as keys.
     fn run(&self) -> Result<(), Halt> {
-        let choice = &self.args.choice;
+        let filter = &self.filter;
         let typed = objects::parse_resource_args(&self.args.what);
         let are_keys = typed.is_none() && !self.args.what.is_empty();
-        if are_keys && choice.is_set() {
+        if are_keys && filter.is_set() {
             let what = "an etcd key cannot be combined with flags that select Kubernetes objects";
             return Err(Failure::usage(what).remedy("remove -n, -A, -l and --kind").into());
         }
         let mut names = typed.unwrap_or_default();
-        names.extend(choice.kinds()?);
+        names.extend(filter.kinds()?);
         let built_in: Vec<_> = rekindle_k8s::Resource::built_in().collect();
         let is_built_in =
             !names.is_empty() && objects::resolve_targets(&names, &built_in).is_some();
-        if (choice.is_set() || is_built_in) && self.print_objects(&names)? {
+        if (filter.is_set() || is_built_in) && self.print_objects(&names)? {
             return Ok(());
         }
-        if !choice.is_set() {
+        if !filter.is_set() {
             if self.print_keys()? {
                 return Ok(());
             }
@@ -187,7 +138,7 @@ impl GetCommand<'_> {
             }
         }
         let what: Vec<_> = self.args.what.iter().map(|it| printable(key_bytes(it))).collect();
-        let what = match (&what[..], &choice.namespace) {
+        let what = match (&what[..], &filter.namespace) {
             ([], _) => "no matching objects found".to_owned(),
             (what, Some(namespace)) => {
                 format!("{} not found in namespace {namespace}", what.join(", "))
@@ -201,7 +152,7 @@ impl GetCommand<'_> {
     fn not_found_remedy(&self) -> String {
         let deleted = match &self.args.what[..] {
             [typed] => {
-                let namespace = self.args.choice.namespace.as_deref();
+                let namespace = self.filter.namespace.as_deref();
                 history::deletion_remedy(typed, namespace, self.source, &self.decoder)
             }
             _ => None,
@@ -296,9 +247,9 @@ impl GetCommand<'_> {
                 None => return Ok(false),
             },
         };
-        let is_one = matches!(&targets[..], [Target { name: Some(_), .. }])
-            && !self.args.choice.all_namespaces;
-        let selection = self.args.choice.selection(targets, &self.decoder)?;
+        let is_one =
+            matches!(&targets[..], [Target { name: Some(_), .. }]) && !self.filter.all_namespaces;
+        let selection = self.filter.selection(targets, &self.decoder)?;
         let mut layout = match self.args.form {
             Some(ValueFormat::Name) => ListLayout::Names,
             None if !is_one && self.args.output.format.is_none() => ListLayout::Table(Vec::new()),

@@ -1,13 +1,16 @@
 //! `rekindle history`: prints the versions of a key.
 
-use crate::args::{Format, OutputArgs, StoreArgs};
-use crate::ops::browse::objects::{self, KubernetesArgs};
-use crate::ops::browse::open::{BrowseSource, SourceArgs};
+use super::flags::{KubernetesArgs, SourceArgs};
+use crate::args::{OutputArgs, StoreArgs};
+use crate::ops::browse::halt::{Halt, ignore_early_stop};
+use crate::ops::browse::objects::{self, KubernetesOptions};
+use crate::ops::browse::open::{BrowseOptions, BrowseSource};
 use crate::ops::browse::render::{change_json, format_change, format_lease, key_bytes};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::ops::text::format_bytes;
 use crate::ops::time::format_time;
-use crate::output::{Halt, LineWriter, ignore_early_stop};
+use crate::output::{Format, LineWriter};
 use clap::Args as ClapArgs;
 use rekindle_archive::WriteTime;
 use rekindle_browse::{
@@ -44,7 +47,7 @@ pub(crate) struct HistoryArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub reach: SourceArgs,
+    pub access: SourceArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -58,9 +61,10 @@ struct HistoryReport {
     errors: Vec<rekindle_archive::Error>,
 }
 
-pub(crate) fn run(args: &HistoryArgs) -> Result<(), Failure> {
-    args.reach.check_connect_flags(&[])?;
-    let source = args.reach.open(&args.source, &args.store)?;
+pub(crate) fn run(context: &Context, args: &HistoryArgs) -> Result<(), Failure> {
+    let access = BrowseOptions::from(&args.access);
+    access.check_connect_flags(&[])?;
+    let source = access.open(context, &args.source, &(&args.store).into())?;
     if source.is_live() {
         return Err(Failure::usage(
             "history cannot read earlier versions of a key from a running cluster",
@@ -68,7 +72,7 @@ pub(crate) fn run(args: &HistoryArgs) -> Result<(), Failure> {
         .remedy("use an archive or a snapshot of the cluster as the source"));
     }
     let argument = key_bytes(&args.key);
-    let decoder = args.kubernetes.decoder()?;
+    let decoder = KubernetesOptions::from(&args.kubernetes).decoder()?;
     let object = object_key(&args.key, args.namespace.as_deref(), &source, &decoder)?;
     let (key, key_history) = match object
         .map(|key| read_history(&source, &key).map(|key_history| (key, key_history)))
@@ -176,7 +180,7 @@ fn field_changes(
     let (one, other) = (stored(before), stored(now));
     let one = StoredValue { key, value: &one, mod_revision: before.mod_revision };
     let other = StoredValue { key, value: &other, mod_revision: now.mod_revision };
-    one.changes(&other, decoder, args.kubernetes.secrets())
+    one.changes(&other, decoder, KubernetesOptions::from(&args.kubernetes).secrets())
 }
 
 fn print_history(

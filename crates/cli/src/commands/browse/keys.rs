@@ -1,12 +1,15 @@
 //! `rekindle keys`: lists keys, or their space usage.
 
+use super::flags::SourceArgs;
 use super::tree;
-use crate::args::{Format, OutputArgs, StoreArgs};
-use crate::ops::browse::open::{BrowseSource, SourceArgs};
+use crate::args::{OutputArgs, StoreArgs};
+use crate::ops::browse::halt::{Halt, ignore_early_stop};
+use crate::ops::browse::open::{BrowseOptions, BrowseSource};
 use crate::ops::browse::render::{KeyRow, base64, format_lease, key_bytes};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::ops::text::format_bytes;
-use crate::output::{Halt, LineWriter, ignore_early_stop};
+use crate::output::{Format, LineWriter};
 use clap::Args as ClapArgs;
 use rekindle_browse::{Entry, KeyFilter, Keyspace, printable};
 use serde_json::json;
@@ -37,14 +40,15 @@ pub(crate) struct KeysArgs {
     #[command(flatten)]
     pub store: StoreArgs,
     #[command(flatten)]
-    pub reach: SourceArgs,
+    pub access: SourceArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
-pub(crate) fn run(args: &KeysArgs) -> Result<(), Failure> {
-    args.reach.check_connect_flags(&[&args.source])?;
-    let source = args.reach.open(&args.source, &args.store)?;
+pub(crate) fn run(context: &Context, args: &KeysArgs) -> Result<(), Failure> {
+    let access = BrowseOptions::from(&args.access);
+    access.check_connect_flags(&[&args.source])?;
+    let source = access.open(context, &args.source, &(&args.store).into())?;
     let (prefix, format) = (key_bytes(&args.prefix), args.output.format());
     if args.tree {
         return tree::run(&source, prefix, args.depth, format);
@@ -122,7 +126,7 @@ impl KeyPrinter {
                     revision: &entry.mod_revision.to_string(),
                     version: &entry.version.to_string(),
                     size: &format_bytes(entry.bytes),
-                    format_lease: &format_lease(entry.lease),
+                    lease: &format_lease(entry.lease),
                     key: &printable(key),
                 };
                 self.lines.write_line(&row.to_string())

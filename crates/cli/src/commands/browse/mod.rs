@@ -1,7 +1,7 @@
-//! Commands that inspect a keyspace (`keys`, `get`, `history`, `diff`) or restore parts of it
-//! (`put-back`).
+//! Commands that inspect a keyspace (`keys`, `get`, `history`, `diff`).
 
 pub(crate) mod diff;
+pub(crate) mod flags;
 pub(crate) mod get;
 pub(crate) mod history;
 pub(crate) mod keys;
@@ -13,7 +13,3 @@ pub(crate) use get::GetArgs;
 pub(crate) use history::HistoryArgs;
 pub(crate) use keys::KeysArgs;
 
-pub(crate) use diff::run as diff;
-pub(crate) use get::run as get;
-pub(crate) use history::run as history;
-pub(crate) use keys::run as keys;

@@ -1,10 +1,12 @@
 //! `rekindle keys --tree`: space usage by prefix.
 
-use crate::args::Format;
+use crate::ops::report::Output;
+
+use crate::ops::browse::halt::{Halt, ignore_early_stop};
 use crate::ops::browse::open::BrowseSource;
 use crate::ops::error::Failure;
 use crate::ops::text::{format_bytes, group_digits};
-use crate::output::{Halt, Output, ignore_early_stop};
+use crate::output::{Format, print_report};
 use rekindle_browse::{PrefixUsage, SpaceUsage, UsageTree, printable};
 use serde_json::{Value, json};
 
@@ -36,7 +38,7 @@ pub(super) fn run(
     let level = |it: &PrefixUsage| level_json(it, has_versions);
     out.json.insert("levels".to_owned(), levels.iter().map(level).collect());
     out.text = format_table(&levels, has_versions);
-    out.print(format)
+    print_report(&out, format)
 }
 
 fn level_json(level: &PrefixUsage, has_versions: bool) -> Value {

@@ -3,19 +3,21 @@
 mod output;
 
 use crate::args::keys::CaptureKeyArgs;
-use crate::args::{self, ConnectArgs, Format, OutputArgs, SpoolArgs, StoreArgs};
-use crate::ops::access::cluster::{connect, explain};
+use crate::args::{self, ConnectArgs, OutputArgs, SpoolArgs, StoreArgs};
+use crate::ops::access::cluster::connect;
 use crate::ops::access::discovery;
 use crate::ops::access::spool::Spool;
 use crate::ops::access::store::parse_bytes;
 use crate::ops::calls::CallRunner;
 use crate::ops::capture::{self, ArchiveConnector, OpenedArchives};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::{CaptureKeyOptions, StorageOptions};
 use crate::ops::time::{now, parse_duration};
-use crate::terminal;
+use crate::output::Format;
 use clap::Args as ClapArgs;
 use output::CaptureReporter;
-use rekindle_capture::{Capture, CaptureSettings, CaptureSignals, Error};
+use rekindle_capture::{ArchiveOpener, Capture, CaptureSettings, CaptureSignals};
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use signal_hook::consts::SIGUSR1;
@@ -81,39 +83,18 @@ pub(crate) struct CaptureArgs {
     output: OutputArgs,
 }
 
-pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
+pub(crate) fn run(context: &Context, args: &CaptureArgs) -> Result<(), Failure> {
     set_private_umask();
     // Capture runs beside etcd for months, and partly used huge pages would be a third of its
     // memory.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     let settings = build_settings(args)?;
-    let spool = Spool::new(args.spool.directory(), "capture")?;
-    let locations = capture::resolve_locations(&args.archives, &args.store)?;
-    if let Some(location) =
-        locations.iter().find(|location| contains_directory(location, spool.directory()))
-    {
-        let message = format!(
-            "the staging directory is inside archive {location}, which would expose the unencrypted \
-             journal"
-        );
-        return Err(Failure::usage(message)
-            .remedy("use --spool to choose a local directory outside the archive"));
-    }
-    let CaptureKeyArgs { signing_key, fingerprints } = args.keys.clone();
-    let expected = capture::expected_fingerprints(&fingerprints, &locations, &args.store)?;
-    let (store, spool_at) = (args.store.clone(), spool.directory().to_owned());
-    let reaching = ArchiveConnector {
-        store,
-        signing_key,
-        fingerprints: expected,
-        spool: spool_at,
-        opened: OpenedArchives::default(),
-    };
-    let archives = reaching.openers(&locations)?;
-    let stop = terminal::stop_flag()?;
-    let cluster = connect(&args.connect)?.client;
+    let spool = Spool::new(context, args.spool.directory(), "capture")?;
+    let (locations, archives) = open_archives(context, args, &spool)?;
+    let stop = context.stop_flag()?;
+    let cluster = connect(context, &(&args.connect).into())?.client;
     let cluster = CallRunner::new(Arc::clone(&stop))?.wait(async {
-        Ok::<_, Failure>(discovery::with_cached_members(cluster).await.disconnected())
+        Ok::<_, Failure>(discovery::with_cached_members(context, cluster).await.disconnected())
     })?;
     spool.warn_if_on_etcd_disk();
     let capture = Capture {
@@ -132,7 +113,7 @@ pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
         Failure::new(Code::Failed, format!("cannot install a signal handler: {error}"))
     })?;
     let signals = CaptureSignals { stop: &stop, base: &base };
-    let ended = capture.run(signals, &mut |told| reporter.report(&told));
+    let ended = capture.run(signals, &mut |event| reporter.report(&event));
     reporter.finish();
     let ended = ended?;
     if !ended.is_complete {
@@ -142,25 +123,52 @@ pub(crate) fn run(args: &CaptureArgs) -> Result<(), Failure> {
         );
     }
     eprintln!("continuous backup stopped: {}", reporter.format_status(&ended.status));
-    match ended
-        .incomplete_archives
-        .iter()
-        .map(|archive| reporter.location(*archive))
-        .collect::<Vec<_>>()[..]
-    {
-        [] => Ok(()),
-        ref lacking => {
-            let message =
-                format!("some received changes were not written to {}", lacking.join(", "));
-            Err(Failure::new(Code::Transient, message).remedy(
-                "run `rekindle capture` again on this host with the same --spool; it will resume \
-                 from the journal or take a new base backup",
-            ))
-        }
+    let incomplete: Vec<_> =
+        ended.incomplete_archives.iter().map(|archive| reporter.location(*archive)).collect();
+    if incomplete.is_empty() {
+        return Ok(());
     }
+    let message = format!("some received changes were not written to {}", incomplete.join(", "));
+    Err(Failure::new(Code::Transient, message).remedy(
+        "run `rekindle capture` again on this host with the same --spool; it will resume from the \
+         journal or take a new base backup",
+    ))
 }
 
-/// Whether `place` is a local archive that contains `directory`.
+/// Starts to open the archives. Returns their locations, and an opener for each.
+fn open_archives(
+    context: &Context,
+    args: &CaptureArgs,
+    spool: &Spool,
+) -> Result<(Vec<String>, Vec<ArchiveOpener>), Failure> {
+    let storage = StorageOptions::from(&args.store);
+    let locations = capture::resolve_locations(&args.archives, &storage)?;
+    if let Some(location) =
+        locations.iter().find(|location| contains_directory(location, spool.directory()))
+    {
+        let message = format!(
+            "the staging directory is inside archive {location}, which would expose the unencrypted \
+             journal"
+        );
+        return Err(Failure::usage(message)
+            .remedy("use --spool to choose a local directory outside the archive"));
+    }
+    let CaptureKeyOptions { signing_key, fingerprints } = (&args.keys).into();
+    let expected = capture::expected_fingerprints(&fingerprints, &locations, &storage)?;
+
+    let connector = ArchiveConnector {
+        context: context.clone(),
+        store: storage,
+        signing_key,
+        fingerprints: expected,
+        spool: spool.directory().to_owned(),
+        opened: OpenedArchives::default(),
+    };
+    let openers = connector.openers(&locations)?;
+    Ok((locations, openers))
+}
+
+/// Whether `location` is a local archive that contains `directory`.
 fn contains_directory(location: &str, directory: &Path) -> bool {
     let location = Path::new(location);
     // The staging directory may not exist yet, and either path may contain symbolic links.
@@ -186,32 +194,15 @@ fn build_settings(args: &CaptureArgs) -> Result<CaptureSettings, Failure> {
             format!("--journal is too small: got {} bytes, the minimum is 16MiB", args.journal);
         return Err(Failure::usage(message));
     }
-    let flush_every = at_least(
+    let flush_interval = at_least(
         args.flush_interval,
         MIN_FLUSH_INTERVAL,
         default.flush_interval,
         "flush-interval",
     )?;
-    let bases_every =
+    let base_interval =
         at_least(args.base_interval, MIN_BASE_INTERVAL, default.base_interval, "base-interval")?;
-    let witnesses_every = args.witness_interval.or(default.witness_interval);
-    let witnesses_every = witnesses_every.filter(|every| !every.is_zero());
-    Ok(CaptureSettings {
-        flush_interval: flush_every,
-        base_interval: bases_every,
-        witness_interval: witnesses_every,
-        ..default
-    })
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        match error {
-            Error::Cluster(error) => explain(error),
-            Error::Archive(error) => error.into(),
-            Error::MixedClusters(error) => Self::usage(error.to_string()),
-            Error::Stopped => Self::interrupted(),
-            error => Self::new(Code::Failed, error.to_string()),
-        }
-    }
+    let witness_interval = args.witness_interval.or(default.witness_interval);
+    let witness_interval = witness_interval.filter(|every| !every.is_zero());
+    Ok(CaptureSettings { flush_interval, base_interval, witness_interval, ..default })
 }

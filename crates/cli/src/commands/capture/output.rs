@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use rekindle_archive::{BaseComparison, PublishedBase};
 use rekindle_capture::{ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, Notice};
 use rekindle_client::Endpoint;
-use rekindle_etcd::MemberId;
+use rekindle_etcd::{ClusterId, MemberId, Revision};
 use rekindle_protocol::capture::{ArchiveLine, CaptureLine};
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -91,10 +91,7 @@ impl CaptureReporter {
     fn line(&self, event: &CaptureEvent) -> CaptureLine {
         let note = |text: String| CaptureLine::Note { failed: false, archive: None, text };
         let failed = |text: String| CaptureLine::Note { failed: true, archive: None, text };
-        let of_archive = |failed: bool, archive: usize, text: String| {
-            let archive = Some(self.location(archive).to_owned());
-            CaptureLine::Note { failed, archive, text }
-        };
+        let of_archive = |failed, archive, text| self.archive_note(failed, archive, text);
         match event {
             CaptureEvent::MembersChanged { endpoints } => {
                 note(format!("cluster member endpoints: {}", join_endpoints(endpoints)))
@@ -114,18 +111,11 @@ impl CaptureReporter {
                 failed(format!("cannot store the member hashes in {location}: {error}"))
             }
             CaptureEvent::Unreadable { archive, cause } => {
-                let location = self.location(*archive);
-                failed(format!(
-                    "cannot reuse earlier data for the base backup in {location}: {cause}"
-                ))
+                let to = self.location(*archive);
+                failed(format!("cannot reuse earlier data for the base backup in {to}: {cause}"))
             }
             CaptureEvent::BacklogUploaded { archive, cluster, until } => {
-                let (location, until) = (self.location(*archive), group_digits(until.get()));
-                let text = format!(
-                    "wrote the missing changes of cluster {cluster} to {location}, up to revision \
-                     {until}"
-                );
-                of_archive(false, *archive, text)
+                of_archive(false, *archive, self.format_backlog(*archive, *cluster, *until))
             }
             CaptureEvent::Stopping => note(STOPPING_MESSAGE.to_owned()),
             CaptureEvent::Notice(notice) => self.notice_line(notice),
@@ -156,35 +146,47 @@ impl CaptureReporter {
                 let text = format!("standing by: host {host} is writing to {location}");
                 of_archive(false, *archive, text)
             }
-            CaptureEvent::BecameWriter { archive } => of_archive(
-                false,
-                *archive,
-                format!("writing to archive {}", self.location(*archive)),
-            ),
-            CaptureEvent::BaseWritten { archive, written } => self.base_line(*archive, written),
-            CaptureEvent::BaseFailed { archive, error } => {
-                let archive = self.location(*archive).to_owned();
-                let text = format!("base backup to {archive} failed: {error}");
-                let (revision, time, new_bytes, contradicts) = (None, None, 0, false);
-                CaptureLine::Base { archive, revision, time, new_bytes, contradicts, text }
+            CaptureEvent::BecameWriter { archive } => {
+                let text = format!("writing to archive {}", self.location(*archive));
+                of_archive(false, *archive, text)
             }
+            CaptureEvent::BaseWritten { archive, written } => self.base_line(*archive, written),
+            CaptureEvent::BaseFailed { archive, error } => self.base_failure_line(*archive, error),
             CaptureEvent::CaptureStatus(status) => self.status_line(status),
         }
+    }
+
+    fn base_failure_line(&self, archive: usize, error: &impl std::fmt::Display) -> CaptureLine {
+        let archive = self.location(archive).to_owned();
+        let text = format!("base backup to {archive} failed: {error}");
+        let (revision, time, new_bytes, contradicts) = (None, None, 0, false);
+        CaptureLine::Base { archive, revision, time, new_bytes, contradicts, text }
+    }
+
+    fn format_backlog(&self, archive: usize, cluster: ClusterId, until: Revision) -> String {
+        let (location, until) = (self.location(archive), group_digits(until.get()));
+        format!(
+            "wrote the missing changes of cluster {cluster} to {location}, up to revision {until}"
+        )
+    }
+
+    fn archive_note(&self, failed: bool, archive: usize, text: String) -> CaptureLine {
+        CaptureLine::Note { failed, archive: Some(self.location(archive).to_owned()), text }
     }
 
     fn status_line(&self, status: &CaptureStatus) -> CaptureLine {
         let archive = |(location, it): (&String, &ArchiveStatus)| ArchiveLine {
             archive: location.clone(),
-            written: it.written.map(rekindle_etcd::Revision::get),
+            written: it.written.map(Revision::get),
             stands_by: it.is_standby,
             record_bytes: it.record_bytes,
             stored_bytes: it.stored_bytes,
             base: it.base.map(|(revision, _)| revision.get()),
             base_time: it.base.and_then(|(_, at)| Timestamp::from_millisecond(at.0).ok()),
-            proven: it.verified.map(rekindle_etcd::Revision::get),
+            proven: it.verified.map(Revision::get),
         };
         CaptureLine::Status {
-            head: status.head.map(rekindle_etcd::Revision::get),
+            head: status.head.map(Revision::get),
             behind: status.lag_revisions,
             behind_seconds: status.lag_duration.as_secs_f64(),
             silent_seconds: status.silent_for.map(|silent| silent.as_secs_f64()),
@@ -241,7 +243,7 @@ impl CaptureReporter {
     }
 
     pub(super) fn format_status(&self, status: &CaptureStatus) -> String {
-        let revision = |revision: Option<rekindle_etcd::Revision>| {
+        let revision = |revision: Option<Revision>| {
             revision.map_or_else(|| "none".to_owned(), |revision| group_digits(revision.get()))
         };
         let mut text = match (status.is_silent, status.silent_for) {
@@ -423,11 +425,7 @@ fn format_archive_details(archive: &ArchiveStatus) -> String {
 }
 
 /// The message for members whose hashes match.
-fn format_agreement(
-    members: usize,
-    revision: rekindle_etcd::Revision,
-    lagging: &[MemberId],
-) -> String {
+fn format_agreement(members: usize, revision: Revision, lagging: &[MemberId]) -> String {
     let names: Vec<_> = lagging.iter().map(ToString::to_string).collect();
     let lagging = match lagging.len() {
         0 => String::new(),
@@ -461,7 +459,6 @@ fn format_disagreement(disagreement: &Disagreement) -> String {
 mod tests {
     use super::*;
     use rekindle_archive::format::header::Moment;
-    use rekindle_etcd::Revision;
 
     #[test]
     fn status_shows_potential_data_loss() {

@@ -3,9 +3,8 @@
 use super::report::{EtcdctlReport, QueryArgs, without_defaults};
 use crate::args::ENVIRONMENT_HELP;
 use crate::ops::access::cluster::connect;
-use crate::ops::calls::CallRunner;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::terminal::stop_flag;
 use clap::{Subcommand, ValueEnum};
 use rekindle_client::{AlarmKind, MemberList, Role};
 use rekindle_protocol::exit::Code;
@@ -40,10 +39,10 @@ pub(crate) enum AlarmCommand {
     List(Box<QueryArgs>),
 }
 
-pub(crate) fn member(command: &MemberCommand) -> Result<(), Failure> {
+pub(crate) fn member(context: &Context, command: &MemberCommand) -> Result<(), Failure> {
     let MemberCommand::List { consistency, query } = command;
-    let calls = CallRunner::new(stop_flag()?)?;
-    let client = connect(&query.connect)?.client;
+    let calls = context.calls()?;
+    let client = connect(context, &(&query.connect).into())?.client;
     if *consistency == Consistency::S {
         return print_members(query, &calls.wait(client.known_members())?);
     }
@@ -90,9 +89,12 @@ fn print_members(args: &QueryArgs, list: &MemberList) -> Result<(), Failure> {
     report.print(args.format(), &json!({ "header": header, "members": members }))
 }
 
-pub(crate) fn alarm(AlarmCommand::List(args): &AlarmCommand) -> Result<(), Failure> {
-    let calls = CallRunner::new(stop_flag()?)?;
-    let client = connect(&args.connect)?.client;
+pub(crate) fn alarm(
+    context: &Context,
+    AlarmCommand::List(args): &AlarmCommand,
+) -> Result<(), Failure> {
+    let calls = context.calls()?;
+    let client = connect(context, &(&args.connect).into())?.client;
     let (header, active) = calls.wait(client.alarm_list())?;
     let mut report = EtcdctlReport::new(args, &["MEMBER ID", "ALARM"]);
     let (header, mut alarms, mut lines) = (report.add_header(header), Vec::new(), Vec::new());

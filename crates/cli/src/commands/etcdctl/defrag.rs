@@ -3,10 +3,9 @@
 use super::targets::{query_all, resolve_targets};
 use crate::args::{ConnectArgs, ENVIRONMENT_HELP};
 use crate::ops::access::cluster::explain;
-use crate::ops::calls::CallRunner;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::output::print;
-use crate::terminal::stop_flag;
 use clap::Args as ClapArgs;
 use rekindle_protocol::exit::Code;
 use std::path::PathBuf;
@@ -33,13 +32,13 @@ pub(crate) struct DefragArgs {
     connect: ConnectArgs,
 }
 
-pub(crate) fn defrag(args: &DefragArgs) -> Result<(), Failure> {
+pub(crate) fn defrag(context: &Context, args: &DefragArgs) -> Result<(), Failure> {
     if args.data_dir.is_some() {
         return Err(Failure::usage("rekindle defrag works only on running members")
             .remedy("run etcdutl defrag --data-dir DIR to defragment a stopped member"));
     }
-    let calls = CallRunner::new(stop_flag()?)?;
-    let targets = resolve_targets(&args.connect, &calls)?;
+    let calls = context.calls()?;
+    let targets = resolve_targets(context, &(&args.connect).into(), &calls)?;
     let statuses = query_all(&calls, &targets, async |member| member.status().await)?;
     let mut plan = Vec::new();
     for (target, status) in targets.iter().zip(statuses) {

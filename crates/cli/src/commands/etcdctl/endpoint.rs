@@ -2,12 +2,12 @@
 
 use super::report::{EtcdctlReport, QueryArgs, without_defaults};
 use super::targets::{EndpointTarget, query_all, resolve_targets};
-use crate::args::{ENVIRONMENT_HELP, Format};
+use crate::args::ENVIRONMENT_HELP;
 use crate::ops::access::cluster::explain;
-use crate::ops::calls::CallRunner;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::ops::text::format_bytes;
-use crate::terminal::stop_flag;
+use crate::output::Format;
 use clap::Subcommand;
 use rekindle_client::{Error, EtcdFault, HashKv, Member, Status};
 use rekindle_protocol::exit::Code;
@@ -54,31 +54,36 @@ const STATUS_COLUMNS: &[&str] = &[
     "DOWNGRADE ENABLED",
 ];
 
-pub(crate) fn endpoint(command: &EndpointCommand) -> Result<(), Failure> {
+pub(crate) fn endpoint(context: &Context, command: &EndpointCommand) -> Result<(), Failure> {
     match command {
-        EndpointCommand::Status(args) => {
-            print_responses(args, STATUS_COLUMNS, async |member| member.status().await, add_status)
-        }
+        EndpointCommand::Status(args) => print_responses(
+            context,
+            args,
+            STATUS_COLUMNS,
+            async |member| member.status().await,
+            add_status,
+        ),
         EndpointCommand::Hashkv { rev, query } => {
             let hash = async |member: &Member| {
                 let hash = member.hash_kv(*rev).await?;
                 member.verify(hash.header.into()).map(|()| hash)
             };
-            print_responses(query, &["ENDPOINT", "HASH", "HASH REVISION"], hash, add_hash)
+            print_responses(context, query, &["ENDPOINT", "HASH", "HASH REVISION"], hash, add_hash)
         }
-        EndpointCommand::Health(args) => print_health(args),
+        EndpointCommand::Health(args) => print_health(context, args),
     }
 }
 
 /// Prints the answers that arrive, then fails if an endpoint gave none.
 fn print_responses<T>(
+    context: &Context,
     args: &QueryArgs,
     columns: &'static [&'static str],
     query: impl AsyncFn(&Member) -> Result<T, Error>,
     add: fn(&mut EtcdctlReport, &str, &T) -> Value,
 ) -> Result<(), Failure> {
-    let calls = CallRunner::new(stop_flag()?)?;
-    let targets = resolve_targets(&args.connect, &calls)?;
+    let calls = context.calls()?;
+    let targets = resolve_targets(context, &(&args.connect).into(), &calls)?;
     let (mut report, mut json, mut errors) =
         (EtcdctlReport::new(args, columns), Vec::new(), Vec::new());
     for (target, answer) in targets.iter().zip(query_all(&calls, &targets, query)?) {
@@ -184,9 +189,9 @@ async fn probe_health(member: &Member) -> (Duration, Result<Vec<String>, Error>)
     (took, errors.map(|errors| errors.iter().filter_map(alarm).collect()))
 }
 
-fn print_health(args: &QueryArgs) -> Result<(), Failure> {
-    let calls = CallRunner::new(stop_flag()?)?;
-    let targets = resolve_targets(&args.connect, &calls)?;
+fn print_health(context: &Context, args: &QueryArgs) -> Result<(), Failure> {
+    let calls = context.calls()?;
+    let targets = resolve_targets(context, &(&args.connect).into(), &calls)?;
     let answers = query_all(&calls, &targets, async |member| Ok(probe_health(member).await))?;
     let mut report = EtcdctlReport::new(args, &["ENDPOINT", "HEALTH", "TOOK", "ERROR"]);
     let (mut json, mut lines) = (Vec::new(), Vec::new());

@@ -1,8 +1,8 @@
 //! Commands that have the names, columns and JSON of etcdctl 3.6 and etcdutl 3.6.
 
 mod cluster;
-pub(crate) mod defrag;
-pub(crate) mod endpoint;
+mod defrag;
+mod endpoint;
 mod report;
 mod targets;
 
@@ -10,11 +10,12 @@ pub(crate) use cluster::{AlarmCommand, MemberCommand, alarm, member};
 pub(crate) use defrag::{DefragArgs, defrag};
 pub(crate) use endpoint::{EndpointCommand, endpoint};
 
-use super::status;
-use crate::args::{Format, RestoreArgs, SaveArgs, StatusArgs};
+use super::restore::{self, RestoreArgs};
+use super::save::{self, SaveArgs};
+use super::status::{self, StatusArgs};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::ops::{restore, save};
-use crate::output::print;
+use crate::output::{Format, print};
 use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
@@ -24,14 +25,14 @@ pub(crate) enum SnapshotCommand {
     Restore(Box<RestoreArgs>),
 }
 
-pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failure> {
+pub(crate) fn snapshot(context: &Context, command: SnapshotCommand) -> Result<(), Failure> {
     match command {
-        SnapshotCommand::Save(args) => save::run(&args),
+        SnapshotCommand::Save(args) => save::run(context, &args),
         SnapshotCommand::Status(mut args) => {
             args.output.format = Some(args.output.format_or(Format::Simple));
-            status::run(&args)
+            status::run(context, &args)
         }
-        SnapshotCommand::Restore(args) => restore::run(&args),
+        SnapshotCommand::Restore(args) => restore::run(context, &args),
     }
 }
 

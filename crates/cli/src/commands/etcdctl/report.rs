@@ -1,9 +1,10 @@
 //! Prints a result in etcdctl's four formats.
 
-use crate::args::{ConnectArgs, Format, OutputArgs};
+use crate::args::{ConnectArgs, OutputArgs};
 use crate::ops::error::Failure;
 use crate::ops::text;
 use crate::output;
+use crate::output::Format;
 use clap::Args as ClapArgs;
 use rekindle_client::Header;
 use serde_json::{Value, json};

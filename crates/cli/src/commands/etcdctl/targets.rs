@@ -1,9 +1,10 @@
 //! The endpoints that `endpoint` and `defrag` act on.
 
-use crate::args::ConnectArgs;
 use crate::ops::access::cluster::{DEFAULT_ENDPOINT, connect, env_var, etcdctl_var};
 use crate::ops::calls::CallRunner;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::ConnectOptions;
 use rekindle_client::{Endpoint, Error, Member};
 
 /// One endpoint.
@@ -16,14 +17,15 @@ pub(super) struct EndpointTarget {
 /// The given endpoints or, with `--cluster`, the client URLs of all members. Members that are down
 /// are included, so that they are reported.
 pub(super) fn resolve_targets(
-    args: &ConnectArgs,
+    context: &Context,
+    options: &ConnectOptions,
     calls: &CallRunner,
 ) -> Result<Vec<EndpointTarget>, Failure> {
-    let client = connect(args)?.client;
+    let client = connect(context, options)?.client;
     let mut members = client.members().to_vec();
-    let typed = args.endpoints.clone().or_else(|| etcdctl_var(&env_var, "ENDPOINTS"));
+    let typed = options.endpoints.clone().or_else(|| etcdctl_var(&env_var, "ENDPOINTS"));
     let mut names = vec![typed.unwrap_or_else(|| DEFAULT_ENDPOINT.to_owned())];
-    if args.cluster {
+    if options.cluster {
         let list = calls.wait(client.known_members())?;
         let urls: Vec<_> = list.members.iter().flat_map(|it| it.client_urls.clone()).collect();
         let position = |member: &Member| urls.iter().position(|url| has_url(member, url));

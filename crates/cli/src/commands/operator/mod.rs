@@ -4,6 +4,7 @@ mod pod;
 mod run_now;
 
 use crate::logging::{self, LogFormat, Mode};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::output::print;
 use crate::terminal::stop_flag;
@@ -129,13 +130,13 @@ pub(crate) struct ManifestsArgs {
     pub monitoring: bool,
 }
 
-pub(crate) fn run(args: &OperatorArgs) -> Result<(), Failure> {
+pub(crate) fn run(context: &Context, args: &OperatorArgs) -> Result<(), Failure> {
     match &args.command {
         None => run_operator(args),
         Some(OperatorCommand::Manifests(args)) => print(&render_manifests(args)),
         Some(OperatorCommand::Backup(args)) => run_now::backup(args),
         Some(OperatorCommand::Drill(args)) => run_now::drill(args),
-        Some(OperatorCommand::Pod(args)) => pod::run(args),
+        Some(OperatorCommand::Pod(args)) => pod::run(context, args),
     }
 }
 

@@ -9,6 +9,7 @@ use crate::commands::agent::{self, AgentArgs};
 use crate::logging::{self, LogFormat, Mode};
 use crate::ops::access::archive::open_configured;
 use crate::ops::configured;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use clap::Args as ClapArgs;
 use rekindle_agent::supervisor::{Level, LogLine};
@@ -35,7 +36,7 @@ const POD_VARIABLES: [&str; 2] = ["NODE_IP", "POD_IP"];
 #[derive(Debug, ClapArgs)]
 pub(crate) struct PodArgs {}
 
-pub(super) fn run(_: &PodArgs) -> Result<(), Failure> {
+pub(super) fn run(context: &Context, _: &PodArgs) -> Result<(), Failure> {
     logging::set_mode(Mode::Service(LogFormat::Text));
     let (from, to) = (Path::new(SECRET_MOUNT_PATH), Path::new(CONFIG_DIR));
     let take = move || sync_mounted_files(from, to, &|name| std::env::var(name).ok());
@@ -67,7 +68,7 @@ pub(super) fn run(_: &PodArgs) -> Result<(), Failure> {
         reference: false,
         log_format: LogFormat::Text,
     };
-    agent::run(&args, Some(&Path::new(CONFIG_DIR).join(CONFIG_KEY)), None)
+    agent::run(context, &args, Some(&Path::new(CONFIG_DIR).join(CONFIG_KEY)), None)
 }
 
 fn log(level: Level, text: String) {

@@ -4,9 +4,9 @@
 //! accessible to other users, even briefly. Secret files that other users can access are refused.
 
 use super::cluster::env_var;
-use crate::args::keys::{ReadKeyArgs, WriteKeyArgs};
-use crate::ops::configured;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::{ReadKeyOptions, WriteKeyOptions};
 use rekindle_archive::{Archive, Error, Identity, KeyError, Recipient, Signer, SigningKey, Store};
 use rekindle_protocol::exit::Code;
 use std::fs::{File, OpenOptions};
@@ -19,17 +19,22 @@ use zeroize::Zeroizing;
 const MAX_KEY_FILE_BYTES: usize = 1 << 20;
 
 /// Unlocks an archive with the given private keys. An unencrypted archive is returned unchanged.
-pub(crate) fn unlock(archive: Archive, keys: &ReadKeyArgs) -> Result<Archive, Failure> {
-    unlock_with(archive, keys, Archive::with_identities)
+pub(crate) fn unlock(
+    context: &Context,
+    archive: Archive,
+    keys: &ReadKeyOptions,
+) -> Result<Archive, Failure> {
+    unlock_with(context, archive, keys, Archive::with_identities)
 }
 
 /// Like [`unlock`], but reads missing key objects from a copy of the archive.
 pub(crate) fn unlock_with_copy(
+    context: &Context,
     archive: Archive,
-    keys: &ReadKeyArgs,
+    keys: &ReadKeyOptions,
     copy: &Store,
 ) -> Result<Archive, Failure> {
-    unlock_with(archive, keys, |archive, identities| {
+    unlock_with(context, archive, keys, |archive, identities| {
         archive.with_identities_or_copy(identities, copy)
     })
 }
@@ -39,9 +44,10 @@ pub(crate) fn check_fingerprint(
     archive: &Archive,
     expected: Option<rekindle_archive::format::Fingerprint>,
 ) -> Result<(), Failure> {
-    let is = archive.fingerprint();
-    if let Some(said) = expected.filter(|said| *said != is) {
-        let message = format!("key fingerprint mismatch: the archive has {is}, expected {said}");
+    let actual = archive.fingerprint();
+    if let Some(expected) = expected.filter(|expected| *expected != actual) {
+        let message =
+            format!("key fingerprint mismatch: the archive has {actual}, expected {expected}");
         return Err(Failure::refused(message).remedy(
             "confirm the fingerprint with the archive's administrator: either the keys were \
              changed, or this is a different archive",
@@ -51,18 +57,19 @@ pub(crate) fn check_fingerprint(
 }
 
 fn unlock_with(
+    context: &Context,
     archive: Archive,
-    keys: &ReadKeyArgs,
+    keys: &ReadKeyOptions,
     open: impl FnOnce(Archive, &[Identity]) -> Result<Archive, Error>,
 ) -> Result<Archive, Failure> {
-    check_fingerprint(&archive, configured::fingerprint(keys.fingerprint, archive.store()))?;
+    check_fingerprint(&archive, context.fingerprint(keys.fingerprint, archive.store()))?;
     if !archive.is_encrypted() {
         if !keys.identities.is_empty() {
-            eprintln!("warning: {} is not encrypted", archive.store().location());
+            context.warn(format!("{} is not encrypted", archive.store().location()));
         }
         return Ok(archive);
     }
-    let configured = configured::archive(archive.store()).map(|it| it.identities.clone());
+    let configured = context.archive(archive.store()).map(|it| it.identities.clone());
     let identities =
         load_identities(archive.store().location(), keys, configured.unwrap_or_default())?;
     Ok(open(archive, &identities)?)
@@ -71,7 +78,7 @@ fn unlock_with(
 /// Reads the private keys from the first source that names any: flags, configuration, environment.
 pub(crate) fn load_identities(
     location: &str,
-    keys: &ReadKeyArgs,
+    keys: &ReadKeyOptions,
     configured: Vec<PathBuf>,
 ) -> Result<Vec<Identity>, Failure> {
     let environment = env_var("REKINDLE_IDENTITY");
@@ -91,9 +98,13 @@ pub(crate) fn load_identities(
 }
 
 /// Attaches the signing key if the archive requires signatures, and checks that it is writable.
-pub(crate) fn with_signing_key(archive: Archive, keys: &WriteKeyArgs) -> Result<Archive, Failure> {
+pub(crate) fn with_signing_key(
+    context: &Context,
+    archive: Archive,
+    keys: &WriteKeyOptions,
+) -> Result<Archive, Failure> {
     let from_environment = || env_var("REKINDLE_SIGNING_KEY").map(PathBuf::from);
-    let configured = || configured::archive(archive.store())?.signing_key.clone();
+    let configured = || context.archive(archive.store())?.signing_key.clone();
     let file = keys.signing_key.clone().or_else(configured).or_else(from_environment);
     let archive = match file {
         Some(file) if !archive.signers().is_empty() => {
@@ -107,7 +118,7 @@ pub(crate) fn with_signing_key(archive: Archive, keys: &WriteKeyArgs) -> Result<
 
 /// Reads a signing key file.
 pub(crate) fn read_signing_key(path: &Path) -> Result<SigningKey, Failure> {
-    SigningKey::parse_file(&read_secret(path)?).map_err(|fault| invalid_key_error(path, fault))
+    SigningKey::parse_file(&read_secret(path)?).map_err(|error| invalid_key_error(path, error))
 }
 
 /// Creates a signing key file, and returns the public key.
@@ -120,7 +131,7 @@ pub(crate) fn create_signing_key(path: &Path) -> Result<Signer, Failure> {
 /// Reads the private keys in a file.
 pub(crate) fn read_identities(path: &Path) -> Result<Vec<Identity>, Failure> {
     let text = read_secret(path)?;
-    Identity::parse_file(&text).map_err(|fault| invalid_key_error(path, fault))
+    Identity::parse_file(&text).map_err(|error| invalid_key_error(path, error))
 }
 
 /// Reads the public keys in a file, one per line.
@@ -130,16 +141,16 @@ pub(crate) fn read_recipients(path: &Path) -> Result<Vec<Recipient>, Failure> {
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     lines
         .map(|(index, line)| {
-            line.parse().map_err(|fault| {
-                Failure::usage(format!("{}, line {}: {fault}", path.display(), index + 1))
+            line.parse().map_err(|error| {
+                Failure::usage(format!("{}, line {}: {error}", path.display(), index + 1))
             })
         })
         .collect()
 }
 
-fn invalid_key_error(path: &Path, fault: KeyError) -> Failure {
-    let failure = Failure::usage(format!("{}: {fault}", path.display()));
-    match fault {
+fn invalid_key_error(path: &Path, error: KeyError) -> Failure {
+    let failure = Failure::usage(format!("{}: {error}", path.display()));
+    match error {
         KeyError::Passphrase => failure.remedy(
             "decrypt the key with `age -d` into a file that only you can read, preferably in \
              memory (/dev/shm), and use that file",
@@ -188,6 +199,7 @@ fn read_key_file(
 /// A newly written key file. It is removed on drop unless [`Self::keep`] was called.
 #[derive(Debug)]
 pub(crate) struct NewKeyFile {
+    /// Path of the file.
     pub path: PathBuf,
     is_kept: bool,
 }

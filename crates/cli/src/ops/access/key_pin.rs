@@ -7,6 +7,7 @@
 //! without a confirmed fingerprint, only the location is pinned: if the archive disappears, a plain
 //! snapshot is not written in its place.
 
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use rekindle_archive::format::Fingerprint;
 use rekindle_archive::{Archive, Location};
@@ -43,7 +44,7 @@ struct PinFile {
 }
 
 impl KeyPin {
-    /// Refuses an archive whose fingerprint differs from `said` (the `--fingerprint` value) or, if
+    /// Refuses an archive whose fingerprint differs from `confirmed` (the `--fingerprint` value) or, if
     /// that is not given, from the pinned one.
     pub(crate) fn check(
         directory: &Path,
@@ -88,13 +89,13 @@ impl KeyPin {
         self.is_new
     }
 
-    /// Refuses `place`, which currently holds no archive, if this host has saved to an archive
+    /// Refuses `location`, which currently holds no archive, if this host has saved to an archive
     /// there before. A mount may be missing, or an attacker may want the next backups unencrypted,
     /// so neither a plain snapshot nor a new archive may be written.
-    pub(crate) fn ensure_not_pinned(directory: &Path, place: &str) -> Result<(), Failure> {
-        let Some(pin) = Self::find_file(directory, place)? else { return Ok(()) };
+    pub(crate) fn ensure_not_pinned(directory: &Path, location: &str) -> Result<(), Failure> {
+        let Some(pin) = Self::find_file(directory, location)? else { return Ok(()) };
         let message = format!(
-            "archive not found at {place}, although this host has saved backups to an archive \
+            "archive not found at {location}, although this host has saved backups to an archive \
              there before"
         );
         Err(Failure::refused(message).remedy(format!(
@@ -104,7 +105,7 @@ impl KeyPin {
         )))
     }
 
-    /// The path of the pin file that records an archive at `place`, if there is one.
+    /// The path of the pin file that records an archive at `location`, if there is one.
     fn find_file(directory: &Path, location: &str) -> Result<Option<PathBuf>, Failure> {
         // An invalid location is reported later, by the code that opens it.
         let Ok(location) = Location::parse(location) else { return Ok(None) };
@@ -114,7 +115,7 @@ impl KeyPin {
     }
 
     /// Writes the pin file and removes those it replaces. Call this after a successful save.
-    pub(crate) fn save(&self) -> Result<(), Failure> {
+    pub(crate) fn save(&self, context: &Context) -> Result<(), Failure> {
         if !self.is_new {
             return Ok(());
         }
@@ -141,12 +142,12 @@ impl KeyPin {
             std::fs::remove_file(old).map_err(|error| Failure::io("removing", old, &error))?;
         }
         if self.should_announce {
-            eprintln!(
+            context.info(format!(
                 "pinned the keys of {}: fingerprint {}. This host will now accept only these \
                  keys; compare the fingerprint with the one that rekindle archive init or rekey \
                  printed",
                 self.location, self.fingerprint
-            );
+            ));
         }
         Ok(())
     }
@@ -179,7 +180,7 @@ fn keys_changed_error(
     pinned: Fingerprint,
     current: Fingerprint,
 ) -> Failure {
-    let who = match archive.has_fingerprint(&pinned) {
+    let authorization = match archive.has_fingerprint(&pinned) {
         true => {
             "The key change was authorized by a holder of the previous keys, for example with \
                  rekindle archive rekey"
@@ -190,7 +191,7 @@ fn keys_changed_error(
         }
     };
     let message = format!(
-        "fingerprint mismatch for archive {location}: expected {pinned}, found {current}. {who}"
+        "fingerprint mismatch for archive {location}: expected {pinned}, found {current}. {authorization}"
     );
     Failure::refused(message).remedy(format!(
         "confirm the change with the owner of the archive's keys; if rekindle archive init or \
@@ -239,6 +240,7 @@ fn read_pin_file(path: PathBuf) -> Result<PinFile, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ops::recording::test_context;
     use rekindle_archive::format::header::Moment;
     use rekindle_archive::{EncryptionMode, Identity, Protection, RekeyRequest, Store};
 
@@ -265,7 +267,10 @@ mod tests {
     }
 
     fn confirm_fingerprint(spool: &Path, archive: &Archive) {
-        KeyPin::check(spool, archive, Some(archive.fingerprint())).unwrap().save().unwrap();
+        KeyPin::check(spool, archive, Some(archive.fingerprint()))
+            .unwrap()
+            .save(&test_context())
+            .unwrap();
         KeyPin::check(spool, archive, None).unwrap();
     }
 
@@ -276,7 +281,7 @@ mod tests {
         let identities = [Identity::generate(), Identity::generate()];
         let archive = create_archive(&location, &identities);
         KeyPin::check(&spool, &archive, None).unwrap();
-        KeyPin::check(&spool, &archive, None).unwrap().save().unwrap();
+        KeyPin::check(&spool, &archive, None).unwrap().save(&test_context()).unwrap();
         KeyPin::check(&spool, &archive, None).unwrap();
         let other = Fingerprint([7; 32]);
         let refused = KeyPin::check(&spool, &archive, Some(other)).unwrap_err();
@@ -308,10 +313,10 @@ mod tests {
         let lost = |location: &Path| KeyPin::find_file(&spool, location.to_str().unwrap()).unwrap();
         assert_eq!(lost(&location), None);
         let archive = create_archive(&location, &[]);
-        KeyPin::check(&spool, &archive, None).unwrap().save().unwrap();
+        KeyPin::check(&spool, &archive, None).unwrap().save(&test_context()).unwrap();
         // A replacement archive is accepted, because there are no keys to compare.
         let archive = create_archive(&location, &[]);
-        KeyPin::check(&spool, &archive, None).unwrap().save().unwrap();
+        KeyPin::check(&spool, &archive, None).unwrap().save(&test_context()).unwrap();
         // An explicit fingerprint makes the pin protected.
         confirm_fingerprint(&spool, &archive);
         let other_place = directory.path().join("elsewhere");

@@ -7,5 +7,6 @@ pub(crate) mod discovery;
 pub(crate) mod key_files;
 pub(crate) mod key_pin;
 pub(crate) mod manifest;
+pub(crate) mod mounts;
 pub(crate) mod spool;
 pub(crate) mod store;

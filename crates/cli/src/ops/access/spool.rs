@@ -1,8 +1,8 @@
 //! The spool: a staging directory for snapshots in transit. Using it on etcd's own disk causes a
 //! warning.
 
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::ops::restore::free_space;
 use crate::ops::text;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -19,20 +19,25 @@ const ETCD_WAL_DIR: &str = "/var/lib/etcd/member/wal";
 pub(crate) struct Spool {
     /// Path of the staging file, without its `.part` suffix.
     pub file: PathBuf,
+    context: Context,
 }
 
 impl Spool {
     /// Selects the spool directory and the staging file `name` in it. Two commands that use the
     /// same name wait for each other.
-    pub(crate) fn new(directory: Option<&Path>, name: &str) -> Result<Self, Failure> {
-        let named = directory.map(Path::to_owned).or_else(crate::ops::configured::spool_dir);
+    pub(crate) fn new(
+        context: &Context,
+        directory: Option<&Path>,
+        name: &str,
+    ) -> Result<Self, Failure> {
+        let named = directory.map(Path::to_owned).or_else(|| context.spool_dir());
         let directory = named.or_else(default_directory).ok_or_else(|| {
             Failure::usage("no staging directory (spool) is available for the snapshot")
                 .remedy("set a staging directory with --spool")
         })?;
         let directory = std::path::absolute(&directory)
             .map_err(|error| Failure::io("resolving", &directory, &error))?;
-        Ok(Self { file: directory.join(name) })
+        Ok(Self { file: directory.join(name), context: context.clone() })
     }
 
     /// The spool directory.
@@ -47,11 +52,11 @@ impl Spool {
         if existing_dir
             .is_some_and(|existing_dir| is_same_device(existing_dir, Path::new(ETCD_WAL_DIR)))
         {
-            eprintln!(
-                "warning: the spool directory {} is on the same disk as etcd's WAL ({ETCD_WAL_DIR}), \
+            self.context.warn(format!(
+                "the spool directory {} is on the same disk as etcd's WAL ({ETCD_WAL_DIR}), \
                  so writing a snapshot there slows etcd down; use --spool to choose another disk",
                 self.directory().display()
-            );
+            ));
         }
     }
 
@@ -77,6 +82,11 @@ impl Spool {
         Err(Failure::refused(message)
             .remedy("free some space, or use --spool to choose another staging directory"))
     }
+}
+
+/// Free bytes on the file system that holds `path`.
+pub(crate) fn free_space(path: &Path) -> Result<u64, Failure> {
+    rekindle_datadir::free_space(path).map_err(|error| Failure::io("inspecting", path, &error))
 }
 
 /// Whether both paths exist and are on the same device.

@@ -3,9 +3,9 @@
 
 use super::cluster::EnvLookup;
 use super::credentials;
-use crate::args::{LocationRole, LockMode, OtherStoreArgs, StoreArgs};
-use crate::ops::configured;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::{LocationRole, LockMode, OtherStorageOptions, StorageOptions};
 use crate::ops::time::parse_duration;
 use rekindle_archive::{Location, Provider, Retention, RetentionMode, Store, StoreOptions};
 pub(crate) use rekindle_config::parse_bytes;
@@ -26,9 +26,9 @@ struct BrctlProvider {
 const fn brctl_provider(
     name: &'static str,
     scheme: &'static str,
-    variables: Option<&'static str>,
+    env_prefix: Option<&'static str>,
 ) -> BrctlProvider {
-    BrctlProvider { name, scheme, env_prefix: variables }
+    BrctlProvider { name, scheme, env_prefix }
 }
 
 const PROVIDERS: &[BrctlProvider] = &[
@@ -43,7 +43,7 @@ const PROVIDERS: &[BrctlProvider] = &[
 /// The region that etcdbrctl uses in request signatures if the storage has none.
 const FALLBACK_REGION: &str = "US-Standard";
 
-impl StoreArgs {
+impl StorageOptions {
     /// Resolves the location from an argument or from etcdbrctl's flags. With those flags, the
     /// argument is a name under their prefix.
     pub(crate) fn location(&self, named: Option<&str>) -> Result<String, Failure> {
@@ -94,7 +94,7 @@ impl StoreArgs {
         let parts = parts.map(|part| part.trim_matches('/')).filter(|part| !part.is_empty());
         Ok(parts.fold(
             format!("{}{}", provider.scheme, container.trim_end_matches('/')),
-            |place, part| format!("{place}/{part}"),
+            |location, part| format!("{location}/{part}"),
         ))
     }
 
@@ -117,8 +117,8 @@ impl StoreArgs {
         })
     }
 
-    /// Opens the storage at `place`, using the flags, the configuration and the environment.
-    pub(crate) fn open(&self, location: &Location) -> Result<Store, Failure> {
+    /// Opens the storage at `location`, using the flags, the configuration and the environment.
+    pub(crate) fn open(&self, context: &Context, location: &Location) -> Result<Store, Failure> {
         if let (Location::Directory(path), Some(_), LocationRole::Only) =
             (location, self.bandwidth, self.role)
         {
@@ -134,7 +134,7 @@ impl StoreArgs {
             // A local directory needs no CA bundle, so an invalid one must not cause an error.
             variables.remove("AWS_CA_BUNDLE");
         }
-        let options = match self.configured(location) {
+        let options = match self.configured(context, location) {
             Some(store) => {
                 let options = configured_options(store, variables).map_err(|failure| {
                     let message = format!(
@@ -180,16 +180,20 @@ impl StoreArgs {
         self.object_lock.map(|period| Retention { mode, period })
     }
 
-    /// The configured storage settings for `place`; `None` if `--storage-provider` is given.
-    fn configured(&self, location: &Location) -> Option<&'static rekindle_config::Store> {
-        let cluster = configured::cluster().filter(|_| self.storage_provider.is_none())?;
+    /// The configured storage settings for `location`; `None` if `--storage-provider` is given.
+    fn configured<'a>(
+        &self,
+        context: &'a Context,
+        location: &Location,
+    ) -> Option<&'a rekindle_config::Store> {
+        let cluster = context.cluster().filter(|_| self.storage_provider.is_none())?;
         cluster.store_of(&location.to_string())
     }
 
     /// The settings for the second location of a two-location command. Object lock applies only to
     /// the location that is written to.
-    pub(crate) fn for_second(&self, other: &OtherStoreArgs) -> Self {
-        let OtherStoreArgs { other_endpoint_url, other_region, other_store_ca } = other;
+    pub(crate) fn for_second(&self, other: &OtherStorageOptions) -> Self {
+        let OtherStorageOptions { other_endpoint_url, other_region, other_store_ca } = other;
         let inherited = self.endpoint_url.clone().filter(|_| !other_has_endpoint_variable());
         Self {
             endpoint_url: other_endpoint_url.clone().or(inherited),
@@ -260,7 +264,7 @@ fn configured_options(
     Ok(options)
 }
 
-/// Opens the storage at `place` with configured settings.
+/// Opens the storage at `location` with configured settings.
 pub(crate) fn open_configured(
     store: &rekindle_config::Store,
     location: &Location,
@@ -329,12 +333,12 @@ mod tests {
     use super::*;
     use rekindle_protocol::exit::Code;
 
-    fn flags(provider: &str, container: Option<&str>, prefix: Option<&str>) -> StoreArgs {
-        StoreArgs {
+    fn flags(provider: &str, container: Option<&str>, prefix: Option<&str>) -> StorageOptions {
+        StorageOptions {
             storage_provider: Some(provider.to_owned()),
             store_container: container.map(str::to_owned),
             store_prefix: prefix.map(str::to_owned),
-            ..StoreArgs::default()
+            ..StorageOptions::default()
         }
     }
 
@@ -344,9 +348,9 @@ mod tests {
             all.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
         };
         let mine = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SESSION_TOKEN", "t"), ("AZURE_X", "x")];
-        let args = StoreArgs { region: Some("r".to_owned()), ..StoreArgs::default() };
-        let other = args.for_second(&OtherStoreArgs::default());
-        let both = |args: &StoreArgs, of| args.options(variables(of)).unwrap();
+        let args = StorageOptions { region: Some("r".to_owned()), ..StorageOptions::default() };
+        let other = args.for_second(&OtherStorageOptions::default());
+        let both = |args: &StorageOptions, of| args.options(variables(of)).unwrap();
         assert_eq!(
             both(&other, &mine).variables,
             variables(&mine),
@@ -366,30 +370,31 @@ mod tests {
 
     #[test]
     fn etcdbrctl_flags_resolve_to_same_locations() {
-        let location = |args: &StoreArgs, named| args.location_with_env(named, &|_| None).unwrap();
+        let location =
+            |args: &StorageOptions, named| args.location_with_env(named, &|_| None).unwrap();
         let s3 = flags("S3", Some("bucket"), Some("etcd/main/"));
         assert_eq!(location(&s3, None), "s3://bucket/etcd/main");
         assert_eq!(location(&s3, Some("%Y.db")), "s3://bucket/etcd/main/%Y.db");
         assert_eq!(location(&flags("GCS", Some("b"), None), None), "gs://b");
         assert_eq!(location(&flags("ABS", Some("c"), Some("p")), None), "az://c/p");
         assert_eq!(location(&flags("Local", Some("/d/"), Some("p")), None), "/d/p");
-        assert_eq!(location(&StoreArgs::default(), Some("x")), "x");
+        assert_eq!(location(&StorageOptions::default(), Some("x")), "x");
         let env = |name: &str| (name == "STORAGE_CONTAINER").then(|| "b".to_owned());
         let ecs = flags("ECS", None, Some("p"));
         assert_eq!(ecs.location_with_env(None, &env).unwrap(), "s3://b/p");
 
-        let refused = |args: &StoreArgs, named| {
+        let refused = |args: &StorageOptions, named| {
             let failure = args.location_with_env(named, &|_| None).unwrap_err();
             assert_eq!(failure.code, Code::Usage);
             assert!(failure.remedy.is_some());
         };
         refused(&s3, Some("s3://other/x"));
         refused(&s3.for_first(), Some("x"));
-        refused(&s3.for_second(&OtherStoreArgs::default()), Some("x"));
+        refused(&s3.for_second(&OtherStorageOptions::default()), Some("x"));
         refused(&ecs, None);
         refused(&flags("Swift", Some("c"), None), None);
-        refused(&StoreArgs { storage_provider: None, ..s3 }, None);
-        refused(&StoreArgs::default(), None);
+        refused(&StorageOptions { storage_provider: None, ..s3 }, None);
+        refused(&StorageOptions::default(), None);
     }
 
     #[test]
@@ -406,7 +411,7 @@ mod tests {
         assert_eq!(options.endpoint_url.as_deref(), Some("https://ecs:9021"));
         assert_eq!(options.variables["AWS_SECRET_ACCESS_KEY"], "secret");
         assert!(!options.variables.contains_key("AWS_SESSION_TOKEN"));
-        let options = StoreArgs::default().options(variables).unwrap();
+        let options = StorageOptions::default().options(variables).unwrap();
         assert_eq!((options.endpoint_url, options.region), (None, None));
         assert!(options.variables.contains_key("AWS_SESSION_TOKEN"));
     }

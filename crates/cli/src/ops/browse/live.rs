@@ -1,12 +1,12 @@
 //! Reads a running cluster as a source, in pages at a single revision.
 
+use super::halt::Halt;
 use super::open::RecordVisitor;
-use crate::args::ConnectArgs;
 use crate::ops::access::cluster::{connect, explain};
 use crate::ops::calls::CallRunner;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::output::Halt;
-use crate::terminal::stop_flag;
+use crate::ops::options::ConnectOptions;
 use rekindle_browse::KeyFilter;
 use rekindle_client::{Client, Error, EtcdFault, Keys, Range};
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
@@ -20,6 +20,7 @@ const MAX_PAGE_KEYS: i64 = 5000;
 /// Target page size in bytes. etcd builds each response in memory before sending it.
 const PAGE_BYTES: i64 = 2 << 20;
 
+/// A running cluster that is read at one revision.
 pub(crate) struct LiveCluster {
     calls: CallRunner,
     client: Client,
@@ -29,10 +30,11 @@ pub(crate) struct LiveCluster {
 }
 
 impl LiveCluster {
-    pub(crate) fn connect(args: &ConnectArgs) -> Result<Self, Failure> {
-        let client = connect(args)?.client;
-        let calls = CallRunner::new(stop_flag()?)?;
-        let client = calls.wait(crate::ops::access::discovery::single_cluster_client(client))?;
+    pub(crate) fn connect(context: &Context, options: &ConnectOptions) -> Result<Self, Failure> {
+        let client = connect(context, options)?.client;
+        let calls = context.calls()?;
+        let client =
+            calls.wait(crate::ops::access::discovery::single_cluster_client(context, client))?;
         let response =
             calls.wait(async { Ok::<_, Failure>(client.linearizable_revision().await) })?;
         let revision = match response {

@@ -1,9 +1,8 @@
 //! Parses kubectl-style object arguments, and configures the object decoder.
 
+use super::halt::ignore_early_stop;
 use super::open::BrowseSource;
 use crate::ops::error::Failure;
-use crate::output::ignore_early_stop;
-use clap::Args as ClapArgs;
 use rekindle_browse::{KeyFilter, Keyspace, Secrets, StoredValue, Target};
 use rekindle_k8s::{Decoder, Keys, Resource};
 use rekindle_protocol::exit::Code;
@@ -14,36 +13,33 @@ use std::path::PathBuf;
 /// Key prefix of CustomResourceDefinitions, relative to the API server's etcd prefix.
 const CRD_PREFIX: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
 
-/// Flags that control how Kubernetes objects are decoded.
-#[derive(Debug, ClapArgs)]
-#[command(next_help_heading = "Kubernetes")]
-pub(crate) struct KubernetesArgs {
-    /// Key prefix under which the API server stores objects (its --etcd-prefix flag).
-    #[arg(long, value_name = "PREFIX", default_value = "/registry")]
+/// Controls how Kubernetes objects are decoded.
+#[derive(Clone, Debug)]
+pub(crate) struct KubernetesOptions {
+    /// Key prefix under which the API server stores objects.
     pub etcd_prefix: String,
-    /// Print the contents of Secrets.
-    #[arg(long)]
+    /// Whether the contents of Secrets may be printed.
     pub show_secrets: bool,
-    /// The API server's EncryptionConfiguration file, to decrypt objects that are encrypted at
-    /// rest.
-    #[arg(long, value_name = "FILE")]
+    /// The API server's EncryptionConfiguration file.
     pub encryption_config: Option<PathBuf>,
 }
 
-impl KubernetesArgs {
+impl KubernetesOptions {
+    /// Builds the decoder, with the keys for encryption at rest if there are any.
     pub(crate) fn decoder(&self) -> Result<Decoder, Failure> {
         let decoder = Decoder::new(&self.etcd_prefix);
         let Some(path) = &self.encryption_config else { return Ok(decoder) };
         let text =
             std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))?;
         // Do not include the parser's error, which could quote an encryption key.
-        let senseless = |what: &str| Failure::usage(format!("{}: {what}", path.display()));
+        let invalid = |what: &str| Failure::usage(format!("{}: {what}", path.display()));
         let value: Value =
-            serde_saphyr::from_str(&text).map_err(|_| senseless("the file is not valid YAML"))?;
-        let keys = Keys::of_configuration(&value).map_err(|fault| senseless(&fault.to_string()))?;
+            serde_saphyr::from_str(&text).map_err(|_| invalid("the file is not valid YAML"))?;
+        let keys = Keys::of_configuration(&value).map_err(|fault| invalid(&fault.to_string()))?;
         Ok(decoder.with_keys(keys))
     }
 
+    /// Whether Secrets are shown or masked.
     pub(crate) fn secrets(&self) -> Secrets {
         if self.show_secrets { Secrets::Shown } else { Secrets::Hidden }
     }

@@ -28,26 +28,27 @@ pub(crate) fn format_lease(id: i64) -> String {
 
 /// One row of the streamed key table. The key is the last column, because its width is unknown.
 pub(crate) struct KeyRow<'a> {
+    /// Modification revision.
     pub revision: &'a str,
+    /// Number of writes since the key was created.
     pub version: &'a str,
+    /// Size of the value.
     pub size: &'a str,
-    pub format_lease: &'a str,
+    /// Lease ID.
+    pub lease: &'a str,
+    /// The key, escaped.
     pub key: &'a str,
 }
 
 impl KeyRow<'_> {
-    pub(crate) const HEADER: Self = Self {
-        revision: "REVISION",
-        version: "VERSION",
-        size: "SIZE",
-        format_lease: "LEASE",
-        key: "KEY",
-    };
+    /// The column names.
+    pub(crate) const HEADER: Self =
+        Self { revision: "REVISION", version: "VERSION", size: "SIZE", lease: "LEASE", key: "KEY" };
 }
 
 impl fmt::Display for KeyRow<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { revision, version, size, format_lease: lease, key } = self;
+        let Self { revision, version, size, lease, key } = self;
         write!(f, "{revision:>12} {version:>8} {size:>7} {lease:>16}  {key}")
     }
 }

@@ -1,10 +1,10 @@
 //! Checks a restored data directory without an etcd binary, using our own integrity checker, the
 //! HashKV, and a recorded member hash.
 
-use crate::commands::status;
 use crate::ops::error::Failure;
 use crate::ops::restore::CompactedSource;
 use crate::ops::source::{Source, SourceKind};
+use crate::ops::status;
 use rekindle_archive::{Archive, WitnessEntry};
 use rekindle_etcd::{HashKv, HashRequest, TombstonesAtCompaction, Version};
 use rekindle_protocol::exit::Code;
@@ -30,7 +30,7 @@ pub(super) fn check_data_dir(
     let witness = match &source.kind {
         // Member hashes include keys that were erased later, so compare only if nothing was erased.
         SourceKind::Base(base)
-            if base.base.erased == 0 && !base.tail.as_ref().is_some_and(|it| it.has_erased) =>
+            if base.base.erased == 0 && !base.tail.as_ref().is_some_and(|tail| tail.has_erased) =>
         {
             let timeline = base.entry.header.facts.timeline;
             let mut witnesses = base.archive.witnesses()?;

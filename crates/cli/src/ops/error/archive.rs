@@ -91,9 +91,26 @@ fn store_error_remedy(kind: StoreErrorKind) -> Option<&'static str> {
     })
 }
 
+/// Converts an archive's rejection of host files into a failure with a remedy; `None` for other
+/// errors.
+pub(crate) fn host_files_failure(error: &Error) -> Option<Failure> {
+    let message = error.to_string();
+    match error {
+        Error::FilesNeedEncryption { .. } => Some(Failure::refused(message).remedy(
+            "use an encrypted archive (rekindle archive init ARCHIVE --recipient age1...), \
+             because these files give full control of the cluster",
+        )),
+        Error::FilesTooLarge { .. } => Some(Failure::usage(message).remedy("save fewer paths")),
+        Error::InvalidHost { .. } => {
+            Some(Failure::usage(message).remedy("set a valid host name with --host"))
+        }
+        _ => None,
+    }
+}
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        if let Some(refused) = crate::commands::host_files::host_files_failure(&error) {
+        if let Some(refused) = host_files_failure(&error) {
             return refused;
         }
         let message = error.to_string();

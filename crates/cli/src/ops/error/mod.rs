@@ -1,6 +1,10 @@
 //! The error type of all commands: what failed, where, whether a retry can help, and what to do.
 
 mod archive;
+mod cluster;
+
+pub(crate) use archive::host_files_failure;
+pub(crate) use cluster::explain;
 
 use rekindle_etcd::restore::RebuildError;
 use rekindle_protocol::diagnostics::{
@@ -13,6 +17,7 @@ use std::{fmt, io};
 /// The reason why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
+    /// The exit code.
     pub code: Code,
     /// The operation that failed, and the cause.
     pub message: String,
@@ -23,6 +28,7 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
+    /// A failure without a remedy.
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), remedy: None, unchanged: false }
     }
@@ -37,14 +43,17 @@ impl Failure {
         Self { unchanged: true, ..Self::refused("not confirmed") }
     }
 
+    /// The options or the configuration are invalid.
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self::new(Code::Usage, message)
     }
 
+    /// The operation was refused for safety.
     pub(crate) fn refused(message: impl Into<String>) -> Self {
         Self::new(Code::Refused, message)
     }
 
+    /// Sets the advice for the administrator.
     pub(crate) fn remedy(self, remedy: impl Into<String>) -> Self {
         Self { remedy: Some(remedy.into()), ..self }
     }
@@ -123,8 +132,8 @@ impl fmt::Display for Failure {
 
 impl From<&Failure> for CommandFailure {
     fn from(failure: &Failure) -> Self {
-        let Failure { code, message: what, remedy, unchanged } = failure.clone();
-        Self { code: Some(code as u8), message: what, remedy, unchanged }
+        let Failure { code, message, remedy, unchanged } = failure.clone();
+        Self { code: Some(code as u8), message, remedy, unchanged }
     }
 }
 

@@ -3,12 +3,17 @@
 //! Invariants of a restore: no file is written outside the target directory, no existing file is
 //! lost, and no secret is readable by other users at any point.
 
-pub(crate) mod certificates;
-pub mod collect;
+mod certificates;
+mod collect;
+mod restore;
+mod save;
 mod write;
 
-pub use certificates::certificates;
-pub use collect::{CollectedFiles, collect, default_paths};
-pub use write::{
-    Difference, FileRestoreError, FileRestoreOptions, RestoredFiles, differences, restore_files,
-};
+pub(crate) use restore::{RestoreFilesOptions, restore};
+pub(crate) use save::{SaveFilesOptions, save};
+
+/// This machine's host name, under which its files are saved by default.
+fn local_hostname() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+

@@ -268,7 +268,7 @@ fn set_ownership_and_mode(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ops::host_files::collect;
+    use crate::ops::host_files::collect::collect;
 
     /// A backup of some test files, and a directory to restore them into.
     struct Fixture {

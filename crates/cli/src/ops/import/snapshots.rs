@@ -1,17 +1,15 @@
 //! Imports plain snapshots from cron jobs, k3s, OpenShift or Talos. Each becomes one restore point.
 
-use super::ImportArgs;
-use crate::args::StoreArgs;
-use crate::args::keys::ReadKeyArgs;
-use crate::commands::host_files;
-use crate::ops::error::Failure;
+use super::ImportOptions;
+use crate::ops::context::Context;
+use crate::ops::error::{Failure, host_files_failure};
+use crate::ops::options::{ReadKeyOptions, StorageOptions};
+use crate::ops::report::Output;
 use crate::ops::source::foreign::ingest::Importer;
 use crate::ops::source::{AuthPolicy, Source, SourceOptions, split_entry};
 use crate::ops::text;
 use crate::ops::text::group_digits;
 use crate::ops::time::format_time;
-use crate::output::Output;
-use crate::terminal;
 use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup, MAX_FILES_BYTES};
 use rekindle_archive::format::header::{Moment, ObjectFacts};
 use rekindle_archive::{Archive, Location, Store};
@@ -57,7 +55,7 @@ struct ImportCandidate {
     path: PathBuf,
     /// Time at which the backup was taken.
     taken_at: Moment,
-    /// Whether the file was modified long after the time in its name, so that `at` comes from the
+    /// Whether the file was modified long after the time in its name, so that `taken_at` comes from the
     /// name.
     is_copy: bool,
 }
@@ -74,26 +72,38 @@ pub(super) struct PlainSnapshots {
 impl PlainSnapshots {
     /// Lists snapshot candidates by name. Subdirectories are not searched, because they may belong
     /// to other clusters.
-    pub(super) fn find(location: &Location, store: &StoreArgs) -> Result<Self, Failure> {
+    pub(super) fn find(
+        context: &Context,
+        location: &Location,
+        store: &StorageOptions,
+    ) -> Result<Self, Failure> {
         let store = store.clone().read_only();
         let (store, names) = match location {
             Location::Directory(path) if path.is_file() => {
                 let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
                 let parent = parent.unwrap_or(Path::new(".")).to_owned();
-                (store.open(&Location::Directory(parent))?, file_name(path).into_iter().collect())
+                (
+                    store.open(context, &Location::Directory(parent))?,
+                    file_name(path).into_iter().collect(),
+                )
             }
             Location::Directory(path) => {
                 let entries = std::fs::read_dir(path);
                 let entries = entries.map_err(|error| Failure::io("listing", path, &error))?;
                 let files = entries.filter_map(Result::ok).filter(|it| it.path().is_file());
-                (store.open(location)?, files.filter_map(|it| file_name(&it.path())).collect())
+                (
+                    store.open(context, location)?,
+                    files.filter_map(|it| file_name(&it.path())).collect(),
+                )
             }
             Location::Bucket { .. } => {
-                let below = store.open(location)?;
+                let below = store.open(context, location)?;
                 let names: Vec<_> = below.list("")?.into_iter().map(|it| it.name).collect();
                 match location.split_object() {
                     // The URL names a single object.
-                    Some((folder, name)) if names.is_empty() => (store.open(&folder)?, vec![name]),
+                    Some((folder, name)) if names.is_empty() => {
+                        (store.open(context, &folder)?, vec![name])
+                    }
                     _ => (below, names.into_iter().filter(|it| !it.contains('/')).collect()),
                 }
             }
@@ -149,14 +159,15 @@ impl PlainSnapshots {
     /// archive's data, is skipped and reported.
     pub(super) fn import(
         &self,
-        args: &ImportArgs,
+        context: &Context,
+        options: &ImportOptions,
         importer: Importer<'_>,
     ) -> Result<ImportedSnapshots, Failure> {
-        let store = args.store.for_second(&args.other);
-        let keys = ReadKeyArgs { identities: args.identities.clone(), fingerprint: None };
+        let store = options.store.for_second(&options.other);
+        let keys = ReadKeyOptions { identities: options.identities.clone(), fingerprint: None };
         let mut imported = ImportedSnapshots::default();
         let mut before: Option<(ClusterId, BTreeSet<MemberId>)> = None;
-        let (spool, no_keys) = (args.spool.directory(), ReadKeyArgs::default());
+        let (spool, no_keys) = (options.spool.as_deref(), ReadKeyOptions::default());
         let plain = SourceOptions {
             store: &store,
             spool,
@@ -165,7 +176,7 @@ impl PlainSnapshots {
             auth_policy: AuthPolicy::Unchecked,
         };
         for found in &self.snapshots {
-            let path = match split_entry(&args.from) {
+            let path = match split_entry(&options.from) {
                 (_, Some(entry)) => PathBuf::from(format!("{}#{entry}", found.path.display())),
                 (_, None) => found.path.clone(),
             };
@@ -173,9 +184,9 @@ impl PlainSnapshots {
                 // Try `--identity` first. An unencrypted snapshot in the same directory rejects
                 // keys, so retry without them.
                 let named = SourceOptions { keys: &keys, ..plain };
-                let source = match Source::open_any(&path, None, &named) {
+                let source = match Source::open_any(context, &path, None, &named) {
                     Err(failure) if failure.code == Code::Usage && !keys.identities.is_empty() => {
-                        Source::open_any(&path, None, &plain)?
+                        Source::open_any(context, &path, None, &plain)?
                     }
                     opened => opened?,
                 };
@@ -190,7 +201,7 @@ impl PlainSnapshots {
                 Ok::<_, Failure>((base, is_new, members))
             };
             let position = || importer.progress_bytes.load(Ordering::Relaxed);
-            match terminal::watching(&format!("importing {}", found.name), None, position, one) {
+            match context.with_progress(&format!("importing {}", found.name), None, position, one) {
                 Ok((base, is_new, members)) => {
                     before = Some((base.cluster, members));
                     imported.bases.push(base);
@@ -201,10 +212,10 @@ impl PlainSnapshots {
             }
         }
         if !self.resources.is_empty() && !importer.archive.is_encrypted() {
-            eprintln!(
-                "warning: skipped the {RESOURCES_PREFIX}* files, because host manifests and \
+            context.warn(format!(
+                "skipped the {RESOURCES_PREFIX}* files, because host manifests and \
                        certificates can be stored only in an encrypted archive"
-            );
+            ));
             return Ok(imported);
         }
         for found in &self.resources {
@@ -234,9 +245,7 @@ impl PlainSnapshots {
         let tar = tar.take(4 * MAX_FILES_BYTES as u64);
         let files = to_host_files(untar(tar, MAX_FILES_BYTES as u64).map_err(damaged)?);
         let added = archive.add_host_files(&files, found.taken_at);
-        added
-            .map(drop)
-            .map_err(|error| host_files::host_files_failure(&error).unwrap_or_else(|| error.into()))
+        added.map(drop).map_err(|error| host_files_failure(&error).unwrap_or_else(|| error.into()))
     }
 }
 
@@ -316,7 +325,7 @@ impl ImportedSnapshots {
         self.skipped.push(format!("{}: {}{remedy}", found.name, failure.message));
     }
 
-    pub(super) fn print(&self, archive: &Archive, args: &ImportArgs) -> Result<(), Failure> {
+    pub(super) fn report(&self, archive: &Archive, options: &ImportOptions) -> Output {
         let location = archive.store().location().to_owned();
         let revision = self.bases.iter().map(|it| it.last.get()).max().unwrap_or_default();
         let simple = format!("{location} has what was backed up, up to revision {revision}");
@@ -342,7 +351,7 @@ impl ImportedSnapshots {
             lines.push(("cluster", clusters.into_iter().collect::<Vec<_>>().join(", ")));
         }
         if self.file_sets > 0 {
-            let how = format!("rekindle restore-files {} --host {OPENSHIFT_HOST}", args.archive);
+            let how = format!("rekindle restore-files {} --host {OPENSHIFT_HOST}", options.archive);
             lines.push((
                 "host files",
                 format!(
@@ -356,7 +365,10 @@ impl ImportedSnapshots {
             lines.push(("skipped", self.skipped.join("\n")));
         }
         out.text = text::key_value_lines(&lines);
-        out.print(args.output.format())?;
+        out
+    }
+
+    pub(super) fn ensure_none_skipped(&self) -> Result<(), Failure> {
         match self.skipped.len() {
             0 => Ok(()),
             count => {

@@ -3,9 +3,10 @@
 use super::config_file::{YamlEntries, file_reference, quote, quote_path};
 use super::files::PlannedFile;
 use super::paths::{SetupPaths, absolute};
-use crate::args::ConnectArgs;
 use crate::ops::access::cluster::{self, ResolvedConnection};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::ConnectOptions;
 use rekindle_client::Client;
 use std::path::PathBuf;
 
@@ -19,9 +20,13 @@ pub(super) struct EtcdSetup {
     pub inputs: Vec<PathBuf>,
 }
 
-pub(super) fn resolve(args: &ConnectArgs, paths: &SetupPaths) -> Result<EtcdSetup, Failure> {
-    let ResolvedConnection { build_config: config, load_manifest: manifest, from_manifest } =
-        cluster::resolve(args)?;
+pub(super) fn resolve(
+    context: &Context,
+    options: &ConnectOptions,
+    paths: &SetupPaths,
+) -> Result<EtcdSetup, Failure> {
+    let ResolvedConnection { config, manifest_path: manifest, from_manifest } =
+        cluster::resolve(context, options)?;
     let tls = config.tls.clone().unwrap_or_default();
     if tls.insecure_skip_verify {
         return Err(Failure::usage("the agent does not support --insecure-skip-tls-verify")

@@ -3,9 +3,10 @@
 use super::files::{PlannedFile, create_directory};
 use super::plan::{SetupPlan, directory_of, read_key};
 use super::storage::NETWORK_VARIABLES;
-use crate::args::StoreArgs;
-use crate::commands::archive::check_for_archive;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::StorageOptions;
+use crate::ops::storage_check::check_for_archive;
 use crate::ops::time::now;
 use rekindle_archive::format::Fingerprint;
 use rekindle_archive::{Archive, EncryptionMode, Protection};
@@ -27,13 +28,17 @@ pub(super) struct SaveOutput {
     pub revision: i64,
 }
 
-pub(super) fn execute(plan: &SetupPlan, store: &StoreArgs) -> Result<SetupOutcome, Failure> {
+pub(super) fn execute(
+    context: &Context,
+    plan: &SetupPlan,
+    store: &StorageOptions,
+) -> Result<SetupOutcome, Failure> {
     set_private_umask();
     create_directory(&plan.paths.state, 0o700)?;
     create_directory(&plan.paths.state.join("clusters"), 0o700)?;
     let archive = match &plan.existing {
         Some(archive) => archive.clone(),
-        None => create_archive(plan, store)?,
+        None => create_archive(context, plan, store)?,
     };
     plan.files.iter().try_for_each(PlannedFile::write)?;
 
@@ -44,26 +49,36 @@ pub(super) fn execute(plan: &SetupPlan, store: &StoreArgs) -> Result<SetupOutcom
         let mut save = vec!["save", place.as_str(), "--write-out=json"];
         // The user does not have to confirm the keys of an archive that this run has created.
         save.extend(plan.existing.is_none().then_some(fingerprint.as_str()));
-        let printed = run_step(plan, "the first backup", &save, Stdio::inherit())?;
+        let printed = run_step(context, plan, "the first backup", &save, Stdio::inherit())?;
         backup = Some(serde_json::from_slice(&printed).map_err(|error| {
             Failure::new(Code::Failed, format!("cannot parse the output of rekindle save: {error}"))
         })?);
     }
     if plan.verifies {
         let verify = ["archive", "verify", &place, "--latest", "--level=proven"];
-        run_step(plan, "verification of the backup", &verify, Stdio::inherit())?;
+        run_step(context, plan, "verification of the backup", &verify, Stdio::inherit())?;
     }
-    run_step(plan, "the configuration check", &["agent", "--check", "--strict"], Stdio::piped())?;
+    run_step(
+        context,
+        plan,
+        "the configuration check",
+        &["agent", "--check", "--strict"],
+        Stdio::piped(),
+    )?;
     Ok(SetupOutcome { fingerprint: archive.fingerprint(), backup })
 }
 
 /// Key files are never removed after a failure: the archive may exist even if the storage reported an error.
-fn create_archive(plan: &SetupPlan, store: &StoreArgs) -> Result<Archive, Failure> {
+fn create_archive(
+    context: &Context,
+    plan: &SetupPlan,
+    store: &StorageOptions,
+) -> Result<Archive, Failure> {
     if let Some(path) = directory_of(&plan.location) {
         create_directory(path, 0o700)?;
     }
-    let store = store.open(&plan.location)?;
-    check_for_archive(&store)?;
+    let store = store.open(context, &plan.location)?;
+    check_for_archive(context, &store)?;
     plan.keys.iter().try_for_each(PlannedFile::write)?;
     let protection = Protection {
         encryption: EncryptionMode::Recipients(plan.recipients.clone()),
@@ -79,6 +94,7 @@ fn create_archive(plan: &SetupPlan, store: &StoreArgs) -> Result<Archive, Failur
 /// Runs a command as the agent will: with the written configuration, and without credentials in the environment. Returns
 /// its standard output. If `stderr` is piped, the error of a failed command is printed after its report.
 fn run_step(
+    context: &Context,
     plan: &SetupPlan,
     step: &str,
     arguments: &[&str],
@@ -97,10 +113,10 @@ fn run_step(
         .map_err(|error| Failure::io("running", &plan.program, &error))?;
     let messages = String::from_utf8_lossy(&output.stderr);
     if output.status.success() {
-        eprint!("{messages}");
+        context.show(&messages);
         return Ok(output.stdout);
     }
-    eprint!("{}{messages}", String::from_utf8_lossy(&output.stdout));
+    context.show(&format!("{}{messages}", String::from_utf8_lossy(&output.stdout)));
     let code = match output.status.code() {
         Some(code) if code == Code::Interrupted as i32 => Code::Interrupted,
         code => Code::from_exit_code(code),

@@ -13,81 +13,59 @@ mod report;
 mod storage;
 mod systemd;
 
+use super::context::Context;
 use super::error::Failure;
-use crate::args::{ConnectArgs, ENVIRONMENT_HELP, Format, OutputArgs, StoreArgs};
-use crate::output::print;
-use crate::terminal;
-use clap::Args as ClapArgs;
+use super::options::{ConnectOptions, StorageOptions};
+use super::report::Output;
 use plan::SetupPlan;
 use rekindle_archive::Recipient;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-/// Set up encrypted continuous backup and take the first backup
-///
-/// Connects to etcd, tests the storage, and creates an encrypted archive with its private keys. Then writes the agent's
-/// configuration, takes and verifies the first backup, and prints how to start the agent. Passwords and storage credentials
-/// are copied to files with mode 0600. No file is overwritten, and the command can be run again after a failure.
-#[derive(Debug, ClapArgs)]
-#[command(after_help = ENVIRONMENT_HELP)]
-pub(crate) struct SetupArgs {
-    /// Location of the archive: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX
-    #[arg(required_unless_present = "storage_provider")]
+/// Default path of the configuration file.
+pub(crate) const DEFAULT_CONFIG_PATH: &str = "/etc/rekindle/config.yaml";
+
+/// Settings of [`run`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SetupOptions {
+    /// Location of the archive, unless the storage options give it.
     pub archive: Option<String>,
-    /// Configuration file to create [default: /etc/rekindle/config.yaml for root, otherwise ~/.config/rekindle/config.yaml]
-    #[arg(long, value_name = "FILE")]
+    /// Configuration file to create, if not the default.
     pub write_config: Option<PathBuf>,
-    /// Directory for private keys and other secrets [default: the directory of the configuration file]
-    #[arg(long, value_name = "DIR")]
+    /// Directory for secrets, if not that of the configuration file.
     pub keys_dir: Option<PathBuf>,
-    /// Directory for the agent's state [default: /var/lib/rekindle for root, otherwise ~/.local/state/rekindle]
-    #[arg(long, value_name = "DIR")]
+    /// The agent's state directory, if not the default.
     pub state_dir: Option<PathBuf>,
-    /// Name of the cluster in metrics and alerts [default: main]
-    #[arg(long, value_name = "NAME")]
+    /// Name of the cluster, if not `main`.
     pub cluster_name: Option<String>,
-    /// Address of the agent's dashboard and metrics, or off
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8379")]
+    /// Address of the dashboard, or `off`.
     pub listen: String,
-    /// Also encrypt to this age public key (age1...) instead of generating a recovery key; can be repeated
-    #[arg(long = "recipient", value_name = "PUBLIC-KEY")]
+    /// Public keys that replace the generated recovery key.
     pub recipients: Vec<Recipient>,
-    /// Print the plan and exit without changing anything
-    #[arg(long)]
+    /// Return the plan and change nothing.
     pub dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(long)]
+    /// Do not ask for confirmation.
     pub yes: bool,
-    #[command(flatten)]
-    pub store: StoreArgs,
-    #[command(flatten)]
-    pub connect: ConnectArgs,
-    #[command(flatten)]
-    pub output: OutputArgs,
+    /// Object storage settings.
+    pub store: StorageOptions,
+    /// Connection to etcd.
+    pub connect: ConnectOptions,
+    /// Keep the plan out of standard output, which a program reads.
+    pub plan_to_stderr: bool,
 }
 
-/// Runs the command. The global `--config` and `--config-cluster` name the file and the cluster to create.
-pub(crate) fn run(
-    args: &SetupArgs,
-    config: Option<&Path>,
-    cluster: Option<&str>,
-) -> Result<(), Failure> {
-    if args.write_config.as_deref().zip(config).is_some_and(|(one, other)| one != other) {
-        return Err(Failure::usage("--write-config and --config name different files")
-            .remedy("remove --config"));
+/// Sets up backups and returns the result, or the plan of a dry run.
+pub(crate) fn run(context: &Context, options: &SetupOptions) -> Result<Output, Failure> {
+    let plan = SetupPlan::new(context, options)?;
+    if options.dry_run {
+        return Ok(report::output(&plan, None));
     }
-    let name = args.cluster_name.as_deref().or(cluster).unwrap_or("main");
-    let plan = SetupPlan::new(args, args.write_config.as_deref().or(config), name)?;
-    let format = args.output.format();
-    if args.dry_run {
-        return report::output(&plan, None).print(format);
+    match options.plan_to_stderr {
+        true => context.show(&report::plan_text(&plan)),
+        false => context.print(&report::plan_text(&plan))?,
     }
-    match format {
-        Format::Table => print(&report::plan_text(&plan))?,
-        _ => eprint!("{}", report::plan_text(&plan)),
+    if !options.yes && plan.changes_anything() {
+        context.confirm("Set up backups as described?")?;
     }
-    if !args.yes && plan.changes_anything() {
-        terminal::confirm("Set up backups as described?")?;
-    }
-    let outcome = execute::execute(&plan, &args.store)?;
-    report::output(&plan, Some(&outcome)).print(format)
+    let outcome = execute::execute(context, &plan, &options.store)?;
+    Ok(report::output(&plan, Some(&outcome)))
 }

@@ -1,7 +1,7 @@
 //! The locations of the files that `init` creates.
 
-use super::SetupArgs;
-use crate::commands::agent::DEFAULT_CONFIG_PATH;
+use super::DEFAULT_CONFIG_PATH;
+use super::SetupOptions;
 use crate::ops::access::cluster::EnvLookup;
 use crate::ops::error::Failure;
 use rekindle_config::risks::RECOVERY_KEY_FILE;
@@ -36,8 +36,8 @@ pub(super) struct SetupPaths {
 
 impl SetupPaths {
     pub(super) fn new(
-        args: &SetupArgs,
-        config: Option<&Path>,
+        options: &SetupOptions,
+
         is_root: bool,
         env: EnvLookup<'_>,
     ) -> Result<Self, Failure> {
@@ -49,17 +49,17 @@ impl SetupPaths {
                     .remedy(format!("pass {flag}"))
             })
         };
-        let config = absolute(&match config {
-            Some(path) => path.to_owned(),
+        let config = absolute(&match &options.write_config {
+            Some(path) => path.clone(),
             None if is_root => DEFAULT_CONFIG_PATH.into(),
             None => below("XDG_CONFIG_HOME", ".config", "--write-config")?.join("config.yaml"),
         })?;
-        let state = absolute(&match &args.state_dir {
+        let state = absolute(&match &options.state_dir {
             Some(path) => path.clone(),
             None if is_root => SYSTEM_STATE_DIR.into(),
             None => below("XDG_STATE_HOME", ".local/state", "--state-dir")?,
         })?;
-        let keys = absolute(args.keys_dir.as_deref().or(config.parent()).unwrap_or(&config))?;
+        let keys = absolute(options.keys_dir.as_deref().or(config.parent()).unwrap_or(&config))?;
         Ok(Self { config, keys, state })
     }
 
@@ -158,15 +158,11 @@ fn canonical_path(path: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::{Args, Command};
-    use clap::Parser;
 
     fn defaults(is_root: bool, variables: &[(&str, &str)]) -> Result<[String; 3], Failure> {
-        let Command::Init(args) = Args::parse_from(["rekindle", "init", "/a"]).command else {
-            panic!("not init")
-        };
         let env = |name: &str| Some(variables.iter().find(|it| it.0 == name)?.1.to_owned());
-        let SetupPaths { config, keys, state } = SetupPaths::new(&args, None, is_root, &env)?;
+        let SetupPaths { config, keys, state } =
+            SetupPaths::new(&SetupOptions::default(), is_root, &env)?;
         Ok([config, keys, state].map(|path| path.display().to_string()))
     }
 

@@ -4,19 +4,19 @@ use super::config_file::{self, ConfigValues};
 use super::files::{PRIVATE_MODE, PUBLIC_MODE, PlannedFile, read_existing};
 use super::paths::{SetupPaths, absolute};
 use super::systemd::{self, InstalledService, ServiceAccess, ServiceSetup};
-use super::{SetupArgs, etcd, storage};
-use crate::args::StoreArgs;
-use crate::args::keys::ReadKeyArgs;
-use crate::commands::archive::ensure_empty;
+use super::{SetupOptions, etcd, storage};
 use crate::ops::access::cluster::env_var;
 use crate::ops::access::key_files::load_identities;
 use crate::ops::access::key_pin::KeyPin;
 use crate::ops::access::manifest::KUBEADM_PATH;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::{ReadKeyOptions, StorageOptions};
 use crate::ops::preflight::{check_dashboard, check_etcd};
-use crate::recovery::recover::shell_quote;
+use crate::ops::storage_check::ensure_empty;
 use rekindle_archive::{Archive, Error, Identity, Location, Recipient};
 use rekindle_config::{Cluster, Config, EffectiveRetention};
+use rekindle_os::exec::shell_quote;
 use rekindle_protocol::exit::Code;
 use rustix::process::geteuid;
 use std::os::unix::fs::MetadataExt;
@@ -50,24 +50,21 @@ pub(super) struct SetupPlan {
 }
 
 impl SetupPlan {
-    pub(super) fn new(
-        args: &SetupArgs,
-        config: Option<&Path>,
-        name: &str,
-    ) -> Result<Self, Failure> {
+    pub(super) fn new(context: &Context, options: &SetupOptions) -> Result<Self, Failure> {
         let is_root = geteuid().is_root();
-        let paths = SetupPaths::new(args, config, is_root, &env_var)?;
-        let location = match Location::parse(&args.store.location(args.archive.as_deref())?)? {
+        let paths = SetupPaths::new(options, is_root, &env_var)?;
+        let location = match Location::parse(&options.store.location(options.archive.as_deref())?)?
+        {
             Location::Directory(path) => Location::Directory(absolute(&path)?),
             bucket => bucket,
         };
         paths.check(directory_of(&location))?;
-        let etcd = etcd::resolve(&args.connect, &paths)?;
-        let storage = storage::resolve(&args.store, &location, &paths)?;
+        let etcd = etcd::resolve(context, &options.connect, &paths)?;
+        let storage = storage::resolve(&options.store, &location, &paths)?;
         let host_files = etcd.manifest.as_deref() == Some(Path::new(KUBEADM_PATH));
         let (config_file, config) = plan_config(&ConfigValues {
-            name,
-            listen: &args.listen,
+            name: options.cluster_name.as_deref().unwrap_or("main"),
+            listen: &options.listen,
             paths: &paths,
             archive: &location,
             etcd: &etcd.entries,
@@ -81,8 +78,8 @@ impl SetupPlan {
             program: program
                 .map_err(|error| Failure::io("locating", Path::new("rekindle"), &error))?,
             cluster_description: check_etcd(&etcd.client)?,
-            existing: find_archive(&args.store, &location)?,
-            recipients: args.recipients.clone(),
+            existing: find_archive(context, &options.store, &location)?,
+            recipients: options.recipients.clone(),
             keys: Vec::new(),
             files: etcd.password.into_iter().chain(storage.files).chain([config_file]).collect(),
             takes_backup: true,
@@ -99,10 +96,10 @@ impl SetupPlan {
             None => plan.plan_keys(&spool)?,
         }
         if is_root {
-            plan.plan_service(&[etcd.inputs, storage.inputs].concat())?;
+            plan.plan_service(context, &[etcd.inputs, storage.inputs].concat())?;
         }
         for warning in &storage.warnings {
-            eprintln!("warning: {warning}");
+            context.warn(format!("{warning}"));
         }
         Ok(plan)
     }
@@ -185,7 +182,7 @@ impl SetupPlan {
         Ok(())
     }
 
-    fn plan_service(&mut self, inputs: &[PathBuf]) -> Result<(), Failure> {
+    fn plan_service(&mut self, context: &Context, inputs: &[PathBuf]) -> Result<(), Failure> {
         let private =
             self.keys.iter().take(1).chain(&self.files).filter(|it| it.mode == PRIVATE_MODE);
         let access = ServiceAccess {
@@ -201,9 +198,7 @@ impl SetupPlan {
             let found = read_existing(&file.path)?;
             if found.is_some() && found != file.content {
                 let (path, purpose) = (file.path.display(), &file.purpose);
-                eprintln!(
-                    "warning: keeping {path}, which differs from the {purpose} for these settings. Remove the file and run rekindle init again to regenerate it"
-                );
+                context.warn(format!("keeping {path}, which differs from the {purpose} for these settings. Remove the file and run rekindle init again to regenerate it"));
             }
             self.files.push(if found.is_some() { file.into_existing() } else { file });
         }
@@ -221,7 +216,7 @@ pub(super) fn directory_of(location: &Location) -> Option<&Path> {
 }
 
 pub(super) fn read_key(path: &Path) -> Result<Vec<Identity>, Failure> {
-    load_identities("", &ReadKeyArgs::default(), vec![path.to_owned()])
+    load_identities("", &ReadKeyOptions::default(), vec![path.to_owned()])
 }
 
 /// Renders and validates the configuration. An existing file is kept if it has the same settings, and refused otherwise.
@@ -257,8 +252,12 @@ fn check_listen(config: &Config, file: &PlannedFile) -> Result<(), Failure> {
 }
 
 /// Opens the archive at a location. Returns `None` if the location is empty, and refuses one that has other content.
-fn find_archive(args: &StoreArgs, location: &Location) -> Result<Option<Archive>, Failure> {
-    let store = match args.open(location) {
+fn find_archive(
+    context: &Context,
+    options: &StorageOptions,
+    location: &Location,
+) -> Result<Option<Archive>, Failure> {
+    let store = match options.open(context, location) {
         Err(failure) if failure.code == Code::NotFound && directory_of(location).is_some() => {
             return Ok(None);
         }

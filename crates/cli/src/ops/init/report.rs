@@ -3,9 +3,9 @@
 use super::execute::SetupOutcome;
 use super::files::{PRIVATE_MODE, PlannedFile};
 use super::plan::SetupPlan;
+use crate::ops::report::Output;
 use crate::ops::text::key_value_lines;
-use crate::output::Output;
-use crate::recovery::recover::shell_quote;
+use rekindle_os::exec::shell_quote;
 use serde_json::{Value, json};
 use std::path::Path;
 

@@ -4,8 +4,8 @@
 use super::config_file::{YamlEntries, file_reference, quote, quote_path};
 use super::files::{PUBLIC_MODE, PlannedFile};
 use super::paths::{SetupPaths, absolute};
-use crate::args::{LockMode, StoreArgs};
 use crate::ops::error::Failure;
+use crate::ops::options::{LockMode, StorageOptions};
 use rekindle_archive::{Location, Provider, StoreOptions};
 use rekindle_config::{Bytes, Period};
 use std::path::{Path, PathBuf};
@@ -36,32 +36,32 @@ pub(super) struct StorageSetup {
 }
 
 pub(super) fn resolve(
-    args: &StoreArgs,
+    options: &StorageOptions,
     location: &Location,
     paths: &SetupPaths,
 ) -> Result<StorageSetup, Failure> {
     let mut storage = StorageSetup::default();
     let Location::Bucket { provider, .. } = location else { return Ok(storage) };
-    let options = args.resolve(location)?;
+    let resolved = options.resolve(location)?;
     let mut add = |key: &str, value: Option<String>| {
         storage.entries.extend(value.map(|value| (key.to_owned(), value)));
     };
-    add("endpointUrl", options.endpoint_url.as_deref().map(quote));
-    add("region", options.region.as_deref().map(quote));
-    add("virtualHostStyle", options.virtual_host_style.then(|| "true".to_owned()));
-    add("bandwidth", options.bandwidth.map(|limit| quote(&Bytes(limit).to_string())));
-    add("objectLock", args.object_lock.map(|period| Period(period).to_string()));
-    let is_governance = args.object_lock_mode == LockMode::Governance;
+    add("endpointUrl", resolved.endpoint_url.as_deref().map(quote));
+    add("region", resolved.region.as_deref().map(quote));
+    add("virtualHostStyle", resolved.virtual_host_style.then(|| "true".to_owned()));
+    add("bandwidth", resolved.bandwidth.map(|limit| quote(&Bytes(limit).to_string())));
+    add("objectLock", options.object_lock.map(|period| Period(period).to_string()));
+    let is_governance = options.object_lock_mode == LockMode::Governance;
     add("objectLockMode", is_governance.then(|| "governance".to_owned()));
-    storage.add_ca(args, &options, paths)?;
-    for (name, value) in &options.variables {
+    storage.add_ca(options, &resolved, paths)?;
+    for (name, value) in &resolved.variables {
         if !value.is_empty() && provider.reads_variable(name) {
             storage.add_variable(name, value, paths)?;
         }
     }
-    if *provider == Provider::Gcs && storage.env.is_empty() && options.endpoint_url.is_none() {
+    if *provider == Provider::Gcs && storage.env.is_empty() && resolved.endpoint_url.is_none() {
         // The service has another home directory, so it would not find gcloud's default credentials.
-        let home = options.variables.get("HOME");
+        let home = resolved.variables.get("HOME");
         let file =
             home.map(|home| format!("{home}/.config/gcloud/application_default_credentials.json"));
         if let Some(file) = file.filter(|file| Path::new(file).exists()) {
@@ -69,7 +69,7 @@ pub(super) fn resolve(
         }
     }
     let mut set = NETWORK_VARIABLES.to_vec();
-    set.retain(|name| options.variables.contains_key(*name));
+    set.retain(|name| resolved.variables.contains_key(*name));
     if !set.is_empty() {
         storage.warnings.push(format!(
             "these environment variables are not saved in the configuration: {}. If the storage \
@@ -83,13 +83,13 @@ pub(super) fn resolve(
 impl StorageSetup {
     fn add_ca(
         &mut self,
-        args: &StoreArgs,
-        options: &StoreOptions,
+        options: &StorageOptions,
+        resolved: &StoreOptions,
         paths: &SetupPaths,
     ) -> Result<(), Failure> {
-        let Some(ca) = &options.ca else { return Ok(()) };
+        let Some(ca) = &resolved.ca else { return Ok(()) };
         let named =
-            args.store_ca.clone().or(options.variables.get("AWS_CA_BUNDLE").map(PathBuf::from));
+            options.store_ca.clone().or(resolved.variables.get("AWS_CA_BUNDLE").map(PathBuf::from));
         let path = match named.filter(|path| std::fs::read(path).is_ok_and(|found| found == *ca)) {
             Some(path) => absolute(&path)?,
             // etcdbrctl's credential files contain the certificate itself.

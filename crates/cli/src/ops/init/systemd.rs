@@ -3,10 +3,10 @@
 //! The unit in `dist/systemd` runs as the user `rekindle` in a sandbox. A drop-in opens the sandbox only as far as the
 //! configuration requires.
 
+use super::DEFAULT_CONFIG_PATH;
 use super::files::{PUBLIC_MODE, PlannedFile};
 use super::paths::{SYSTEM_STATE_DIR, SetupPaths};
-use crate::commands::agent::DEFAULT_CONFIG_PATH;
-use crate::recovery::recover::shell_quote;
+use rekindle_os::exec::shell_quote;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

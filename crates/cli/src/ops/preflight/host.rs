@@ -2,8 +2,8 @@
 
 use super::CheckSuccess;
 use super::storage::fixed_prefix;
-use crate::commands::agent::is_agent_running;
 use crate::ops::access::cluster::{self, env_var};
+use crate::ops::context::Context;
 use crate::ops::drill::find_etcd;
 use crate::ops::error::Failure;
 use rekindle_config::{Archive, Cluster, Config, EffectiveRetention, Secret, Store};
@@ -14,16 +14,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Returns everything that is missing and prevents the agent from working. Prints a warning for what may appear later.
-pub(super) fn find_problems(path: &Path, config: &Config) -> Vec<String> {
+pub(super) fn find_problems(context: &Context, path: &Path, config: &Config) -> Vec<String> {
     let mode = std::fs::metadata(path).map_or(0, |found| found.mode());
     if mode & 0o004 != 0 && config.has_secrets() {
-        eprintln!(
-            "warning: {0} contains secrets and is readable by all users. Run chmod o= {0}, or \
+        context.warn(format!(
+            "{0} contains secrets and is readable by all users. Run chmod o= {0}, or \
              replace the secrets with file:PATH or ${{NAME}}",
             path.display()
-        );
+        ));
     }
-    let mut problems = HostProblems(Vec::new());
+    let mut problems = HostProblems { context, found: Vec::new() };
     for webhook in &config.webhooks {
         problems.check_secret("webhook URL", &webhook.url);
         for (name, value) in &webhook.headers {
@@ -36,14 +36,17 @@ pub(super) fn find_problems(path: &Path, config: &Config) -> Vec<String> {
     for cluster in &config.clusters {
         problems.check_cluster(cluster);
     }
-    problems.0
+    problems.found
 }
 
-struct HostProblems(Vec<String>);
+struct HostProblems<'a> {
+    context: &'a Context,
+    found: Vec<String>,
+}
 
-impl HostProblems {
+impl HostProblems<'_> {
     fn add(&mut self, about: &str, fault: impl std::fmt::Display) {
-        self.0.push(format!("{about}: {fault}"));
+        self.found.push(format!("{about}: {fault}"));
     }
 
     fn check_secret(&mut self, about: &str, secret: &Secret) {
@@ -69,10 +72,10 @@ impl HostProblems {
     fn check_cluster(&mut self, cluster: &Cluster) {
         let about = format!("cluster {}", cluster.name);
         let files = [&cluster.manifest, &cluster.cacert, &cluster.cert, &cluster.key];
-        let before = self.0.len();
+        let before = self.found.len();
         self.check_files(&about, files.into_iter().flatten());
-        if self.0.len() == before
-            && let Err(failure) = cluster::check(cluster)
+        if self.found.len() == before
+            && let Err(failure) = cluster::check(self.context, cluster)
         {
             self.add(&about, failure.message);
         }
@@ -81,7 +84,7 @@ impl HostProblems {
         }
         for EffectiveRetention { subject, warning, .. } in cluster.retention() {
             if let Some(warning) = warning {
-                eprintln!("warning: {about}: {subject}: {warning}");
+                self.context.warn(format!("{about}: {subject}: {warning}"));
             }
         }
         for job in &cluster.snapshots {
@@ -89,10 +92,10 @@ impl HostProblems {
             self.check_store(&about, &job.store);
             let folders = job.to.iter().map(|to| fixed_prefix(to));
             for folder in folders.filter(|it| !it.contains("://") && !Path::new(it).is_dir()) {
-                eprintln!(
-                    "warning: {about}: {folder} does not exist. The first snapshot will create it, \
+                self.context.warn(format!(
+                    "{about}: {folder} does not exist. The first snapshot will create it, \
                      even if it should be a mount point"
-                );
+                ));
             }
         }
     }
@@ -107,23 +110,24 @@ impl HostProblems {
         }
         for path in archive.host_files.iter().flat_map(|files| &files.paths) {
             if let Err(error) = std::fs::symlink_metadata(path) {
-                eprintln!("warning: {about}: hostFiles: cannot read {}: {error}", path.display());
+                self.context
+                    .warn(format!("{about}: hostFiles: cannot read {}: {error}", path.display()));
             }
         }
     }
 }
 
 /// Warns about unencrypted remote snapshots, which expose everything that an encrypted archive protects.
-pub(super) fn warn_of_unencrypted_snapshots(cluster: &Cluster) {
+pub(super) fn warn_of_unencrypted_snapshots(context: &Context, cluster: &Cluster) {
     for job in cluster.snapshots.iter().filter(|it| !it.unencrypted && it.recipients.is_empty()) {
         for to in job.to.iter().filter(|to| to.contains("://") && !to.starts_with("file://")) {
-            eprintln!(
-                "warning: cluster {}: snapshots {}: unencrypted snapshots go to {to}, although the \
+            context.warn(format!(
+                "cluster {}: snapshots {}: unencrypted snapshots go to {to}, although the \
                  cluster has an encrypted archive. Anyone who can read them has all of the \
                  cluster's secrets. Add \"recipients: [age1...]\" to encrypt them, or \
                  \"unencrypted: true\" if this is intended",
                 cluster.name, job.name
-            );
+            ));
         }
     }
 }
@@ -149,4 +153,10 @@ pub(super) fn check_listener(config: &Config) -> Result<CheckSuccess, Failure> {
             .remedy("set listen in the configuration to another address, or to off")
     })?;
     Ok(format!("{address} is available").into())
+}
+
+/// Whether an agent holds the lock of the configuration's state directory.
+pub(crate) fn is_agent_running(config: &Config) -> bool {
+    let lock = File::open(config.state.join("agent.lock"));
+    matches!(lock.map(|lock| lock.try_lock_shared()), Ok(Err(_)))
 }

@@ -3,15 +3,16 @@
 mod etcd;
 mod host;
 mod keys;
-mod schedule;
+
 mod storage;
 
 pub(crate) use etcd::check_etcd;
+pub(crate) use host::is_agent_running;
 
 use super::access::cluster;
+use super::context::Context;
 use super::error::Failure;
 use super::text;
-use crate::output::print;
 use rekindle_config::{Cluster, Config};
 use rekindle_protocol::exit::Code;
 use std::path::Path;
@@ -70,15 +71,22 @@ struct FinishedCheck {
 }
 
 /// Checks a configuration and prints the report. Without `strict`, a failed connection or write does not affect the exit code.
-pub(crate) fn run(path: &Path, config: &Config, strict: bool) -> Result<(), Failure> {
-    ensure_no_problems(path, &host::find_problems(path, config))?;
+/// `describe_schedule` returns the part of the report that lists the jobs of a cluster.
+pub(crate) fn run(
+    context: &Context,
+    path: &Path,
+    config: &Config,
+    strict: bool,
+    describe_schedule: impl Fn(&Config, &Cluster) -> Result<String, Failure>,
+) -> Result<(), Failure> {
+    ensure_no_problems(path, &host::find_problems(context, path, config))?;
     let deadline = Instant::now() + TIME_LIMIT;
     let finish = |checks: Vec<RunningCheck>| -> Vec<FinishedCheck> {
         checks.into_iter().map(|check| check.finish(deadline)).collect()
     };
     let of_host = start_host_checks(config);
     let of_clusters: Vec<_> =
-        config.clusters.iter().map(|it| start_cluster_checks(config, it)).collect();
+        config.clusters.iter().map(|it| start_cluster_checks(context, config, it)).collect();
 
     let mut all = finish(of_host);
     let mut text = format!("Configuration {} is valid.\n\nThis host\n", path.display());
@@ -89,17 +97,17 @@ pub(crate) fn run(path: &Path, config: &Config, strict: bool) -> Result<(), Fail
         let passed = || checks.iter().filter_map(|check| check.result.as_ref().ok());
         // An archive that could not be opened is assumed to be encrypted, which is the default.
         if passed().filter(|it| it.is_unencrypted_archive).count() < cluster.archives.len() {
-            host::warn_of_unencrypted_snapshots(cluster);
+            host::warn_of_unencrypted_snapshots(context, cluster);
         }
         let named = |conflict| format!("cluster {}: {conflict}", cluster.name);
         conflicts.extend(passed().flat_map(|it| &it.conflicts).map(named));
         text += &format!("\nCluster {}\n{}", cluster.name, format_report(&checks));
-        text += &schedule::describe(config, cluster)?;
+        text += &describe_schedule(config, cluster)?;
         all.extend(checks);
     }
     ensure_no_problems(path, &conflicts)?;
-    print(&text)?;
-    conclude(&all, strict)
+    context.print(&text)?;
+    conclude(context, &all, strict)
 }
 
 /// Checks that the agent's HTTP server can start, unless the agent is already running.
@@ -115,23 +123,32 @@ fn start_host_checks(config: &Config) -> Vec<RunningCheck> {
     ]
 }
 
-fn start_cluster_checks(config: &Config, cluster: &Cluster) -> Vec<RunningCheck> {
-    let own = cluster.clone();
+fn start_cluster_checks(
+    context: &Context,
+    config: &Config,
+    cluster: &Cluster,
+) -> Vec<RunningCheck> {
+    let (own, own_context) = (cluster.clone(), context.clone());
     let etcd = move || {
-        check_etcd(&cluster::check(&own)?)
+        check_etcd(&cluster::check(&own_context, &own)?)
             .map(CheckSuccess::from)
             .map_err(keys::without_timeout_flag)
     };
     let mut checks = vec![RunningCheck::start("etcd".to_owned(), etcd)];
     for archive in cluster.archives.iter().cloned() {
         let (subject, spool) = (format!("archive {}", archive.name), config.spool_dir_of(cluster));
-        checks.push(RunningCheck::start(subject, move || storage::check_archive(&archive, &spool)));
+        let context = context.clone();
+        checks.push(RunningCheck::start(subject, move || {
+            storage::check_archive(&context, &archive, &spool)
+        }));
     }
     for job in &cluster.snapshots {
         for to in &job.to {
             let (subject, job, to) = (format!("snapshots {}", job.name), job.clone(), to.clone());
-            checks
-                .push(RunningCheck::start(subject, move || storage::check_destination(&job, &to)));
+            let context = context.clone();
+            checks.push(RunningCheck::start(subject, move || {
+                storage::check_destination(&context, &job, &to)
+            }));
         }
     }
     checks
@@ -162,17 +179,17 @@ fn format_report(checks: &[FinishedCheck]) -> String {
 }
 
 /// Formats labels and values in two columns.
-fn format_columns(rows: impl Iterator<Item = (String, String)>) -> String {
+pub(crate) fn format_columns(rows: impl Iterator<Item = (String, String)>) -> String {
     let rows: Vec<_> = rows.collect();
     let rows: Vec<_> = rows.iter().map(|(label, value)| (label.as_str(), value.clone())).collect();
     text::key_value_lines(&rows)
 }
 
-fn conclude(checks: &[FinishedCheck], strict: bool) -> Result<(), Failure> {
+fn conclude(context: &Context, checks: &[FinishedCheck], strict: bool) -> Result<(), Failure> {
     let failed = checks.iter().filter(|check| check.result.is_err());
     let failed: Vec<_> = failed.map(|check| check.subject.as_str()).collect();
     if failed.is_empty() {
-        return print("\nAll checks passed.\n");
+        return context.print("\nAll checks passed.\n");
     }
     let message =
         format!("{} of {} checks failed: {}", failed.len(), checks.len(), failed.join(", "));
@@ -180,6 +197,6 @@ fn conclude(checks: &[FinishedCheck], strict: bool) -> Result<(), Failure> {
         return Err(Failure::new(Code::Failed, message)
             .remedy("fix each problem marked FAILED in the report, and run the check again"));
     }
-    eprintln!("warning: {message}. Add --strict to exit with an error if a check fails");
+    context.warn(format!("{message}. Add --strict to exit with an error if a check fails"));
     Ok(())
 }

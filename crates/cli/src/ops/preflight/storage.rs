@@ -1,12 +1,13 @@
 //! Checks that archives, snapshot destinations and directories accept writes, and that an archive's keys work.
 
 use super::CheckSuccess;
-use crate::args::keys::{ReadKeyArgs, WriteKeyArgs};
 use crate::ops::access::archive::open_configured;
 use crate::ops::access::key_files::{load_identities, with_signing_key};
 use crate::ops::access::key_pin::KeyPin;
 use crate::ops::access::store;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::{ReadKeyOptions, WriteKeyOptions};
 use crate::ops::time::now;
 use rekindle_archive::{Archive, Location, Store};
 use rekindle_config::Snapshots;
@@ -26,6 +27,7 @@ pub(super) fn check_directory(path: &Path) -> Result<CheckSuccess, Failure> {
 
 /// Checks one destination of a snapshot job.
 pub(super) fn check_destination(
+    context: &Context,
     job: &Snapshots,
     destination: &str,
 ) -> Result<CheckSuccess, Failure> {
@@ -33,7 +35,7 @@ pub(super) fn check_destination(
         Location::Directory(path) => check_directory(&path),
         place => {
             let store = store::open_configured(&job.store, &place)?;
-            write_test_object(&store, !job.keep.is_empty())?;
+            write_test_object(context, &store, !job.keep.is_empty())?;
             Ok(format!("{place} is writable").into())
         }
     }
@@ -51,6 +53,7 @@ pub(super) fn fixed_prefix(destination: &str) -> &str {
 
 /// Checks an archive's keys and write access. `spool` holds the fingerprints that this host has pinned.
 pub(super) fn check_archive(
+    context: &Context,
     settings: &rekindle_config::Archive,
     spool: &Path,
 ) -> Result<CheckSuccess, Failure> {
@@ -61,11 +64,13 @@ pub(super) fn check_archive(
     }
     KeyPin::check(spool, &archive, settings.fingerprint)?;
     let keys =
-        WriteKeyArgs { signing_key: settings.signing_key.clone(), ..WriteKeyArgs::default() };
-    let archive = with_signing_key(archive, &keys)?;
+        WriteKeyOptions { signing_key: settings.signing_key.clone(), ..WriteKeyOptions::default() };
+    let archive = with_signing_key(context, archive, &keys)?;
     match Location::parse(&settings.place)? {
         Location::Directory(path) => drop(check_directory(&path)?),
-        Location::Bucket { .. } => write_test_object(archive.store(), settings.prune.is_some())?,
+        Location::Bucket { .. } => {
+            write_test_object(context, archive.store(), settings.prune.is_some())?
+        }
     }
     let is_unencrypted_archive = !archive.is_encrypted();
     let encryption = if is_unencrypted_archive {
@@ -76,7 +81,7 @@ pub(super) fn check_archive(
         let files = settings.identities.clone();
         archive.with_identities(&load_identities(
             &settings.place,
-            &ReadKeyArgs::default(),
+            &ReadKeyOptions::default(),
             files,
         )?)?;
         "encrypted; the configured private key matches"
@@ -112,14 +117,14 @@ fn encryption_conflicts(settings: &rekindle_config::Archive, archive: &Archive) 
 
 /// Creates and deletes a small object. Objects in `probe/` are exempt from Object Lock. Without pruning, the credentials
 /// need no permission to delete.
-fn write_test_object(store: &Store, must_delete: bool) -> Result<(), Failure> {
+fn write_test_object(context: &Context, store: &Store, must_delete: bool) -> Result<(), Failure> {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
     let name = format!("probe/check-{}-{}-{count}", now().0, std::process::id());
     store.create(&name, b"rekindle".to_vec())?;
     match store.remove(&name) {
         Err(fault) if must_delete => return Err(fault.into()),
-        Err(fault) => eprintln!("warning: cannot delete the test object: {fault}"),
+        Err(fault) => context.warn(format!("cannot delete the test object: {fault}")),
         Ok(()) => {}
     }
     Ok(())

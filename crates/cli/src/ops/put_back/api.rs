@@ -1,8 +1,8 @@
 //! A minimal Kubernetes API client that gets, creates and patches single objects.
 
 use crate::ops::calls::CallRunner;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::terminal::stop_flag;
 use http::{Method, Request};
 use kube::client::AuthError;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
@@ -46,16 +46,17 @@ pub(super) enum WriteOutcome {
 
 impl KubeClient {
     pub(super) fn connect(
+        context: &Context,
         kubeconfig: Option<&Path>,
-        context: Option<&str>,
+        kube_context: Option<&str>,
     ) -> Result<Self, Failure> {
-        let calls = CallRunner::new(stop_flag()?)?;
+        let calls = context.calls()?;
         let unusable = |error: &dyn std::fmt::Display| {
             Failure::usage(format!("cannot configure the Kubernetes API client: {error}"))
                 .remedy("pass a valid kubeconfig with --kubeconfig FILE")
         };
         let (server, client) = calls.wait(async {
-            let config = load_config(kubeconfig, context).await;
+            let config = load_config(kubeconfig, kube_context).await;
             let mut config =
                 config.map_err(|error| unusable(&describe_kubeconfig_error(&error)))?;
             config.read_timeout = Some(REQUEST_TIMEOUT);
@@ -238,10 +239,12 @@ fn error_chain(error: &dyn std::error::Error) -> String {
 
 async fn load_config(
     kubeconfig: Option<&Path>,
-    context: Option<&str>,
+    kube_context: Option<&str>,
 ) -> Result<Config, KubeconfigError> {
-    let options =
-        KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
+    let options = KubeConfigOptions {
+        context: kube_context.map(str::to_owned),
+        ..KubeConfigOptions::default()
+    };
     let has_own = std::env::var_os("KUBECONFIG").is_some_and(|path| !path.is_empty())
         || std::env::home_dir().is_some_and(|home| home.join(".kube/config").exists());
     let kubeadm = PathBuf::from(KUBEADM_KUBECONFIG);

@@ -6,78 +6,61 @@
 mod api;
 mod raw;
 
-use super::browse::objects::{self, KubernetesArgs};
-use super::browse::open::{BrowseSource, SourceArgs};
+use super::browse::halt::ignore_early_stop;
+use super::browse::objects::{self, KubernetesOptions};
+use super::browse::open::{BrowseOptions, BrowseSource};
 use super::browse::render::format_change;
+use super::browse::selector::SelectorOptions;
+use super::context::Context;
 use super::error::Failure;
-use crate::args::StoreArgs;
-use crate::commands::browse::get::{SelectorArgs, escape_for_terminal};
-use crate::output::{self, LineWriter, ignore_early_stop};
-use crate::terminal::confirm;
+use super::options::StorageOptions;
 use api::{KubeClient, WriteOutcome};
-use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_browse::{
     KeyFilter, Keyspace, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, Selection,
-    SkipReason, field_managers, managers_patch, printable,
+    SkipReason, field_managers, managers_patch, printable, printable_text,
 };
 use rekindle_k8s::{Object, ObjectKey, Resource, to_yaml};
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::io::Write;
 use std::path::PathBuf;
 
-/// Restore Kubernetes objects or keys from a backup into a running cluster.
-///
-/// Select objects as in kubectl: `deploy/web -n shop` or `secrets -n shop`. With only -n, the whole
-/// namespace is restored, except events, leases, finished pods and jobs, and objects that
-/// controllers recreate. The command prints a plan of the missing and changed objects, then asks
-/// for confirmation. It never deletes an object, and skips any object that changes after the plan
-/// was printed.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct PutBackArgs {
-    /// Backup to restore from: a snapshot file or URL, a db file, a stopped member's data
-    /// directory, or ARCHIVE[@POINT]
+/// Settings of [`run`].
+#[derive(Clone, Debug)]
+pub(crate) struct PutBackOptions {
+    /// The backup to restore from.
     pub source: PathBuf,
-    /// Kubernetes objects as RESOURCE/NAME..., RESOURCE NAME... or RESOURCE[,RESOURCE...]; with
-    /// --as raw, etcd keys are also accepted
-    #[arg(value_name = "OBJECT")]
+    /// Objects in the syntax of kubectl, or etcd keys.
     pub what: Vec<OsString>,
-    /// Method used to restore the objects.
-    #[arg(long = "as", value_enum, value_name = "METHOD", default_value = "api")]
+    /// How the objects are restored.
     pub way: PutBackMethod,
-    /// Print the plan without changing anything.
-    #[arg(long)]
+    /// Print the plan and change nothing.
     pub dry_run: bool,
     /// Do not ask for confirmation.
-    #[arg(long)]
     pub yes: bool,
-    /// Kubeconfig file for the Kubernetes API [default: KUBECONFIG, ~/.kube/config, or
-    /// /etc/kubernetes/admin.conf]
-    #[arg(long, value_name = "FILE", help_heading = "Kubernetes")]
+    /// Kubeconfig file, if not the default.
     pub kubeconfig: Option<PathBuf>,
-    /// Kubeconfig context to use [default: the current context]
-    #[arg(long, value_name = "NAME", help_heading = "Kubernetes")]
+    /// Kubeconfig context, if not the current one.
     pub context: Option<String>,
-    /// With --as raw, treat each given key as a prefix.
-    #[arg(long)]
+    /// Treat each key as a prefix.
     pub prefix: bool,
-    #[command(flatten)]
-    pub choice: SelectorArgs,
-    #[command(flatten)]
-    pub kubernetes: KubernetesArgs,
-    #[command(flatten)]
-    pub store: StoreArgs,
-    #[command(flatten)]
-    pub reach: SourceArgs,
+    /// Further criteria for the objects.
+    pub filter: SelectorOptions,
+    /// How objects are decoded.
+    pub kubernetes: KubernetesOptions,
+    /// Object storage settings.
+    pub store: StorageOptions,
+    /// How the backup and the cluster are opened.
+    pub access: BrowseOptions,
+    /// Escape control characters in printed manifests, as a terminal requires.
+    pub escape_manifests: bool,
 }
 
 /// Method used to restore the objects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PutBackMethod {
     /// Write the objects through the Kubernetes API.
-    #[value(alias = "apply")]
     Api,
     /// Print the objects as manifests to standard output.
     Manifest,
@@ -85,32 +68,33 @@ pub(crate) enum PutBackMethod {
     Raw,
 }
 
-pub(crate) fn run(args: &PutBackArgs) -> Result<(), Failure> {
-    if args.what.is_empty() && !args.choice.is_set() {
+/// Restores the selected objects or keys. Prints the plan and the name of each restored object.
+pub(crate) fn run(context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
+    if options.what.is_empty() && !options.filter.is_set() {
         return Err(Failure::usage("no objects to restore were specified").remedy(
             "pass objects such as `deploy/web -n shop`, or only `-n shop` for a whole namespace",
         ));
     }
-    if args.way != PutBackMethod::Raw {
-        args.reach.check_connect_flags(&[])?;
+    if options.way != PutBackMethod::Raw {
+        options.access.check_connect_flags(&[])?;
     }
-    let source = args.reach.open(&args.source, &args.store)?;
+    let source = options.access.open(context, &options.source, &options.store)?;
     if source.is_live() {
         return Err(Failure::usage(
             "the source of put-back must be a backup, not a running cluster",
         ));
     }
-    if args.way == PutBackMethod::Raw {
-        return raw::run(args, &source);
+    if options.way == PutBackMethod::Raw {
+        return raw::run(context, options, &source);
     }
-    let mut then = BackupObjects::read_objects(args, &source)?;
-    then.warn_if_terminating();
-    if args.way == PutBackMethod::Manifest && then.extent == RestoreScope::Durable {
-        then.objects.extend(std::mem::take(&mut then.dependencies));
+    let mut backup = BackupObjects::read(context, options, &source)?;
+    backup.warn_if_terminating(context);
+    if options.way == PutBackMethod::Manifest && backup.scope == RestoreScope::Durable {
+        backup.objects.extend(std::mem::take(&mut backup.dependencies));
     }
-    match args.way {
-        PutBackMethod::Manifest => then.print_manifests(args.kubernetes.show_secrets),
-        _ => then.put_back(args),
+    match options.way {
+        PutBackMethod::Manifest => backup.print_manifests(context, options),
+        _ => backup.put_back(context, options),
     }
 }
 
@@ -120,33 +104,37 @@ struct BackupObjects {
     objects: BTreeMap<ObjectKey, Object>,
     /// Namespaces and CRDs that the selected objects require.
     dependencies: BTreeMap<ObjectKey, Object>,
-    extent: RestoreScope,
+    scope: RestoreScope,
 }
 
 /// Builds the selection from the arguments. Returns `None` if they are not Kubernetes objects.
-pub(crate) fn build_selection(
-    args: &PutBackArgs,
+fn build_selection(
+    options: &PutBackOptions,
     source: &BrowseSource,
 ) -> Result<Option<Selection>, Failure> {
-    let decoder = args.kubernetes.decoder()?;
-    let mut names = if args.what.is_empty() {
+    let decoder = options.kubernetes.decoder()?;
+    let mut names = if options.what.is_empty() {
         Some(Vec::new())
     } else {
-        objects::parse_resource_args(&args.what)
+        objects::parse_resource_args(&options.what)
     };
-    let kinds = args.choice.kinds()?;
+    let kinds = options.filter.kinds()?;
     names.iter_mut().for_each(|names| names.extend(kinds.iter().cloned()));
     let targets = match names {
         None => None,
         Some(names) if names.is_empty() => Some(Vec::new()),
         Some(names) => objects::resolve_targets_with_crds(&names, source, &decoder)?,
     };
-    targets.map(|targets| args.choice.selection(targets, &decoder)).transpose()
+    targets.map(|targets| options.filter.selection(targets, &decoder)).transpose()
 }
 
 impl BackupObjects {
-    fn read_objects(args: &PutBackArgs, source: &BrowseSource) -> Result<Self, Failure> {
-        let Some(selection) = build_selection(args, source)? else {
+    fn read(
+        context: &Context,
+        options: &PutBackOptions,
+        source: &BrowseSource,
+    ) -> Result<Self, Failure> {
+        let Some(selection) = build_selection(options, source)? else {
             return Err(Failure::new(
                 Code::NotFound,
                 "the arguments do not match any Kubernetes resource type",
@@ -156,7 +144,7 @@ impl BackupObjects {
                      keys, add --as raw",
             ));
         };
-        let mut objects = read_objects(source, &selection, &selection.key_filter())?;
+        let mut objects = read_objects(context, source, &selection, &selection.key_filter())?;
         objects.retain(|_, object| selection.matches_labels(Some(object)));
         ensure_all_in_backup(&selection, objects.keys())?;
         if objects.is_empty() {
@@ -167,12 +155,12 @@ impl BackupObjects {
         }
         let mut resources: Vec<Resource> = Resource::built_in().collect();
         resources.extend(objects::custom_resources(source, &selection.decoder)?);
-        let extent =
+        let scope =
             if selection.targets.is_empty() { RestoreScope::Durable } else { RestoreScope::All };
-        let mut then = Self { resources, objects, dependencies: BTreeMap::new(), extent };
-        let needed = then.request().prerequisites();
+        let mut backup = Self { resources, objects, dependencies: BTreeMap::new(), scope };
+        let needed = backup.request().prerequisites();
         let etcd_key = |key: &ObjectKey| {
-            let mut known = then.resources.iter();
+            let mut known = backup.resources.iter();
             let resource = known.find(|it| it.plural == key.resource && it.group == key.group)?;
             Some((resource.key_prefix(selection.decoder.prefix(), None) + &key.name).into_bytes())
         };
@@ -182,23 +170,23 @@ impl BackupObjects {
             namespaces: rekindle_browse::Namespaces::All,
             ..selection
         };
-        then.dependencies = read_objects(source, &everything, &KeyFilter::Keys(wanted))?;
-        Ok(then)
+        backup.dependencies = read_objects(context, source, &everything, &KeyFilter::Keys(wanted))?;
+        Ok(backup)
     }
 
     /// Warns if a namespace was already terminating at the restore point, because some of its
     /// objects may be missing.
-    fn warn_if_terminating(&self) {
+    fn warn_if_terminating(&self, context: &Context) {
         for (key, object) in self.objects.iter().chain(&self.dependencies) {
             let began = object.value.pointer("/metadata/deletionTimestamp").and_then(Value::as_str);
             if let Some(began) = began.filter(|_| object.kind == "Namespace") {
-                eprintln!(
-                    "warning: at this restore point, {} was already being deleted (since {}), so \
+                context.warn(format!(
+                    "at this restore point, {} was already being deleted (since {}), so \
                      some of its objects may be missing; use an earlier restore point to restore \
                      them",
                     format_object_key(key),
                     printable(began.as_bytes())
-                );
+                ));
             }
         }
     }
@@ -207,39 +195,46 @@ impl BackupObjects {
         ObjectRestore {
             resources: &self.resources,
             backed_up: self.objects.clone(),
-            scope: self.extent,
+            scope: self.scope,
         }
     }
 
     /// Prints the objects as portable manifests, without cluster-specific fields.
-    fn print_manifests(&self, show_secrets: bool) -> Result<(), Failure> {
-        let mut lines = LineWriter::new();
-        let mut print = |step: ObjectStep| {
+    fn print_manifests(&self, context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
+        let print = |step: ObjectStep| {
             if let ObjectAction::Skip(_) = step.action {
                 return Ok(());
             }
-            if step.object.kind == "Secret" && !show_secrets {
-                eprintln!(
-                    "warning: skipped {}; add --show-secrets to print Secrets",
+            if step.object.kind == "Secret" && !options.kubernetes.show_secrets {
+                context.warn(format!(
+                    "skipped {}; add --show-secrets to print Secrets",
                     format_object_key(&step.key)
-                );
+                ));
                 return Ok(());
             }
             let mut value = step.object.value;
             value.as_object_mut().map(|fields| fields.remove("status"));
             let metadata = value.get_mut("metadata").and_then(Value::as_object_mut);
             metadata.map(|fields| fields.remove("ownerReferences"));
-            lines.write(escape_for_terminal(format!("---\n{}", to_yaml(&value))).as_bytes())
+            let text = format!("---\n{}", to_yaml(&value));
+            context.print(&if options.escape_manifests {
+                printable_text(text.as_bytes())
+            } else {
+                text
+            })
         };
         let steps = self.request().plan(&BTreeMap::new());
         let checked = ensure_none_skipped(&steps);
-        let printed = steps.into_iter().try_for_each(&mut print);
-        ignore_early_stop(printed.and_then(|()| lines.flush()))?;
+        steps.into_iter().try_for_each(print)?;
         checked
     }
 
-    fn put_back(mut self, args: &PutBackArgs) -> Result<(), Failure> {
-        let api = KubeClient::connect(args.kubeconfig.as_deref(), args.context.as_deref())?;
+    fn put_back(mut self, context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
+        let api = KubeClient::connect(
+            context,
+            options.kubeconfig.as_deref(),
+            options.context.as_deref(),
+        )?;
         let mut current = BTreeMap::new();
         for (key, object) in std::mem::take(&mut self.dependencies) {
             match api.get(&key, &object.api_version)? {
@@ -265,16 +260,16 @@ impl BackupObjects {
         let steps = request.plan(&current);
         let (todo, plan) = plan_text(&steps, &current);
         let plan = format!("Plan for {}:\n{plan}", api.server);
-        if args.dry_run {
-            return output::print(&plan);
+        if options.dry_run {
+            return context.print(&plan);
         }
-        eprint!("{plan}");
+        context.show(&plan);
         if todo > 0 {
-            if !args.yes {
-                confirm(&format!("Objects that will be written: {todo}."))?;
+            if !options.yes {
+                context.confirm(&format!("Objects that will be written: {todo}."))?;
             }
             PlanExecutor { api, request, current, written: 0, skipped: Vec::new() }
-                .execute(&steps, todo)?;
+                .execute(context, &steps, todo)?;
         }
         ensure_none_skipped(&steps)
     }
@@ -283,6 +278,7 @@ impl BackupObjects {
 /// Reads the selected objects from `source`. An undecodable object is included as an incomplete
 /// placeholder.
 fn read_objects(
+    context: &Context,
     source: &BrowseSource,
     selection: &Selection,
     wanted: &KeyFilter,
@@ -301,7 +297,7 @@ fn read_objects(
         let value = entry.value.as_deref().unwrap_or_default();
         let object =
             selection.decoder.decode(&key, value, entry.mod_revision).unwrap_or_else(|fault| {
-                eprintln!("warning: {}: {fault}", printable(&key));
+                context.warn(format!("{}: {fault}", printable(&key)));
                 let (api_version, kind) = ("v1".to_owned(), named.resource.clone());
                 Object {
                     api_version,
@@ -316,8 +312,8 @@ fn read_objects(
 }
 
 /// Prints the name of a restored object. A closed standard output does not stop the restore.
-fn print_restored_name(name: &str) {
-    let _ = writeln!(std::io::stdout(), "{name}");
+fn print_restored_name(context: &Context, name: &str) {
+    let _ = context.print(&format!("{name}\n"));
 }
 
 /// Formats an object's identity as kubectl arguments.
@@ -457,7 +453,12 @@ struct PlanExecutor<'a> {
 }
 
 impl PlanExecutor<'_> {
-    fn execute(mut self, steps: &[ObjectStep], todo: usize) -> Result<(), Failure> {
+    fn execute(
+        mut self,
+        context: &Context,
+        steps: &[ObjectStep],
+        todo: usize,
+    ) -> Result<(), Failure> {
         for step in steps {
             let written = self.write(step).map_err(|failure| {
                 let progress_note = format!(
@@ -475,7 +476,7 @@ impl PlanExecutor<'_> {
             match written {
                 None => {}
                 Some(WriteOutcome::Done(object)) => {
-                    print_restored_name(&name);
+                    print_restored_name(context, &name);
                     self.written += 1;
                     self.current.insert(step.key.clone(), object);
                 }
@@ -489,7 +490,7 @@ impl PlanExecutor<'_> {
                 }
             }
         }
-        eprintln!("restored {} of {todo} objects", self.written);
+        context.info(format!("restored {} of {todo} objects", self.written));
         if self.skipped.is_empty() {
             return Ok(());
         }

@@ -2,17 +2,16 @@
 //! key is unchanged since planning.
 
 use super::{
-    PutBackArgs, build_selection, ensure_all_in_backup, ensure_none_missing, format_object_key,
+    PutBackOptions, build_selection, ensure_all_in_backup, ensure_none_missing, format_object_key,
     print_restored_name, skipped_text,
 };
 use crate::ops::access::cluster::{connect, explain};
+use crate::ops::browse::halt::{Halt, ignore_early_stop};
 use crate::ops::browse::live::LiveCluster;
 use crate::ops::browse::open::{BrowseSource, RecordVisitor};
 use crate::ops::browse::render::key_bytes;
-use crate::ops::calls::CallRunner;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::output::{self, Halt, ignore_early_stop};
-use crate::terminal::{confirm, stop_flag};
 use rekindle_browse::{
     Entry, KeyFilter, Keyspace, Namespaces, RestoreScope, Selection, SkipReason, printable,
     skip_reason,
@@ -31,17 +30,23 @@ struct KeyWrite {
     mod_revision: i64,
 }
 
-pub(super) fn run(args: &PutBackArgs, source: &BrowseSource) -> Result<(), Failure> {
-    let (backup, current) = read_selected(args, source)?;
+pub(super) fn run(
+    context: &Context,
+    options: &PutBackOptions,
+    source: &BrowseSource,
+) -> Result<(), Failure> {
+    let (backup, current) = read_selected(context, options, source)?;
     if backup.is_empty() {
         return Err(Failure::new(Code::NotFound, "no matching keys found in the backup").remedy(
             "list the keys with `rekindle keys`, or add --prefix to match keys by prefix",
         ));
     }
     let steps = plan_writes(backup, &current);
-    let client =
-        crate::ops::access::discovery::single_cluster_client(connect(&args.reach.connect)?.client);
-    let client = CallRunner::new(stop_flag()?)?.wait(client)?.disconnected();
+    let client = crate::ops::access::discovery::single_cluster_client(
+        context,
+        connect(context, &options.access.connect)?.client,
+    );
+    let client = context.calls()?.wait(client)?.disconnected();
     let mut plan = match client.members().first() {
         Some(member) => format!("Plan for {}:\n", member.endpoint()),
         None => String::new(),
@@ -59,57 +64,61 @@ pub(super) fn run(args: &PutBackArgs, source: &BrowseSource) -> Result<(), Failu
     if steps.is_empty() {
         plan += "nothing to restore\n";
     }
-    if args.dry_run {
-        output::print(&plan)?;
+    if options.dry_run {
+        context.print(&plan)?;
     } else {
-        eprint!("{plan}");
+        context.show(&plan);
     }
     if steps.is_empty() {
         return Ok(());
     }
-    let decoder = args.kubernetes.decoder()?;
+    let decoder = options.kubernetes.decoder()?;
     if steps.iter().any(|step| decoder.key(&step.key).is_some()) {
-        eprintln!(
-            "warning: --as raw bypasses the Kubernetes API: the objects are not validated, \
-                   and their owner references keep the old UIDs"
+        context.warn(
+            "--as raw bypasses the Kubernetes API: the objects are not validated, \
+                   and their owner references keep the old UIDs",
         );
     }
-    if args.dry_run {
+    if options.dry_run {
         return Ok(());
     }
-    if !args.yes {
-        confirm(&format!("Keys that will be written: {}.", steps.len()))?;
+    if !options.yes {
+        context.confirm(&format!("Keys that will be written: {}.", steps.len()))?;
     }
-    apply_writes(&client, &steps)
+    apply_writes(context, &client, &steps)
 }
 
 /// Returns the selected keys from the backup and from the running cluster.
-fn read_selected(args: &PutBackArgs, source: &BrowseSource) -> Result<(Entries, Entries), Failure> {
-    let typed: BTreeSet<Vec<u8>> = args.what.iter().map(|key| key_bytes(key).to_vec()).collect();
-    let are_keys = args.prefix || typed.iter().any(|key| key.starts_with(b"/"));
-    if are_keys && args.choice.is_set() {
+fn read_selected(
+    context: &Context,
+    options: &PutBackOptions,
+    source: &BrowseSource,
+) -> Result<(Entries, Entries), Failure> {
+    let typed: BTreeSet<Vec<u8>> = options.what.iter().map(|key| key_bytes(key).to_vec()).collect();
+    let are_keys = options.prefix || typed.iter().any(|key| key.starts_with(b"/"));
+    if are_keys && options.filter.is_set() {
         return Err(Failure::usage(
             "etcd keys cannot be combined with flags that select Kubernetes objects",
         )
         .remedy("remove -n, -A, -l and --kind, or select objects such as `deploy/web -n shop`"));
     }
-    if args.prefix && typed.contains(&Vec::new()) {
+    if options.prefix && typed.contains(&Vec::new()) {
         return Err(Failure::usage("an empty prefix is not allowed, because it matches every key")
             .remedy("use `rekindle recover` or `rekindle restore` to restore a whole cluster"));
     }
-    if !are_keys && let Some(selection) = build_selection(args, source)? {
-        let objects = read_object_keys(args, source, &selection)?;
+    if !are_keys && let Some(selection) = build_selection(options, source)? {
+        let objects = read_object_keys(context, options, source, &selection)?;
         // An argument that matches no object may be a key that looks like one, such as job/42.
-        if !objects.0.is_empty() || args.choice.is_set() {
+        if !objects.0.is_empty() || options.filter.is_set() {
             return Ok(objects);
         }
     }
-    let key_filter = match args.prefix {
+    let key_filter = match options.prefix {
         true => KeyFilter::Prefixes(typed.iter().cloned().collect()),
         false => KeyFilter::Keys(typed.clone()),
     };
     let backup = collect_entries(&key_filter, |_| true, |each| source.for_each(&key_filter, each))?;
-    let exists = |typed: &Vec<u8>| match args.prefix {
+    let exists = |typed: &Vec<u8>| match options.prefix {
         true => backup.keys().any(|key| key.starts_with(typed)),
         false => backup.contains_key(typed.as_slice()),
     };
@@ -117,14 +126,18 @@ fn read_selected(args: &PutBackArgs, source: &BrowseSource) -> Result<(Entries, 
         let missing = typed.iter().filter(|typed| !exists(typed));
         ensure_none_missing(missing.map(|typed| printable(typed)).collect())?;
     }
-    let current = read_current(args, &backup)?;
+    let current = read_current(context, options, &backup)?;
     Ok((backup, current))
 }
 
-/// Reads the current state of the keys in `then` from the cluster.
-fn read_current(args: &PutBackArgs, backup: &Entries) -> Result<Entries, Failure> {
+/// Reads the current state of the keys in `backup` from the cluster.
+fn read_current(
+    context: &Context,
+    options: &PutBackOptions,
+    backup: &Entries,
+) -> Result<Entries, Failure> {
     let key_filter = KeyFilter::Keys(backup.keys().map(|key| key.to_vec()).collect());
-    let live = LiveCluster::connect(&args.reach.connect)?;
+    let live = LiveCluster::connect(context, &options.access.connect)?;
     collect_entries(&key_filter, |_| true, |each| live.for_each(&key_filter, each))
 }
 
@@ -132,7 +145,8 @@ fn read_current(args: &PutBackArgs, backup: &Entries) -> Result<Entries, Failure
 /// namespace includes the Namespace itself, and skips the same transient objects as the API method.
 /// Undecodable objects are still written, byte for byte.
 fn read_object_keys(
-    args: &PutBackArgs,
+    context: &Context,
+    options: &PutBackOptions,
     source: &BrowseSource,
     selection: &Selection,
 ) -> Result<(Entries, Entries), Failure> {
@@ -161,14 +175,14 @@ fn read_object_keys(
         }
         is_selected && why.is_none()
     });
-    eprint!("{}", skipped_text(&left));
+    context.show(&skipped_text(&left));
     let named: Vec<_> = backup.keys().filter_map(|key| selection.match_key(key)).collect();
     ensure_all_in_backup(selection, named.iter())?;
-    let current = read_current(args, &backup)?;
+    let current = read_current(context, options, &backup)?;
     Ok((backup, current))
 }
 
-/// Collects the keys and values that `read` yields and `is_meant` accepts.
+/// Collects the keys and values that `read` yields and `is_selected` accepts.
 fn collect_entries(
     key_filter: &KeyFilter,
     is_selected: impl Fn(&[u8]) -> bool,
@@ -194,8 +208,8 @@ fn plan_writes(backup: Entries, current: &Entries) -> Vec<KeyWrite> {
     backup.into_iter().filter_map(differs).collect()
 }
 
-fn apply_writes(client: &Client, steps: &[KeyWrite]) -> Result<(), Failure> {
-    let calls = CallRunner::new(stop_flag()?)?;
+fn apply_writes(context: &Context, client: &Client, steps: &[KeyWrite]) -> Result<(), Failure> {
+    let calls = context.calls()?;
     let (mut done, mut changed) = (0, Vec::new());
     for KeyWrite { key, backup_entry: backup, mod_revision: seen } in steps {
         let value = backup.value.as_deref().unwrap_or_default().to_vec();
@@ -213,13 +227,13 @@ fn apply_writes(client: &Client, steps: &[KeyWrite]) -> Result<(), Failure> {
             _ => failure.append(&progress_note),
         })?;
         if written.succeeded {
-            print_restored_name(&printable(key));
+            print_restored_name(context, &printable(key));
             done += 1;
         } else {
             changed.push(printable(key));
         }
     }
-    eprintln!("restored {done} of {} keys", steps.len());
+    context.info(format!("restored {done} of {} keys", steps.len()));
     if changed.is_empty() {
         return Ok(());
     }

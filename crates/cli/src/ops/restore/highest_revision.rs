@@ -1,7 +1,7 @@
 //! Finds the highest revision that the cluster is known to have reached. A revision bump must
 //! exceed it.
 
-use super::target::{RestoreOptions, TargetDirectories};
+use super::target::{RestoreSettings, TargetDirectories};
 use crate::ops::error::Failure;
 use crate::ops::source::{Source, SourceKind, find_database};
 use crate::ops::text::group_digits;
@@ -16,10 +16,10 @@ use std::path::Path;
 pub(super) fn known_revision(
     source: &Source,
     facts: &Facts,
-    options: &RestoreOptions,
+    settings: &RestoreSettings,
 ) -> Result<Revision, Failure> {
-    if let Some(told) = options.highest_revision {
-        return Ok(told);
+    if let Some(given) = settings.highest_revision {
+        return Ok(given);
     }
     let archived = match &source.kind {
         SourceKind::Base(base) => base.archive.highest_revision()?,
@@ -27,10 +27,10 @@ pub(super) fn known_revision(
             Revision::default()
         }
     };
-    let replaced = match &options.directories {
+    let replaced = match &settings.directories {
         TargetDirectories::One { data_dir, .. } => highest_served_revision(data_dir),
         TargetDirectories::All(directory) => {
-            let names = options.initial_cluster.iter().map(|(name, _)| name);
+            let names = settings.initial_cluster.iter().map(|(name, _)| name);
             names.filter_map(|name| highest_served_revision(&directory.join(name))).max()
         }
     };
@@ -41,20 +41,20 @@ pub(super) fn known_revision(
 /// earlier restores and rollbacks moved aside.
 fn highest_served_revision(data_dir: &Path) -> Option<Revision> {
     // If the data directory is a mount point, a restore swaps its `member` subdirectory instead.
-    let exchanged = [data_dir.to_owned(), data_dir.join("member")];
-    let aside = exchanged.iter().flat_map(|exchanged| {
-        let parent = exchanged.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let swapped = [data_dir.to_owned(), data_dir.join("member")];
+    let aside = swapped.iter().flat_map(|swapped| {
+        let parent = swapped.parent().filter(|parent| !parent.as_os_str().is_empty());
         let entries = std::fs::read_dir(parent.unwrap_or(Path::new("."))).ok();
-        let name = exchanged.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let name = swapped.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let prefixes = [".undone-", ".before-"].map(|kind| name.clone() + kind);
         let entries = entries.into_iter().flatten().flatten();
-        let is_it = move |entry: &DirEntry| {
+        let is_moved_aside = move |entry: &DirEntry| {
             let name = entry.file_name().to_string_lossy().into_owned();
             prefixes.iter().any(|prefix| name.starts_with(prefix))
         };
-        entries.filter(is_it).map(|entry| entry.path())
+        entries.filter(is_moved_aside).map(|entry| entry.path())
     });
-    aside.chain([data_dir.to_owned()]).filter_map(|it| served_revision(&it)).max()
+    aside.chain([data_dir.to_owned()]).filter_map(|directory| served_revision(&directory)).max()
 }
 
 /// The revision of a data directory; `None` if it is missing or corrupt. Also `None` if it was
@@ -64,8 +64,8 @@ pub(super) fn served_revision(data_dir: &Path) -> Option<Revision> {
     let file = FileSource::open(&find_database(data_dir).ok()?).ok()?;
     let facts = Backend::open(file).ok()?.facts().ok()?;
     // A restored WAL starts with one entry for each member.
-    let begins_with = facts.members.len() as u64;
-    let was_started = facts.consistent_index.is_none_or(|index| index.0 > begins_with);
+    let initial_entries = facts.members.len() as u64;
+    let was_started = facts.consistent_index.is_none_or(|index| index.0 > initial_entries);
     was_started.then(|| facts.revision())
 }
 
@@ -75,16 +75,16 @@ pub(super) fn served_revision(data_dir: &Path) -> Option<Revision> {
 pub(super) fn ensure_consistent_bump(
     plan: &Plan,
     highest: Revision,
-    options: &RestoreOptions,
+    settings: &RestoreSettings,
 ) -> Result<(), Failure> {
-    let is_alone = match options.directories {
+    let is_alone = match settings.directories {
         TargetDirectories::One { .. } => plan.cluster.members.len() == 1,
         TargetDirectories::All(_) => true,
     };
-    let is_told =
-        options.parse_bump != BumpRequest::IfKubernetes || options.highest_revision.is_some();
+    let is_explicit =
+        settings.bump != BumpRequest::IfKubernetes || settings.highest_revision.is_some();
     match plan.bump {
-        Some(bump) if bump.amount > DEFAULT_BUMP && !is_alone && !is_told => {
+        Some(bump) if bump.amount > DEFAULT_BUMP && !is_alone && !is_explicit => {
             let message = format!(
                 "the default revision bump is too small: the archive or a data directory on this \
                  host already reached revision {highest}. Adding {} to revision {} does not give \

@@ -1,5 +1,6 @@
 //! How much history a restored database or an exported snapshot keeps.
 
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::ops::source::{Source, SourceKind};
 use rekindle_archive::BaseRecords;
@@ -28,7 +29,7 @@ pub(crate) enum KeepHistory {
 }
 
 impl KeepHistory {
-    /// The meaning of `--compact` and `--compact-revision`.
+    /// The history that `--compact` and `--compact-revision` select.
     pub(crate) fn from_flags(compact: bool, compact_revision: Option<i64>) -> Self {
         match (compact, compact_revision.and_then(Revision::new)) {
             (true, _) => Self::LiveOnly,
@@ -60,6 +61,8 @@ impl KeepHistory {
 
 /// A source together with the compaction that selects which of its records are written.
 pub(crate) struct CompactedSource<'a> {
+    context: Context,
+    /// The source of the records.
     pub source: &'a Source,
     /// The revision at which records are compacted while they are copied; `None` keeps all records.
     pub compact_revision: Option<Revision>,
@@ -68,8 +71,13 @@ pub(crate) struct CompactedSource<'a> {
 }
 
 impl<'a> CompactedSource<'a> {
-    pub(crate) fn new(source: &'a Source, compact_revision: Option<Revision>) -> Self {
-        Self { source, compact_revision, survivors: OnceLock::new() }
+    /// Selects the records of `source` that survive a compaction at `compact_revision`.
+    pub(crate) fn new(
+        context: &Context,
+        source: &'a Source,
+        compact_revision: Option<Revision>,
+    ) -> Self {
+        Self { context: context.clone(), source, compact_revision, survivors: OnceLock::new() }
     }
 
     /// Whether only the current version of each key is written.
@@ -84,7 +92,7 @@ impl<'a> CompactedSource<'a> {
     pub(crate) fn leaf_bytes(&self) -> Result<u64, Failure> {
         let read = || self.survivors(&AtomicBool::new(false));
         let survivors = match self.source.path.to_string_lossy().contains("://") {
-            true => crate::terminal::transferring("measuring the database", read),
+            true => self.context.with_traffic("measuring the database", read),
             false => read(),
         };
         survivors.map(Survivors::leaf_bytes).map_err(|failure| match self.source.kind {

@@ -2,7 +2,7 @@
 //! unused. The other URLs may be used only by members of the same new cluster, restored on their
 //! own hosts.
 
-use super::target::RestoreOptions;
+use super::target::RestoreSettings;
 use crate::ops::calls::CallRunner;
 use crate::ops::error::Failure;
 use crate::ops::source::{Source, SourceKind};
@@ -21,7 +21,7 @@ pub(super) fn check(
     cluster: &Cluster,
     reuses_ids: bool,
     targets: &[Target],
-    options: &RestoreOptions,
+    settings: &RestoreSettings,
     source: &Source,
 ) -> Result<(), Failure> {
     // Nothing has been changed yet, so Ctrl-C can simply end the process.
@@ -31,7 +31,7 @@ pub(super) fn check(
         .iter()
         .flat_map(|member| member.peer_urls.iter().map(move |url| (member, url.as_str())));
     let found =
-        calls.wait(probe_peer_urls(urls.clone().map(|(_, url)| url.to_owned()), options))?;
+        calls.wait(probe_peer_urls(urls.clone().map(|(_, url)| url.to_owned()), settings))?;
     let has_started = |member: &Member| {
         let own = found.iter().filter_map(|found| match found {
             AtPeerUrl::Cluster { id, started } if *id == cluster.id.0 => Some(started),
@@ -63,10 +63,10 @@ pub(super) fn check(
 /// Probes all URLs concurrently, because each host that is down takes the full dial timeout.
 async fn probe_peer_urls(
     urls: impl Iterator<Item = String>,
-    options: &RestoreOptions,
+    settings: &RestoreSettings,
 ) -> Result<Vec<AtPeerUrl>, Failure> {
     let probes = urls.map(|url| {
-        let identity = options.peer_identity.clone();
+        let identity = settings.peer_identity.clone();
         tokio::spawn(async move { at_peer_url(&url, identity, &Timeouts::default()).await })
     });
     let mut found = Vec::new();
@@ -78,7 +78,7 @@ async fn probe_peer_urls(
     Ok(found)
 }
 
-/// Describes the server that blocks a peer URL, if any. With `is_anyone`, every server blocks it;
+/// Describes the server that blocks a peer URL, if any. With `any_server_blocks`, every server blocks it;
 /// otherwise, members of `cluster_id` do not.
 fn describe_conflict(
     found: &AtPeerUrl,

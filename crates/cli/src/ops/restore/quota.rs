@@ -2,6 +2,7 @@
 
 use super::history::CompactedSource;
 use crate::ops::access::manifest::Manifest;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::ops::source::{Source, SourceKind};
 use crate::ops::text;
@@ -123,8 +124,8 @@ impl Quota {
 }
 
 /// The quota in the manifest that `--config` names, if it sets one.
-pub(crate) fn configured_bytes() -> Option<u64> {
-    let manifest = Manifest::read(crate::ops::configured::cluster()?.manifest.as_ref()?).ok()?;
+pub(crate) fn configured_bytes(context: &Context) -> Option<u64> {
+    let manifest = Manifest::read(context.cluster()?.manifest.as_ref()?).ok()?;
     parse_setting(manifest.flag("quota-backend-bytes")?)
 }
 

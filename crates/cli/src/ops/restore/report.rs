@@ -4,9 +4,9 @@ use super::highest_revision::served_revision;
 use super::history::CompactedSource;
 use super::quota::Quota;
 use super::separate_hosts::is_placeholder;
-use super::target::RestoreOptions;
-use crate::commands::status::{alarm_name, compatibility_line};
+use super::target::RestoreSettings;
 use crate::ops::source::{MAX_CHANGE_SCAN_BYTES, Source, SourceKind};
+use crate::ops::status::{alarm_name, compatibility_line};
 use crate::ops::text;
 use crate::ops::text::group_digits;
 use crate::ops::time::format_time;
@@ -22,7 +22,7 @@ const MAX_KEYS_SHOWN: usize = 10;
 pub(crate) struct PlanFormatter<'a> {
     pub source: &'a Source,
     pub facts: &'a Facts,
-    pub options: &'a RestoreOptions,
+    pub settings: &'a RestoreSettings,
     pub plan: &'a Plan,
     pub targets: &'a [Target],
     /// For each target, whether its data directory has contents that will be moved aside.
@@ -161,7 +161,7 @@ impl PlanFormatter<'_> {
                 plan.revision,
                 group_digits(bump.amount),
                 bump.to,
-                match self.options.parse_bump {
+                match self.settings.bump {
                     BumpRequest::IfKubernetes =>
                         ",\nso that Kubernetes clients reload their caches (disable with \
                          --bump-revision 0)",

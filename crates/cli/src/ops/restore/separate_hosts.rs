@@ -1,14 +1,15 @@
-//! Checks for a cluster that is restored host by host: every host must arrive at the same members and the same restore point.
+//! Checks for a cluster that is restored host by host: every host must arrive at the same
+//! members and the same restore point.
 
-use super::target::{RestoreOptions, TargetDirectories};
-use crate::args::RestoreArgs;
+use super::options::RestoreOptions;
+use super::rosters::{distinct_voters, rosters};
+use super::target::{RestoreSettings, TargetDirectories};
 use crate::ops::error::Failure;
 use crate::ops::source::point::PointSpec;
 use crate::ops::source::{Source, SourceKind};
-use crate::recovery::member::VotersAt;
-use crate::recovery::recover::shell_quote;
 use rekindle_archive::format::header::Moment;
 use rekindle_etcd::{InitialCluster, Member, Url};
+use rekindle_os::exec::shell_quote;
 
 /// Prefix of the placeholder name for a member whose name is missing from a backup (etcd 3.5.1 to
 /// 3.5.19). etcd replaces the placeholder with its own `--name` at its first start.
@@ -24,16 +25,16 @@ fn name_or_placeholder(id: u64, name: &str) -> String {
 
 /// Refuses a restore that the other hosts would not repeat identically.
 pub(super) fn check(
-    args: &RestoreArgs,
-    source: &Source,
     options: &RestoreOptions,
+    source: &Source,
+    settings: &RestoreSettings,
 ) -> Result<(), Failure> {
-    if args.from_manifest.is_some() && args.initial_cluster.is_none() {
-        ensure_lists_all_members(source, &options.initial_cluster)?;
+    if options.from_manifest.is_some() && options.initial_cluster.is_none() {
+        ensure_lists_all_members(source, &settings.initial_cluster)?;
     }
-    let is_one_of_several = matches!(options.directories, TargetDirectories::One { .. })
-        && options.initial_cluster.iter().count() > 1;
-    match (&source.kind, relative_time(args)) {
+    let is_one_of_several = matches!(settings.directories, TargetDirectories::One { .. })
+        && settings.initial_cluster.iter().count() > 1;
+    match (&source.kind, relative_time(options)) {
         (SourceKind::Base(base), Some(age)) if is_one_of_several => {
             let revision = base.revision();
             let message = format!(
@@ -56,8 +57,11 @@ pub(super) fn check(
 /// that existed when the node joined, and only the node itself after an upgrade. A manifest that
 /// shares no peer URL with the backup describes a new cluster, so only its size is compared.
 fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<(), Failure> {
-    let evidence = VotersAt::from_source(source)?;
-    let voters = evidence.iter().flat_map(|at| at.voters.sets()).max_by_key(|set| set.len());
+    let rosters = rosters(source)?;
+    let candidates = rosters
+        .iter()
+        .flat_map(|(_, roster)| std::iter::once(&roster.members).chain(&roster.alternatives));
+    let voters = candidates.map(|members| distinct_voters(members)).max_by_key(Vec::len);
     let count = listed.iter().count();
     let Some(voters) = voters else { return Ok(()) };
     let urls: Vec<_> = listed.iter().flat_map(|(_, urls)| urls).map(Url::as_str).collect();
@@ -67,8 +71,8 @@ fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<
         return Ok(());
     }
     let mut members = Vec::new();
-    for voter in voters {
-        let name = name_or_placeholder(voter.id, &voter.name);
+    for voter in &voters {
+        let name = name_or_placeholder(voter.id.0, &voter.name);
         members.extend(voter.peer_urls.iter().map(|url| format!("{name}={url}")));
     }
     members.sort();
@@ -96,27 +100,28 @@ fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<
 }
 
 /// The text of the restore point, if its meaning depends on when the command runs.
-fn relative_time(args: &RestoreArgs) -> Option<&str> {
-    let source = args.source.as_deref().filter(|path| !path.exists());
+fn relative_time(options: &RestoreOptions) -> Option<&str> {
+    let source = options.source.as_deref().filter(|path| !path.exists());
     let suffix = source.and_then(|path| path.to_str()?.rsplit_once('@')).map(|(_, point)| point);
     let on_day = |text: &str, day: i64| PointSpec::parse(text, Moment(day * 86_400_000)).ok();
     let is_relative = |text: &&str| on_day(text, 0) != on_day(text, 2);
-    args.point.moment.to_time.as_deref().into_iter().chain(suffix).find(is_relative)
+    options.point.moment.to_time.as_deref().into_iter().chain(suffix).find(is_relative)
 }
 
-/// The members as they go into the default token. A member whose name the backup lacks gets its placeholder, so that hosts agree on
-/// the cluster ID whether they were given the placeholder or the real name.
+/// The members as they go into the default token. A member whose name the backup lacks gets its
+/// placeholder, so that hosts agree on the cluster ID whether they were given the placeholder or
+/// the real name.
 pub(super) fn members_for_token(
     cluster: &InitialCluster,
     backup_members: &[Member],
 ) -> InitialCluster {
     let mut parts = Vec::new();
     for (name, urls) in cluster.iter() {
-        let is_it = |old: &&Member| {
+        let is_unnamed_match = |old: &&Member| {
             (old.name.is_empty() || is_placeholder(&old.name))
                 && urls.iter().any(|url| old.peer_urls.iter().any(|old| old == url.as_str()))
         };
-        let old = backup_members.iter().find(is_it);
+        let old = backup_members.iter().find(is_unnamed_match);
         let name = old.map_or(name.to_owned(), |old| name_or_placeholder(old.id.0, &old.name));
         parts.extend(urls.iter().map(|url| format!("{name}={url}")));
     }

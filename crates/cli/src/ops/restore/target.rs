@@ -1,15 +1,17 @@
-//! The flags of `rekindle restore`, checked against each other and against a manifest.
+//! The options of a restore, checked against each other and against a manifest.
 
 use super::history::KeepHistory;
+use super::options::RestoreOptions;
 use super::separate_hosts::is_placeholder;
-use crate::args::{LeasesArg, RestoreArgs};
 use crate::ops::access::manifest::Manifest;
+use crate::ops::access::mounts::mount_points;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use rekindle_client::TlsFiles;
+use rekindle_config::etcd_flags::forces_new_cluster;
 use rekindle_datadir::Place;
 use rekindle_etcd::restore::{BumpRequest, LeaseFate};
 use rekindle_etcd::{InitialCluster, Revision, Url};
-use rekindle_recovery::host::forces_new_cluster;
 use std::path::{Path, PathBuf};
 
 /// etcdutl's default member name, followed by its default peer URL.
@@ -18,13 +20,13 @@ const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
 /// The validated options of a restore.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct RestoreOptions {
+pub(crate) struct RestoreSettings {
     pub initial_cluster: InitialCluster,
     /// The `--initial-cluster-token` value. The manifest's token is never used: it belongs to the
     /// old cluster, and etcd ignores it after the first start.
     pub token: Option<String>,
     pub directories: TargetDirectories,
-    pub parse_bump: BumpRequest,
+    pub bump: BumpRequest,
     /// The highest known revision, if the coordinator of a multi-host restore supplied it.
     pub highest_revision: Option<Revision>,
     pub leases: LeaseFate,
@@ -141,8 +143,12 @@ impl<'a> FlagMerger<'a> {
     }
 }
 
-impl RestoreOptions {
-    pub(crate) fn new(args: &RestoreArgs, manifest: Option<&Manifest>) -> Result<Self, Failure> {
+impl RestoreSettings {
+    pub(crate) fn new(
+        context: &Context,
+        options: &RestoreOptions,
+        manifest: Option<&Manifest>,
+    ) -> Result<Self, Failure> {
         let merger = FlagMerger { manifest };
         let peer_file = |flag| manifest.and_then(|manifest| manifest.path_flag(flag));
         let peer_identity = TlsFiles {
@@ -150,35 +156,31 @@ impl RestoreOptions {
             key: peer_file("peer-key-file"),
             ..TlsFiles::default()
         };
-        let (initial_cluster, directories) = match &args.members {
+        let (initial_cluster, directories) = match &options.members {
             Some(directory) => {
                 let cluster =
-                    merger.merge_cluster(args.initial_cluster.as_ref())?.ok_or_else(|| {
+                    merger.merge_cluster(options.initial_cluster.as_ref())?.ok_or_else(|| {
                         Failure::usage("--members requires --initial-cluster with all members")
                     })?;
                 (cluster, TargetDirectories::All(directory.clone()))
             }
-            None => resolve_single_member(args, &merger)?,
+            None => resolve_single_member(options, &merger)?,
         };
         if let Some(manifest) = manifest.filter(|_| initial_cluster.iter().count() > 1) {
             ensure_keeps_members(manifest)?;
         }
-        let quota = match args.quota_backend_bytes {
+        let quota = match options.quota_backend_bytes {
             Some(quota) => Some(quota),
-            None => manifest_quota(manifest)?,
+            None => manifest_quota(context, manifest)?,
         };
         Ok(Self {
             initial_cluster,
-            token: args.initial_cluster_token.clone(),
+            token: options.initial_cluster_token.clone(),
             directories,
-            parse_bump: parse_bump(args)?,
-            highest_revision: args.highest_revision.and_then(Revision::new),
-            leases: match args.leases {
-                LeasesArg::Restore => LeaseFate::Restore,
-                LeasesArg::Expire => LeaseFate::Expire,
-                LeasesArg::Detach => LeaseFate::Detach,
-            },
-            keep_history: KeepHistory::from_flags(args.compact, args.compact_revision),
+            bump: parse_bump(options)?,
+            highest_revision: options.highest_revision.and_then(Revision::new),
+            leases: options.leases,
+            keep_history: KeepHistory::from_flags(options.compact, options.compact_revision),
             quota,
             peer_identity,
         })
@@ -198,9 +200,9 @@ fn ensure_keeps_members(manifest: &Manifest) -> Result<(), Failure> {
         .remedy("remove --force-new-cluster from the manifest, and run this command again"))
 }
 
-fn manifest_quota(manifest: Option<&Manifest>) -> Result<Option<u64>, Failure> {
+fn manifest_quota(context: &Context, manifest: Option<&Manifest>) -> Result<Option<u64>, Failure> {
     const FLAG: &str = "quota-backend-bytes";
-    let Some(manifest) = manifest else { return Ok(super::quota::configured_bytes()) };
+    let Some(manifest) = manifest else { return Ok(super::quota::configured_bytes(context)) };
     let Some(text) = manifest.flag(FLAG) else {
         return match manifest.mentions_flag(FLAG) {
             true => Err(manifest.unresolved_error(FLAG, "a script in the manifest sets this flag")),
@@ -223,10 +225,10 @@ fn parse_cluster(text: &str) -> Result<InitialCluster, Failure> {
 }
 
 fn resolve_single_member(
-    args: &RestoreArgs,
+    options: &RestoreOptions,
     merger: &FlagMerger<'_>,
 ) -> Result<(InitialCluster, TargetDirectories), Failure> {
-    let (name, advertised, cluster) = member_identity(args, merger)?;
+    let (name, advertised, cluster) = member_identity(options, merger)?;
     let Some(listed) = cluster.peer_urls(&name) else {
         return Err(Failure::refused(format!(
             "--name is \"{name}\", which is not in --initial-cluster \"{cluster}\""
@@ -242,14 +244,14 @@ fn resolve_single_member(
         ))
         .remedy("use the same peer URLs in both flags, because etcd compares them at startup"));
     }
-    let data_dir = merger.merge_path("data-dir", args.data_dir.as_ref())?;
+    let data_dir = merger.merge_path("data-dir", options.data_dir.as_ref())?;
     if data_dir.is_none() {
         merger.ensure_no_manifest("data-dir")?;
     }
     let data_dir = data_dir.unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
     let wal_dir = match merger.manifest_has_flag("wal-dir") {
-        true => merger.merge_path("wal-dir", args.wal_dir.as_ref())?,
-        false => args.wal_dir.clone(),
+        true => merger.merge_path("wal-dir", options.wal_dir.as_ref())?,
+        false => options.wal_dir.clone(),
     };
     if let Some(manifest) = merger.manifest.filter(|it| it.mounts_wal() && wal_dir.is_none()) {
         return Err(
@@ -261,13 +263,13 @@ fn resolve_single_member(
 
 /// The member's name in the cluster, its peer URLs if they are stated, and the cluster.
 fn member_identity(
-    args: &RestoreArgs,
+    options: &RestoreOptions,
     merger: &FlagMerger<'_>,
 ) -> Result<(String, Option<Vec<Url>>, InitialCluster), Failure> {
     const URLS: &str = "initial-advertise-peer-urls";
-    let name = merger.merge_text("name", args.name.as_ref())?;
-    let cluster = merger.merge_cluster(args.initial_cluster.as_ref())?;
-    let given = args.initial_advertise_peer_urls.as_ref();
+    let name = merger.merge_text("name", options.name.as_ref())?;
+    let cluster = merger.merge_cluster(options.initial_cluster.as_ref())?;
+    let given = options.initial_advertise_peer_urls.as_ref();
     // A member list has the URLs too.
     let listed =
         merger.manifest_setting(given.is_some() || cluster.is_some(), |it| it.setting(URLS))?;
@@ -310,8 +312,8 @@ fn parse_urls(text: &str) -> Result<Vec<Url>, Failure> {
 
 /// Validates the bump flags. As in etcdutl, both or neither must be given; `--bump-revision 0`
 /// alone disables the automatic bump for Kubernetes.
-fn parse_bump(args: &RestoreArgs) -> Result<BumpRequest, Failure> {
-    match (args.bump_revision, args.mark_compacted) {
+fn parse_bump(options: &RestoreOptions) -> Result<BumpRequest, Failure> {
+    match (options.bump_revision, options.mark_compacted) {
         (None, false) => Ok(BumpRequest::IfKubernetes),
         (Some(0), false) => Ok(BumpRequest::Never),
         (Some(amount), true) if amount > 0 => Ok(BumpRequest::By(amount)),
@@ -374,84 +376,59 @@ pub(crate) fn real_path(path: &Path) -> Result<PathBuf, Failure> {
     }
 }
 
-/// All mount points, from the fifth field of `/proc/self/mountinfo` (see proc(5)).
-pub(crate) fn mount_points() -> Result<Vec<PathBuf>, Failure> {
-    let path = Path::new("/proc/self/mountinfo");
-    let text =
-        std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))?;
-    Ok(text.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape).collect())
-}
-
-/// Decodes the octal escapes in a field of mountinfo or fstab(5).
-pub(crate) fn unescape(field: &str) -> PathBuf {
-    let mut text = String::new();
-    let mut rest = field;
-    while let Some((before, after)) = rest.split_once('\\') {
-        text += before;
-        let code = after.get(..3).and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        match code {
-            Some(code) => {
-                text.push(char::from(code));
-                rest = &after[3..];
-            }
-            None => {
-                text.push('\\');
-                rest = after;
-            }
-        }
-    }
-    PathBuf::from(text + rest)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::{Args, Command};
-    use clap::Parser;
+    use crate::ops::recording::{Answer, RecordingUi};
     use rekindle_protocol::exit::Code;
 
-    fn parse_options(flags: &str, manifest: Option<&Manifest>) -> Result<RestoreOptions, Failure> {
-        let argv = ["rekindle", "restore", "snap.db"];
-        let argv = argv.into_iter().chain(flags.split_whitespace());
-        match Args::try_parse_from(argv).unwrap().command {
-            Command::Restore(args) => RestoreOptions::new(&args, manifest),
-            _ => unreachable!(),
-        }
+    /// Validates the options that `flags`, a list of names and values, describes.
+    fn validate(flags: &str, manifest: Option<&Manifest>) -> Result<RestoreSettings, Failure> {
+        let words: Vec<_> = flags.split_whitespace().collect();
+        let value = |flag| words.windows(2).find(|pair| pair[0] == flag).map(|pair| pair[1]);
+        let options = RestoreOptions {
+            name: value("--name").map(Into::into),
+            initial_cluster: value("--initial-cluster").map(Into::into),
+            initial_advertise_peer_urls: value("--initial-advertise-peer-urls").map(Into::into),
+            data_dir: value("--data-dir").map(Into::into),
+            members: value("--members").map(Into::into),
+            bump_revision: value("--bump-revision").map(|amount| amount.parse().unwrap()),
+            mark_compacted: words.contains(&"--mark-compacted"),
+            ..RestoreOptions::default()
+        };
+        RestoreSettings::new(&RecordingUi::with_context(Answer::No).1, &options, manifest)
     }
 
     fn check_refused(flags: &str, want: &str) {
-        assert_eq!(parse_options(flags, None).unwrap_err().message, want, "{flags}");
+        assert_eq!(validate(flags, None).unwrap_err().message, want, "{flags}");
     }
 
     #[test]
     fn uses_etcdutl_defaults() {
-        let options = parse_options("", None).unwrap();
+        let options = validate("", None).unwrap();
         assert_eq!(options.initial_cluster.to_string(), "default=http://localhost:2380");
         let name = "default".to_owned();
         let data_dir = PathBuf::from("default.etcd");
         assert_eq!(options.directories, TargetDirectories::One { name, data_dir, wal_dir: None });
-        assert_eq!((options.token, options.parse_bump), (None, BumpRequest::IfKubernetes));
+        assert_eq!((options.token, options.bump), (None, BumpRequest::IfKubernetes));
     }
 
     #[test]
     fn a_name_and_urls_alone_make_a_cluster_of_one() {
         let options =
-            parse_options("--name n1 --initial-advertise-peer-urls http://h:2,http://h:1", None);
+            validate("--name n1 --initial-advertise-peer-urls http://h:2,http://h:1", None);
         assert_eq!(options.unwrap().initial_cluster.to_string(), "n1=http://h:1,n1=http://h:2");
     }
 
     #[test]
     fn without_a_name_the_peer_urls_select_the_member() {
         let flags = "--initial-cluster n1=http://h:1,n2=http://h:2 --data-dir d --initial-advertise-peer-urls";
-        let found = parse_options(&format!("{flags} http://h:2"), None).unwrap().directories;
+        let found = validate(&format!("{flags} http://h:2"), None).unwrap().directories;
         assert_eq!(
             found,
             TargetDirectories::One { name: "n2".into(), data_dir: "d".into(), wal_dir: None }
         );
-        assert_eq!(
-            parse_options(&format!("{flags} http://h:3"), None).unwrap_err().code,
-            Code::Refused
-        );
+        assert_eq!(validate(&format!("{flags} http://h:3"), None).unwrap_err().code, Code::Refused);
     }
 
     #[test]
@@ -474,7 +451,7 @@ mod tests {
 
     #[test]
     fn bump_requires_mark_compacted() {
-        let bump = |flags| parse_options(flags, None).map(|options| options.parse_bump);
+        let bump = |flags| validate(flags, None).map(|options| options.bump);
         assert_eq!(bump("--bump-revision 0"), Ok(BumpRequest::Never));
         assert_eq!(bump("--bump-revision 9 --mark-compacted"), Ok(BumpRequest::By(9)));
         check_refused("--bump-revision 9", "--bump-revision requires --mark-compacted");
@@ -500,23 +477,23 @@ spec:
         std::fs::write(&file, yaml).unwrap();
         let manifest = Manifest::read(&file).unwrap();
         std::fs::remove_file(&file).unwrap();
-        let filled = parse_options("", Some(&manifest)).unwrap();
+        let filled = validate("", Some(&manifest)).unwrap();
         assert_eq!(filled.initial_cluster.to_string(), "cp=https://h:2380");
         assert_eq!(filled.quota, Some(8 << 30));
         let (name, data_dir) = ("cp".to_owned(), PathBuf::from("/var/lib/etcd"));
         assert_eq!(filled.directories, TargetDirectories::One { name, data_dir, wal_dir: None });
-        assert!(parse_options("--name cp", Some(&manifest)).is_ok());
-        let refused = parse_options("--name other", Some(&manifest)).unwrap_err();
+        assert!(validate("--name cp", Some(&manifest)).is_ok());
+        let refused = validate("--name other", Some(&manifest)).unwrap_err();
         let want =
             format!("--name is \"other\", but manifest {} sets it to \"cp\"", file.display());
         assert_eq!(refused.message, want);
 
         let more = "--initial-cluster cp=https://h:2380,cp2=https://i:2380";
-        let cluster = parse_options(more, Some(&manifest)).unwrap().initial_cluster;
+        let cluster = validate(more, Some(&manifest)).unwrap().initial_cluster;
         assert_eq!(cluster.to_string(), "cp=https://h:2380,cp2=https://i:2380");
         for other in ["cp=https://h:1,cp2=https://i:2380", "cp2=https://i:2380"] {
             let refused =
-                parse_options(&format!("--initial-cluster {other}"), Some(&manifest)).unwrap_err();
+                validate(&format!("--initial-cluster {other}"), Some(&manifest)).unwrap_err();
             let want = format!(
                 "--initial-cluster is \"{other}\", but manifest {} sets it to \
                  \"cp=https://h:2380\"",
@@ -524,11 +501,5 @@ spec:
             );
             assert_eq!((refused.code, refused.message), (Code::Refused, want));
         }
-    }
-
-    #[test]
-    fn mount_points_are_unescaped() {
-        assert_eq!(unescape("/mnt/a\\040b\\134c"), Path::new("/mnt/a b\\c"));
-        assert_eq!(unescape("/var/lib/etcd"), Path::new("/var/lib/etcd"));
     }
 }

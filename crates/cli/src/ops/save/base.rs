@@ -1,23 +1,25 @@
 //! Saves a snapshot as a base backup in an archive.
 
+use super::SaveOptions;
 use super::{CheckedSnapshot, SavedSnapshot, member_failure};
-use crate::args::SaveArgs;
-use crate::args::keys::ReadKeyArgs;
 use crate::ops::access::key_files::{unlock, with_signing_key};
 use crate::ops::access::key_pin::KeyPin;
 use crate::ops::access::spool::Spool;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::ReadKeyOptions;
+use crate::ops::report::Output;
 use crate::ops::source::Source;
 use crate::ops::text;
 use crate::ops::text::group_digits;
 use crate::ops::time::{format_time, now};
-use crate::output::Output;
-use crate::terminal;
 use rekindle_archive::{
     Archive, BaseComparison, BaseRequest, ContinuityNotice, ContinuityOptions, Error, LogRange,
     PublishedBase, RecordCounts, SnapshotOrigin, WriteProgress, prepare_base,
 };
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::jobs::BaseOutput;
+use serde_json::Value;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -40,25 +42,30 @@ pub(super) struct ArchiveTarget {
 }
 
 impl ArchiveTarget {
-    pub(super) fn new(archive: Archive, args: &SaveArgs) -> Result<Self, Failure> {
+    pub(super) fn new(
+        context: &Context,
+        archive: Archive,
+        options: &SaveOptions,
+    ) -> Result<Self, Failure> {
         // The file name is per archive, so a second concurrent save on this host is refused.
-        let spool = Spool::new(args.spool.directory(), &format!("{}.db", archive.id()))?;
+        let spool = Spool::new(context, options.spool.as_deref(), &format!("{}.db", archive.id()))?;
         // The keys are checked before the first request to the cluster.
-        let said = crate::ops::configured::fingerprint(args.keys.fingerprint, archive.store());
-        let pin = KeyPin::check(spool.directory(), &archive, said)?;
-        let archive = with_signing_key(archive, &args.keys)?;
-        let logged = archive.log_ranges()?;
+        let expected = context.fingerprint(options.keys.fingerprint, archive.store());
+        let pin = KeyPin::check(spool.directory(), &archive, expected)?;
+        let archive = with_signing_key(context, archive, &options.keys)?;
+        let initial_log_ranges = archive.log_ranges()?;
         // Saving must work without a private key, and with one that no longer fits.
-        let reader =
-            unlock(archive.clone(), &ReadKeyArgs::default()).unwrap_or_else(|_| archive.clone());
-        Ok(Self { archive, reader, pin, is_full: args.full, initial_log_ranges: logged, spool })
+        let reader = unlock(context, archive.clone(), &ReadKeyOptions::default())
+            .unwrap_or_else(|_| archive.clone());
+        Ok(Self { archive, reader, pin, is_full: options.full, initial_log_ranges, spool })
     }
 
-    /// Stores the snapshot at `part` as a base backup if `judge` accepts it. The outer error is a
+    /// Stores the snapshot at `part` as a base backup if `validate` accepts it. The outer error is a
     /// problem with the snapshot, so another member may succeed. The inner error is any other
     /// problem.
     pub(super) fn add_base(
         &self,
+        context: &Context,
         part: &Path,
         origin: &SnapshotOrigin,
         crc: u32,
@@ -68,22 +75,22 @@ impl ArchiveTarget {
         let source = Source::open(part, None)?;
         let backend = source.backend().map_err(member_failure)?;
         let facts = backend.facts().map_err(|error| member_failure(error.into()))?;
-        let walked = AtomicU64::new(0);
-        let position = || walked.load(Ordering::Relaxed);
+        let bytes_done = AtomicU64::new(0);
+        let position = || bytes_done.load(Ordering::Relaxed);
+        let notify = |notice| print_notice(context, notice);
         let work = || {
-            Ok::<_, Failure>(std::thread::scope(|threads| {
+            std::thread::scope(|threads| {
                 // Confirms that the archived file matches the bytes that were received.
-                let same = threads.spawn(|| source.verify_crc(crc, stop));
-                let progress = WriteProgress { bytes_done: &walked, stop };
+                let crc_check = threads.spawn(|| source.verify_crc(crc, stop));
+                let progress = WriteProgress { bytes_done: &bytes_done, stop };
                 let plain = BaseRequest::new(&self.archive, origin, &now, progress);
-                let tables = Some(self.spool.directory());
                 let continuity = Some(ContinuityOptions {
                     reader: &self.reader,
                     wait: CAPTURE_WAIT,
-                    notify: &print_notice,
+                    notify: &notify,
                 });
                 let request = BaseRequest {
-                    table_dir: tables,
+                    table_dir: Some(self.spool.directory()),
                     continuity,
                     full: self.is_full,
                     prior_log: &self.initial_log_ranges,
@@ -96,11 +103,11 @@ impl ArchiveTarget {
                         "internal error: the thread that reads the snapshot panicked",
                     ))
                 };
-                (prepared, same.join().unwrap_or_else(panicked))
-            }))
+                (prepared, crc_check.join().unwrap_or_else(panicked))
+            })
         };
-        let (prepared, same) = terminal::watching("archiving", None, position, work)?;
-        if let Err(failure) = same {
+        let (prepared, crc_check) = context.with_progress("archiving", None, position, work);
+        if let Err(failure) = crc_check {
             return Ok(Err(failure));
         }
         let prepared = match prepared {
@@ -111,33 +118,29 @@ impl ArchiveTarget {
         let checked = CheckedSnapshot { status: prepared.status().clone(), facts };
         validate(&checked)?;
         for error in prepared.unreadable() {
-            eprintln!("warning: a restore point cannot be read: {error}");
+            context.warn(format!("a restore point cannot be read: {error}"));
         }
         if stop.load(Ordering::Relaxed) {
             return Ok(Err(Error::Interrupted.into()));
         }
-        let written = match terminal::transferring("finishing", || prepared.publish(now())) {
+        let written = match context.with_traffic("finishing", || prepared.publish(now())) {
             Ok(written) => written,
             Err(error) => return Ok(Err(error.into())),
         };
         // The base backup is already stored, so a failure here is only a warning.
-        if let Err(failure) = self.pin.save() {
-            eprintln!("warning: {}", failure.message);
+        if let Err(failure) = self.pin.save(context) {
+            context.warn(&failure.message);
         }
         Ok(Ok((checked, SavedBase { archive: &self.archive, written })))
     }
 }
 
-fn print_notice(notice: ContinuityNotice) {
+fn print_notice(context: &Context, notice: ContinuityNotice) {
     match notice {
-        ContinuityNotice::Waiting(limit) => eprintln!(
-            "cannot compare the snapshot with the change log on this host; waiting up to {} s for a running capture to \
+        ContinuityNotice::Waiting(limit) => context.info(format!("cannot compare the snapshot with the change log on this host; waiting up to {} s for a running capture to \
              confirm the timeline",
-            limit.as_secs()
-        ),
-        ContinuityNotice::Unconfirmed(timeline) => eprintln!(
-            "warning: cannot confirm that the cluster continues timeline {timeline}, so this base backup starts a new timeline"
-        ),
+            limit.as_secs())),
+        ContinuityNotice::Unconfirmed(timeline) => context.warn(format!("cannot confirm that the cluster continues timeline {timeline}, so this base backup starts a new timeline")),
     }
 }
 
@@ -153,21 +156,35 @@ impl SavedBase<'_> {
         let revision = facts.last.get();
         let simple = format!("Base of revision {revision} saved into {place}");
         let mut out = Output { simple, ..Output::default() };
-        out.add("archive", "Archive", place.clone());
-        out.add("object", "Object", self.written.name.clone());
-        out.add("revision", "Revision", revision);
-        out.add("time", "Time", format_time(facts.state_at));
-        out.add("timeline", "Timeline", facts.timeline.to_string());
-        out.add("records", "Records", facts.records);
-        out.add("totalKey", "Keys", saved.checked.status.live_keys);
-        out.add("size", "Size", facts.logical_bytes);
-        out.add("newBytes", "New bytes", facts.new_bytes);
-        out.add("objects", "Objects", self.written.objects);
-        self.add_comparison(&mut out);
-        out.add("sha256", "SHA-256", saved.digest.to_string());
-        out.add("endpoint", "Endpoint", saved.endpoint.clone());
-        out.add("role", "Role", saved.role);
-        out.add("etcdVersion", "Etcd version", saved.version.clone());
+        let none = RecordCounts::default();
+        let (comparison, counts) = match &self.written.comparison {
+            BaseComparison::First => ("first", &none),
+            BaseComparison::Unknown { .. } => ("unknown", &none),
+            BaseComparison::Agreed { counts, .. } => ("agreed", counts),
+            BaseComparison::Contradicted { .. } => ("contradicted", &none),
+        };
+        let json = BaseOutput {
+            archive: place.clone(),
+            object: self.written.name.clone(),
+            revision,
+            time: format_time(facts.state_at),
+            timeline: facts.timeline.to_string(),
+            records: facts.records,
+            total_key: saved.checked.status.live_keys,
+            size: facts.logical_bytes,
+            new_bytes: facts.new_bytes,
+            objects: self.written.objects,
+            comparison: comparison.to_owned(),
+            known_records: counts.known,
+            new_records: counts.new,
+            unverified_records: counts.unverified,
+            sha256: saved.digest.to_string(),
+            endpoint: saved.endpoint.clone(),
+            role: saved.role.to_owned(),
+            etcd_version: saved.version.clone(),
+        };
+        out.set_json(&json);
+        add_fields(&mut out, json);
         out.text = text::key_value_lines(&[
             ("saved", format!("base backup of revision {revision} to {place}")),
             ("keys", saved.keys_line()),
@@ -205,20 +222,27 @@ impl SavedBase<'_> {
              restored from another backup, no action is needed",
         ))
     }
+}
 
-    fn add_comparison(&self, out: &mut Output) {
-        let none = RecordCounts::default();
-        let (result, counts) = match &self.written.comparison {
-            BaseComparison::First => ("first", &none),
-            BaseComparison::Unknown { .. } => ("unknown", &none),
-            BaseComparison::Agreed { counts, .. } => ("agreed", counts),
-            BaseComparison::Contradicted { .. } => ("contradicted", &none),
-        };
-        out.add("comparison", "Comparison", result);
-        out.add("knownRecords", "Known records", counts.known);
-        out.add("newRecords", "New records", counts.new);
-        out.add("unverifiedRecords", "Unverified records", counts.unverified);
-    }
+fn add_fields(out: &mut Output, json: BaseOutput) {
+    out.add_field("Archive", json.archive);
+    out.add_field("Object", json.object);
+    out.add_field("Revision", json.revision);
+    out.add_field("Time", json.time);
+    out.add_field("Timeline", json.timeline);
+    out.add_field("Records", json.records);
+    out.add_field("Keys", Value::from(json.total_key));
+    out.add_field("Size", json.size);
+    out.add_field("New bytes", json.new_bytes);
+    out.add_field("Objects", json.objects);
+    out.add_field("Comparison", json.comparison);
+    out.add_field("Known records", json.known_records);
+    out.add_field("New records", json.new_records);
+    out.add_field("Unverified records", json.unverified_records);
+    out.add_field("SHA-256", json.sha256);
+    out.add_field("Endpoint", json.endpoint);
+    out.add_field("Role", json.role);
+    out.add_field("Etcd version", json.etcd_version);
 }
 
 /// Describes the comparison with the previous base backup.

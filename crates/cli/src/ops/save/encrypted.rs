@@ -1,9 +1,10 @@
-//! Encrypted snapshots. The plaintext is received and checked in the spool, and only ciphertext reaches the target.
+//! Encrypted snapshots. The plaintext is received and checked in the spool, and only ciphertext
+//! reaches the target.
 
-use crate::args::SaveArgs;
+use super::SaveOptions;
 use crate::ops::access::key_files::read_recipients;
 use crate::ops::calls::CallRunner;
-use crate::ops::configured;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::ops::snapshots::Encryption;
 use bytes::Bytes;
@@ -17,11 +18,15 @@ use std::path::Path;
 /// Bytes that are read from the spool at once.
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// The public keys to encrypt to: those of the flags, or else those that the configuration has for the target. An empty
-/// list means no encryption.
-pub(super) fn recipients(args: &SaveArgs, target: &str) -> Result<Vec<Recipient>, Failure> {
-    let mut recipients = args.encryption.recipients.clone();
-    for file in &args.encryption.recipients_files {
+/// The public keys to encrypt to: those of the flags, or else those that the configuration has for
+/// the target. An empty list means no encryption.
+pub(super) fn recipients(
+    context: &Context,
+    options: &SaveOptions,
+    target: &str,
+) -> Result<Vec<Recipient>, Failure> {
+    let mut recipients = options.encryption.recipients.clone();
+    for file in &options.encryption.recipients_files {
         let listed = read_recipients(file)?;
         if listed.is_empty() {
             return Err(Failure::usage(format!("{} contains no public key", file.display()))
@@ -29,7 +34,7 @@ pub(super) fn recipients(args: &SaveArgs, target: &str) -> Result<Vec<Recipient>
         }
         recipients.extend(listed);
     }
-    let Some(cluster) = configured::cluster().filter(|_| recipients.is_empty()) else {
+    let Some(cluster) = context.cluster().filter(|_| recipients.is_empty()) else {
         return Ok(recipients);
     };
     if let Some(job) = cluster.snapshots_to(target) {
@@ -39,10 +44,10 @@ pub(super) fn recipients(args: &SaveArgs, target: &str) -> Result<Vec<Recipient>
         || cluster.archives.iter().any(|archive| !archive.identities.is_empty());
     let is_remote = matches!(Location::parse(target), Ok(Location::Bucket { .. }));
     if encrypts && is_remote && cluster.archive(target).is_none() {
-        eprintln!(
-            "warning: the snapshot file {target} will be unencrypted, although other \
+        context.warn(format!(
+            "the snapshot file {target} will be unencrypted, although other \
                    backups of this cluster are encrypted. Add --recipient to encrypt it"
-        );
+        ));
     }
     Ok(recipients)
 }

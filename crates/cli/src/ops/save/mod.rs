@@ -1,5 +1,5 @@
-//! `rekindle save`: takes a snapshot of a running cluster, and verifies it before it becomes
-//! visible as a file, an object or a base backup.
+//! Takes a snapshot of a running cluster, and verifies it before it becomes visible as a file, an
+//! object or a base backup.
 
 mod base;
 mod encrypted;
@@ -7,19 +7,23 @@ mod mounts;
 mod object;
 mod previous;
 mod publish;
+mod report;
+#[cfg(test)]
+mod tests;
 
+use super::access::archive::try_open_archive;
 use super::access::cluster::{connect, explain};
+use super::access::discovery::single_cluster_client;
 use super::access::key_pin::KeyPin;
 use super::access::spool::Spool;
 use super::calls::CallRunner;
+use super::context::Context;
 use super::error::Failure;
+use super::options::{ConnectOptions, EncryptOptions, StorageOptions, WriteKeyOptions};
+use super::outcome::Outcome;
 use super::snapshots::Storage;
-use super::text::{self, group_digits};
 use super::time::{self, now};
-use crate::args::SaveArgs;
-use crate::commands::status::INTACT_MESSAGE;
-use crate::output::Output;
-use crate::terminal;
+
 use previous::PreviousSnapshot;
 use publish::UnpublishedSnapshot;
 use rekindle_archive::format::header::Moment;
@@ -30,66 +34,85 @@ use rekindle_capture::snapshot::{
 };
 use rekindle_client::{Client, Error, Member, Status as MemberStatus};
 use rekindle_datadir::{Disk, FileSource, NewSnapshot, RealDisk};
-use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::{Backend, ClusterId, Facts, KeyCount, MemberId, Status, Version, advisories};
 use rekindle_protocol::exit::Code;
+use report::SavedSnapshot;
 use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-pub(crate) fn run(args: &SaveArgs) -> Result<(), Failure> {
-    let pattern = args.store.location(args.target.as_deref())?;
-    let recipients = encrypted::recipients(args, &pattern)?;
-    let target = SaveTarget::new(args, pattern.clone(), &recipients)?;
-    let connection = connect(&args.connect)?;
-    let previous = target.previous(&pattern, args)?;
-    let calls = CallRunner::new(terminal::stop_flag()?)?;
-    let client = calls.wait(super::access::discovery::single_cluster_client(connection.client))?;
+/// The inputs of [`save`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SaveOptions {
+    /// A file, a URL or an archive; may contain date fields. Without it, `store` names the target.
+    pub target: Option<String>,
+    /// The staging directory for a snapshot that is encrypted, uploaded or added to an archive.
+    pub spool: Option<PathBuf>,
+    /// Settings for a target in object storage.
+    pub store: StorageOptions,
+    /// Writes a base backup that shares no data with older restore points.
+    pub full: bool,
+    /// Saves from a member even if the cluster has no quorum.
+    pub without_quorum: bool,
+    /// Replaces the previous snapshot even if it has revisions that the cluster no longer has.
+    pub allow_history_loss: bool,
+    /// The public keys to which a file or object is encrypted.
+    pub encryption: EncryptOptions,
+    /// Keys for writing to an archive.
+    pub keys: WriteKeyOptions,
+    /// The connection to the cluster.
+    pub connect: ConnectOptions,
+}
+
+/// Saves a snapshot from the best member, and tries the next one if a member fails. The status is
+/// an error if the snapshot was saved but conflicts with the archive.
+///
+/// # Errors
+/// The target is unusable, or no member supplies an intact and current snapshot.
+pub(crate) fn save(context: &Context, options: &SaveOptions) -> Result<Outcome, Failure> {
+    let pattern = options.store.location(options.target.as_deref())?;
+    let recipients = encrypted::recipients(context, options, &pattern)?;
+    let target = SaveTarget::new(context, options, pattern.clone(), &recipients)?;
+    let connection = connect(context, &options.connect)?;
+    let previous = target.previous(context, &pattern, options)?;
+    let calls = context.calls()?;
+    let client = calls.wait(single_cluster_client(context, connection.client))?;
     let client = match connection.all_members {
-        true => calls.wait(discover_members(client))?,
+        true => calls.wait(discover_members(context, client))?,
         false => client,
     };
-    let timeout = args.connect.command_timeout.unwrap_or(Duration::from_secs(5));
-    let mut chosen = calls.wait(select_members(&client, args.without_quorum, timeout))?;
+    let timeout = options.connect.command_timeout.unwrap_or(Duration::from_secs(5));
+    let mut candidates =
+        calls.wait(select_members(context, &client, options.without_quorum, timeout))?;
     loop {
-        let member = chosen.members.remove(0);
+        let member = candidates.members.remove(0);
         let attempt = SaveAttempt {
-            resolve_target_file: &target,
+            context,
+            target: &target,
             recipients: &recipients,
             previous: previous.as_ref(),
-            min_revision: chosen.min_revision,
+            min_revision: candidates.min_revision,
             calls: &calls,
         };
         match attempt.save(member) {
             // Another member may be reachable, or have intact data.
             Err(failure)
                 if matches!(failure.code, Code::Transient | Code::BadData)
-                    && !chosen.members.is_empty() =>
+                    && !candidates.members.is_empty() =>
             {
-                eprintln!("warning: {}", failure.message);
+                context.warn(&failure.message);
             }
-            Err(failure) => return Err(failure),
-            Ok(done) => {
-                let SaveOutcome { output, deferred_failure: alarm } = done?;
-                output.print(args.output.format())?;
-                return alarm.map_or(Ok(()), Err);
-            }
+            result => return result?,
         }
     }
-}
-
-/// The result of a save, and a problem to report even though the save succeeded.
-struct SaveOutcome {
-    output: Output,
-    deferred_failure: Option<Failure>,
 }
 
 /// The destination of a snapshot.
 enum SaveTarget {
     File {
-        staging_file: PathBuf,
+        path: PathBuf,
         /// The directory in which known mount points are recorded.
         known: PathBuf,
         /// Holds the plaintext if the file is encrypted.
@@ -103,17 +126,18 @@ enum SaveTarget {
 
 impl SaveTarget {
     fn new(
-        args: &SaveArgs,
+        context: &Context,
+        options: &SaveOptions,
         mut pattern: String,
         recipients: &[Recipient],
     ) -> Result<Self, Failure> {
-        if args.target.is_none() {
+        if options.target.is_none() {
             // etcdbrctl's flags name a folder.
             pattern.push('/');
         }
         let is_url = pattern.contains("://");
         let text = if is_url { expand_date_patterns(&pattern)? } else { pattern.clone() };
-        if let Some(archive) = super::access::archive::try_open_archive(&text, &args.store)? {
+        if let Some(archive) = try_open_archive(context, &text, &options.store)? {
             if !recipients.is_empty() {
                 let message = format!(
                     "cannot set recipients for {text}: it is an archive, and an archive's \
@@ -124,66 +148,78 @@ impl SaveTarget {
                 );
             }
             rekindle_os::fs::set_private_umask();
-            return Ok(Self::Archive(Box::new(base::ArchiveTarget::new(archive, args)?)));
+            return Ok(Self::Archive(Box::new(base::ArchiveTarget::new(
+                context, archive, options,
+            )?)));
         }
         if let Some((place, point)) = text.rsplit_once('@')
             && !point.contains('/')
-            && super::access::archive::try_open_archive(place, &args.store)?.is_some()
+            && try_open_archive(context, place, &options.store)?.is_some()
         {
             let message =
                 format!("cannot save to {text}: it names a restore point of archive {place}");
             return Err(Failure::usage(message)
                 .remedy(format!("specify the archive without a restore point: {place}")));
         }
-        let spool = Spool::new(args.spool.directory(), "any")?;
+        let spool = Spool::new(context, options.spool.as_deref(), "any")?;
         KeyPin::ensure_not_pinned(spool.directory(), &text)?;
-        if args.keys.fingerprint.is_some() || args.keys.signing_key.is_some() {
+        if options.keys.fingerprint.is_some() || options.keys.signing_key.is_some() {
             return Err(Failure::usage(format!(
                 "{text} is not an archive, so it has no key fingerprint or signing key"
             ))
             .remedy("remove --fingerprint and --signing-key"));
         }
-        let spool =
-            (!recipients.is_empty()).then(|| object::spool_for(&pattern, args)).transpose()?;
+        let spool = (!recipients.is_empty())
+            .then(|| object::spool_for(context, &pattern, options))
+            .transpose()?;
         match text.strip_prefix("file://") {
-            Some(path) => Self::for_file(path, spool, args),
+            Some(path) => Self::for_file(context, path, spool, options),
             None if is_url => {
                 rekindle_os::fs::set_private_umask();
-                Ok(Self::Object(Box::new(object::ObjectTarget::new(&text, &pattern, args)?)))
+                Ok(Self::Object(Box::new(object::ObjectTarget::new(
+                    context, &text, &pattern, options,
+                )?)))
             }
-            None => Self::for_file(&text, spool, args),
+            None => Self::for_file(context, &text, spool, options),
         }
     }
 
-    fn for_file(text: &str, spool: Option<Spool>, args: &SaveArgs) -> Result<Self, Failure> {
+    fn for_file(
+        context: &Context,
+        text: &str,
+        spool: Option<Spool>,
+        options: &SaveOptions,
+    ) -> Result<Self, Failure> {
         let file = resolve_target_file(text)?;
-        let known = Spool::new(args.spool.directory(), "any")?.directory().to_owned();
+        let known = Spool::new(context, options.spool.as_deref(), "any")?.directory().to_owned();
         mounts::check(&known, &file)?;
-        Ok(Self::File { staging_file: file, known, spool })
+        Ok(Self::File { path: file, known, spool })
     }
 
-    /// The snapshot with which the new one is compared: the one it replaces, or else the newest of the pattern.
+    /// The snapshot with which the new one is compared: the one it replaces, or else the newest
+    /// of the pattern.
     fn previous(
         &self,
+        context: &Context,
         pattern: &str,
-        args: &SaveArgs,
+        options: &SaveOptions,
     ) -> Result<Option<PreviousSnapshot>, Failure> {
         let (storage, name) = match self {
-            Self::File { staging_file: file, .. } => (Storage::Files, file.display().to_string()),
+            Self::File { path: file, .. } => (Storage::Files, file.display().to_string()),
             Self::Object(object) => (Storage::Objects(object.store.clone()), object.name.clone()),
             Self::Archive(_) => return Ok(None),
         };
-        if args.allow_history_loss {
+        if options.allow_history_loss {
             return Ok(None);
         }
-        Ok(PreviousSnapshot::replaced_by(storage, &name)?
-            .or_else(|| PreviousSnapshot::newest_in_series(pattern, &args.store)))
+        Ok(PreviousSnapshot::replaced_by(context, storage, &name)?
+            .or_else(|| PreviousSnapshot::newest_in_series(context, pattern, &options.store)))
     }
 
     /// The file that receives the stream.
     fn staging_file(&self) -> &Path {
         match self {
-            Self::File { staging_file: file, spool: None, .. } => file,
+            Self::File { path: file, spool: None, .. } => file,
             _ => self.spool().map_or(Path::new(""), |spool| &spool.file),
         }
     }
@@ -259,6 +295,9 @@ fn is_snapshot_or_empty(path: &Path) -> Result<bool, Failure> {
 }
 
 /// Refuses anything but a regular file, and a locked file, such as the database of a running etcd.
+///
+/// # Errors
+/// The file must not be replaced, or cannot be inspected.
 pub(crate) fn ensure_replaceable(path: &Path) -> Result<(), Failure> {
     let found = match std::fs::symlink_metadata(path) {
         Ok(found) => found.file_type(),
@@ -293,14 +332,14 @@ pub(crate) fn missing_directories(target: &Path) -> Vec<&Path> {
 }
 
 /// A client for all members. Falls back to the given endpoints if the members cannot be listed.
-async fn discover_members(client: Client) -> Result<Client, Failure> {
+async fn discover_members(context: &Context, client: Client) -> Result<Client, Failure> {
     Ok(match client.of_all_members().await {
         Ok(all) => all,
         Err(error) => {
-            eprintln!(
-                "warning: cannot get the member list, so only the given endpoints are used: \
+            context.warn(format!(
+                "cannot get the member list, so only the given endpoints are used: \
                        {error}"
-            );
+            ));
             client
         }
     })
@@ -314,6 +353,7 @@ struct SnapshotCandidates {
 }
 
 async fn select_members(
+    context: &Context,
     client: &Client,
     without_quorum: bool,
     timeout: Duration,
@@ -321,17 +361,17 @@ async fn select_members(
     let min_revision = match client.linearizable_revision().await {
         Ok(revision) => revision,
         Err(error) if without_quorum => {
-            eprintln!(
-                "warning: the snapshot may be out of date, because a linearizable read failed: \
+            context.warn(format!(
+                "the snapshot may be out of date, because a linearizable read failed: \
                  {error}"
-            );
+            ));
             0
         }
         Err(error) => return Err(explain(error)),
     };
     let candidates = query_statuses(client).await;
-    for complaint in status_errors(&candidates) {
-        eprintln!("warning: {complaint}");
+    for error in status_errors(&candidates) {
+        context.warn(format!("{error}"));
     }
     let picked = snapshot::pick(client, candidates, min_revision, timeout).await;
     let members = picked.map_err(|error| match error {
@@ -345,7 +385,8 @@ async fn select_members(
 
 /// One attempt to save, from one member.
 struct SaveAttempt<'a> {
-    resolve_target_file: &'a SaveTarget,
+    context: &'a Context,
+    target: &'a SaveTarget,
     /// Public keys to encrypt a file or object to; empty for no encryption.
     recipients: &'a [Recipient],
     previous: Option<&'a PreviousSnapshot>,
@@ -359,15 +400,15 @@ impl SaveAttempt<'_> {
     fn save(
         &self,
         (member, member_status): (Member, MemberStatus),
-    ) -> Result<Result<SaveOutcome, Failure>, Failure> {
+    ) -> Result<Result<Outcome, Failure>, Failure> {
         let role = match member_status.leader == member_status.header.member_id {
             true => "leader",
             false => "follower",
         };
         let version = &member_status.version;
-        eprintln!("saving from {} ({role}, etcd {version})", member.endpoint());
-        warn_of_version(version);
-        if let Some(spool) = self.resolve_target_file.spool()
+        self.context.info(format!("saving from {} ({role}, etcd {version})", member.endpoint()));
+        warn_of_version(self.context, version);
+        if let Some(spool) = self.target.spool()
             && let Err(failure) = spool.check_space(member_status.db_size)
         {
             return Ok(Err(failure));
@@ -377,31 +418,21 @@ impl SaveAttempt<'_> {
             Ok(snapshot) => snapshot,
             Err(failure) => return Ok(Err(failure)),
         };
-        let mut upload = match self.resolve_target_file {
+        let mut upload = match self.target {
             SaveTarget::Object(object) if self.recipients.is_empty() => Some(object.start_upload()),
             _ => None,
         };
         let received = AtomicU64::new(0);
-        let work = || {
-            let mut stream = self.calls.wait(member.snapshot())?;
-            let sinks = Sinks { snapshot: &mut snapshot, upload: upload.as_mut() };
-            let next = move || self.calls.wait(next_batch(&mut stream));
-            match receive(next, now, sinks, &received) {
-                // Another member would not help with a storage failure.
-                Err(ReceiveError::Store(fault)) => Ok(Err(fault.into())),
-                received => Ok::<_, Failure>(Ok(received?)),
-            }
-        };
-        let position = || received.load(Ordering::Relaxed);
-        let ReceivedSnapshot { digest, crc, state_time: state } =
-            match terminal::watching("saving", None, position, work)? {
+        let sinks = Sinks { snapshot: &mut snapshot, upload: upload.as_mut() };
+        let ReceivedSnapshot { digest, crc, state_time } =
+            match self.receive(&member, sinks, &received)? {
                 Ok(received) => received,
                 Err(failure) => return Ok(Err(failure)),
             };
-        let streamed = started.elapsed();
+        let stream_duration = started.elapsed();
         snapshot.flush()?;
-        let stream_info = StreamInfo { status: &member_status, crc, taken_at: state };
-        let (checked, base) = match self.resolve_target_file {
+        let stream_info = StreamInfo { status: &member_status, crc, taken_at: state_time };
+        let (checked, base) = match self.target {
             SaveTarget::Archive(place) => {
                 match self.add_to_archive(place, snapshot.part(), &stream_info)? {
                     Ok((checked, base)) => (checked, Some(base)),
@@ -416,34 +447,47 @@ impl SaveAttempt<'_> {
         let endpoint = member.endpoint().to_string();
         let version = member_status.version;
         let size = received.into_inner();
-        let saved = SavedSnapshot {
-            digest,
-            checked,
-            size,
-            stream_duration: streamed,
-            endpoint,
-            role,
-            version,
-        };
+        let saved =
+            SavedSnapshot { digest, checked, size, stream_duration, endpoint, role, version };
         Ok(match base {
-            Some(base) => Ok(SaveOutcome {
-                output: base.output(&saved),
-                deferred_failure: base.contradiction(),
+            Some(base) => Ok(Outcome {
+                report: base.output(&saved),
+                status: base.contradiction().map_or(Ok(()), Err),
             }),
             None => self.publish(UnpublishedSnapshot { snapshot, upload, crc }, saved),
         })
     }
 
+    /// Streams the member's snapshot into `sinks`, and counts its bytes in `received`. The nested
+    /// errors are as in [`Self::save`].
+    fn receive(
+        &self,
+        member: &Member,
+        sinks: Sinks<'_, '_>,
+        received: &AtomicU64,
+    ) -> Result<Result<ReceivedSnapshot, Failure>, Failure> {
+        let work = || {
+            let mut stream = self.calls.wait(member.snapshot())?;
+            let next = move || self.calls.wait(next_batch(&mut stream));
+            match receive(next, now, sinks, received) {
+                // Another member would not help with a storage failure.
+                Err(ReceiveError::Store(error)) => Ok(Err(error.into())),
+                result => Ok(Ok(result?)),
+            }
+        };
+        self.context.with_progress("saving", None, || received.load(Ordering::Relaxed), work)
+    }
+
     /// Creates the file and its parent directories.
     fn create_file(&self) -> Result<NewSnapshot<'static>, Failure> {
-        let missing = missing_directories(self.resolve_target_file.staging_file());
-        let begin = match self.resolve_target_file.spool() {
+        let missing = missing_directories(self.target.staging_file());
+        let begin = match self.target.spool() {
             None => NewSnapshot::create,
             Some(_) => NewSnapshot::passing,
         };
-        let snapshot = begin(&RealDisk, self.resolve_target_file.staging_file())?;
+        let snapshot = begin(&RealDisk, self.target.staging_file())?;
         for directory in missing {
-            eprintln!("created directory {}", directory.display());
+            self.context.info(format!("created directory {}", directory.display()));
         }
         Ok(snapshot)
     }
@@ -463,8 +507,8 @@ impl SaveAttempt<'_> {
             state_at: stream_info.taken_at,
             is_linearizable: self.min_revision > 0,
         };
-        let judge = |checked: &CheckedSnapshot| self.validate(checked);
-        place.add_base(part, &origin, stream_info.crc, &judge, self.calls.stop())
+        let validate = |checked: &CheckedSnapshot| self.validate(checked);
+        place.add_base(self.context, part, &origin, stream_info.crc, &validate, self.calls.stop())
     }
 
     /// Verifies the entire file while it is synced to disk.
@@ -472,7 +516,7 @@ impl SaveAttempt<'_> {
         let part = snapshot.part().to_owned();
         let (checked, synced) = std::thread::scope(|threads| {
             let checked = threads.spawn(|| check_snapshot_file(&part));
-            let synced = match self.resolve_target_file.spool() {
+            let synced = match self.target.spool() {
                 None => snapshot.sync(),
                 // A staging file needs no sync, because it is removed once the backup is stored.
                 Some(_) => Ok(()),
@@ -551,87 +595,9 @@ fn check_snapshot_file(part: &Path) -> Result<CheckedSnapshot, Failure> {
     Ok(CheckedSnapshot { status: backend.status(KeyCount::Reckoned)?, facts: backend.facts()? })
 }
 
-fn warn_of_version(version: &str) {
+fn warn_of_version(context: &Context, version: &str) {
     for advisory in Version::parse(version).into_iter().flat_map(advisories) {
-        eprintln!("warning: etcd {version}: {} ({})", advisory.text, advisory.reference);
-    }
-}
-
-/// A snapshot that was received and verified.
-struct SavedSnapshot {
-    digest: Sha256Digest,
-    checked: CheckedSnapshot,
-    /// File size in bytes.
-    size: u64,
-    stream_duration: Duration,
-    endpoint: String,
-    role: &'static str,
-    version: String,
-}
-
-impl SavedSnapshot {
-    fn output(&self, target: String) -> Output {
-        let status = &self.checked.status;
-        let simple = format!("Snapshot saved at {target}\nServer version {}", self.version);
-        let mut out = Output { simple, ..Output::default() };
-        out.add("file", "File", target.clone());
-        out.add("revision", "Revision", self.checked.facts.revision().get());
-        out.add("totalKey", "Keys", status.live_keys);
-        out.add("records", "Records", status.records);
-        out.add("totalSize", "Size", status.total_size);
-        out.add("inUse", "Bytes in use", status.report.usage.in_use_bytes());
-        out.add("fileSize", "File size", self.size);
-        out.add("sha256", "SHA-256", self.digest.to_string());
-        out.add("hash", "Hash", status.hash);
-        out.add("endpoint", "Endpoint", self.endpoint.clone());
-        out.add("role", "Role", self.role);
-        out.add("etcdVersion", "Etcd version", self.version.clone());
-        let rate = self.size as f64 / self.stream_duration.as_secs_f64().max(1e-9);
-        out.text = text::key_value_lines(&[
-            ("saved", target),
-            ("revision", self.checked.facts.revision().to_string()),
-            ("keys", self.keys_line()),
-            (
-                "size",
-                format!(
-                    "{} ({} in use), received at {}/s",
-                    text::format_bytes(self.size),
-                    text::format_bytes(status.report.usage.in_use_bytes()),
-                    text::format_bytes(rate as u64)
-                ),
-            ),
-            ("SHA-256", format!("{} (verified)", self.digest)),
-            ("hash", format!("{:08x}", status.hash)),
-            ("integrity", self.checker_line()),
-            ("etcd", format!("{}, {} {}", self.version, self.role, self.endpoint)),
-        ]);
-        out
-    }
-
-    fn keys_line(&self) -> String {
-        let records = group_digits(self.checked.status.records);
-        match self.checked.status.live_keys {
-            Some(keys) => format!("{} ({records} key versions)", group_digits(keys)),
-            None => format!("{records} key versions (a compaction is in progress)"),
-        }
-    }
-
-    fn checker_line(&self) -> String {
-        match self.checked.status.report.findings_total {
-            0 => INTACT_MESSAGE.to_owned(),
-            count => format!(
-                "all keys and values are intact, but the database's internal metadata has {} \
-                 error(s); the first is: {}",
-                group_digits(count),
-                self.checked
-                    .status
-                    .report
-                    .findings
-                    .first()
-                    .map(ToString::to_string)
-                    .unwrap_or_default()
-            ),
-        }
+        context.warn(format!("etcd {version}: {} ({})", advisory.text, advisory.reference));
     }
 }
 

@@ -2,8 +2,10 @@
 //! host's own disk and be lost with the host. Mount points are known from fstab and from earlier
 //! saves.
 
+use crate::ops::access::mounts::{mount_points, unescape};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::ops::restore::{mount_points, unescape};
+use rekindle_os::fs::{Durability, write_atomic};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -26,13 +28,13 @@ pub(super) fn check(spool: &Path, file: &Path) -> Result<(), Failure> {
 }
 
 /// Records the mount point of a saved file. A failure is only a warning.
-pub(super) fn remember(spool: &Path, file: &Path) {
+pub(super) fn remember(context: &Context, spool: &Path, file: &Path) {
     if let Err(error) = remember_with(spool, file, &device_id) {
         let (path, file) = (spool.join(MOUNTS_FILE), file.display());
-        eprintln!(
-            "warning: cannot record the mount point of {file} in {}: {error}",
+        context.warn(format!(
+            "cannot record the mount point of {file} in {}: {error}",
             path.display()
-        );
+        ));
     }
 }
 
@@ -42,8 +44,9 @@ fn device_id(path: &Path) -> Option<u64> {
 
 fn check_with(spool: &Path, file: &Path, device: DeviceLookup<'_>) -> Result<(), Failure> {
     let canonical = canonical_path(file);
-    let is_away = |mount: &&PathBuf| canonical.starts_with(mount) && !is_mount(mount, device);
-    let Some(mount) = read_known_mounts(spool).into_iter().find(|mount| is_away(&mount)) else {
+    let is_unmounted = |mount: &&PathBuf| canonical.starts_with(mount) && !is_mount(mount, device);
+    let Some(mount) = read_known_mounts(spool).into_iter().find(|mount| is_unmounted(&mount))
+    else {
         return Ok(());
     };
     let mount = mount.display();
@@ -62,8 +65,8 @@ fn check_with(spool: &Path, file: &Path, device: DeviceLookup<'_>) -> Result<(),
 /// parent.
 fn check_fstab(fstab: &str, file: &Path, mounted: &[PathBuf]) -> Result<(), Failure> {
     let canonical = canonical_path(file);
-    let is_away = |mount: &PathBuf| canonical.starts_with(mount) && !mounted.contains(mount);
-    let Some(mount) = fstab_mount_points(fstab).find(is_away) else { return Ok(()) };
+    let is_unmounted = |mount: &PathBuf| canonical.starts_with(mount) && !mounted.contains(mount);
+    let Some(mount) = fstab_mount_points(fstab).find(is_unmounted) else { return Ok(()) };
     let mount = mount.display();
     let message = format!("{mount} is listed in {FSTAB} but is not mounted; nothing was written");
     Err(Failure::refused(message)
@@ -88,9 +91,7 @@ fn remember_with(spool: &Path, file: &Path, device: DeviceLookup<'_>) -> io::Res
     let lines = known.iter().map(PathBuf::as_path).chain([mount]);
     let text: String = lines.map(|mount| format!("{}\n", mount.display())).collect();
     fs::create_dir_all(spool)?;
-    let part = spool.join(MOUNTS_FILE).with_extension("part");
-    fs::write(&part, text)?;
-    fs::rename(&part, spool.join(MOUNTS_FILE))
+    write_atomic(&spool.join(MOUNTS_FILE), text, 0o666, Durability::Cached)
 }
 
 fn read_known_mounts(spool: &Path) -> Vec<PathBuf> {

@@ -3,8 +3,9 @@
 //! The snapshot is uploaded in parts while it is received, and is also written to the staging
 //! directory for verification. The object becomes visible only after verification succeeds.
 
-use crate::args::SaveArgs;
+use super::SaveOptions;
 use crate::ops::access::spool::Spool;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use rekindle_archive::{Location, Store, Upload};
 
@@ -22,15 +23,24 @@ pub(super) struct ObjectTarget {
 }
 
 /// The spool file for a target. Its name is stable, so the next run replaces what a killed run left.
-pub(super) fn spool_for(pattern: &str, args: &SaveArgs) -> Result<Spool, Failure> {
+pub(super) fn spool_for(
+    context: &Context,
+    pattern: &str,
+    options: &SaveOptions,
+) -> Result<Spool, Failure> {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
     let spooled: String = pattern.chars().map(plain).take(MAX_SPOOL_NAME_LEN).collect();
-    Spool::new(args.spool.directory(), &format!("{spooled}.db"))
+    Spool::new(context, options.spool.as_deref(), &format!("{spooled}.db"))
 }
 
 impl ObjectTarget {
     /// `pattern` is the URL as given, and `text` is the URL with its date fields expanded.
-    pub(super) fn new(text: &str, pattern: &str, args: &SaveArgs) -> Result<Self, Failure> {
+    pub(super) fn new(
+        context: &Context,
+        text: &str,
+        pattern: &str,
+        options: &SaveOptions,
+    ) -> Result<Self, Failure> {
         let place = Location::parse(text)?;
         let folder = text.ends_with('/');
         let (place, name) = place.split_object().filter(|_| !folder).ok_or_else(|| {
@@ -43,10 +53,10 @@ impl ObjectTarget {
                  archive at an empty prefix with `rekindle archive init`",
             )
         })?;
-        let store = args.store.open(&place)?;
-        let spool = spool_for(pattern, args)?;
-        let shown = store.full_name(&name);
-        Ok(Self { store, name, url: shown, spool })
+        let store = options.store.open(context, &place)?;
+        let spool = spool_for(context, pattern, options)?;
+        let url = store.full_name(&name);
+        Ok(Self { store, name, url, spool })
     }
 
     /// Starts the upload. An upload that is dropped before completion leaves nothing behind.

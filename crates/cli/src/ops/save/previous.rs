@@ -1,7 +1,8 @@
 //! Protects the previous snapshot when a new one shows that the cluster was rolled back.
 
-use crate::args::StoreArgs;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::StorageOptions;
 use crate::ops::snapshots::{ListingScope, Series, SnapshotMetadata, Storage};
 use crate::ops::time::now;
 use rekindle_archive::{Recipient, StoreErrorKind};
@@ -25,17 +26,21 @@ pub(super) struct PreviousSnapshot {
 
 impl PreviousSnapshot {
     /// The snapshot that a save to `name` will replace, if there is one.
-    pub(super) fn replaced_by(storage: Storage, name: &str) -> Result<Option<Self>, Failure> {
+    pub(super) fn replaced_by(
+        context: &Context,
+        storage: Storage,
+        name: &str,
+    ) -> Result<Option<Self>, Failure> {
         if let Storage::Objects(store) = &storage
             && store.open_ranged(name).is_err_and(|fault| fault.kind == StoreErrorKind::Denied)
         {
             // Without the right to list, S3 also denies reading an object that does not exist.
             if store.modified(name).is_ok() {
-                eprintln!(
-                    "warning: cannot check whether the cluster was rolled back since the previous \
+                context.warn(format!(
+                    "cannot check whether the cluster was rolled back since the previous \
                      snapshot: permission to read {} was denied",
                     store.full_name(name)
-                );
+                ));
             }
             return Ok(None);
         }
@@ -45,12 +50,16 @@ impl PreviousSnapshot {
 
     /// The newest snapshot of a date pattern. Errors are ignored: nothing is replaced, and `prune-snapshots` checks again
     /// before it removes anything.
-    pub(super) fn newest_in_series(pattern: &str, store: &StoreArgs) -> Option<Self> {
+    pub(super) fn newest_in_series(
+        context: &Context,
+        pattern: &str,
+        store: &StorageOptions,
+    ) -> Option<Self> {
         if !is_dated(pattern) {
             return None;
         }
         let Series { storage, snapshots, .. } =
-            Series::find(pattern, store, ListingScope::Bounded).ok()?;
+            Series::find(context, pattern, store, ListingScope::Bounded).ok()?;
         let now = now();
         let past = snapshots.into_iter().filter(|snapshot| snapshot.at <= now);
         let (name, stored) = past.take(SEARCH_DEPTH).find_map(|snapshot| {
@@ -67,14 +76,13 @@ impl PreviousSnapshot {
     /// Keeps this snapshot if `new` does not continue its history, and returns the path or URL at which it is kept.
     pub(super) fn keep_if_abandoned(
         &self,
+        context: &Context,
         new: &Lineage,
         recipients: &[Recipient],
     ) -> Result<Option<String>, Failure> {
         if self.stored.is_encrypted && recipients.is_empty() {
-            eprintln!(
-                "warning: the previous snapshot {} is encrypted, and this one is not. Add --recipient to encrypt it",
-                self.storage.location(&self.name)
-            );
+            context.warn(format!("the previous snapshot {} is encrypted, and this one is not. Add --recipient to encrypt it",
+                self.storage.location(&self.name)));
         }
         let preserve = || {
             let copy = self.storage.preserve(&self.name, &self.stored, recipients)?;
@@ -84,9 +92,9 @@ impl PreviousSnapshot {
             Some(old) if old.is_abandoned_by(new) => old,
             None if self.stored.is_encrypted => {
                 let copy = preserve()?;
-                eprintln!(
-                    "warning: the previous snapshot cannot be checked, and is kept as {copy}"
-                );
+                context.warn(format!(
+                    "the previous snapshot cannot be checked, and is kept as {copy}"
+                ));
                 return Ok(None);
             }
             _ => return Ok(None),
@@ -95,17 +103,17 @@ impl PreviousSnapshot {
             preserve()?
         } else {
             if let Err(failure) = self.storage.mark(&self.name) {
-                eprintln!("warning: {}", failure.message);
+                context.warn(&failure.message);
             }
             self.storage.location(&self.name)
         };
-        eprintln!(
-            "warning: the cluster was rolled back: this snapshot (revision {}) does not continue \
+        context.warn(format!(
+            "the cluster was rolled back: this snapshot (revision {}) does not continue \
              the history of the previous snapshot (revision {}). etcd was emptied, restored or \
              replaced. The previous snapshot is kept as {kept}",
             new.revision(),
             old.revision()
-        );
+        ));
         Ok(Some(kept))
     }
 }

@@ -1,10 +1,10 @@
 //! The last step of saving to a file or an object: the checked snapshot gets its name.
 
 use super::encrypted::SpooledSnapshot;
-use super::{SaveAttempt, SaveOutcome, SaveTarget, SavedSnapshot, mounts};
+use super::{SaveAttempt, SaveTarget, SavedSnapshot, mounts};
 use crate::ops::error::Failure;
+use crate::ops::outcome::Outcome;
 use crate::ops::snapshots::Encryption;
-use crate::terminal::transferring;
 use rekindle_archive::Upload;
 use rekindle_datadir::{FileSource, NewSnapshot, RealDisk};
 use rekindle_etcd::{Backend, Lineage};
@@ -21,12 +21,13 @@ pub(super) struct UnpublishedSnapshot {
 }
 
 impl SaveAttempt<'_> {
-    /// Encrypts the snapshot if there are recipients, protects the previous one, and gives the new one its name.
+    /// Encrypts the snapshot if there are recipients, protects the previous one, and gives the
+    /// new one its name.
     pub(super) fn publish(
         &self,
         new: UnpublishedSnapshot,
         mut saved: SavedSnapshot,
-    ) -> Result<SaveOutcome, Failure> {
+    ) -> Result<Outcome, Failure> {
         let UnpublishedSnapshot { mut snapshot, upload, crc } = new;
         let part = snapshot.part().to_owned();
         let lineage = self.lineage(&part)?;
@@ -34,11 +35,11 @@ impl SaveAttempt<'_> {
         let encryption = Encryption { recipients: self.recipients, lineage: &lineage };
         let is_encrypted = !self.recipients.is_empty();
         let keep_previous = || match self.previous {
-            Some(previous) => previous.keep_if_abandoned(&lineage, self.recipients),
+            Some(previous) => previous.keep_if_abandoned(self.context, &lineage, self.recipients),
             None => Ok(None),
         };
-        let (location, kept) = match self.resolve_target_file {
-            SaveTarget::File { staging_file: file, known, .. } => {
+        let (location, kept) = match self.target {
+            SaveTarget::File { path: file, known, .. } => {
                 if is_encrypted {
                     let mut encrypted = NewSnapshot::create(&RealDisk, file)?;
                     let write = |bytes| Ok(encrypted.write(&[bytes])?);
@@ -47,12 +48,12 @@ impl SaveAttempt<'_> {
                 }
                 let kept = keep_previous()?;
                 snapshot.publish()?;
-                mounts::remember(known, file);
+                mounts::remember(self.context, known, file);
                 (file.display().to_string(), kept)
             }
             SaveTarget::Object(object) => {
                 let mut upload = upload.unwrap_or_else(|| object.start_upload());
-                let kept = transferring("uploading", || {
+                let kept = self.context.with_traffic("uploading", || {
                     if is_encrypted {
                         let write = |bytes| Ok(upload.write(bytes)?);
                         saved.size = spooled.encrypt(encryption, self.calls, write)?;
@@ -70,16 +71,11 @@ impl SaveAttempt<'_> {
                 ));
             }
         };
-        let mut output = saved.output(location);
-        output.add("encrypted", "Encrypted", is_encrypted);
         if is_encrypted {
             let recipients: Vec<_> = self.recipients.iter().map(ToString::to_string).collect();
-            eprintln!("encrypted to {}", recipients.join(", "));
+            self.context.info(format!("encrypted to {}", recipients.join(", ")));
         }
-        if let Some(kept) = kept {
-            output.add("previousKept", "Previous kept", kept);
-        }
-        Ok(SaveOutcome { output, deferred_failure: None })
+        Ok(Outcome { report: saved.output(location, is_encrypted, kept), status: Ok(()) })
     }
 
     fn lineage(&self, part: &Path) -> Result<Lineage, Failure> {

@@ -1,10 +1,10 @@
 //! Encrypting a snapshot on its way to a file or an object, and finding the keys that decrypt it.
 
 use super::Storage;
-use crate::args::StoreArgs;
 use crate::ops::access::cluster::env_var;
-use crate::ops::configured;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::StorageOptions;
 use bytes::Bytes;
 use rekindle_archive::{Location, Recipient, SnapshotEncryptor};
 use rekindle_etcd::Lineage;
@@ -14,12 +14,14 @@ use std::path::{Path, PathBuf};
 /// How one snapshot is encrypted.
 #[derive(Clone, Copy)]
 pub(crate) struct Encryption<'a> {
+    /// The public keys to encrypt to.
     pub recipients: &'a [Recipient],
+    /// The snapshot's lineage, which stays readable without a private key.
     pub lineage: &'a Lineage,
 }
 
 impl Encryption<'_> {
-    /// Encrypts `pieces` into `write`, and returns the number of bytes written.
+    /// Encrypts `chunks` into `write`, and returns the number of bytes written.
     pub(crate) fn encrypt(
         self,
         chunks: impl Iterator<Item = Result<Bytes, Failure>>,
@@ -42,13 +44,13 @@ impl Encryption<'_> {
 }
 
 /// Whether a path or URL names an encrypted snapshot. Errors are left to the command that opens it.
-pub(crate) fn is_encrypted(source: &Path, store: &StoreArgs) -> bool {
+pub(crate) fn is_encrypted(context: &Context, source: &Path, store: &StorageOptions) -> bool {
     let inspect = || {
         let (storage, name) = match Location::parse(source.to_str()?).ok()? {
             Location::Directory(path) => (Storage::Files, path.to_str()?.to_owned()),
             object => {
                 let (folder, name) = object.split_object()?;
-                (Storage::Objects(store.open(&folder).ok()?), name)
+                (Storage::Objects(store.open(context, &folder).ok()?), name)
             }
         };
         storage.inspect(&name, None).ok()?
@@ -58,8 +60,8 @@ pub(crate) fn is_encrypted(source: &Path, store: &StoreArgs) -> bool {
 
 /// Identity files to try on an encrypted snapshot when no flag names one: those of the configured archives that exist on
 /// this host, and those of the environment. The operator encrypts snapshots and archives to the same recipients.
-pub(crate) fn configured_identities() -> Vec<PathBuf> {
-    let archives = configured::cluster().into_iter().flat_map(|cluster| &cluster.archives);
+pub(crate) fn configured_identities(context: &Context) -> Vec<PathBuf> {
+    let archives = context.cluster().into_iter().flat_map(|cluster| &cluster.archives);
     let files = archives.flat_map(|archive| &archive.identities).filter(|file| file.exists());
     let from_environment = env_var("REKINDLE_IDENTITY");
     files.cloned().chain(from_environment.iter().flat_map(std::env::split_paths)).collect()

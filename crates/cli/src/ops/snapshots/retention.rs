@@ -2,6 +2,7 @@
 //! rules.
 
 use super::{DatedSnapshot, Storage};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use rekindle_archive::RetentionReason;
 use rekindle_archive::format::header::Moment;
@@ -28,6 +29,7 @@ pub(crate) struct MarkerChanges<'a> {
 
 /// Changes the `reasons` of the snapshots that must be kept although the rules would remove them.
 pub(crate) fn keep_abandoned_histories<'a>(
+    context: &Context,
     storage: &Storage,
     newest_first: &'a [DatedSnapshot],
     reasons: &mut [RetentionReason],
@@ -36,7 +38,7 @@ pub(crate) fn keep_abandoned_histories<'a>(
     let mut markers = MarkerChanges::default();
     // The highest revision of the later snapshots that were read.
     let mut highest: Option<Revision> = None;
-    for snapshot in examine(storage, newest_first, reasons)?.into_iter().rev() {
+    for snapshot in examine(context, storage, newest_first, reasons)?.into_iter().rev() {
         let Some(reason) = reasons.get_mut(snapshot.index) else { continue };
         let revision = snapshot.lineage.revision();
         let is_relevant = snapshot.is_abandoned || !reason.is_kept();
@@ -64,20 +66,21 @@ pub(crate) fn keep_abandoned_histories<'a>(
 /// Reads the snapshots that the rules would remove, their neighbours and the newest one; oldest first. A regular prune
 /// therefore reads only a few, however many are kept.
 fn examine<'a>(
+    context: &Context,
     storage: &Storage,
     newest_first: &'a [DatedSnapshot],
     reasons: &[RetentionReason],
 ) -> Result<Vec<ExaminedSnapshot<'a>>, Failure> {
-    let goes = |index: usize| reasons.get(index).is_some_and(|reason| !reason.is_kept());
+    let is_removed = |index: usize| reasons.get(index).is_some_and(|reason| !reason.is_kept());
     let mut examined: Vec<ExaminedSnapshot<'a>> = Vec::new();
     // Whether no snapshot was skipped since the last one in `examined`.
     let mut is_adjacent = false;
     for (index, DatedSnapshot { name, .. }) in newest_first.iter().enumerate().rev() {
         let has_any = !examined.is_empty();
         let previous = examined.last_mut().filter(|_| is_adjacent);
-        let is_wanted = goes(index)
-            || index.checked_sub(1).map_or(has_any, goes)
-            || previous.as_ref().is_some_and(|previous| goes(previous.index));
+        let is_wanted = is_removed(index)
+            || index.checked_sub(1).map_or(has_any, is_removed)
+            || previous.as_ref().is_some_and(|previous| is_removed(previous.index));
         if !is_wanted {
             is_adjacent = false;
             continue;
@@ -85,11 +88,11 @@ fn examine<'a>(
         let earlier = previous.as_ref().map(|previous| &previous.lineage);
         let Some(stored) = storage.inspect(name, earlier)? else { continue };
         let Some(lineage) = stored.lineage else {
-            eprintln!(
-                "warning: cannot check snapshot {} for a cluster rollback: the file is corrupt, \
+            context.warn(format!(
+                "cannot check snapshot {} for a cluster rollback: the file is corrupt, \
                  compressed, or was encrypted by another program",
                 storage.location(name)
-            );
+            ));
             continue;
         };
         if let Some(previous) = previous {

@@ -1,8 +1,9 @@
 //! Finds the snapshots whose names match a date pattern.
 
 use super::Storage;
-use crate::args::StoreArgs;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::StorageOptions;
 use rekindle_archive::Location;
 use rekindle_archive::format::header::Moment;
 use rekindle_config::parse_date_from_name;
@@ -13,8 +14,11 @@ const MAX_LISTED_OBJECTS: usize = 20_000;
 
 /// A snapshot with a date in its name.
 pub(crate) struct DatedSnapshot {
+    /// The name in its [`Storage`].
     pub name: String,
+    /// Size in bytes.
     pub bytes: u64,
+    /// The date in the name.
     pub at: Moment,
 }
 
@@ -29,6 +33,7 @@ pub(crate) enum ListingScope {
 
 /// The snapshots of one date pattern.
 pub(crate) struct Series {
+    /// Where the snapshots are stored.
     pub storage: Storage,
     /// Newest first.
     pub snapshots: Vec<DatedSnapshot>,
@@ -39,8 +44,9 @@ pub(crate) struct Series {
 impl Series {
     /// Finds all files or objects whose full name matches the pattern.
     pub(crate) fn find(
+        context: &Context,
         pattern: &str,
-        store: &StoreArgs,
+        store: &StorageOptions,
         listing: ListingScope,
     ) -> Result<Self, Failure> {
         let mut series =
@@ -48,8 +54,8 @@ impl Series {
         if let Some((scheme, _)) = pattern.split_once("://").filter(|(scheme, _)| *scheme != "file")
         {
             let fixed = fixed_prefix(pattern);
-            let place = Location::parse(fixed.trim_end_matches('/'))?;
-            let (store, root) = (store.open(&place)?, place.to_string());
+            let location = Location::parse(fixed.trim_end_matches('/'))?;
+            let (store, root) = (store.open(context, &location)?, location.to_string());
             let rest = pattern.strip_prefix(&format!("{root}/")).ok_or_else(|| {
                 Failure::usage(format!(
                     "invalid snapshot pattern {pattern}: expected {scheme}://BUCKET/PREFIX/NAME \

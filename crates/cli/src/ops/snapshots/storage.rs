@@ -21,13 +21,17 @@ const MARKER_TEXT: &str = "The cluster was rolled back after the snapshot of thi
 /// Where snapshots are stored. A name is a path for files, and is relative to the store for objects.
 #[derive(Clone)]
 pub(crate) enum Storage {
+    /// The local file system.
     Files,
+    /// A folder in an object store.
     Objects(Store),
 }
 
 /// The properties of a stored snapshot that are readable without a private key.
 pub(crate) struct SnapshotMetadata {
+    /// When the file or object was written.
     pub modified: Moment,
+    /// Whether it is encrypted with age.
     pub is_encrypted: bool,
     /// `None` if the snapshot is corrupt, compressed, or was encrypted by another program.
     pub lineage: Option<Lineage>,
@@ -60,8 +64,8 @@ impl Storage {
         let Some(object) = store.open_ranged(name)? else { return Ok(None) };
         let stored = read_metadata(&object, path, object.modified(), earlier);
         match object.take_error() {
-            Some(fault) if fault.kind == StoreErrorKind::NotFound => Ok(None),
-            Some(fault) => Err(fault.into()),
+            Some(error) if error.kind == StoreErrorKind::NotFound => Ok(None),
+            Some(error) => Err(error.into()),
             None => stored.map(Some),
         }
     }
@@ -118,7 +122,7 @@ impl Storage {
                 Err(error) if error.kind() != ErrorKind::NotFound => Err(error.to_string()),
                 _ => Ok(()),
             },
-            Self::Objects(store) => store.remove(name).map_err(|fault| fault.to_string()),
+            Self::Objects(store) => store.remove(name).map_err(|error| error.to_string()),
         }
     }
 

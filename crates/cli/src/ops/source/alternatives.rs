@@ -1,9 +1,9 @@
 //! Suggests intact restore points after a restore fails on corrupt archive data.
 
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::ops::text::group_digits;
 use crate::ops::time::{format_time, now};
-use crate::terminal;
 use rekindle_archive::{
     Archive, BaseEntry, FindingKind, PointResult as RestorePoint, Verdict, Verification,
     VerificationLevel, VerifyProgress, VerifyRequest,
@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Adds a remedy that names the nearest intact restore point to a corruption failure of `base`.
 /// Other failures are returned unchanged.
 pub(crate) fn suggest_intact_point(
+    context: &Context,
     failure: Failure,
     archive: &Archive,
     base: &BaseEntry,
@@ -21,7 +22,7 @@ pub(crate) fn suggest_intact_point(
     if failure.code != Code::BadData {
         return failure;
     }
-    match verify_listed(archive, base) {
+    match verify_listed(context, archive, base) {
         Ok(verdict) if verdict.has(FindingKind::Lost) => {
             let remedy = intact_point_remedy(&verdict, base, archive);
             failure.remedy(remedy)
@@ -31,13 +32,17 @@ pub(crate) fn suggest_intact_point(
     }
 }
 
-fn verify_listed(archive: &Archive, base: &BaseEntry) -> Result<Verdict, Failure> {
+fn verify_listed(
+    context: &Context,
+    archive: &Archive,
+    base: &BaseEntry,
+) -> Result<Verdict, Failure> {
     let request = VerifyRequest { level: VerificationLevel::Listed, only: None, now: now() };
-    let (done, stop) = (AtomicU64::new(0), terminal::stop_flag()?);
+    let (done, stop) = (AtomicU64::new(0), context.stop_flag()?);
     let progress = VerifyProgress { done: &done, stop: &stop };
     let position = || done.load(Ordering::Relaxed);
-    let around = || Verification::begin(archive, &request)?.run_for_base(base, progress);
-    Ok(terminal::watching("searching for intact restore points", None, position, around)?)
+    let verify = || Verification::begin(archive, &request)?.run_for_base(base, progress);
+    Ok(context.with_progress("searching for intact restore points", None, position, verify)?)
 }
 
 fn intact_point_remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -> String {
@@ -47,20 +52,20 @@ fn intact_point_remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -
         let others = verdict.points.iter().filter(|point| point.entry.name != base.name);
         others.filter(|point| point.entry.header.facts.cluster == cluster)
     };
-    let remain: Vec<_> = of_cluster().filter(|point| point.level.is_some()).collect();
+    let intact: Vec<_> = of_cluster().filter(|point| point.level.is_some()).collect();
     let repair =
         format!("repair the archive from a copy: rekindle archive repair {location} --from OTHER");
     // Prefer an earlier restore point: a later one may contain the mistake that the user wants to
     // undo.
     let is_before =
         |point: &&&RestorePoint| point.entry.header.facts.last <= base.header.facts.last;
-    let Some(nearest) = remain.iter().rfind(is_before).or(remain.last()) else {
+    let Some(nearest) = intact.iter().rfind(is_before).or(intact.last()) else {
         return format!("{repair}; cluster {cluster} has no other intact restore point");
     };
     let (facts, name) = (&nearest.entry.header.facts, nearest.entry.name.rsplit('/').next());
     let name = name.unwrap_or_default();
     let following = archive.log_after(&nearest.entry).map(|following| following.last());
-    let behind = match following.ok().filter(|last| *last > facts.last) {
+    let later_hint = match following.ok().filter(|last| *last > facts.last) {
         Some(last) => {
             format!(". To restore a later revision (up to {last}), use {location}@{name}:REVISION")
         }
@@ -68,9 +73,9 @@ fn intact_point_remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -
     };
     format!(
         "restore {location}@{name}, the nearest intact restore point: {} of the cluster's {} other \
-         restore points are intact, and this one is revision {} from {}{behind}. Alternatively, \
+         restore points are intact, and this one is revision {} from {}{later_hint}. Alternatively, \
          {repair}",
-        group_digits(remain.len()),
+        group_digits(intact.len()),
         group_digits(of_cluster().count()),
         facts.last,
         format_time(facts.state_at),

@@ -2,52 +2,44 @@
 //! roles to restore.
 
 use super::alternatives::suggest_intact_point;
+use super::auth::{AuthPolicy, apply_policy, base_before, newer_bases};
 use super::conflicts::check_one_history;
 use super::disputes::{check_auth_changes_in_log, ensure_undisputed};
 use super::lineage::{ClusterSpan, predecessor_of, successors_of};
 use super::point::{PointSpec, ResolvedPoint};
-use super::staleness::{ensure_no_later_data_missing, point_argument, remedy_before_corruption};
+use super::staleness::{
+    check_no_longer_timeline, ensure_no_later_data_missing, point_argument,
+    remedy_before_corruption,
+};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::ops::text;
 use crate::ops::text::group_digits;
 use crate::ops::time::{format_time, now};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
-use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::base::Base;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, BaseEntry, Error, Listing, StoreErrorKind, Tail, TruncatedBase, UsersDrift,
-    UsersSource, objects_to_read, read_base,
+    Archive, BaseEntry, Error, Listing, StoreErrorKind, Tail, TruncatedBase, objects_to_read,
+    read_base,
 };
 use rekindle_etcd::{Changed, ClusterId, Revision};
 use rekindle_protocol::exit::Code;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Maximum bytes of change log that are read to list the changes after a restore point.
 pub(crate) const MAX_CHANGE_SCAN_BYTES: u64 = 64 << 20;
 /// Tolerated clock difference between hosts, in milliseconds.
 const MAX_CLOCK_SKEW_MS: i64 = 5 * 60_000;
 
-/// How to handle users, roles and passwords that changed after the restore point.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum AuthPolicy {
-    /// Use those of the restore point without checks. For commands whose result never serves
-    /// clients.
-    Unchecked,
-    /// Use those of the restore point, and warn if they grant access that was later revoked. For
-    /// results that may serve clients later.
-    Warn,
-    /// Use the given `--accept-auth-from` choice. Without one, use those of the restore point, and
-    /// refuse if they grant access that was later revoked.
-    Enforce(Option<UsersSource>),
-}
-
 /// An opened restore point of an archive. Its database holds only the small buckets; the key
 /// versions are read separately.
 #[derive(Debug)]
 pub(crate) struct ArchivePoint {
+    /// The unlocked archive.
     pub archive: Archive,
+    /// The base backup that is read.
     pub entry: BaseEntry,
     /// The base backup's contents, updated with the last record of `tail` if there is one.
     pub base: Base,
@@ -81,215 +73,6 @@ fn newest_base<'a>(listing: &'a Listing, base: &'a BaseEntry) -> &'a BaseEntry {
     listing.bases.iter().rfind(same).unwrap_or(base)
 }
 
-/// The base backups after a restore point, from its cluster and from successor clusters, newest
-/// first. Includes `base` itself if the restore point is earlier than it (`is_before`).
-fn newer_bases<'a>(
-    listing: &'a Listing,
-    base: &BaseEntry,
-    is_before: bool,
-    after: &[ClusterSpan],
-) -> Vec<&'a BaseEntry> {
-    let place = listing.bases.iter().position(|other| other.name == base.name);
-    let is_newer = |(at, other): &(usize, &BaseEntry)| {
-        let cluster = other.header.facts.cluster;
-        after.iter().any(|life| life.cluster == cluster)
-            || cluster == base.header.facts.cluster
-                && (Some(*at) > place || is_before && Some(*at) == place)
-    };
-    let newer = listing.bases.iter().enumerate().rev().filter(is_newer);
-    newer.map(|(_, other)| other).collect()
-}
-
-/// The newest readable base backup at or before revision `to` on the timeline of `base`.
-fn base_before<'a>(
-    archive: &Archive,
-    listing: &'a Listing,
-    base: &BaseEntry,
-    to: Revision,
-) -> Result<Option<&'a BaseEntry>, Failure> {
-    let timeline = base.header.facts.timeline;
-    let position = |base: &&BaseEntry| (base.header.facts.last, base.header.facts.index);
-    let own = listing.bases.iter().filter(|it| it.header.facts.timeline == timeline);
-    let mut before: Vec<_> = own.filter(|it| it.header.facts.last <= to).collect();
-    before.sort_by_key(position);
-    for base in before.into_iter().rev() {
-        match read_base(archive, base) {
-            Ok(_) => return Ok(Some(base)),
-            Err(Error::Store(fault)) if fault.kind != StoreErrorKind::NotFound => {
-                return Err(fault.into());
-            }
-            Err(error) => eprintln!(
-                "warning: cannot read users and roles from base backup {}, so it is skipped: \
-                 {error}",
-                base.name
-            ),
-        }
-    }
-    Ok(None)
-}
-
-/// The newest readable base backup in `newer` whose users can be compared with the restore point's;
-/// `None` if there is none.
-fn newest_auth_base<'a>(
-    archive: &Archive,
-    (base, own): (&Base, TimelineId),
-    newer: Vec<&'a BaseEntry>,
-    accepted: Option<UsersSource>,
-) -> Result<Option<(&'a BaseEntry, Base)>, Failure> {
-    let (mut open, mut unread) = (BTreeSet::new(), None);
-    for entry in newer {
-        let timeline = entry.header.facts.timeline;
-        if open.contains(&timeline) {
-            continue;
-        }
-        match read_base(archive, entry) {
-            // An etcd that was started empty creates a timeline without authentication, whatever
-            // its IDs. That does not revoke any access.
-            Ok(later) if timeline != own && !later.is_auth_enabled()? => {
-                open.insert(timeline);
-            }
-            Ok(later) => return Ok(Some((entry, later))),
-            Err(Error::Store(fault)) if fault.kind != StoreErrorKind::NotFound => {
-                return Err(fault.into());
-            }
-            Err(error) if accepted == Some(UsersSource::Latest) => return Err(error.into()),
-            Err(error) => {
-                eprintln!(
-                    "warning: cannot compare users and passwords with a later base backup: {error}"
-                );
-                unread = Some(error);
-            }
-        }
-    }
-    match unread {
-        // If the restore point has no users, unreadable later backups must not block the restore.
-        Some(error) if accepted.is_none() && base.has_users()? => {
-            let message = format!(
-                "cannot check whether this restore would grant access that was later revoked, \
-                 because no later base backup is readable: {error}"
-            );
-            Err(Failure::refused(message).remedy(
-                "add --accept-auth-from point to restore the users of this restore point anyway, \
-                 or repair the archive from a copy with rekindle archive repair",
-            ))
-        }
-        _ => Ok(None),
-    }
-}
-
-/// Applies the `accepted` choice of users, roles and passwords to `base`. Without a choice, refuses
-/// if the restore point grants access that a `newer` base backup has revoked. Also returns the time
-/// of the users if they come from a later backup.
-fn apply_auth_choice(
-    archive: &Archive,
-    base: Base,
-    entry: &BaseEntry,
-    newer: Vec<&BaseEntry>,
-    accepted: Option<UsersSource>,
-) -> Result<(Base, Option<Moment>), Failure> {
-    let own = &entry.header.facts;
-    let Some((newest, later)) = newest_auth_base(archive, (&base, own.timeline), newer, accepted)?
-    else {
-        return Ok((base, None));
-    };
-    match (base.users_drift(&later)?, accepted) {
-        (_, Some(UsersSource::Latest)) => {
-            let users_of = newest.header.facts.state_at;
-            Ok((base.with_users(UsersSource::Latest, &later)?, Some(users_of)))
-        }
-        (_, Some(UsersSource::Point)) | (None, None) => {
-            Ok((base.with_users(UsersSource::Point, &later)?, None))
-        }
-        (Some(drift), None) => Err(revoked_access_error(&drift, own.cluster, newest)),
-    }
-}
-
-/// The refusal for a restore point that grants more access than the `newest` base backup.
-fn revoked_access_error(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) -> Failure {
-    let message = match drift.disables_auth {
-        true => {
-            "authentication was disabled at this restore point and enabled later: any client that \
-             can reach the restored cluster could read and change all data"
-                .to_owned()
-        }
-        false => format!(
-            "this restore would reinstate users or roles that were later removed or changed, \
-             including passwords and permissions that may have been revoked: {}",
-            drift.reverted.join(", ")
-        ),
-    };
-    let facts = &newest.header.facts;
-    let of = match facts.cluster == own {
-        true => String::new(),
-        false => format!(" in the later cluster {}", facts.cluster),
-    };
-    Failure::refused(message).remedy(format!(
-        "add --accept-auth-from latest to restore the users, roles and passwords as of {}{of}, or \
-         --accept-auth-from point to use those of this restore point anyway",
-        format_time(facts.state_at)
-    ))
-}
-
-/// Returns a refusal if another timeline of the cluster reached a higher revision than `last`. etcd
-/// started on an empty directory creates a nearly empty timeline, which is unlikely to be the one
-/// to restore.
-fn longer_timeline_error(
-    archive: &Archive,
-    listing: &Listing,
-    entry: &BaseEntry,
-    last: Revision,
-) -> Result<Option<Failure>, Failure> {
-    let own = &entry.header.facts;
-    let mut newest = BTreeMap::new();
-    for base in &listing.bases {
-        let facts = &base.header.facts;
-        if facts.cluster == own.cluster && facts.timeline != own.timeline {
-            let known = newest.entry(facts.timeline).or_insert(base);
-            if known.header.facts.last < facts.last {
-                *known = base;
-            }
-        }
-    }
-    for (timeline, base) in newest {
-        let reached = archive.log_after(base)?.last().max(base.header.facts.last);
-        if reached > last {
-            let since = format_time(timeline_start(listing, own.timeline).unwrap_or(own.state_at));
-            let message = format!(
-                "the cluster's newest timeline (started {since}) reached only revision {last}, \
-                 but an older timeline reached revision {reached}: etcd was started empty, or \
-                 restored from older data"
-            );
-            let remedy = format!(
-                "select a timeline by appending it to the archive name: @{timeline}:latest has \
-                 the higher revision, and @{}:latest is the newest timeline. Alternatively, \
-                 select a restore point by time",
-                own.timeline
-            );
-            return Ok(Some(Failure::refused(message).remedy(remedy)));
-        }
-    }
-    Ok(None)
-}
-
-/// Checks whether an older timeline reached a higher revision. A restore is refused; other commands
-/// only warn.
-fn check_no_longer_timeline(
-    archive: &Archive,
-    listing: &Listing,
-    entry: &BaseEntry,
-    last: Revision,
-    users: AuthPolicy,
-) -> Result<(), Failure> {
-    match (longer_timeline_error(archive, listing, entry, last)?, users) {
-        (Some(failure), AuthPolicy::Enforce(_)) => return Err(failure),
-        (Some(failure), AuthPolicy::Unchecked | AuthPolicy::Warn) => {
-            eprintln!("warning: {}", failure.message)
-        }
-        (None, _) => {}
-    }
-    Ok(())
-}
-
 /// If `failure` concerns a corrupt change log segment, adds a remedy that names the last restore
 /// point before it.
 fn suggest_earlier_point(failure: Failure, archive: &Archive, entry: &BaseEntry) -> Failure {
@@ -299,43 +82,21 @@ fn suggest_earlier_point(failure: Failure, archive: &Archive, entry: &BaseEntry)
     }
 }
 
-/// Warns if the restore point's users grant access that was later revoked.
-fn warn_of_revoked_access(
-    archive: &Archive,
-    base: Base,
-    entry: &BaseEntry,
-    newer: Vec<&BaseEntry>,
-) -> Result<(), Failure> {
-    match apply_auth_choice(archive, base, entry, newer, None) {
-        Err(Failure { code: Code::Refused, message, remedy, .. }) => {
-            eprintln!("warning: {message}; {}", remedy.unwrap_or_default());
-            Ok(())
-        }
-        formatted => formatted.map(drop),
-    }
-}
-
 /// Warns if `archive forget` erased data from the restore point.
-fn warn_of_erased_data(base: &Base, tail: Option<&Tail>, revision: Revision) {
+fn warn_of_erased_data(context: &Context, base: &Base, tail: Option<&Tail>, revision: Revision) {
     if tail.is_some_and(|tail| tail.has_erased) {
-        eprintln!(
-            "warning: some key versions in the change log before this restore point were erased \
-             by archive forget"
+        context.warn(
+            "some key versions in the change log before this restore point were erased \
+             by archive forget",
         );
     }
     if base.erased > 0 {
-        eprintln!(
-            "warning: {} key versions were erased by archive forget, so this restore point does \
+        context.warn(format!(
+            "{} key versions were erased by archive forget, so this restore point does \
              not contain all data that the cluster had at revision {revision}",
             group_digits(base.erased)
-        );
+        ));
     }
-}
-
-/// The time of a timeline's first base backup.
-fn timeline_start(listing: &Listing, timeline: TimelineId) -> Option<Moment> {
-    let on_timeline = listing.bases.iter().filter(|base| base.header.facts.timeline == timeline);
-    on_timeline.map(|base| base.header.facts.state_at).min()
 }
 
 /// Names of the base backups that the last verification found corrupt. Empty for a signed archive,
@@ -350,6 +111,7 @@ fn known_corrupt_bases(archive: &Archive) -> BTreeSet<String> {
 /// corrupt one: an earlier one plus the change log, or a later one that still contains the
 /// revision.
 fn find_fallback_base(
+    context: &Context,
     archive: &Archive,
     (listing, lost): (&Listing, &BTreeSet<String>),
     point: &PointSpec,
@@ -367,30 +129,31 @@ fn find_fallback_base(
     let bases = listing.bases.iter().filter(is_good).cloned().collect();
     let others = Listing { bases, unreadable: Vec::new() };
     let same = PointSpec::InTimeline(facts.timeline, Box::new(PointSpec::Revision(revision)));
-    let other = same.resolve(archive, &others).ok()?;
+    let other = same.resolve(context, archive, &others).ok()?;
     let base = read_base(archive, &other.entry).ok()?;
-    eprintln!(
-        "warning: base backup {} is corrupt; using {} instead, which also provides revision \
+    context.warn(format!(
+        "base backup {} is corrupt; using {} instead, which also provides revision \
          {revision}",
         resolved.entry.name, other.entry.name
-    );
+    ));
     Some((ResolvedPoint { uncertain_until: resolved.uncertain_until, ..other }, base))
 }
 
 /// Resolves `point` and reads its base backup. Also returns the listing that was used.
 fn resolve_and_read(
+    context: &Context,
     archive: &Archive,
     point: &PointSpec,
 ) -> Result<(Listing, ResolvedPoint, Base), Failure> {
     let lost = known_corrupt_bases(archive);
     loop {
         let listing = archive.list()?;
-        let resolved = point.resolve(archive, &listing)?;
+        let resolved = point.resolve(context, archive, &listing)?;
         let entry = &resolved.entry;
         let (resolved, base) = match read_base(archive, entry) {
             // A concurrent prune deleted the base backup, so resolve the restore point again.
-            Err(Error::Store(fault))
-                if fault.kind == StoreErrorKind::NotFound
+            Err(Error::Store(error))
+                if error.kind == StoreErrorKind::NotFound
                     && !archive.list()?.bases.contains(entry) =>
             {
                 continue;
@@ -398,15 +161,18 @@ fn resolve_and_read(
             // A storage error does not mean that the base backup is corrupt, so do not substitute
             // another.
             Err(error @ Error::Store(_)) => {
-                return Err(suggest_intact_point(error.into(), archive, entry));
+                return Err(suggest_intact_point(context, error.into(), archive, entry));
             }
             Ok(base) if !lost.contains(&entry.name) => (resolved, base),
             read => {
-                match (find_fallback_base(archive, (&listing, &lost), point, &resolved), read) {
+                match (
+                    find_fallback_base(context, archive, (&listing, &lost), point, &resolved),
+                    read,
+                ) {
                     (Some(other), _) => other,
                     (None, Ok(base)) => (resolved, base),
                     (None, Err(error)) => {
-                        return Err(suggest_intact_point(error.into(), archive, entry));
+                        return Err(suggest_intact_point(context, error.into(), archive, entry));
                     }
                 }
             }
@@ -431,6 +197,7 @@ struct AdjustedBase {
 impl AdjustedBase {
     /// Extends or cuts back `base` to revision `to`. With `None`, uses the base backup unchanged.
     fn at_revision(
+        context: &Context,
         archive: &Archive,
         listing: &Listing,
         entry: BaseEntry,
@@ -451,29 +218,28 @@ impl AdjustedBase {
         };
         if to >= own_revision {
             let (base, tail) = archive.log_after(&entry)?.plan_restore(base, to)?;
-            let (is_time_estimated, leased_from) = (tail.is_estimated, Some(tail.from));
-            let (tail, is_before) = (Some(tail), false);
-            let users_before = Some(entry.header.facts.state_at);
+            let (is_time_estimated, unknown_leases_from) = (tail.is_estimated, Some(tail.from));
+            let auth_time = Some(entry.header.facts.state_at);
             return Ok(Self {
                 entry,
                 base,
-                tail,
+                tail: Some(tail),
                 is_time_estimated,
-                is_before_base_time: is_before,
-                unknown_leases_from: leased_from,
-                auth_time: users_before,
+                is_before_base_time: false,
+                unknown_leases_from,
+                auth_time,
             });
         }
-        let before = base_before(archive, listing, &entry, to)?;
+        let before = base_before(context, archive, listing, &entry, to)?;
         if before.is_none() {
-            eprintln!(
-                "warning: users, roles and passwords are taken from the later revision \
+            context.warn(format!(
+                "users, roles and passwords are taken from the later revision \
                        {own_revision}, because there is no earlier base backup"
-            );
+            ));
         }
-        let leased_from = before.and_then(|before| before.header.facts.last.later(1));
+        let unknown_leases_from = before.and_then(|before| before.header.facts.last.later(1));
         let (compact, own_state) = (entry.header.facts.compact, entry.header.facts.state_at);
-        let users_before = Some(before.map_or(own_state, |before| before.header.facts.state_at));
+        let auth_time = Some(before.map_or(own_state, |before| before.header.facts.state_at));
         let earlier =
             archive.truncate_base(&entry, base, to, before).map_err(|error| match error {
                 // Some etcd versions keep no trace of the compacted revision if it was a deletion.
@@ -496,8 +262,8 @@ impl AdjustedBase {
             tail: None,
             is_time_estimated,
             is_before_base_time: is_before,
-            unknown_leases_from: leased_from,
-            auth_time: users_before,
+            unknown_leases_from,
+            auth_time,
         })
     }
 }
@@ -505,81 +271,67 @@ impl AdjustedBase {
 impl ArchivePoint {
     /// Resolves `point` in the archive, and checks that it is safe to use.
     pub(super) fn open(
+        context: &Context,
         archive: Archive,
         point: &PointSpec,
-        users: AuthPolicy,
+        policy: AuthPolicy,
     ) -> Result<Self, Failure> {
-        if let PointSpec::Time(asked) = point.unscoped()
-            && asked.0 > now().0.saturating_add(MAX_CLOCK_SKEW_MS)
+        if let PointSpec::Time(requested) = point.unscoped()
+            && requested.0 > now().0.saturating_add(MAX_CLOCK_SKEW_MS)
         {
-            let message = format!("the requested time {} is in the future", format_time(*asked));
+            let message =
+                format!("the requested time {} is in the future", format_time(*requested));
             let remedy = "use --latest to select the newest restore point";
             return Err(point.explain_time(Failure::usage(message).remedy(remedy)));
         }
-        let (listing, resolved, base) = resolve_and_read(&archive, point)?;
-        let pinned = check_one_history(&archive, &listing, point, &resolved)?;
+        let (listing, resolved, base) = resolve_and_read(context, &archive, point)?;
+        let pinned_spec = check_one_history(context, &archive, &listing, point, &resolved)?;
         let ResolvedPoint { entry, target: to, uncertain_until } = resolved;
         let own_revision = entry.header.facts.last;
-        let taken = AdjustedBase::at_revision(&archive, &listing, entry.clone(), base, to);
-        let taken = taken.map_err(|failure| suggest_earlier_point(failure, &archive, &entry));
-        let AdjustedBase {
-            entry,
-            base,
-            tail,
-            is_time_estimated,
-            is_before_base_time: is_before,
-            unknown_leases_from: leased_from,
-            auth_time: users_before,
-        } = taken?;
-        let own_revision = Some(own_revision).filter(|own| *own > entry.header.facts.last);
-        warn_of_erased_data(&base, tail.as_ref(), entry.header.facts.last);
+        let adjusted =
+            AdjustedBase::at_revision(context, &archive, &listing, entry.clone(), base, to)
+                .map_err(|failure| suggest_earlier_point(failure, &archive, &entry))?;
+        let AdjustedBase { entry, base, tail, .. } = adjusted;
+        let base_revision = Some(own_revision).filter(|own| *own > entry.header.facts.last);
+        warn_of_erased_data(context, &base, tail.as_ref(), entry.header.facts.last);
         if *point.unscoped() == PointSpec::Latest && !point.selects_timeline() {
             let last = tail.as_ref().map_or(entry.header.facts.last, |tail| tail.to);
-            ensure_no_later_data_missing(&archive, &entry, last)?;
-            check_no_longer_timeline(&archive, &listing, &entry, last, users)?;
+            ensure_no_later_data_missing(context, &archive, &entry, last)?;
+            check_no_longer_timeline(context, &archive, &listing, &entry, last, policy)?;
         }
         if let Some(tail) = &tail {
-            ensure_undisputed(&archive, &listing, tail, point, users)?;
+            ensure_undisputed(context, &archive, &listing, tail, point, policy)?;
         }
         let newest = newest_base(&listing, &entry).clone();
-        let after = successors_of(&listing, entry.header.facts.cluster);
-        let newer = newer_bases(&listing, &entry, own_revision.is_some(), &after);
-        let (base, users_of) = match users {
-            AuthPolicy::Unchecked => (base, None),
-            AuthPolicy::Warn => {
-                warn_of_revoked_access(&archive, base.clone(), &entry, newer)?;
-                (base, None)
-            }
-            AuthPolicy::Enforce(accepted) => {
-                apply_auth_choice(&archive, base, &entry, newer, accepted)?
-            }
-        };
-        check_auth_changes_in_log(&archive, &listing, &entry, &base, users)?;
-        let users_of = users_of.or(users_before);
-        let base = Self {
+        let successors = successors_of(&listing, entry.header.facts.cluster);
+        let newer = newer_bases(&listing, &entry, base_revision.is_some(), &successors);
+        let (base, later_auth_time) = apply_policy(context, &archive, base, &entry, newer, policy)?;
+        check_auth_changes_in_log(context, &archive, &listing, &entry, &base, policy)?;
+        let opened = Self {
             archive,
             entry,
             base,
             tail,
-            base_revision: own_revision,
-            is_time_estimated,
-            is_before_base_time: is_before,
-            unknown_leases_from: leased_from,
+            base_revision,
+            is_time_estimated: adjusted.is_time_estimated,
+            is_before_base_time: adjusted.is_before_base_time,
+            unknown_leases_from: adjusted.unknown_leases_from,
             newest,
-            successors: after,
-            auth_time: users_of,
-            pinned_spec: pinned,
+            successors,
+            auth_time: later_auth_time.or(adjusted.auth_time),
+            pinned_spec,
         };
-        if let PointSpec::Time(asked) = point.unscoped() {
-            base.report_time_match(*asked, uncertain_until, &listing)?;
-            base.warn_of_longer_timeline(&listing)?;
+        if let PointSpec::Time(requested) = point.unscoped() {
+            opened.report_time_match(context, *requested, uncertain_until, &listing)?;
+            opened.warn_of_longer_timeline(context, &listing)?;
         }
-        Ok(base)
+        Ok(opened)
     }
 
     /// Reports how closely the selected revision matches the requested time.
     fn report_time_match(
         &self,
+        context: &Context,
         requested: Moment,
         uncertain_until: Option<Revision>,
         listing: &Listing,
@@ -588,24 +340,31 @@ impl ArchivePoint {
             uncertain_until.filter(|uncertain_until| *uncertain_until > self.revision());
         let unknown = self.unknown_revision_warning(requested, listing)?;
         let is_certain = uncertain_until.is_none() && unknown.is_none() && !self.is_time_estimated;
-        eprintln!("{}", self.describe_time_gap(requested, is_certain));
+        context.info(self.describe_time_gap(requested, is_certain));
         if let Some(uncertain_until) = uncertain_until {
-            eprintln!("warning: {}", self.uncertain_revisions_warning(uncertain_until));
+            context.warn(self.uncertain_revisions_warning(uncertain_until));
         }
         if let Some(warning) = unknown {
-            eprintln!("warning: {warning}");
+            context.warn(warning);
         }
         Ok(())
     }
 
     /// Warns if the restore point is on the newest timeline and an older timeline reached a higher
     /// revision. At the requested time, etcd may already have been empty.
-    fn warn_of_longer_timeline(&self, listing: &Listing) -> Result<(), Failure> {
+    fn warn_of_longer_timeline(&self, context: &Context, listing: &Listing) -> Result<(), Failure> {
         if self.newest.header.facts.timeline != self.entry.header.facts.timeline {
             return Ok(());
         }
         let last = self.archive.log_after(&self.newest)?.last();
-        check_no_longer_timeline(&self.archive, listing, &self.entry, last, AuthPolicy::Warn)
+        check_no_longer_timeline(
+            context,
+            &self.archive,
+            listing,
+            &self.entry,
+            last,
+            AuthPolicy::Warn,
+        )
     }
 
     /// The `ARCHIVE@POINT` argument that selects exactly this data on another host. A bare revision
@@ -627,9 +386,9 @@ impl ArchivePoint {
     pub(crate) fn describe_later_changes(&self) -> Option<String> {
         let facts = &self.newest.header.facts;
         // Unreadable later data must not block an earlier restore point.
-        let behind = self.archive.log_after(&self.newest).and_then(|behind| behind.newest());
-        let behind = behind.ok().flatten().map(|it| (it.revision, it.at));
-        let (revision, at) = behind.unwrap_or((facts.last, facts.state_at));
+        let newest_in_log = self.archive.log_after(&self.newest).and_then(|log| log.newest());
+        let newest_in_log = newest_in_log.ok().flatten().map(|it| (it.revision, it.at));
+        let (revision, at) = newest_in_log.unwrap_or((facts.last, facts.state_at));
         if facts.timeline != self.entry.header.facts.timeline {
             return Some(format!(
                 "all changes on the cluster's newer timeline {}, which diverged from this \
@@ -654,8 +413,8 @@ impl ArchivePoint {
 
     /// Describes each successor cluster. None of their data is in this restore point.
     pub(crate) fn describe_successors(&self) -> impl Iterator<Item = String> {
-        self.successors.iter().map(|life| {
-            let (cluster, until) = (life.cluster, format_time(life.last_seen));
+        self.successors.iter().map(|span| {
+            let (cluster, until) = (span.cluster, format_time(span.last_seen));
             format!(
                 "all data of the later cluster {cluster}, whose newest base backup is from {until}"
             )
@@ -722,7 +481,7 @@ impl ArchivePoint {
     /// A warning if the archive does not determine the cluster's revision at the requested time.
     fn unknown_revision_warning(
         &self,
-        asked: Moment,
+        requested: Moment,
         listing: &Listing,
     ) -> Result<Option<String>, Error> {
         let following = self.archive.log_after(&self.entry)?;
@@ -732,7 +491,7 @@ impl ArchivePoint {
             return Ok(None);
         }
         let (until, in_log) = following.end_time_and_gap()?;
-        if until.is_some_and(|until| asked <= until) || asked <= self.time() {
+        if until.is_some_and(|until| requested <= until) || requested <= self.time() {
             return Ok(None);
         }
         let timeline = self.entry.header.facts.timeline;
@@ -749,15 +508,15 @@ impl ArchivePoint {
             ),
             None => {
                 let until = format_time(until.unwrap_or(self.time()).max(self.time()));
-                let next = self.successor_overlap_note(asked, listing).unwrap_or_default();
+                let next = self.successor_overlap_note(requested, listing).unwrap_or_default();
                 format!("the archive has no data for this timeline after {until}{next}")
             }
         }))
     }
 
     /// A note that the successor cluster may have revisions from before the requested time.
-    fn successor_overlap_note(&self, asked: Moment, listing: &Listing) -> Option<String> {
-        let next = self.successors.iter().find(|life| life.first_seen > asked)?.cluster;
+    fn successor_overlap_note(&self, requested: Moment, listing: &Listing) -> Option<String> {
+        let next = self.successors.iter().find(|span| span.first_seen > requested)?.cluster;
         let bases = listing.bases.iter().map(|base| &base.header.facts);
         let first = bases.filter(|it| it.cluster == next).min_by_key(|it| it.state_at)?;
         Some(format!(
@@ -769,7 +528,7 @@ impl ArchivePoint {
         ))
     }
 
-    /// A warning that later revisions, up to `perhaps`, may also precede the requested time.
+    /// A warning that later revisions, up to `uncertain_until`, may also precede the requested time.
     fn uncertain_revisions_warning(&self, uncertain_until: Revision) -> String {
         let next = self.revision().later(1).unwrap_or(uncertain_until);
         format!(

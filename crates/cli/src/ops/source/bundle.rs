@@ -3,13 +3,14 @@
 use super::download::unnamed_file;
 use super::foreign::objects::{available_space, too_large_error};
 use crate::ops::access::spool::Spool;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::ops::text;
-use crate::recovery::recover::shell_quote;
 use rekindle_datadir::FileSource;
 use rekindle_import::{
     BundleSelection, Database, SelectError, UnpackError, Unpacked, is_packed, unpack,
 };
+use rekindle_os::exec::shell_quote;
 use rekindle_protocol::exit::Code;
 use std::fs::File;
 use std::path::Path;
@@ -35,17 +36,18 @@ pub(super) struct ExtractedDatabase {
 
 /// Unpacks the database in `packed`, which the user named as `path`. Returns `None` if the file is not packed.
 pub(super) fn extract(
+    context: &Context,
     packed: &File,
     path: &Path,
     entry: Option<&str>,
     spool: Option<&Path>,
 ) -> Result<Option<ExtractedDatabase>, Failure> {
-    let failed = |fault| unpack_failure(fault, path);
+    let failed = |error| unpack_failure(error, path);
     // Most files are not packed, and need no spool.
     if !is_packed(packed).map_err(failed)? {
         return entry.map_or(Ok(None), |_| Err(not_a_bundle_error(path)));
     }
-    let spool = Spool::new(spool, &format!("unpack-{}.db", std::process::id()))?;
+    let spool = Spool::new(context, spool, &format!("unpack-{}.db", std::process::id()))?;
     let mut file = unnamed_file(&spool)?;
     let Unpacked::Snapshot { bytes, selection, .. } =
         unpack(packed, entry, &mut file, available_space(&spool)?).map_err(failed)?
@@ -53,7 +55,7 @@ pub(super) fn extract(
         return Ok(None);
     };
     match &selection {
-        Some(selection) => report_selection(selection, path, entry.is_some()),
+        Some(selection) => report_selection(context, selection, path, entry.is_some()),
         None if entry.is_some() => return Err(not_a_bundle_error(path)),
         None => {}
     }
@@ -62,30 +64,28 @@ pub(super) fn extract(
     Ok(Some(ExtractedDatabase { file, entry: selection.map(|selection| selection.extracted.name) }))
 }
 
-fn report_selection(selection: &BundleSelection, path: &Path, was_named: bool) {
+fn report_selection(context: &Context, selection: &BundleSelection, path: &Path, was_named: bool) {
     let (bundle, name) = (path.display(), &selection.extracted.name);
-    eprintln!("note: using the file {name} inside {bundle}");
+    context.info(format!("note: using the file {name} inside {bundle}"));
     if !was_named && !selection.others.is_empty() {
-        eprintln!(
-            "warning: {name} is the only complete snapshot in {bundle}, but the file contains \
+        context.warn(format!(
+            "{name} is the only complete snapshot in {bundle}, but the file contains \
              other databases that may be newer. To use one of them, specify it as the source:{}",
             list_databases(path, &selection.others)
-        );
+        ));
     }
     if !was_named && !selection.packed_entries.is_empty() {
-        eprintln!(
-            "warning: {bundle} also contains compressed or encrypted files, which were not opened and may hold a newer \
+        context.warn(format!("{bundle} also contains compressed or encrypted files, which were not opened and may hold a newer \
              snapshot: {}. To use one, unpack it first",
-            selection.packed_entries.join(", ")
-        );
+            selection.packed_entries.join(", ")));
     }
     if selection.has_wal {
-        eprintln!(
-            "warning: {bundle} contains a data directory, but its write-ahead log (WAL) is \
+        context.warn(format!(
+            "{bundle} contains a data directory, but its write-ahead log (WAL) is \
                    not read. Acknowledged writes that are only in the WAL are missing from \
                    {name}. To check for such writes, unpack the file and use the directory as the \
                    source"
-        );
+        ));
     }
 }
 
@@ -107,27 +107,27 @@ fn not_a_bundle_error(path: &Path) -> Failure {
     .remedy("remove the # and the entry name from the source")
 }
 
-fn unpack_failure(fault: UnpackError, path: &Path) -> Failure {
+fn unpack_failure(error: UnpackError, path: &Path) -> Failure {
     let name = path.display();
-    match fault {
+    match error {
         UnpackError::Unsupported { what, remedy } => {
             Failure::new(Code::BadData, format!("cannot use {name} as a snapshot: it is {what}"))
                 .remedy(remedy)
         }
         UnpackError::TooLarge { most } => too_large_error(&name.to_string(), most),
-        UnpackError::NotSelected { fault, databases } => {
-            let code = match fault {
+        UnpackError::NotSelected { fault: error, databases } => {
+            let code = match error {
                 SelectError::Ambiguous => Code::Refused,
                 SelectError::NoSuchEntry => Code::NotFound,
                 SelectError::Incomplete(_) => Code::BadData,
             };
-            Failure::new(code, format!("unpacking {name}: {fault}")).remedy(format!(
+            Failure::new(code, format!("unpacking {name}: {error}")).remedy(format!(
                 "specify one of these entries as the source (rekindle status shows the revision \
                  of each):{}",
                 list_databases(path, &databases)
             ))
         }
-        fault => Failure::new(Code::BadData, format!("unpacking {name}: {fault}"))
+        error => Failure::new(Code::BadData, format!("unpacking {name}: {error}"))
             .remedy("use another copy of this file, or another backup"),
     }
 }

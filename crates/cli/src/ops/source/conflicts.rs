@@ -1,6 +1,7 @@
 //! Refuses a restore point whose timeline holds two histories.
 
 use super::point::{PointSpec, ResolvedPoint};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use rekindle_archive::{Archive, BaseEntry, Listing};
 
@@ -8,6 +9,7 @@ use rekindle_archive::{Archive, BaseEntry, Listing};
 ///
 /// Naming a base backup chooses between the histories. In that case the result is the point as other hosts must name it.
 pub(super) fn check_one_history(
+    context: &Context,
     archive: &Archive,
     listing: &Listing,
     point: &PointSpec,
@@ -16,26 +18,26 @@ pub(super) fn check_one_history(
     let to = resolved.target.unwrap_or(resolved.entry.header.facts.last);
     let found = archive.check_point(listing, &resolved.entry, to)?;
     if let Some(error) = found.not_compared.iter().find_map(|skipped| skipped.error.as_ref()) {
-        eprintln!(
-            "warning: revision {to} could not be compared with the other backups of its timeline: {error}"
-        );
+        context.warn(format!(
+            "revision {to} could not be compared with the other backups of its timeline: {error}"
+        ));
     }
     let Some(conflict) = found.conflicts.last() else { return Ok(None) };
     let message = format!(
         "conflicting histories in timeline {}: {conflict}. etcd's data was probably rolled back",
         resolved.entry.header.facts.timeline
     );
-    let as_found = format!("{}:{to}", file_name(&resolved.entry));
+    let pinned = format!("{}:{to}", file_name(&resolved.entry));
     if point.selects_base() {
-        eprintln!("warning: {message}");
-        return Ok(Some(as_found));
+        context.warn(message);
+        return Ok(Some(pinned));
     }
-    let (place, facts) = (archive.store().location(), &conflict.base.header.facts);
+    let (location, facts) = (archive.store().location(), &conflict.base.header.facts);
     let revision = if facts.compact < Some(to) { to.min(facts.last) } else { facts.last };
     Err(Failure::refused(message).remedy(format!(
         "choose which history to restore, and remove other restore point flags. Use \
-         {place}@{}:{revision} to restore revision {revision} from the conflicting base backup. \
-         Use {place}@{as_found} to restore the originally selected data despite the conflict",
+         {location}@{}:{revision} to restore revision {revision} from the conflicting base backup. \
+         Use {location}@{pinned} to restore the originally selected data despite the conflict",
         file_name(&conflict.base)
     )))
 }

@@ -2,6 +2,7 @@
 
 use super::AuthPolicy;
 use super::point::PointSpec;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::ops::time::format_time;
 use rekindle_archive::format::base::Base;
@@ -12,17 +13,18 @@ use rekindle_archive::{
 /// Refuses to restore a part of the change log that the next snapshot contradicted. Naming the
 /// timeline overrides this, because the member's disk may be at fault instead.
 pub(super) fn ensure_undisputed(
+    context: &Context,
     archive: &Archive,
     listing: &Listing,
     tail: &Tail,
     point: &PointSpec,
-    users: AuthPolicy,
+    policy: AuthPolicy,
 ) -> Result<(), Failure> {
     let mut disputes = archive.disputes(listing)?.into_iter();
     let found = disputes.find(|it| it.timeline == tail.timeline && it.first <= tail.to);
     let Some(dispute @ Dispute { timeline, first, disputed_by: by }) = found else { return Ok(()) };
-    if point.selects_timeline() || !matches!(users, AuthPolicy::Enforce(_)) {
-        eprintln!("warning: {dispute}");
+    if point.selects_timeline() || !matches!(policy, AuthPolicy::Enforce(_)) {
+        context.warn(dispute);
         return Ok(());
     }
     let (to, before) = (tail.to, first.get() - 1);
@@ -37,13 +39,14 @@ pub(super) fn ensure_undisputed(
 /// Checks whether users or roles changed after the timeline's last base backup. The change log
 /// records that they changed, but not how. `base` holds the users that would be restored.
 pub(super) fn check_auth_changes_in_log(
+    context: &Context,
     archive: &Archive,
     listing: &Listing,
     entry: &BaseEntry,
     base: &Base,
-    users: AuthPolicy,
+    policy: AuthPolicy,
 ) -> Result<(), Failure> {
-    if matches!(users, AuthPolicy::Unchecked | AuthPolicy::Enforce(Some(UsersSource::Point))) {
+    if matches!(policy, AuthPolicy::Unchecked | AuthPolicy::Enforce(Some(UsersSource::Point))) {
         return Ok(());
     }
     let timeline = entry.header.facts.timeline;
@@ -52,33 +55,33 @@ pub(super) fn check_auth_changes_in_log(
     match archive.users_changed_after(last) {
         Ok(true) => {}
         Ok(false) => return Ok(()),
-        Err(Error::Store(fault)) if fault.kind != StoreErrorKind::NotFound => {
-            return Err(fault.into());
+        Err(Error::Store(error)) if error.kind != StoreErrorKind::NotFound => {
+            return Err(error.into());
         }
         // Later data that is corrupt, or encrypted to newer keys, must not block an earlier restore
         // point.
         Err(error) => {
-            eprintln!(
-                "warning: cannot determine whether users or roles changed after the last base \
+            context.warn(format!(
+                "cannot determine whether users or roles changed after the last base \
                  backup: {error}"
-            );
+            ));
             return Ok(());
         }
     }
     let since = format_time(last.header.facts.state_at);
     if base.is_auth_enabled()? {
-        eprintln!(
-            "warning: users or roles were changed after the base backup of {since}, and no \
+        context.warn(format!(
+            "users or roles were changed after the base backup of {since}, and no \
                    backup contains that change; repeat the change after the restore"
-        );
+        ));
         return Ok(());
     }
     let message = format!(
         "authentication was enabled after the base backup of {since}, and no backup contains that \
          change: any client that can reach the restored cluster could read and change all data"
     );
-    if matches!(users, AuthPolicy::Warn) {
-        eprintln!("warning: {message}");
+    if matches!(policy, AuthPolicy::Warn) {
+        context.warn(message);
         return Ok(());
     }
     Err(Failure::refused(message).remedy(

@@ -6,8 +6,8 @@
 
 use super::SourceOptions;
 use crate::ops::access::spool::Spool;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::terminal;
 use rekindle_archive::{Location, ObjectReader, Traffic};
 use rekindle_datadir::FileSource;
 use rekindle_protocol::exit::Code;
@@ -18,24 +18,28 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Downloads an object into a temporary file.
-pub(crate) fn fetch(object: &Location, access: &SourceOptions<'_>) -> Result<FileSource, Failure> {
-    let Some((place, name)) = object.split_object() else {
+pub(crate) fn fetch(
+    context: &Context,
+    object: &Location,
+    options: &SourceOptions<'_>,
+) -> Result<FileSource, Failure> {
+    let Some((folder, name)) = object.split_object() else {
         return Err(Failure::usage(format!(
             "{object} is a bucket that contains no archive at its top level"
         ))
         .remedy("specify a snapshot object in the bucket, or the prefix of an archive"));
     };
     let start = Traffic::total();
-    let reader = access.store.open(&place)?.reader(&name).map_err(Failure::from)?;
-    let spool = Spool::new(access.spool, &format!("fetch-{}.db", std::process::id()))?;
+    let reader = options.store.open(context, &folder)?.reader(&name).map_err(Failure::from)?;
+    let spool = Spool::new(context, options.spool, &format!("fetch-{}.db", std::process::id()))?;
     spool.check_space(reader.size())?;
     let file = unnamed_file(&spool)?;
-    let stop = terminal::stop_flag()?;
+    let stop = context.stop_flag()?;
     let (size, fetched) = (reader.size(), AtomicU64::new(0));
     // Pieces arrive in megabytes, too rarely to move the bar on a slow link.
     let position = || fetched.load(Ordering::Relaxed).max(Traffic::since(start).downloaded);
     let work = || download_into(reader, &file, spool.directory(), &stop, &fetched);
-    terminal::watching("downloading", Some(size), position, work)?;
+    context.with_progress("downloading", Some(size), position, work)?;
     FileSource::of(file).map_err(|error| Failure::io("opening", &spool.file, &error))
 }
 

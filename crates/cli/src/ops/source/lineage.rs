@@ -2,6 +2,7 @@
 //! restore creates a new cluster ID, and a later restore normally means that successor.
 
 use super::point::PointSpec;
+use crate::ops::context::Context;
 use crate::ops::time::{format_time, now};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, BaseEntry, Error, Listing};
@@ -49,6 +50,7 @@ impl ClusterSpan {
 
 /// Adds the intended cluster ID to a time or `latest` restore point, if the choice is unambiguous.
 pub(crate) fn infer_cluster(
+    context: &Context,
     archive: &Archive,
     listing: &Listing,
     point: &PointSpec,
@@ -75,16 +77,17 @@ pub(crate) fn infer_cluster(
     let Some(selected) = active_cluster_at(&spans, at) else {
         // The lookup will be refused as ambiguous, so list the choices.
         let all: Vec<_> = spans.iter().map(describe).collect();
-        eprintln!("the archive contains backups of several clusters: {}", all.join(", "));
+        context
+            .info(format!("the archive contains backups of several clusters: {}", all.join(", ")));
         return Ok(point.clone());
     };
     let others = spans.iter().filter(|span| span.cluster != selected.cluster);
     let others: Vec<_> = others.map(describe).collect();
-    eprintln!(
+    context.info(format!(
         "using cluster {}; the archive also contains backups of {}",
         selected.cluster,
         others.join(", ")
-    );
+    ));
     Ok(PointSpec::InCluster(selected.cluster, Box::new(point.clone())))
 }
 

@@ -1,33 +1,33 @@
 //! The input of a command: a snapshot, a db file, a stopped member's data directory, or a restore
 //! point in an archive.
 
-use super::access::archive::parse_source;
 use super::access::key_files::unlock;
 use super::error::Failure;
-use super::import::{TemporaryArchive, import_for_restore};
 use super::time::{format_time, now};
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{PointArgs, StoreArgs};
+use crate::ops::context::Context;
+use crate::ops::options::{PointOptions, ReadKeyOptions, StorageOptions};
 use alternatives::suggest_intact_point;
 use download::fetch;
 use foreign::objects::{BrctlBackups, decrypt_to_spool};
-use point::PointSpec;
+use foreign::{TemporaryArchive, import_for_restore};
+use point::{PointSpec, parse_source};
 use rekindle_archive::{BaseEntry, BaseRecords, Location};
 use rekindle_bolt::{Piece, ReadAt};
 use rekindle_datadir::FileSource;
 use rekindle_etcd::digest::{self, DIGEST_BYTES, DigestFault, Sha256Digest, SnapshotDigest};
-use rekindle_etcd::wal::{Chain, SegmentEnd, SegmentName, SegmentReader, WalDamage, WalReason};
-use rekindle_etcd::{Backend, Crc32c, HashKv, HashRequest, LogState, Revision};
+use rekindle_etcd::{Backend, Crc32c, HashKv, HashRequest, Revision};
 use rekindle_protocol::exit::Code;
 use staleness::remedy_before_corruption;
 use std::fs::{File, TryLockError};
-use std::io::{self, BufReader};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
+use wal::read_required_wal;
 
 mod alternatives;
 mod archive;
+mod auth;
 mod bundle;
 mod conflicts;
 mod disputes;
@@ -35,10 +35,14 @@ mod download;
 pub(crate) mod foreign;
 mod lineage;
 pub(crate) mod point;
+mod resolve;
 mod staleness;
+mod wal;
 
-pub(crate) use archive::{ArchivePoint, AuthPolicy, MAX_CHANGE_SCAN_BYTES};
+pub(crate) use archive::{ArchivePoint, MAX_CHANGE_SCAN_BYTES};
+pub(crate) use auth::AuthPolicy;
 pub(crate) use bundle::split_entry;
+pub(crate) use wal::{WalSummary, read_wal};
 
 /// Size of each read when computing a checksum, in bytes.
 const DIGEST_CHUNK_BYTES: usize = 256 << 10;
@@ -50,6 +54,7 @@ const DIGEST_PREFETCH_CHUNKS: u64 = 2;
 pub(crate) struct Source {
     /// The path or URL as the user gave it.
     pub path: PathBuf,
+    /// The kind of source, with its details.
     pub kind: SourceKind,
     /// The entry that was used, if the source is a tar or zip.
     pub bundle_entry: Option<String>,
@@ -68,6 +73,7 @@ enum SourceBytes {
     Memory(Vec<u8>),
 }
 
+/// The kinds of source.
 #[derive(Debug)]
 pub(crate) enum SourceKind {
     /// A snapshot with this trailing SHA-256, which is not yet verified.
@@ -81,114 +87,89 @@ pub(crate) enum SourceKind {
     Base(Box<ArchivePoint>),
 }
 
-/// A summary of a member's WAL.
-#[derive(Debug, Default)]
-pub(crate) struct WalSummary {
-    pub state: LogState,
-    /// Number of WAL files found; 0 if the WAL is in another directory.
-    pub segments: usize,
-    /// The corruption that stopped the read, if any.
-    pub damage: Option<WalDamage>,
-    /// The last WAL file, and the position after the last valid record.
-    pub end: Option<(SegmentName, SegmentEnd)>,
-}
-
-impl WalSummary {
-    /// The WAL's corruption, if any. A torn final write after a power failure does not count: it
-    /// was never acknowledged, and etcd repairs it at startup.
-    pub(crate) fn corruption(&self) -> Option<&WalDamage> {
-        let last = self.end.map(|(name, _)| name.to_string());
-        let is_mended = |damage: &&WalDamage| {
-            damage.reason == WalReason::Torn && Some(&damage.segment) == last.as_ref()
-        };
-        self.damage.as_ref().filter(|damage| !is_mended(damage))
-    }
-}
-
 /// The options for opening a source that is remote, encrypted, or in an archive.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SourceOptions<'a> {
-    pub store: &'a StoreArgs,
+    /// Settings for object storage.
+    pub store: &'a StorageOptions,
     /// The staging directory for downloaded or unpacked snapshots.
     pub spool: Option<&'a Path>,
     /// The keys that decrypt an archive or a snapshot.
-    pub keys: &'a ReadKeyArgs,
+    pub keys: &'a ReadKeyOptions,
     /// The restore point flags, an alternative to `ARCHIVE@POINT`.
-    pub point: Option<&'a PointArgs>,
+    pub point: Option<&'a PointOptions>,
     /// How to handle users and roles that changed after the restore point.
     pub auth_policy: AuthPolicy,
+}
+
+impl SourceOptions<'_> {
+    /// The restore point that the options select, if any.
+    fn selected_point(&self) -> Result<Option<PointSpec>, Failure> {
+        self.point.map_or(Ok(None), |point| PointSpec::from_options(point, now()))
+    }
 }
 
 impl Source {
     /// Opens any kind of source: a local path, a URL, or `ARCHIVE[@POINT]`.
     pub(crate) fn open_any(
+        context: &Context,
         path: &Path,
         wal_dir: Option<&Path>,
-        access: &SourceOptions<'_>,
+        options: &SourceOptions<'_>,
     ) -> Result<Self, Failure> {
         let Some(text) = path.to_str() else { return Self::open(path, wal_dir) };
-        let no_log = || match wal_dir {
+        let refuse_wal_dir = || match wal_dir {
             Some(_) => Err(Failure::usage(
                 "a WAL directory can be used only with a data directory, not with an archive or \
                  object storage",
             )),
             None => Ok(()),
         };
-        if let Some((archive, point)) = parse_source(text, access.store)? {
-            no_log()?;
-            let latest = ["@latest", ":latest"].iter().any(|latest| text.ends_with(latest));
-            let named = latest || *point.unscoped() != PointSpec::Latest;
-            let point = match access
-                .point
-                .map(|args| PointSpec::from_args(args, now()))
-                .transpose()?
-                .flatten()
-            {
-                Some(_) if named => {
-                    let message =
-                        format!("the restore point is specified twice: in {text} and by a flag");
-                    return Err(Failure::usage(message)
-                        .remedy("remove either the @POINT suffix or the flag"));
-                }
-                Some(flag) => point.with_point(flag),
-                None => point,
-            };
-            let archive = unlock(archive, access.keys)?;
+        if let Some((archive, point)) = parse_source(context, text, options.store)? {
+            refuse_wal_dir()?;
+            let point = merge_point(text, point, options)?;
+            let archive = unlock(context, archive, options.keys)?;
             return Ok(Self::from_archive(
                 path,
-                ArchivePoint::open(archive, &point, access.auth_policy)?,
+                ArchivePoint::open(context, archive, &point, options.auth_policy)?,
             ));
         }
         let (text, entry) = split_entry(text);
-        let (path, place) = (Path::new(text), Location::parse(text)?);
-        if let Location::Directory(path) = &place {
+        let (path, location) = (Path::new(text), Location::parse(text)?);
+        if let Location::Directory(path) = &location {
             // Report a mistyped path as not found, before any error about flags.
             std::fs::metadata(path).map_err(|error| Failure::io("opening", path, &error))?;
         }
         if entry.is_none()
-            && let Some(objects) = BrctlBackups::find(&place, access.store)?
+            && let Some(objects) = BrctlBackups::find(context, &location, options.store)?
         {
-            no_log()?;
-            return Self::from_brctl(path, &objects, access);
+            refuse_wal_dir()?;
+            return Self::from_brctl(context, path, &objects, options);
         }
-        refuse_archive_flags(path, access)?;
-        match place {
-            place @ Location::Bucket { .. } => {
-                no_log()?;
-                Self::from_packed(path, fetch(&place, access)?, entry, access)
+        refuse_archive_flags(path, options)?;
+        match location {
+            location @ Location::Bucket { .. } => {
+                refuse_wal_dir()?;
+                Self::from_packed(
+                    context,
+                    path,
+                    fetch(context, &location, options)?,
+                    entry,
+                    options,
+                )
             }
             Location::Directory(path) if path.is_file() => match wal_dir {
-                None => Self::from_packed(&path, open_file(&path)?, entry, access),
+                None => Self::from_packed(context, &path, open_file(&path)?, entry, options),
                 Some(_) if entry.is_some() => {
                     Err(Failure::usage("a WAL directory cannot be used with a tar or zip file"))
                 }
                 Some(_) => {
-                    refuse_keys(&path, access.keys)?;
+                    refuse_keys(&path, options.keys)?;
                     Self::open(&path, wal_dir)
                 }
             },
             Location::Directory(path) => {
-                refuse_keys(&path, access.keys)?;
+                refuse_keys(&path, options.keys)?;
                 Self::open(&path, wal_dir)
             }
         }
@@ -196,16 +177,15 @@ impl Source {
 
     /// Opens a restore point in etcdbrctl's backups through a temporary archive.
     fn from_brctl(
+        context: &Context,
         path: &Path,
         objects: &BrctlBackups,
-        access: &SourceOptions<'_>,
+        options: &SourceOptions<'_>,
     ) -> Result<Self, Failure> {
-        let point =
-            access.point.map(|args| PointSpec::from_args(args, now())).transpose()?.flatten();
-        let point = point.unwrap_or(PointSpec::Latest);
+        let point = options.selected_point()?.unwrap_or(PointSpec::Latest);
         let TemporaryArchive { archive, directory, lacks_hash } =
-            import_for_restore(objects, &point, access.spool)?;
-        let base = ArchivePoint::open(archive, &point, access.auth_policy)?;
+            import_for_restore(context, objects, &point, options.spool)?;
+        let base = ArchivePoint::open(context, archive, &point, options.auth_policy)?;
         Ok(Self { lacks_hash, _temporary: Some(directory), ..Self::from_archive(path, base) })
     }
 
@@ -216,19 +196,20 @@ impl Source {
 
     /// Opens a snapshot file, decrypting and unpacking it first if necessary.
     fn from_packed(
+        context: &Context,
         path: &Path,
         file: FileSource,
         entry: Option<&str>,
-        access: &SourceOptions<'_>,
+        options: &SourceOptions<'_>,
     ) -> Result<Self, Failure> {
-        let file = match decrypt_to_spool(&file, path, access)? {
-            Some(unsealed) => unsealed,
+        let file = match decrypt_to_spool(context, &file, path, options)? {
+            Some(decrypted) => decrypted,
             None => {
-                refuse_keys(path, access.keys)?;
+                refuse_keys(path, options.keys)?;
                 file
             }
         };
-        match bundle::extract(file.file(), path, entry, access.spool)? {
+        match bundle::extract(context, file.file(), path, entry, options.spool)? {
             Some(bundle::ExtractedDatabase { file, entry: None }) => Self::from_file(path, file),
             Some(bundle::ExtractedDatabase { file, entry: Some(entry) }) => {
                 let path = PathBuf::from(format!("{}#{entry}", path.display()));
@@ -284,8 +265,8 @@ impl Source {
     /// removed from the archive.
     pub(crate) fn is_removed_from_archive(&self) -> bool {
         let SourceKind::Base(base) = &self.kind else { return false };
-        let is_it = |other: &BaseEntry| other.name == base.entry.name;
-        let is_gone = base.archive.list().is_ok_and(|it| !it.bases.iter().any(is_it));
+        let is_same = |other: &BaseEntry| other.name == base.entry.name;
+        let is_gone = base.archive.list().is_ok_and(|it| !it.bases.iter().any(is_same));
         let lacks = |tail| base.archive.has_tail(tail).is_ok_and(|has| !has);
         is_gone || base.tail.as_ref().is_some_and(lacks)
     }
@@ -302,12 +283,12 @@ impl Source {
 
     /// If `failure` is due to corrupt archive data, adds a remedy that names an intact restore
     /// point.
-    pub(crate) fn suggest_intact_point(&self, failure: Failure) -> Failure {
+    pub(crate) fn suggest_intact_point(&self, context: &Context, failure: Failure) -> Failure {
         match &self.kind {
             SourceKind::Base(base) => {
                 match remedy_before_corruption(&failure, &base.archive, &base.entry) {
                     Some(remedy) => failure.remedy(remedy),
-                    None => suggest_intact_point(failure, &base.archive, &base.entry),
+                    None => suggest_intact_point(context, failure, &base.archive, &base.entry),
                 }
             }
             _ => failure,
@@ -483,7 +464,7 @@ impl Source {
     pub(crate) fn verify_digest(&self, stop: &AtomicBool) -> Result<Sha256Digest, Failure> {
         let mut digest = SnapshotDigest::new();
         self.read_all(stop, |bytes| digest.update(bytes))?;
-        digest.finish().map_err(|fault| digest_failure(&fault).with_path(&self.path))
+        digest.finish().map_err(|error| digest_failure(&error).with_path(&self.path))
     }
 
     /// Verifies the file's CRC-32C against `want`, which was computed when the file was written.
@@ -535,8 +516,23 @@ impl Source {
     }
 }
 
+/// Combines the restore point in `argument` with the one that the options select.
+fn merge_point(
+    argument: &str,
+    point: PointSpec,
+    options: &SourceOptions<'_>,
+) -> Result<PointSpec, Failure> {
+    let Some(selected) = options.selected_point()? else { return Ok(point) };
+    let names_latest = ["@latest", ":latest"].iter().any(|latest| argument.ends_with(latest));
+    if names_latest || *point.unscoped() != PointSpec::Latest {
+        let message = format!("the restore point is specified twice: in {argument} and by a flag");
+        return Err(Failure::usage(message).remedy("remove either the @POINT suffix or the flag"));
+    }
+    Ok(point.with_point(selected))
+}
+
 /// Rejects key flags for an unencrypted source: the user may have named the wrong file.
-fn refuse_keys(path: &Path, keys: &ReadKeyArgs) -> Result<(), Failure> {
+fn refuse_keys(path: &Path, keys: &ReadKeyOptions) -> Result<(), Failure> {
     if keys.identities.is_empty() && keys.fingerprint.is_none() {
         return Ok(());
     }
@@ -548,16 +544,14 @@ fn refuse_keys(path: &Path, keys: &ReadKeyArgs) -> Result<(), Failure> {
 }
 
 /// Rejects the flags that apply only to an archive, for a source that is not one.
-fn refuse_archive_flags(path: &Path, access: &SourceOptions<'_>) -> Result<(), Failure> {
-    if let Some(args) = access.point
-        && PointSpec::from_args(args, now())?.is_some()
-    {
+fn refuse_archive_flags(path: &Path, options: &SourceOptions<'_>) -> Result<(), Failure> {
+    if options.selected_point()?.is_some() {
         let message =
             format!("cannot select a restore point in {}: it is not an archive", path.display());
         return Err(Failure::usage(message)
             .remedy("remove --to-revision, --to-time, --latest and --timeline"));
     }
-    if let AuthPolicy::Enforce(Some(_)) = access.auth_policy {
+    if let AuthPolicy::Enforce(Some(_)) = options.auth_policy {
         let message = format!(
             "--accept-auth-from requires an archive, but {} is not an archive",
             path.display()
@@ -567,8 +561,8 @@ fn refuse_archive_flags(path: &Path, access: &SourceOptions<'_>) -> Result<(), F
     Ok(())
 }
 
-fn digest_failure(fault: &DigestFault) -> Failure {
-    Failure::new(Code::BadData, fault.to_string()).remedy(
+fn digest_failure(error: &DigestFault) -> Failure {
+    Failure::new(Code::BadData, error.to_string()).remedy(
         "use another copy of the snapshot; this file was modified or corrupted after it was saved",
     )
 }
@@ -644,17 +638,6 @@ fn stored_digest(file: &FileSource) -> io::Result<Option<Sha256Digest>> {
     Ok(Some(Sha256Digest(bytes)))
 }
 
-/// Reads the WAL in a directory that the user named. Fails if the directory has no WAL files.
-fn read_required_wal(directory: &Path) -> Result<WalSummary, Failure> {
-    let log = read_wal(directory)?;
-    if log.segments == 0 {
-        let message = format!("no WAL files found in {}", directory.display());
-        return Err(Failure::new(Code::NotFound, message)
-            .remedy("specify the directory that etcd uses as its --wal-dir"));
-    }
-    Ok(log)
-}
-
 /// Refuses a db file that a running etcd has locked. The lock is released again, because the
 /// restore may move aside the directory that contains the file. Lock errors are ignored, because
 /// some file systems have no locks.
@@ -689,38 +672,6 @@ fn lock_shared(file: &File, path: &Path) -> Result<(), Failure> {
         }
         Err(TryLockError::Error(error)) => Err(Failure::io("locking", path, &error)),
     }
-}
-
-pub(crate) fn read_wal(directory: &Path) -> Result<WalSummary, Failure> {
-    let failure = |error: io::Error| Failure::io("reading", directory, &error);
-    let mut segments = Vec::new();
-    for entry in std::fs::read_dir(directory).map_err(failure)? {
-        let name = entry.map_err(failure)?.file_name();
-        segments.extend(name.to_str().and_then(SegmentName::parse));
-    }
-    segments.sort();
-    let last = segments.last().copied();
-    let mut log = WalSummary { segments: segments.len(), ..WalSummary::default() };
-    let mut chain = Chain::start();
-    for name in segments {
-        let path = directory.join(name.to_string());
-        let file = File::open(&path).map_err(|error| Failure::io("opening", &path, &error))?;
-        let mut reader = SegmentReader::new(BufReader::new(file), name.to_string(), chain);
-        loop {
-            match reader.next_record() {
-                Ok(Some(record)) => log.state.add(&record),
-                Ok(None) => break,
-                Err(damage) => {
-                    log.damage = Some(damage);
-                    log.end = last.zip(Some(reader.end()));
-                    return Ok(log);
-                }
-            }
-        }
-        log.end = last.zip(Some(reader.end()));
-        chain = reader.into_chain();
-    }
-    Ok(log)
 }
 
 #[cfg(test)]

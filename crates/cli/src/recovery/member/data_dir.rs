@@ -111,7 +111,9 @@ pub(crate) struct MemberDataReport {
     last_term: u64,
     last_index: u64,
     applied: u64,
+    /// Number of WAL entries that are not in the database.
     pub beyond: u64,
+    /// The revision of the database.
     pub revision: i64,
     sound: bool,
     /// The voters according to its database and its WAL.
@@ -127,8 +129,11 @@ pub(crate) struct MemberDataReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct NewerKeyCounts {
+    /// Number of keys that were created.
     pub created: u64,
+    /// Number of keys that were deleted.
     pub deleted: u64,
+    /// Number of keys that were modified.
     pub written: u64,
     /// Created and deleted keys, counted by Kubernetes kind.
     pub kinds: BTreeMap<String, u64>,
@@ -185,12 +190,12 @@ pub(crate) fn inspect_running(
     wal: Option<&Path>,
     since: Option<Revision>,
 ) -> Result<(MemberDataReport, Option<String>), Failure> {
-    let look = || inspect_source(Source::open_unlocked(data, wal)?, since);
-    let is_good = |seen: &Result<_, Failure>| matches!(seen, Ok((_, None)));
-    let first = look();
+    let inspect = || inspect_source(Source::open_unlocked(data, wal)?, since);
+    let is_good = |result: &Result<_, Failure>| matches!(result, Ok((_, None)));
+    let first = inspect();
     match is_good(&first) {
         true => first,
-        false => (1..READ_ATTEMPTS_MAX).map(|_| look()).find(is_good).unwrap_or(first),
+        false => (1..READ_ATTEMPTS_MAX).map(|_| inspect()).find(is_good).unwrap_or(first),
     }
 }
 

@@ -1,37 +1,37 @@
 //! This host's etcd member: its data directory, and how to start and stop it.
 
 pub(crate) mod data_dir;
+mod host_step;
 mod process;
 mod report;
+pub(crate) mod restore_source;
 mod started;
 pub(crate) mod steps;
 mod voters;
 pub(crate) mod wal_replay;
 
 pub(crate) use data_dir::{MemberDataReport, NewerKeyCounts};
+pub(crate) use host_step::{HostStep, run_step};
 pub(crate) use process::{EtcdProcess, etcd_processes};
 pub(crate) use report::{Availability, HostReport};
 pub(crate) use started::MemberIdentity;
-pub(crate) use steps::{OnHostArgs, StagedSummary, StateAfterUndo};
+pub(crate) use steps::{StagedSummary, StateAfterUndo};
 pub(crate) use voters::{VoterSets, VotersAt};
 pub(crate) use wal_replay::ReplayedCopy;
 
-use crate::args::ConnectArgs;
 use crate::ops::access::manifest::{KUBEADM_PATH, Manifest, USE_COMMANDS_REMEDY};
-use crate::ops::configured;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::ConnectOptions;
 use crate::ops::restore::{real_path, resolve_directories};
-use clap::Args as ClapArgs;
 use rekindle_datadir::{Error, Fence, Place, RealDisk};
 use rekindle_protocol::exit::Code;
 use rekindle_recovery::doctor::{FlagSource, check_flag_sources};
 use rekindle_recovery::host::{Flags, HostError, ServiceManager, current_manifest_path};
-use std::ffi::OsString;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-const HEADING: &str = "Local etcd member";
 /// Timeout for etcd to exit after a stop request.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for the peer URLs to stop accepting connections after a stop request.
@@ -45,77 +45,73 @@ const CLUSTER_WIDE_FLAGS: [&str; 3] =
 /// Delay before the stop is repeated. A supervisor may restart etcd between the stop and the fence.
 const STOP_RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// Flags that describe this host's etcd member. A static pod manifest or the configuration's
-/// `member` can supply the same settings.
-#[derive(Clone, Debug, Default, ClapArgs)]
-pub(crate) struct MemberArgs {
-    /// Name of the etcd member on this host
-    #[arg(long, help_heading = HEADING)]
+/// This host's etcd member. The configuration's `member` or a static pod manifest supplies the
+/// settings that are not given.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MemberOptions {
+    /// The member's name.
     pub name: Option<String>,
-    /// Data directory of the member
-    #[arg(long, value_name = "DIR", help_heading = HEADING)]
+    /// The member's data directory.
     pub data_dir: Option<PathBuf>,
-    /// WAL directory of the member, if it is outside the data directory
-    #[arg(long, value_name = "DIR", help_heading = HEADING)]
+    /// The WAL directory, if it is outside the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// Peer URLs of the member, separated by commas
-    #[arg(long, value_name = "URLS", help_heading = HEADING)]
+    /// The member's comma-separated peer URLs.
     pub initial_advertise_peer_urls: Option<String>,
-    /// systemd unit that runs etcd
-    #[arg(long, value_name = "UNIT", conflicts_with_all = ["start_command", "stop_command"], help_heading = HEADING)]
+    /// The systemd unit that runs etcd.
     pub unit: Option<String>,
-    /// Shell command that starts etcd. It receives etcd's settings in ETCD_INITIAL_CLUSTER and
-    /// similar variables
-    #[arg(long, value_name = "COMMAND", requires = "stop_command", help_heading = HEADING)]
+    /// A shell command that starts etcd. Used only together with `stop_command`.
     pub start_command: Option<String>,
-    /// Shell command that stops etcd and prevents automatic restarts
-    #[arg(long, value_name = "COMMAND", requires = "start_command", help_heading = HEADING)]
+    /// A shell command that stops etcd and prevents automatic restarts.
     pub stop_command: Option<String>,
-}
-
-/// The arguments that follow `rekindle on-host`.
-#[derive(Clone, Debug)]
-pub(crate) struct HostStepArgs(pub Vec<OsString>);
-
-impl HostStepArgs {
-    pub(crate) fn new<'a>(words: impl IntoIterator<Item = &'a str>) -> Self {
-        Self(words.into_iter().map(OsString::from).collect())
-    }
-
-    pub(crate) fn add<'a>(&mut self, words: impl IntoIterator<Item = &'a str>) {
-        self.0.extend(words.into_iter().map(OsString::from));
-    }
 }
 
 /// This host's member, with all settings resolved.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalMember {
+    /// The member's name.
     pub name: String,
+    /// The member's peer URLs.
     pub peer_urls: Vec<String>,
+    /// The data and WAL directories, with symbolic links resolved.
     pub paths: Place,
+    /// Starts and stops etcd.
     pub host: ServiceManager,
     manifest: Option<Manifest>,
 }
 
-impl MemberArgs {
+impl MemberOptions {
     /// Like [`Self::resolve`], for callers that never start or stop etcd and so need no unit or
     /// commands.
-    pub(crate) fn resolve_paths(&self, connect: &ConnectArgs) -> Result<LocalMember, Failure> {
-        self.resolve(connect).or_else(|_| {
+    ///
+    /// # Errors
+    /// The name, peer URLs or data directory are unknown, or the manifest is unreadable.
+    pub(crate) fn resolve_paths(
+        &self,
+        context: &Context,
+        connect: &ConnectOptions,
+    ) -> Result<LocalMember, Failure> {
+        self.resolve(context, connect).or_else(|_| {
             let unit = self.unit.clone().or_else(|| Some("etcd.service".to_owned()));
             let unit = unit.filter(|_| self.start_command.is_none());
-            Self { unit, ..self.clone() }.resolve(connect)
+            Self { unit, ..self.clone() }.resolve(context, connect)
         })
     }
 
     /// Resolves the member's settings. Flags take precedence over the configuration, and the
     /// configuration over the manifest.
-    pub(crate) fn resolve(&self, connect: &ConnectArgs) -> Result<LocalMember, Failure> {
-        let configured = configured::cluster();
+    ///
+    /// # Errors
+    /// A required setting is unknown, or the manifest is unreadable.
+    pub(crate) fn resolve(
+        &self,
+        context: &Context,
+        connect: &ConnectOptions,
+    ) -> Result<LocalMember, Failure> {
+        let configured = context.cluster();
         let member = configured.and_then(|cluster| cluster.member.as_ref());
-        let runs_else = self.unit.is_some() || self.start_command.is_some() || member.is_some();
+        let is_described = self.unit.is_some() || self.start_command.is_some() || member.is_some();
         let implied = || {
-            (!runs_else && current_manifest_path(Path::new(KUBEADM_PATH)).exists())
+            (!is_described && current_manifest_path(Path::new(KUBEADM_PATH)).exists())
                 .then(|| KUBEADM_PATH.into())
         };
         let path = connect.from_manifest.clone();
@@ -164,8 +160,8 @@ impl MemberArgs {
             }
         };
         let peer_urls = urls.split(',').map(|url| url.trim().to_owned()).collect();
-        let place = resolve_directories(&data_dir, wal_dir.as_deref())?;
-        Ok(LocalMember { name, peer_urls, paths: place, host, manifest })
+        let paths = resolve_directories(&data_dir, wal_dir.as_deref())?;
+        Ok(LocalMember { name, peer_urls, paths, host, manifest })
     }
 }
 
@@ -187,7 +183,7 @@ impl LocalMember {
 
     /// etcd's flags according to its manifest or unit. `None` if a custom command starts etcd.
     pub(crate) fn configured_flags(&self) -> Option<FlagSource> {
-        let who = match &self.host {
+        let description = match &self.host {
             ServiceManager::Systemd { unit } => unit.clone(),
             ServiceManager::Command { .. } | ServiceManager::StaticPod { .. } => {
                 "the static pod manifest".to_owned()
@@ -198,11 +194,11 @@ impl LocalMember {
             (_, manifest) => manifest.as_ref()?.flags_on_host(),
         };
         for name in ["data-dir", "wal-dir"] {
-            // Resolve symbolic links, as for the paths in `self.place`.
+            // Resolve symbolic links, as for the paths in `self.paths`.
             let real = flags.get(name).and_then(|path| real_path(Path::new(path)).ok());
             flags.extend(real.map(|path| (name.to_owned(), path.display().to_string())));
         }
-        Some(FlagSource { description: who, flags })
+        Some(FlagSource { description, flags })
     }
 
     /// Refuses if etcd's own settings differ from the member that Rekindle was given. etcd would
@@ -223,9 +219,9 @@ impl LocalMember {
             );
             return Err(Failure::refused(message).remedy(REMEDY));
         }
-        let Some(mut told) = self.configured_flags() else { return Ok(()) };
-        if let Some(data_dir) = told.flags.get("data-dir").cloned() {
-            let log = told.flags.entry("wal-dir".to_owned());
+        let Some(mut configured) = self.configured_flags() else { return Ok(()) };
+        if let Some(data_dir) = configured.flags.get("data-dir").cloned() {
+            let log = configured.flags.entry("wal-dir".to_owned());
             log.or_insert_with(|| format!("{data_dir}/member/wal"));
         }
         let own = [
@@ -236,7 +232,7 @@ impl LocalMember {
         ];
         let flags = own.map(|(name, value)| (name.to_owned(), value)).into();
         let own = FlagSource { description: "Rekindle's flags or configuration".to_owned(), flags };
-        check_flag_sources(&[told, own]).into_iter().next().map_or(Ok(()), |finding| {
+        check_flag_sources(&[configured, own]).into_iter().next().map_or(Ok(()), |finding| {
             Err(Failure::refused(format!("{}: {}", self.name, finding.what)).remedy(REMEDY))
         })
     }
@@ -253,7 +249,7 @@ impl LocalMember {
     /// Stops etcd, waits for it to exit, and runs `act` on the data directory. Retries if a
     /// supervisor restarts etcd first.
     fn stop_then(&self, act: impl Fn() -> Result<(), Error>) -> Result<(), Failure> {
-        let until = Instant::now() + EXIT_TIMEOUT;
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         loop {
             self.host.stop()?;
             let stopped = Instant::now();
@@ -261,7 +257,7 @@ impl LocalMember {
                 std::thread::sleep(POLL_INTERVAL);
             }
             match act() {
-                Err(Error::InUse { .. }) if Instant::now() < until => {}
+                Err(Error::InUse { .. }) if Instant::now() < deadline => {}
                 acted => return Ok(acted?),
             }
         }
@@ -270,29 +266,29 @@ impl LocalMember {
     /// Waits for the peer URLs to close. An etcd whose files were deleted holds no lock, but serves
     /// until it exits. A listener that remains after the timeout is another process.
     fn wait_for_peer_urls_closed(&self) {
-        let until = Instant::now() + PEER_CLOSE_TIMEOUT;
-        while self.is_listening() && Instant::now() < until {
+        let deadline = Instant::now() + PEER_CLOSE_TIMEOUT;
+        while self.is_listening() && Instant::now() < deadline {
             std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Whether anything accepts connections at a peer URL.
     fn is_listening(&self) -> bool {
-        let answers = |url: &String| {
+        let accepts = |url: &String| {
             let address = url.split_once("://").map_or(&**url, |(_, rest)| rest);
             let found = address.trim_end_matches('/').to_socket_addrs();
             found.is_ok_and(|mut found| {
                 found.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
             })
         };
-        self.peer_urls.iter().any(answers)
+        self.peer_urls.iter().any(accepts)
     }
 }
 
 impl From<HostError> for Failure {
-    fn from(fault: HostError) -> Self {
-        let failure = Self::new(Code::Failed, fault.to_string());
-        match fault {
+    fn from(error: HostError) -> Self {
+        let failure = Self::new(Code::Failed, error.to_string());
+        match error {
             HostError::Io { path, doing, cause } => Self::io(doing, &path, &cause),
             HostError::Command { .. } => failure
                 .remedy("fix the reported problem, then run the same command again to resume"),

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 /// A running etcd process.
 #[derive(Clone, Debug)]
 pub(crate) struct EtcdProcess {
+    /// The process ID.
     pub pid: u32,
     /// Flags from the command line, merged with those from `ETCD_*` variables.
     pub flags: Flags,
@@ -22,13 +23,13 @@ pub(crate) fn etcd_processes() -> Vec<EtcdProcess> {
 impl EtcdProcess {
     fn from_proc_dir(directory: &Path) -> Option<Self> {
         let pid = directory.file_name()?.to_str()?.parse().ok()?;
-        let words = split_nul(&fs::read(directory.join("cmdline")).ok()?);
-        if Path::new(words.first()?).file_name()? != "etcd" {
+        let args = split_nul(&fs::read(directory.join("cmdline")).ok()?);
+        if Path::new(args.first()?).file_name()? != "etcd" {
             return None;
         }
         let variables = split_nul(&fs::read(directory.join("environ")).unwrap_or_default());
         let mut flags = flags_from_env(variables.iter().filter_map(|it| it.split_once('=')));
-        flags.extend(flags_from_args(words.iter().map(String::as_str)));
+        flags.extend(flags_from_args(args.iter().map(String::as_str)));
         Some(Self { pid, flags })
     }
 

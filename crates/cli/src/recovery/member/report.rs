@@ -3,14 +3,13 @@
 use super::LocalMember;
 use super::data_dir::{self, MemberDataReport};
 use super::steps::{WAS_RUNNING, data_paths, source_label_path, was_running_path};
-use crate::args::ConnectArgs;
 use crate::ops::access::cluster::connect;
-use crate::ops::calls::CallRunner;
-use crate::ops::drill::find_in_path;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::terminal;
+use crate::ops::options::ConnectOptions;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_etcd::Revision;
+use rekindle_os::exec::find_in_path;
 use rekindle_recovery::health::{ObservedMember, observe};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -36,11 +35,17 @@ pub(crate) enum Availability {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct HostReport {
+    /// The member's name.
     pub name: String,
+    /// The member's peer URLs.
     pub peer_urls: Vec<String>,
+    /// The member's data directory.
     pub data_dir: PathBuf,
+    /// Description of how etcd is stopped on the host.
     pub stops: String,
+    /// Description of how etcd is started on the host.
     pub starts: String,
+    /// Whether etcd is running.
     pub runs: bool,
     /// Whether etcd was running when this recovery stopped it. `None` if this recovery has not
     /// changed the host.
@@ -53,6 +58,7 @@ pub(crate) struct HostReport {
     pub opened: bool,
     /// ID of another operation's fence on this host.
     pub fenced_by: Option<String>,
+    /// The member's data. `None` if it is missing, unreadable or was not inspected.
     pub data: Option<MemberDataReport>,
     /// etcd flags that should be equal on all hosts. `None` if the flags are unknown.
     pub flags: Option<BTreeMap<String, String>>,
@@ -63,7 +69,7 @@ pub(crate) struct HostReport {
     /// Why the host cannot be recovered as configured: etcd's own settings name another member or
     /// data directory.
     pub unfit: Option<String>,
-    /// Its `restore` accepts `--compact` and `--compact-revision`. The first release does not.
+    /// Whether the host's `restore` accepts `--compact` and `--compact-revision`. The first release does not.
     #[serde(default)]
     pub compacts: bool,
 }
@@ -80,20 +86,20 @@ pub(super) struct InspectOptions<'a> {
 }
 
 pub(super) fn inspect_host(
-    here: &LocalMember,
+    local: &LocalMember,
     options: InspectOptions<'_>,
 ) -> Result<HostReport, Failure> {
-    let InspectOptions { id, since, allow_running: beside_etcd } = options;
-    let fence = Fence::new(&here.paths, id)?;
-    let (stops, starts) = here.host.describe_actions();
-    let runs = data_dir::is_running(&here.paths)?;
+    let InspectOptions { id, since, allow_running } = options;
+    let fence = Fence::new(&local.paths, id)?;
+    let (stops, starts) = local.host.describe_actions();
+    let runs = data_dir::is_running(&local.paths)?;
     let restored_from = std::fs::read_to_string(source_label_path(&fence)).ok();
-    let fenced_by = fence_at(&RealDisk, &here.paths)?;
+    let fenced_by = fence_at(&RealDisk, &local.paths)?;
     let opened = restored_from.is_some() && fenced_by.is_none();
     let facts = if runs { data_dir::inspect_running } else { data_dir::facts };
-    let found = match runs && !opened && !beside_etcd {
+    let found = match runs && !opened && !allow_running {
         true => Err("the data was not inspected, because etcd is running".to_owned()),
-        false => data_paths(here, &fence)
+        false => data_paths(local, &fence)
             .and_then(|(data, wal)| facts(&data, wal.as_deref(), since))
             .map_err(|failure| failure.message),
     };
@@ -102,9 +108,9 @@ pub(super) fn inspect_host(
         Err(fault) => (None, Some(fault)),
     };
     Ok(HostReport {
-        name: here.name.clone(),
-        peer_urls: here.peer_urls.clone(),
-        data_dir: here.paths.data_dir.clone(),
+        name: local.name.clone(),
+        peer_urls: local.peer_urls.clone(),
+        data_dir: local.paths.data_dir.clone(),
         stops,
         starts,
         runs,
@@ -114,8 +120,8 @@ pub(super) fn inspect_host(
         opened,
         fenced_by: fenced_by.filter(|other| other != id),
         data,
-        unfit: here.ensure_settings_match().err().map(|failure| failure.message),
-        flags: here.cluster_wide_flags(),
+        unfit: local.ensure_settings_match().err().map(|failure| failure.message),
+        flags: local.cluster_wide_flags(),
         etcd: find_in_path(Path::new("etcd")),
         fault,
         compacts: true,
@@ -124,12 +130,15 @@ pub(super) fn inspect_host(
 
 /// Queries the cluster from this host, because the coordinating host may be cut off from a healthy
 /// cluster.
-pub(super) fn query_availability(connect_args: &ConnectArgs) -> Result<Availability, Failure> {
-    let client = match connect(connect_args) {
+pub(super) fn query_availability(
+    context: &Context,
+    options: &ConnectOptions,
+) -> Result<Availability, Failure> {
+    let client = match connect(context, options) {
         Ok(connection) => connection.client,
         Err(failure) => return Ok(Availability::Barred(failure.message)),
     };
-    let calls = CallRunner::new(terminal::stop_flag()?)?;
+    let calls = context.calls()?;
     let observed = observe(&client, QUERY_TIMEOUT, false);
     let observed = calls.wait(async { Ok::<_, Failure>(observed.await) })?;
     let serving = observed.members.iter().filter(|member| member.is_serving());
@@ -142,7 +151,7 @@ pub(super) fn query_availability(connect_args: &ConnectArgs) -> Result<Availabil
                 .to_owned(),
         ));
     }
-    let mut seen = observed.members.iter().flat_map(|it| &it.probes);
-    let barred = seen.find(|it| it.is_rejected).and_then(|it| it.read.clone().err());
-    Ok(barred.map_or(Availability::Silent, Availability::Barred))
+    let mut probes = observed.members.iter().flat_map(|it| &it.probes);
+    let rejection = probes.find(|it| it.is_rejected).and_then(|it| it.read.clone().err());
+    Ok(rejection.map_or(Availability::Silent, Availability::Barred))
 }

@@ -22,7 +22,9 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The IDs of a member and of its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberIdentity {
+    /// The cluster ID.
     pub cluster: u64,
+    /// The member ID.
     pub member: u64,
 }
 
@@ -51,13 +53,13 @@ impl LocalMember {
     ) -> Result<Vec<String>, Failure> {
         let has_several =
             |members: &String| InitialCluster::parse(members).is_ok_and(|it| it.iter().count() > 1);
-        if let Some(told) = self.configured_flags()
-            && forces_new_cluster(&told.flags)
+        if let Some(configured) = self.configured_flags()
+            && forces_new_cluster(&configured.flags)
             && settings.get("initial-cluster").is_some_and(has_several)
         {
             let message = format!(
                 "{}: etcd has --force-new-cluster in {}, so it would drop all other members when it starts",
-                self.name, told.description
+                self.name, configured.description
             );
             return Err(
                 Failure::refused(message).remedy("remove that flag, and run this command again")
@@ -124,8 +126,8 @@ impl LocalMember {
                 self.wait_for_peer_urls_closed();
                 failure.append("etcd was stopped again, so that no client can use it")
             }
-            Err(fault) => failure.append(&format!(
-                "stop this etcd manually now, because Rekindle could not stop it: {fault}"
+            Err(error) => failure.append(&format!(
+                "stop this etcd manually now, because Rekindle could not stop it: {error}"
             )),
         }
     }
@@ -141,8 +143,8 @@ impl LocalMember {
         let (cert, key) = (file("peer-cert-file"), file("peer-key-file"));
         let timeouts =
             Timeouts { dial: PEER_TIMEOUT, command: PEER_TIMEOUT, ..Timeouts::default() };
-        let asked = at_peer_url(url, TlsFiles { cert, key, ..TlsFiles::default() }, &timeouts);
-        match CallRunner::new(Arc::default())?.wait(async { Ok::<_, Failure>(asked.await) })? {
+        let request = at_peer_url(url, TlsFiles { cert, key, ..TlsFiles::default() }, &timeouts);
+        match CallRunner::new(Arc::default())?.wait(async { Ok::<_, Failure>(request.await) })? {
             Ok(AtPeerUrl::Cluster { id, .. }) => Ok(Some(id)),
             Ok(AtPeerUrl::Nobody | AtPeerUrl::Unknown(_)) | Err(_) => Ok(None),
         }

@@ -1,15 +1,12 @@
 //! The steps of a cluster recovery that run on one host. Each step is safe to repeat. The
 //! coordinating host runs them on all hosts over the user's ssh.
 
-use super::report::{HostReport, InspectOptions, inspect_host, query_availability};
 use super::wal_replay::replay;
-use super::{LocalMember, MemberArgs, data_dir};
-use crate::args::{Args, Command, ConnectArgs, RestoreArgs};
+use super::{LocalMember, data_dir};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::restore::{RestoreOptions, restore};
 use crate::ops::source::Source;
-use crate::ops::time::parse_duration;
-use crate::output;
-use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use rekindle_datadir::{Fence, Fenced, Place, RealDisk};
 use rekindle_etcd::digest::SnapshotDigest;
 use rekindle_etcd::restore::DEFAULT_QUOTA;
@@ -19,122 +16,18 @@ use rekindle_recovery::host::StartSettings;
 use rekindle_recovery::plan::replace::DataDirState;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::ffi::OsString;
-use std::io::{Read, Write};
+use std::io::{BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Default timeout for the etcd process to appear after a start.
-const DEFAULT_START_TIMEOUT: &str = "60s";
 /// How long an undo waits to check the identity of a member that it has started. The caller waits until the cluster serves.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Run one recovery step on this host (used by `rekindle recover`, locally and over ssh)
-#[derive(Debug, ClapArgs)]
-pub(crate) struct OnHostArgs {
-    #[command(subcommand)]
-    pub step: HostStep,
-    #[command(flatten)]
-    pub member: MemberArgs,
-    #[command(flatten)]
-    pub connect: ConnectArgs,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum HostStep {
-    /// Print the state of this host's member as JSON
-    Look {
-        /// ID of the recovery
-        #[arg(long)]
-        id: String,
-        /// Also count the keys that changed after this revision
-        #[arg(long)]
-        since: Option<i64>,
-        /// Inspect the data even if etcd is running, so that a plan can be shown without stopping
-        /// etcd
-        #[arg(long)]
-        beside_etcd: bool,
-    },
-    /// Print, as JSON, the etcd flags that would change for this --initial-cluster
-    Compare {
-        #[arg(long)]
-        initial_cluster: String,
-    },
-    /// Stop etcd and fence its data directory, so that etcd cannot start on it
-    Fence {
-        #[arg(long)]
-        id: String,
-    },
-    /// Check that this host can open the backup
-    Read {
-        /// Source and flags for `rekindle restore`
-        #[arg(last = true, allow_hyphen_values = true)]
-        restore: Vec<OsString>,
-    },
-    /// Write the member's old database to standard output, as a snapshot
-    Send {
-        #[arg(long)]
-        id: String,
-        /// etcd binary that first applies the entries that are only in the WAL
-        #[arg(long)]
-        etcd: Option<PathBuf>,
-        /// Timeout for applying the write-ahead log (WAL) entries to the database
-        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
-        serves_within: Duration,
-    },
-    /// Read a database from standard input, and keep it for the `stage` step
-    Receive {
-        #[arg(long)]
-        id: String,
-    },
-    /// Restore into a staging directory next to the fenced data directory
-    Stage {
-        #[arg(long)]
-        id: String,
-        /// Label of the backup being restored. A resumed recovery uses the label to check that the
-        /// backup is the same
-        #[arg(long)]
-        from: String,
-        #[arg(long)]
-        initial_cluster: String,
-        /// Source and flags for `rekindle restore`
-        #[arg(last = true, allow_hyphen_values = true)]
-        restore: Vec<OsString>,
-    },
-    /// Move the restored data into place and start etcd
-    Open {
-        #[arg(long)]
-        id: String,
-        #[arg(long)]
-        initial_cluster: String,
-        /// Timeout for the etcd process to start
-        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
-        serves_within: Duration,
-    },
-    /// Start etcd with its existing data, if that data is intact
-    Start {
-        /// Timeout for the etcd process to start
-        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
-        serves_within: Duration,
-    },
-    /// Restart the control-plane components that were stopped together with etcd
-    Finish {
-        #[arg(long)]
-        id: String,
-    },
-    /// Roll back the recovery on this host
-    Undo {
-        #[arg(long)]
-        id: String,
-        /// State of etcd after the rollback
-        #[arg(long, value_enum, default_value_t)]
-        then: StateAfterUndo,
-    },
-}
+/// Buffer size for sending and receiving a database.
+const TRANSFER_BYTES: usize = 1 << 20;
 
 /// The state that etcd is left in after its old data is back in place.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum StateAfterUndo {
     /// Start etcd only if it was running before the recovery
     #[default]
@@ -156,62 +49,16 @@ impl StateAfterUndo {
     }
 }
 
-pub(crate) fn run(args: &OnHostArgs) -> Result<(), Failure> {
-    let here = args.member.resolve(&args.connect)?;
-    match &args.step {
-        HostStep::Look { id, since, beside_etcd } => {
-            let (since, beside_etcd) = (since.and_then(Revision::new), *beside_etcd);
-            let seen =
-                inspect_host(&here, InspectOptions { id, since, allow_running: beside_etcd })?;
-            let asked = seen.runs.then(|| query_availability(&args.connect)).transpose()?;
-            print_reply(&HostReport { asked, ..seen })
-        }
-        HostStep::Compare { initial_cluster } => {
-            here.ensure_settings_match()?;
-            print_reply(&here.ensure_can_start(&existing_cluster_settings(initial_cluster))?)
-        }
-        HostStep::Fence { id } => {
-            let why = format!(
-                "A recovery of the cluster is in progress. If it was interrupted, run the same \
-                 `rekindle recover` command with `--resume {id}` to continue, or with `--resume \
-                 {id} --rollback` to roll it back."
-            );
-            fence(&here, id, &why)
-        }
-        HostStep::Read { restore } => {
-            let words = ["rekindle", "restore"].map(OsString::from).into_iter();
-            crate::ops::restore::check_source(&*restore_args(
-                &here,
-                words.chain(restore.iter().cloned()),
-            )?)
-        }
-        HostStep::Send { id, etcd, serves_within } => {
-            send(&here, id, etcd.as_deref(), *serves_within)
-        }
-        HostStep::Receive { id } => receive(&here, id),
-        HostStep::Stage { id, from, initial_cluster, restore } => {
-            print_reply(&stage(&here, id, from, initial_cluster, restore)?)
-        }
-        HostStep::Open { id, initial_cluster, serves_within } => {
-            activate(&here, id, initial_cluster, *serves_within)?;
-            print_reply(&here.identity())
-        }
-        HostStep::Start { serves_within } => restart(&here, *serves_within),
-        HostStep::Finish { id } => finish(&here, id),
-        HostStep::Undo { id, then } => undo(&here, id, *then),
-    }
-}
-
 /// Moves the restored data into place and starts etcd.
 pub(crate) fn activate(
-    here: &LocalMember,
+    local: &LocalMember,
     id: &str,
     initial_cluster: &str,
-    serves_within: Duration,
+    ready_timeout: Duration,
 ) -> Result<(), Failure> {
-    Fence::new(&here.paths, id)?.open(&RealDisk)?;
-    clear_excluded_marker(&here.paths)?;
-    start(here, &existing_cluster_settings(initial_cluster), serves_within)
+    Fence::new(&local.paths, id)?.open(&RealDisk)?;
+    clear_excluded_marker(&local.paths)?;
+    start(local, &existing_cluster_settings(initial_cluster), ready_timeout)
 }
 
 /// Startup settings of a member that was restored together with all other members.
@@ -224,30 +71,24 @@ pub(crate) fn existing_cluster_settings(initial_cluster: &str) -> StartSettings 
 
 /// The member's data directory and WAL directory: in place, or where this recovery moved them.
 pub(crate) fn data_paths(
-    here: &LocalMember,
+    local: &LocalMember,
     fence: &Fence<'_>,
 ) -> Result<(PathBuf, Option<PathBuf>), Failure> {
     Ok(match fence.state(&RealDisk)? {
         Fenced::No => {
-            (here.paths.data_dir.clone(), here.paths.wal.as_ref().map(|wal| wal.wal_dir.clone()))
+            (local.paths.data_dir.clone(), local.paths.wal.as_ref().map(|wal| wal.wal_dir.clone()))
         }
         Fenced::Yes | Fenced::Opened => (fence.set_aside(), fence.set_aside_wal()),
     })
-}
-
-/// Prints a reply as one line of JSON.
-fn print_reply(what: &impl Serialize) -> Result<(), Failure> {
-    let text = serde_json::to_string(what);
-    let failed = |error: serde_json::Error| Failure::new(Code::Failed, error.to_string());
-    output::print(&format!("{}\n", text.map_err(failed)?))
 }
 
 /// Summary of the data restored on one host. It must be equal on all hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct StagedSummary {
+    /// The revision of the restored data.
     pub revision: i64,
-    /// -1 if nothing is compacted, as etcd reports it.
+    /// The compact revision, or -1 if nothing is compacted, as etcd reports it.
     pub compact_revision: i64,
     /// The HashKV that etcd will report for the restored data.
     pub hash: u32,
@@ -256,36 +97,36 @@ pub(crate) struct StagedSummary {
 }
 
 /// Stops etcd and fences its data directory. `why` is written into the fence for administrators.
-pub(crate) fn fence(here: &LocalMember, id: &str, why: &str) -> Result<(), Failure> {
-    let fence = Fence::new(&here.paths, id)?;
+pub(crate) fn fence(local: &LocalMember, id: &str, why: &str) -> Result<(), Failure> {
+    let fence = Fence::new(&local.paths, id)?;
     match fence.state(&RealDisk)? {
         Fenced::Opened => Ok(()),
         Fenced::No | Fenced::Yes => {
             let note = was_running_path(&fence);
             if !note.exists() {
-                let runs = match here.host.should_be_running()? {
+                let runs = match local.host.should_be_running()? {
                     Some(runs) => runs,
-                    None => data_dir::is_running(&here.paths)?,
+                    None => data_dir::is_running(&local.paths)?,
                 };
                 std::fs::write(&note, if runs { WAS_RUNNING } else { "" })
                     .map_err(|error| Failure::io("writing", &note, &error))?;
             }
-            create_missing_dirs(here)?;
-            here.fence(id, why)
+            create_missing_dirs(local)?;
+            local.fence(id, why)
         }
     }
 }
 
 /// Creates empty directories in place of missing ones. Otherwise a rollback would take the restored
 /// data for the original data, and keep it.
-fn create_missing_dirs(here: &LocalMember) -> Result<(), Failure> {
-    let wal = here.paths.wal.as_ref().map(|wal| wal.wal_dir.as_path());
-    for path in std::iter::once(here.paths.exchanged()).chain(wal) {
+fn create_missing_dirs(local: &LocalMember) -> Result<(), Failure> {
+    let wal = local.paths.wal.as_ref().map(|wal| wal.wal_dir.as_path());
+    for path in std::iter::once(local.paths.exchanged()).chain(wal) {
         if !path.exists() {
             let mut directory = std::fs::DirBuilder::new();
             std::os::unix::fs::DirBuilderExt::mode(directory.recursive(true), 0o700);
             directory.create(path).map_err(|error| Failure::io("creating", path, &error))?;
-            here.host.chown_to_etcd(path)?;
+            local.host.chown_to_etcd(path)?;
         }
     }
     Ok(())
@@ -293,12 +134,12 @@ fn create_missing_dirs(here: &LocalMember) -> Result<(), Failure> {
 
 /// Path of the marker file for a member that was left stopped because its data has a different
 /// history from the cluster's.
-pub(crate) fn excluded_marker_path(place: &Place) -> PathBuf {
-    place.exchanged().with_added_extension("left-out")
+pub(crate) fn excluded_marker_path(paths: &Place) -> PathBuf {
+    paths.exchanged().with_added_extension("left-out")
 }
 
-pub(crate) fn clear_excluded_marker(place: &Place) -> Result<(), Failure> {
-    remove_if_exists(&excluded_marker_path(place))
+pub(crate) fn clear_excluded_marker(paths: &Place) -> Result<(), Failure> {
+    remove_if_exists(&excluded_marker_path(paths))
 }
 
 fn remove_if_exists(path: &Path) -> Result<(), Failure> {
@@ -318,7 +159,7 @@ pub(super) fn was_running_path(fence: &Fence<'_>) -> PathBuf {
 
 pub(super) const WAS_RUNNING: &str = "it ran";
 
-/// Path of the file that holds the [`StagedSummary`] summary.
+/// Path of the file that holds the [`StagedSummary`].
 fn summary_path(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("proof")
 }
@@ -333,102 +174,103 @@ fn received_db_path(fence: &Fence<'_>) -> PathBuf {
     fence.staged_data_dir().with_added_extension("db")
 }
 
-/// Writes the database to standard output with a SHA-256 trailer, like a snapshot, so that the
+/// Writes the database to `output` with a SHA-256 trailer, like a snapshot, so that the
 /// receiver can detect a bad transfer.
-fn send(
-    here: &LocalMember,
+pub(super) fn send(
+    context: &Context,
+    local: &LocalMember,
     id: &str,
     etcd: Option<&Path>,
-    serves_within: Duration,
+    ready_timeout: Duration,
+    mut output: impl Write,
 ) -> Result<(), Failure> {
-    let fence = Fence::new(&here.paths, id)?;
-    let (data, wal) = data_paths(here, &fence)?;
-    let replayed = etcd.map(|etcd| replay(&data, wal.as_deref(), etcd, serves_within));
+    let fence = Fence::new(&local.paths, id)?;
+    let (data, wal) = data_paths(local, &fence)?;
+    let replayed = etcd.map(|etcd| replay(context, &data, wal.as_deref(), etcd, ready_timeout));
     let replayed = replayed.transpose()?;
     let path = data.join("member/snap/db");
     let path = if path.exists() { path } else { data.join("snap/db") };
     let path = replayed.as_ref().map_or(path, |replayed| replayed.database.clone());
     let mut file =
         std::fs::File::open(&path).map_err(|error| Failure::io("opening", &path, &error))?;
-    let (mut digest, mut bytes) = (SnapshotDigest::new(), vec![0; 1 << 20]);
-    let mut out = std::io::stdout().lock();
+    let (mut digest, mut bytes) = (SnapshotDigest::new(), vec![0; TRANSFER_BYTES]);
     let failed = |error| Failure::io("sending", &path, &error);
     loop {
         match file.read(&mut bytes).map_err(failed)? {
             0 => break,
             read => {
                 digest.update(&bytes[..read]);
-                out.write_all(&bytes[..read]).map_err(failed)?;
+                output.write_all(&bytes[..read]).map_err(failed)?;
             }
         }
     }
-    out.write_all(&digest.of_all().0).and_then(|()| out.flush()).map_err(failed)
+    output.write_all(&digest.of_all().0).and_then(|()| output.flush()).map_err(failed)
 }
 
-fn receive(here: &LocalMember, id: &str) -> Result<(), Failure> {
-    let path = received_db_path(&Fence::new(&here.paths, id)?);
+/// Stores the database from `input` for [`stage`].
+pub(super) fn receive(local: &LocalMember, id: &str, input: impl Read) -> Result<(), Failure> {
+    let path = received_db_path(&Fence::new(&local.paths, id)?);
     let failed = |error| Failure::io("writing", &path, &error);
     let mut options = std::fs::OpenOptions::new();
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let mut file = options.write(true).create(true).truncate(true).open(&path).map_err(failed)?;
-    std::io::copy(&mut std::io::stdin().lock(), &mut file).map_err(failed)?;
+    std::io::copy(&mut BufReader::with_capacity(TRANSFER_BYTES, input), &mut file)
+        .map_err(failed)?;
     file.sync_all().map_err(failed)
 }
 
 /// The summary of the staged data, if it was restored from the source labelled `from`.
 pub(crate) fn staged_from(
-    here: &LocalMember,
+    local: &LocalMember,
     id: &str,
     from: &str,
 ) -> Result<Option<StagedSummary>, Failure> {
-    let fence = Fence::new(&here.paths, id)?;
-    let is_it = std::fs::read_to_string(source_label_path(&fence)).is_ok_and(|text| text == from);
+    let fence = Fence::new(&local.paths, id)?;
+    let is_same_source =
+        std::fs::read_to_string(source_label_path(&fence)).is_ok_and(|text| text == from);
     Ok(std::fs::read(summary_path(&fence))
         .ok()
-        .filter(|_| is_it)
+        .filter(|_| is_same_source)
         .and_then(|text| serde_json::from_slice(&text).ok()))
 }
 
+/// Restores the member next to its fenced data directory. Without a source in `options`, the
+/// received database is restored. `from` labels the source, so that a resumed recovery can compare
+/// it.
 pub(crate) fn stage(
-    here: &LocalMember,
+    context: &Context,
+    local: &LocalMember,
     id: &str,
     from: &str,
     initial_cluster: &str,
-    restore: &[OsString],
+    options: &RestoreOptions,
 ) -> Result<StagedSummary, Failure> {
-    let fence = Fence::new(&here.paths, id)?;
+    let fence = Fence::new(&local.paths, id)?;
     if fence.state(&RealDisk)? == Fenced::Opened {
         let path = summary_path(&fence);
-        let proof = std::fs::read(&path).map_err(|error| Failure::io("reading", &path, &error))?;
-        return serde_json::from_slice(&proof)
+        let summary =
+            std::fs::read(&path).map_err(|error| Failure::io("reading", &path, &error))?;
+        return serde_json::from_slice(&summary)
             .map_err(|error| Failure::new(Code::BadData, format!("{}: {error}", path.display())));
     }
     // Remove the source label first, so that partial data never counts as staged.
     let _ = std::fs::remove_file(source_label_path(&fence));
     fence.clear_staged(&RealDisk)?;
-    let mut words: Vec<OsString> = ["rekindle", "restore"].map(OsString::from).to_vec();
     let received = received_db_path(&fence);
-    let (source, flags) = match restore.split_first() {
-        Some((source, flags)) if source != "-" => (source.clone(), flags),
-        Some((_, flags)) => (received.clone().into(), flags),
-        None => (received.clone().into(), restore),
+    let options = RestoreOptions {
+        source: Some(options.source.clone().unwrap_or_else(|| received.clone())),
+        name: Some(local.name.clone()),
+        initial_cluster: Some(initial_cluster.to_owned()),
+        initial_cluster_token: Some(id.to_owned()),
+        data_dir: Some(fence.staged_data_dir()),
+        wal_dir: fence.staged_wal_dir(),
+        members: None,
+        ..with_host_defaults(local, options)
     };
-    words.push(source);
-    words.extend_from_slice(flags);
-    let mut add = |flag: &str, value: &std::ffi::OsStr| {
-        words.extend([OsString::from(flag), value.to_owned()]);
-    };
-    add("--name", here.name.as_ref());
-    add("--initial-cluster", initial_cluster.as_ref());
-    add("--initial-cluster-token", id.as_ref());
-    add("--data-dir", fence.staged_data_dir().as_os_str());
-    if let Some(wal) = fence.staged_wal_dir() {
-        add("--wal-dir", wal.as_os_str());
-    }
-    crate::ops::restore::run(&*restore_args(here, words)?)?;
+    restore(context, &options)?;
     if !fence.set_aside().exists() {
-        here.host.chown_to_etcd(&fence.staged_data_dir())?;
-        fence.staged_wal_dir().map(|wal| here.host.chown_to_etcd(&wal)).transpose()?;
+        local.host.chown_to_etcd(&fence.staged_data_dir())?;
+        fence.staged_wal_dir().map(|wal| local.host.chown_to_etcd(&wal)).transpose()?;
     }
     let staged = summarize_staged(&fence)?;
     let text = serde_json::to_string(&staged).unwrap_or_default() + "\n";
@@ -440,22 +282,15 @@ pub(crate) fn stage(
     Ok(staged)
 }
 
-/// Parses a coordinator's restore flags, and adds this host's quota.
-fn restore_args(
-    here: &LocalMember,
-    words: impl IntoIterator<Item = OsString>,
-) -> Result<Box<RestoreArgs>, Failure> {
-    let parsed = Args::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))?;
-    match parsed.command {
-        Command::Restore(mut args) => {
-            let default = here.cluster_wide_flags().map(|_| DEFAULT_QUOTA);
-            // A quota in etcd's own settings is the one that counts.
-            args.quota_backend_bytes = here.quota().or(args.quota_backend_bytes).or(default);
-            // All hosts must restore the same history, and older hosts do not compact.
-            args.compact_revision.get_or_insert(0);
-            Ok(args)
-        }
-        _ => Err(Failure::usage("internal error: the arguments are not a restore command")),
+/// Completes a coordinator's restore options with this host's quota.
+pub(super) fn with_host_defaults(local: &LocalMember, options: &RestoreOptions) -> RestoreOptions {
+    let default_quota = local.cluster_wide_flags().map(|_| DEFAULT_QUOTA);
+    RestoreOptions {
+        // A quota in etcd's own settings takes precedence.
+        quota_backend_bytes: local.quota().or(options.quota_backend_bytes).or(default_quota),
+        // All hosts must restore the same history, and older hosts do not compact.
+        compact_revision: options.compact_revision.or(Some(0)),
+        ..options.clone()
     }
 }
 
@@ -473,32 +308,32 @@ fn summarize_staged(fence: &Fence<'_>) -> Result<StagedSummary, Failure> {
     })
 }
 
-fn start(here: &LocalMember, settings: &StartSettings, timeout: Duration) -> Result<(), Failure> {
-    if data_dir::is_running(&here.paths)? {
+fn start(local: &LocalMember, settings: &StartSettings, timeout: Duration) -> Result<(), Failure> {
+    if data_dir::is_running(&local.paths)? {
         return Ok(());
     }
-    if start_and_identify(here, settings, timeout)? {
+    if start_and_identify(local, settings, timeout)? {
         return Ok(());
     }
-    let what = format!("{}: etcd did not start within {timeout:?}", here.name);
-    Err(here.stop_if_unidentified(
-        Failure::new(Code::Failed, what).remedy("check etcd's log on that host"),
+    let message = format!("{}: etcd did not start within {timeout:?}", local.name);
+    Err(local.stop_if_unidentified(
+        Failure::new(Code::Failed, message).remedy("check etcd's log on that host"),
     ))
 }
 
 /// Starts etcd, and returns whether it runs in time as the member that its data directory holds.
 fn start_and_identify(
-    here: &LocalMember,
+    local: &LocalMember,
     settings: &StartSettings,
     timeout: Duration,
 ) -> Result<bool, Failure> {
-    let expected = here.identity();
-    here.host.start(settings)?;
-    let until = Instant::now() + timeout;
+    let expected = local.identity();
+    local.host.start(settings)?;
+    let deadline = Instant::now() + timeout;
     while !expected
-        .map_or_else(|| data_dir::is_running(&here.paths), |it| here.is_running_as(it))?
+        .map_or_else(|| data_dir::is_running(&local.paths), |it| local.is_running_as(it))?
     {
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Ok(false);
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -506,43 +341,51 @@ fn start_and_identify(
     Ok(true)
 }
 
-pub(crate) fn restart(here: &LocalMember, timeout: Duration) -> Result<(), Failure> {
-    match data_dir::classify(&here.paths)? {
+/// Starts etcd with its existing data, if that data is intact and belongs to the cluster.
+pub(crate) fn restart(local: &LocalMember, timeout: Duration) -> Result<(), Failure> {
+    match data_dir::classify(&local.paths)? {
         DataDirState::Member(_) => {}
         DataDirState::Empty | DataDirState::Unreadable | DataDirState::Fenced => {
             return Err(Failure::refused(format!(
                 "{}: cannot start etcd, because the data directory has no usable member data",
-                here.name
+                local.name
             )));
         }
     }
-    if excluded_marker_path(&here.paths).exists() {
-        let what = format!(
+    if excluded_marker_path(&local.paths).exists() {
+        let message = format!(
             "{}: cannot start etcd, because the member's data has a different history from the \
              cluster's",
-            here.name
+            local.name
         );
-        return Err(Failure::refused(what).remedy("run `rekindle replace` on this host"));
+        return Err(Failure::refused(message).remedy("run `rekindle replace` on this host"));
     }
-    if !data_dir::is_running(&here.paths)? {
-        data_dir::verify_data(&here.paths)?;
+    if !data_dir::is_running(&local.paths)? {
+        data_dir::verify_data(&local.paths)?;
     }
-    start(here, &StartSettings::new(), timeout)
+    start(local, &StartSettings::new(), timeout)
 }
 
-pub(crate) fn finish(here: &LocalMember, id: &str) -> Result<(), Failure> {
+/// Restarts the components that were stopped together with etcd.
+pub(crate) fn finish(local: &LocalMember, id: &str) -> Result<(), Failure> {
     // Fails if another operation has fenced this member.
-    Fence::new(&here.paths, id)?.state(&RealDisk)?;
-    Ok(here.host.finish()?)
+    Fence::new(&local.paths, id)?.state(&RealDisk)?;
+    Ok(local.host.finish()?)
 }
 
-pub(crate) fn undo(here: &LocalMember, id: &str, then: StateAfterUndo) -> Result<(), Failure> {
-    let fence = Fence::new(&here.paths, id)?;
+/// Moves the old data back into place, and leaves etcd in the state `then`.
+pub(crate) fn undo(
+    context: &Context,
+    local: &LocalMember,
+    id: &str,
+    then: StateAfterUndo,
+) -> Result<(), Failure> {
+    let fence = Fence::new(&local.paths, id)?;
     let ran_note = was_running_path(&fence);
     let ran = std::fs::read_to_string(&ran_note).ok().map(|text| text == WAS_RUNNING);
     match fence.state(&RealDisk)? {
         // etcd is running on the restored data.
-        Fenced::Opened => here.stop_then(|| fence.undo(&RealDisk))?,
+        Fenced::Opened => local.stop_then(|| fence.undo(&RealDisk))?,
         Fenced::No | Fenced::Yes => fence.undo(&RealDisk)?,
     }
     for path in [source_label_path(&fence), summary_path(&fence), received_db_path(&fence)] {
@@ -551,8 +394,8 @@ pub(crate) fn undo(here: &LocalMember, id: &str, then: StateAfterUndo) -> Result
     let runs = match (then, ran) {
         (StateAfterUndo::Started, _) | (StateAfterUndo::AsBefore, Some(true)) => true,
         (StateAfterUndo::Stopped, _) => {
-            here.host.stop()?;
-            let path = excluded_marker_path(&here.paths);
+            local.host.stop()?;
+            let path = excluded_marker_path(&local.paths);
             let why = "Rekindle left this member stopped, because its data has a different history from \
                  the cluster's.\nRun `rekindle replace` on this host to add the member to the \
                  cluster again.\n";
@@ -560,38 +403,38 @@ pub(crate) fn undo(here: &LocalMember, id: &str, then: StateAfterUndo) -> Result
             false
         }
         (StateAfterUndo::AsBefore, Some(false)) => {
-            here.host.unblock_start()?;
+            local.host.unblock_start()?;
             false
         }
         // This recovery changed nothing on this host.
         (StateAfterUndo::AsBefore, None) => return Ok(()),
     };
-    here.host.restore_settings()?;
+    local.host.restore_settings()?;
     let has_data = matches!(
-        data_dir::classify(&here.paths)?,
+        data_dir::classify(&local.paths)?,
         DataDirState::Member(_) | DataDirState::Unreadable
     );
     if runs && has_data {
-        clear_excluded_marker(&here.paths)?;
+        clear_excluded_marker(&local.paths)?;
         match then {
             StateAfterUndo::Started => {
-                _ = start_and_identify(here, &StartSettings::new(), IDENTIFY_TIMEOUT)?
+                _ = start_and_identify(local, &StartSettings::new(), IDENTIFY_TIMEOUT)?
             }
             // The original unit or manifest is back, so no identity check is needed.
             StateAfterUndo::AsBefore | StateAfterUndo::Stopped => {
-                here.host.start(&StartSettings::new())?
+                local.host.start(&StartSettings::new())?
             }
         }
-        here.host.finish()?;
+        local.host.finish()?;
     } else if runs {
         // Without data, etcd would form a new cluster, unless `rekindle reconfigure` guards its
         // start.
-        here.host.unblock_start()?;
-        let (_, starts) = here.host.describe_actions();
-        eprintln!(
+        local.host.unblock_start()?;
+        let (_, starts) = local.host.describe_actions();
+        context.info(format!(
             "{} was not started, because it has no data. To start it later: {starts}",
-            here.name
-        );
+            local.name
+        ));
     }
     // Removed last, because this file marks that there is something to roll back.
     remove_if_exists(&ran_note)

@@ -1,12 +1,11 @@
 //! Applies the WAL entries that a database lacks, by starting etcd once on a copy of the data.
 
 use super::data_dir::default_wal_directory;
-use crate::args::ConnectArgs;
 use crate::ops::access::cluster::connect;
-use crate::ops::calls::CallRunner;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::ConnectOptions;
 use crate::ops::source::read_wal;
-use crate::terminal;
 use rekindle_etcd::raft::HardState;
 use rekindle_os::child::command_tied_to_parent;
 use rekindle_protocol::exit::Code;
@@ -27,6 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct ReplayedCopy {
     _directory: TempDir,
+    /// Path of the copy's database.
     pub database: PathBuf,
 }
 
@@ -41,6 +41,7 @@ impl Drop for EtcdChild {
 
 /// Copies `data` into a sibling directory, and runs `etcd` on the copy to apply the WAL.
 pub(crate) fn replay(
+    context: &Context,
     data: &Path,
     wal: Option<&Path>,
     etcd: &Path,
@@ -58,11 +59,10 @@ pub(crate) fn replay(
         &copy.join("member/wal"),
     )?;
     commit_all(&copy.join("member/wal"))?;
-    let mut running = start(etcd, &copy, directory.path())?;
-    let [client, _] = running.1;
+    let (mut child, client_port) = start(etcd, &copy, directory.path())?;
     let deadline = Instant::now() + ready_timeout.max(REPLAY_TIMEOUT_MIN);
-    wait_until_serving(&mut running.0, client, directory.path(), deadline)?;
-    terminate(&mut running.0)?;
+    wait_until_serving(context, &mut child, client_port, directory.path(), deadline)?;
+    terminate(&mut child)?;
     Ok(ReplayedCopy { database: copy.join("member/snap/db"), _directory: directory })
 }
 
@@ -111,7 +111,8 @@ fn free_port() -> Result<u16, Failure> {
     })
 }
 
-fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(EtcdChild, [u16; 2]), Failure> {
+/// Starts etcd on free loopback ports, and returns its client port.
+fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(EtcdChild, u16), Failure> {
     let ports = [free_port()?, free_port()?];
     let [client, peer] = ports.map(|port| format!("http://127.0.0.1:{port}"));
     let path = directory.join("log");
@@ -125,18 +126,20 @@ fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(EtcdChild, [u16;
     command.args(["--initial-cluster", &format!("replay={peer}")]);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     let child = command.spawn().map_err(|error| Failure::io("starting", etcd, &error))?;
-    Ok((EtcdChild(child), ports))
+    Ok((EtcdChild(child), ports[0]))
 }
 
 fn wait_until_serving(
+    context: &Context,
     etcd: &mut EtcdChild,
     port: u16,
     directory: &Path,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    let calls = CallRunner::new(terminal::stop_flag()?)?;
+    let calls = context.calls()?;
     let endpoints = Some(format!("http://127.0.0.1:{port}"));
-    let client = connect(&ConnectArgs { endpoints, ..ConnectArgs::default() })?.client;
+    let client =
+        connect(context, &ConnectOptions { endpoints, ..ConnectOptions::default() })?.client;
     loop {
         let response =
             calls.wait(async { Ok::<_, Failure>(client.linearizable_revision().await) })?;

@@ -10,12 +10,11 @@
 
 use super::messages::LedgerContents;
 use super::steps::{MARKER_FILE, read_mark};
-use super::{Participant, local_state, restore_point};
+use super::{Participant, local_state, random_bytes, restore_point};
 use crate::ops::error::Failure;
 use crate::ops::time::format_time;
 use crate::recovery::member::data_dir;
 use rekindle_archive::format::header::Moment;
-use rekindle_protocol::exit::Code;
 use rekindle_protocol::unattended::Phase;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -27,18 +26,18 @@ const ACCIDENT_WINDOW: Duration = Duration::from_secs(600);
 /// the recorded time is wrong.
 const MARKER_RECORD_INTERVAL_MS: i64 = 300_000;
 
-impl Participant {
+impl Participant<'_> {
     /// Whether etcd started on an empty directory although this host had data before.
     pub(super) fn is_emptied(&mut self) -> Result<bool, Failure> {
-        let place = &self.local.paths;
+        let paths = &self.local.paths;
         if self.durable.fenced.is_none() {
             // A member that is stopped or has no WAL yet is being restored or is lost. Other checks
             // handle those cases.
-            let has_begun = self.settings.hosts.len() == 1
-                && data_dir::wal_metadata(&data_dir::wal_directory(place)).is_some()
-                && data_dir::is_running(place)?
-                && !data_dir::is_mount_missing(&place.data_dir);
-            self.update_emptied_state(&place.data_dir.clone(), has_begun)?;
+            let has_started = self.settings.hosts.len() == 1
+                && data_dir::wal_metadata(&data_dir::wal_directory(paths)).is_some()
+                && data_dir::is_running(paths)?
+                && !data_dir::is_mount_missing(&paths.data_dir);
+            self.update_emptied_state(&paths.data_dir.clone(), has_started)?;
         }
         Ok(self.durable.emptied.is_some())
     }
@@ -48,34 +47,34 @@ impl Participant {
     pub(super) fn update_emptied_state(
         &mut self,
         data: &Path,
-        has_begun: bool,
+        has_started: bool,
     ) -> Result<(), Failure> {
-        let mut memory = self.durable.clone();
-        let is_known = read_mark(data).is_some();
+        let mut state = self.durable.clone();
+        let has_marker = read_mark(data).is_some();
         if self.settings.hosts.len() != 1 {
-            memory.emptied = None;
-        } else if !has_begun {
+            state.emptied = None;
+        } else if !has_started {
             return Ok(());
-        } else if is_known || was_restored(data) || memory.marked_at.is_none() {
-            if !is_known {
+        } else if has_marker || was_restored(data) || state.marked_at.is_none() {
+            if !has_marker {
                 write_marker(data)?;
             }
             let now = to_moment(SystemTime::now()).0;
             let until = |at: i64| at.saturating_add(MARKER_RECORD_INTERVAL_MS);
-            let is_noted = memory.marked_at.is_some_and(|at| (at..until(at)).contains(&now));
-            if !is_noted {
-                memory.marked_at = Some(now);
+            let is_recorded = state.marked_at.is_some_and(|at| (at..until(at)).contains(&now));
+            if !is_recorded {
+                state.marked_at = Some(now);
             }
-            memory.emptied = None;
-        } else if let Some(born) =
-            creation_time(data).filter(|_| memory.fenced.is_none() || !has_raft_snapshot(data))
+            state.emptied = None;
+        } else if let Some(created) =
+            creation_time(data).filter(|_| state.fenced.is_none() || !has_raft_snapshot(data))
         {
             // If fenced data has been used, the host's vote reports it instead.
-            memory.emptied = Some(to_moment(born).0);
+            state.emptied = Some(to_moment(created).0);
         }
-        if memory != self.durable {
-            self.durable = memory;
-            self.durable.save()?;
+        if state != self.durable {
+            self.durable = state;
+            self.durable.save(self.context)?;
         }
         Ok(())
     }
@@ -84,20 +83,26 @@ impl Participant {
     /// replace it. Returns whether it alerted.
     pub(super) fn alert_if_emptied_unclear(
         &mut self,
-        pages: &LedgerContents,
+        contents: &LedgerContents,
     ) -> Result<bool, Failure> {
         let Some(emptied) = self.durable.emptied.filter(|_| self.durable.fenced.is_none()) else {
             return Ok(false);
         };
         let at = format_time(Moment(emptied));
-        let young = ACCIDENT_WINDOW.saturating_add(self.settings.after_boot.0);
+        let window = ACCIDENT_WINDOW.saturating_add(self.settings.after_boot.0);
         let age = to_moment(SystemTime::now()).0.saturating_sub(emptied);
-        let is_old = i64::try_from(young.as_millis()).is_ok_and(|young| age > young);
+        let is_old = i64::try_from(window.as_millis()).is_ok_and(|window| age > window);
         let why = if is_old || has_raft_snapshot(&self.local.paths.data_dir) {
             "the new data directory has been used since then, or data was copied into it"
         } else if self.durable.marked_at.is_some_and(|known| emptied < known) {
             "this host's clock has moved backwards"
-        } else if restore_point::newest_point(self.cluster, pages, Some(Moment(emptied)))?.is_none()
+        } else if restore_point::newest_point(
+            self.context,
+            self.cluster,
+            contents,
+            Some(Moment(emptied)),
+        )?
+        .is_none()
         {
             "no archive has a restore point from before that time"
         } else {
@@ -126,13 +131,9 @@ pub(super) fn accept_data(data: &Path) -> Result<(), Failure> {
 
 /// Writes a new random marker into `data`.
 pub(super) fn write_marker(data: &Path) -> Result<(), Failure> {
-    let mut chance = [0; 8];
-    getrandom::fill(&mut chance).map_err(|error| {
-        Failure::new(Code::Failed, format!("cannot generate random bytes: {error}"))
-    })?;
     local_state::write_durably(
         &data.join(MARKER_FILE),
-        format!("{:016x}\n", u64::from_le_bytes(chance)).as_bytes(),
+        format!("{:016x}\n", u64::from_le_bytes(random_bytes()?)).as_bytes(),
     )
 }
 

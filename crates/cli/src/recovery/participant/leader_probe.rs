@@ -36,24 +36,21 @@ impl LeaderTracker {
     }
 }
 
-impl Participant {
+impl Participant<'_> {
     /// Queries all members, and returns whether the cluster has been leaderless for the whole
     /// timeout. A leader that any member reports counts, because this host may be cut off.
     pub(super) fn check_leaderless(&mut self) -> Result<bool, Failure> {
         let client = &self.client;
-        let (sight, versions) =
+        let (check, versions) =
             self.calls.wait(async { Ok::<_, Failure>(probe_leader(client).await) })?;
         // Even if no member answers this host, a changing local database shows that a quorum is
         // committing writes.
-        let written = self.database_mtime();
-        let is_written =
-            written.is_some() && self.db_modified.is_some() && written != self.db_modified;
-        self.db_modified = written;
-        let sight = match sight {
+        let is_written = self.observation.record_db_modified(self.database_mtime());
+        let check = match check {
             LeaderCheck::Status { term: 0, .. } if is_written => LeaderCheck::Inconclusive,
-            sight => sight,
+            check => check,
         };
-        if let LeaderCheck::Status { has_leader: true, .. } = sight {
+        if let LeaderCheck::Status { has_leader: true, .. } = check {
             let listed =
                 async { Ok::<_, Failure>(timeout(STATUS_TIMEOUT, client.member_list()).await) };
             let listed = self.calls.wait(listed)?;
@@ -61,30 +58,28 @@ impl Participant {
                 let is_new = |member: &&rekindle_client::MemberInfo| {
                     member.role == Role::Learner || member.client_urls.is_empty()
                 };
-                let coming = listed.members.iter().find(is_new).map(|member| {
+                let joining = listed.members.iter().find(is_new).map(|member| {
                     format!(
                         "a member ({}) was being added when the cluster last had a leader",
                         member.peer_urls.join(",")
                     )
                 });
-                let several = (versions.len() > 1).then(|| {
+                let upgrading = (versions.len() > 1).then(|| {
                     let versions = versions.into_iter().collect::<Vec<_>>();
                     format!(
                         "etcd was being upgraded (versions {}) when the cluster last had a leader",
                         versions.join(", ")
                     )
                 });
-                self.pending_unrest = Some(coming.or(several));
+                self.observation.pending_unrest = Some(joining.or(upgrading));
             }
         }
-        Ok(self.leaderless.record(self.started_at.elapsed(), sight))
+        Ok(self.observation.record_check(check))
     }
-}
 
-impl Participant {
     fn database_mtime(&self) -> Option<SystemTime> {
         let database = self.local.paths.data_dir.join("member/snap/db");
-        std::fs::metadata(database).and_then(|found| found.modified()).ok()
+        std::fs::metadata(database).and_then(|metadata| metadata.modified()).ok()
     }
 }
 
@@ -96,28 +91,28 @@ async fn probe_leader(client: &Client) -> (LeaderCheck, BTreeSet<String>) {
     }
     let answers: Vec<Result<Status, Error>> =
         requests.join_all().await.into_iter().filter_map(Result::ok).collect();
-    let statuses: Vec<_> = answers.iter().filter_map(|it| it.as_ref().ok()).collect();
+    let statuses: Vec<_> = answers.iter().filter_map(|answer| answer.as_ref().ok()).collect();
     let versions = statuses.iter().map(|status| status.version.clone()).collect();
-    let is_led = statuses.iter().any(|status| status.leader != 0);
-    let is_barred =
+    let has_leader = statuses.iter().any(|status| status.leader != 0);
+    let is_rejected =
         |answer: &Result<Status, Error>| answer.as_ref().is_err_and(|error| !error.is_transient());
-    if !is_led && answers.iter().any(is_barred) {
+    if !has_leader && answers.iter().any(is_rejected) {
         return (LeaderCheck::Inconclusive, versions);
     }
     let term = statuses.iter().map(|status| status.raft_term).max().unwrap_or_default();
     let index = statuses.iter().map(|status| status.raft_index).max().unwrap_or_default();
-    (LeaderCheck::Status { has_leader: is_led, term, index }, versions)
+    (LeaderCheck::Status { has_leader, term, index }, versions)
 }
 
 /// Describes the rest of the boot grace period, if any. Right after a boot, members usually
 /// reconnect without help.
 pub(super) fn boot_grace_remaining(after_boot: Duration) -> Option<String> {
     let text = std::fs::read_to_string(UPTIME_PATH).ok()?;
-    let up = Duration::try_from_secs_f64(text.split(' ').next()?.parse().ok()?).ok()?;
-    let left = after_boot.checked_sub(up).filter(|left| !left.is_zero())?;
+    let uptime = Duration::try_from_secs_f64(text.split(' ').next()?.parse().ok()?).ok()?;
+    let remaining = after_boot.checked_sub(uptime).filter(|remaining| !remaining.is_zero())?;
     Some(format!(
         "this host has just booted, and the boot grace period ends in {} s",
-        left.as_secs() + 1
+        remaining.as_secs() + 1
     ))
 }
 

@@ -38,18 +38,21 @@ impl Ledger {
         let mut roster = BTreeMap::new();
         for host in &settings.hosts {
             let signer = host.key.parse::<Signer>();
-            let signer = signer.map_err(|fault| {
+            let signer = signer.map_err(|error| {
                 Failure::usage(format!(
-                    "invalid public key for host {} in autoRecovery.hosts: {fault}",
+                    "invalid public key for host {} in autoRecovery.hosts: {error}",
                     host.name
                 ))
             })?;
             roster.insert(host.name.clone(), signer);
         }
         let store = open_configured(archive)?.store().clone();
-        let folder = format!("{LEDGER_PREFIX}/{}", cluster.name);
-        let (former, known) = Default::default();
-        Ok(Self { store, prefix: folder, key, roster, former_keys: former, verified: known })
+        Ok(Self::new(store, &cluster.name, key, roster))
+    }
+
+    fn new(store: Store, cluster: &str, key: SigningKey, roster: BTreeMap<String, Signer>) -> Self {
+        let prefix = format!("{LEDGER_PREFIX}/{cluster}");
+        Self { store, prefix, key, roster, former_keys: Vec::new(), verified: BTreeMap::new() }
     }
 
     /// Checks that this host's signing key matches its public key in the configuration.
@@ -74,11 +77,13 @@ impl Ledger {
     /// immediately.
     pub(super) fn probe(&self) -> Result<(), Failure> {
         let probe = Probe::run(&self.store, &format!("unattended-{}", std::process::id()))?;
-        let fault =
-            probe.findings.iter().find_map(|it| Some((it.capability.name(), it.error.as_ref()?)));
-        fault.map_or(Ok(()), |(wanted, why)| {
+        let error = probe
+            .findings
+            .iter()
+            .find_map(|finding| Some((finding.capability.name(), finding.error.as_ref()?)));
+        error.map_or(Ok(()), |(capability, why)| {
             Err(Failure::refused(format!(
-                "cannot use {} to coordinate automatic recovery: {wanted}: {why}",
+                "cannot use {} to coordinate automatic recovery: {capability}: {why}",
                 self.store.location()
             ))
             .remedy("set autoRecovery.archive to an archive on a different storage backend"))
@@ -95,45 +100,45 @@ impl Ledger {
         }
         // Each host's registration lists the keys that it knows, so objects signed with earlier
         // keys are accepted after a few passes.
-        let mut left = usize::MAX;
-        while unread.len() < left {
-            left = unread.len();
+        let mut remaining = usize::MAX;
+        while unread.len() < remaining {
+            remaining = unread.len();
             unread.retain(|(name, object)| !self.cache_if_signed(name, object));
         }
         if let Some((name, object)) = unread.first() {
             self.verify(name, object)?;
         }
-        let mut pages = LedgerContents::default();
-        for (name, said) in &self.verified {
-            pages
-                .add(&self.name_parts(name), said)
+        let mut contents = LedgerContents::default();
+        for (name, payload) in &self.verified {
+            contents
+                .add(&self.name_parts(name), payload)
                 .map_err(|why| invalid_object(&self.store.full_name(name), &why))?;
         }
-        Ok(pages)
+        Ok(contents)
     }
 
     /// Caches the object if a known host signed it, and returns whether it did.
     fn cache_if_signed(&mut self, name: &str, object: &[u8]) -> bool {
-        let Ok(said) = self.verify(name, object) else { return false };
+        let Ok(payload) = self.verify(name, object) else { return false };
         if let ["hosts", ..] = *self.name_parts(name)
-            && let Ok(hello) = serde_json::from_slice::<Registration>(&said)
+            && let Ok(registration) = serde_json::from_slice::<Registration>(&payload)
         {
-            let keys = hello.hosts.into_iter();
+            let keys = registration.hosts.into_iter();
             let keys = keys.filter_map(|(host, _, key)| Some((host, key.parse().ok()?)));
             self.former_keys.extend(keys);
         }
-        self.verified.insert(name.to_owned(), said);
+        self.verified.insert(name.to_owned(), payload);
         true
     }
 
     fn name_parts<'a>(&self, name: &'a str) -> Vec<&'a str> {
-        let below = name.strip_prefix(&self.prefix).unwrap_or(name);
-        below.split('/').filter(|part| !part.is_empty()).collect()
+        let relative = name.strip_prefix(&self.prefix).unwrap_or(name);
+        relative.split('/').filter(|part| !part.is_empty()).collect()
     }
 
     fn verify(&self, name: &str, object: &[u8]) -> Result<Vec<u8>, Failure> {
         let bad = |why: &str| invalid_object(&self.store.full_name(name), why);
-        let (signer, said) = verify_statement(name, object)
+        let (signer, payload) = verify_statement(name, object)
             .ok_or_else(|| bad("the stored recovery record has no valid signature"))?;
         let mut keys =
             self.roster.iter().chain(self.former_keys.iter().map(|(host, key)| (host, key)));
@@ -142,30 +147,30 @@ impl Ledger {
             bad("the stored recovery record is not signed by any configured host")
         })?;
         // Only a host itself may sign objects about its own state.
-        let of_itself = match *self.name_parts(name) {
+        let subject = match *self.name_parts(name) {
             ["hosts", of, _]
             | [_, "suspects" | "answers", of, _]
             | [_, "votes" | "published" | "begun", of] => Some(of),
             _ => None,
         };
-        match of_itself.filter(|of| *of != host) {
+        match subject.filter(|of| *of != host) {
             Some(_) => Err(bad(&format!(
                 "the stored recovery record belongs to another host, but is signed by {host}"
             ))),
-            None => Ok(said.to_vec()),
+            None => Ok(payload.to_vec()),
         }
     }
 
     /// Creates a signed object. Returns false if the name already exists.
-    pub(super) fn publish(&self, name: &str, said: &impl Serialize) -> Result<bool, Failure> {
+    pub(super) fn publish(&self, name: &str, payload: &impl Serialize) -> Result<bool, Failure> {
         let name = format!("{}/{name}", self.prefix);
-        let mut text = serde_json::to_vec(said)
+        let mut text = serde_json::to_vec(payload)
             .map_err(|error| Failure::new(Code::Failed, format!("writing {name}: {error}")))?;
         text.push(b'\n');
         match self.store.create(&name, self.key.sign_statement(&name, &text)) {
             Ok(()) => Ok(true),
-            Err(fault) if fault.kind == StoreErrorKind::Exists => Ok(false),
-            Err(fault) => Err(fault.into()),
+            Err(error) if error.kind == StoreErrorKind::Exists => Ok(false),
+            Err(error) => Err(error.into()),
         }
     }
 }
@@ -176,16 +181,7 @@ mod tests {
     use serde_json::json;
 
     fn ledger(store: &Store, key: SigningKey, roster: &BTreeMap<String, Signer>) -> Ledger {
-        let (former, known) = Default::default();
-        let folder = format!("{LEDGER_PREFIX}/prod");
-        Ledger {
-            store: store.clone(),
-            prefix: folder,
-            key,
-            roster: roster.clone(),
-            former_keys: former,
-            verified: known,
-        }
+        Ledger::new(store.clone(), "prod", key, roster.clone())
     }
 
     /// An attacker with write access to the storage can block a recovery, but cannot impersonate a
@@ -198,8 +194,8 @@ mod tests {
         let [(_, a), (_, b), (_, stranger)] = keys;
         let check = |key: SigningKey, name: &str, want: Option<&str>| {
             let store = Store::memory().unwrap();
-            let said = ledger(&store, key, &roster).publish(name, &json!({}));
-            assert!(said.unwrap());
+            let created = ledger(&store, key, &roster).publish(name, &json!({}));
+            assert!(created.unwrap());
             let own = SigningKey::generate().unwrap();
             let mut reader = ledger(&store, own, &roster);
             let read = reader.read().err().map(|failure| failure.message).unwrap_or_default();

@@ -1,10 +1,11 @@
-//! This host's durable state for automatic recovery, which survives crashes and restarts.
+//! This host's settings, locks and durable state for automatic recovery.
 
-use crate::ops::configured;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use rekindle_config::{Cluster, Unattended};
+use rekindle_os::fs::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 const STATE_FILE: &str = "unattended.json";
@@ -12,6 +13,7 @@ const PROCESS_LOCK_FILE: &str = "unattended.lock";
 const ACTION_LOCK_FILE: &str = "unattended.hand";
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
+/// The state that survives crashes and restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct DurableState {
@@ -44,16 +46,24 @@ pub(super) struct FencePromise {
     pub is_kept: bool,
 }
 
-pub(super) fn state_dir() -> Result<PathBuf, Failure> {
-    configured::state_dir().ok_or_else(|| {
-        Failure::usage("automatic recovery is not configured")
-            .remedy("add --config FILE with a configuration that has `autoRecovery`")
-    })
+pub(super) fn not_configured() -> Failure {
+    Failure::usage("automatic recovery is not configured")
+        .remedy("add --config FILE with a configuration that has `autoRecovery`")
+}
+
+/// The selected cluster and its automatic recovery settings, if it has any.
+pub(super) fn auto_recovery(context: &Context) -> Option<(&Cluster, &Unattended)> {
+    let cluster = context.cluster()?;
+    Some((cluster, cluster.unattended.as_ref()?))
+}
+
+pub(super) fn state_dir(context: &Context) -> Result<PathBuf, Failure> {
+    context.state_dir().ok_or_else(not_configured)
 }
 
 impl DurableState {
-    pub(super) fn load() -> Result<Self, Failure> {
-        let path = state_dir()?.join(STATE_FILE);
+    pub(super) fn load(context: &Context) -> Result<Self, Failure> {
+        let path = state_dir(context)?.join(STATE_FILE);
         match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
                 Failure::refused(format!("cannot parse {}: {error}", path.display())).remedy(
@@ -67,31 +77,21 @@ impl DurableState {
     }
 
     /// Writes the state durably. Call this before any action that depends on the state.
-    pub(super) fn save(&self) -> Result<(), Failure> {
+    pub(super) fn save(&self, context: &Context) -> Result<(), Failure> {
         let bytes = serde_json::to_vec(self).unwrap_or_default();
-        write_durably(&state_dir()?.join(STATE_FILE), &bytes)
+        write_durably(&state_dir(context)?.join(STATE_FILE), &bytes)
     }
 }
 
 /// Replaces a file atomically and durably.
 pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    let part = path.with_added_extension("part");
-    let parent = path.parent().unwrap_or(Path::new("/"));
-    let written = File::create(&part).and_then(|mut file| {
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&part, path)?;
-        File::open(parent)?.sync_all()
-    });
-    written.map_err(|error| Failure::io("writing", path, &error))
+    write_atomic(path, bytes, 0o666, Durability::Synced)
+        .map_err(|error| Failure::io("writing", path, &error))
 }
 
 /// Takes the lock that allows one automatic recovery process per host.
-pub(super) fn lock_process() -> Result<File, Failure> {
-    let directory = state_dir()?;
-    let path = directory.join(PROCESS_LOCK_FILE);
-    let made = std::fs::create_dir_all(&directory).and_then(|()| File::create(&path));
-    let file = made.map_err(|error| Failure::io("opening", &path, &error))?;
+pub(super) fn lock_process(context: &Context) -> Result<File, Failure> {
+    let file = open_lock_file(context, PROCESS_LOCK_FILE)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(_) => Err(Failure::refused(
@@ -106,11 +106,15 @@ pub(super) fn lock_process() -> Result<File, Failure> {
 
 /// Opens the lock file that guards lifting fences and starting etcd on this host. Automatic
 /// recovery holds it for one step, and a manual command for its whole run.
-pub(super) fn open_action_lock() -> Result<File, Failure> {
-    let directory = state_dir()?;
-    let path = directory.join(ACTION_LOCK_FILE);
-    let made = std::fs::create_dir_all(&directory).and_then(|()| File::create(&path));
-    made.map_err(|error| Failure::io("opening", &path, &error))
+pub(super) fn open_action_lock(context: &Context) -> Result<File, Failure> {
+    open_lock_file(context, ACTION_LOCK_FILE)
+}
+
+fn open_lock_file(context: &Context, name: &str) -> Result<File, Failure> {
+    let directory = state_dir(context)?;
+    let path = directory.join(name);
+    let created = std::fs::create_dir_all(&directory).and_then(|()| File::create(&path));
+    created.map_err(|error| Failure::io("opening", &path, &error))
 }
 
 /// The kernel's ID of the current boot. Empty if it cannot be read.

@@ -170,10 +170,10 @@ impl LedgerContents {
             }
             (epoch, rest) => {
                 let Ok(epoch) = epoch.parse::<u16>() else { return Ok(()) };
-                let place = usize::from(epoch);
-                self.epochs.resize_with(self.epochs.len().max(place + 1), EpochRecords::default);
-                if let Some(page) = self.epochs.get_mut(place) {
-                    page.add(rest, payload)?;
+                let index = usize::from(epoch);
+                self.epochs.resize_with(self.epochs.len().max(index + 1), EpochRecords::default);
+                if let Some(records) = self.epochs.get_mut(index) {
+                    records.add(rest, payload)?;
                 }
             }
         }
@@ -186,8 +186,8 @@ impl LedgerContents {
     }
 
     pub(super) fn next_suspicion(&self, epoch: Epoch, host: &str) -> u32 {
-        let page = self.epoch(epoch);
-        page.and_then(|page| page.suspicions.get(host)).map_or(0, |(number, _)| number + 1)
+        let records = self.epoch(epoch);
+        records.and_then(|records| records.suspicions.get(host)).map_or(0, |(number, _)| number + 1)
     }
 
     pub(super) fn epoch(&self, epoch: Epoch) -> Option<&EpochRecords> {
@@ -195,18 +195,24 @@ impl LedgerContents {
     }
 
     pub(super) fn registration(&self, host: &str) -> Option<&Registration> {
-        self.registrations.get(host).map(|(_, hello)| hello)
+        self.registrations.get(host).map(|(_, registration)| registration)
     }
 
     /// The clusters that plans and adoptions created, newest first.
     pub(super) fn successions(&self) -> impl Iterator<Item = (Epoch, &Succession)> {
-        let decisions = (0..).zip(&self.epochs).map(|(epoch, page)| (Epoch(epoch), &page.decision));
+        let decisions =
+            (0..).zip(&self.epochs).map(|(epoch, records)| (Epoch(epoch), &records.decision));
         let begun = decisions.filter_map(|(epoch, decision)| match decision {
             Some(DecisionRecord::Plan(planned)) => Some((epoch, &planned.succession)),
             Some(DecisionRecord::Adopted(adopted)) => Some((epoch, &adopted.succession)),
             _ => None,
         });
         begun.collect::<Vec<_>>().into_iter().rev()
+    }
+
+    /// The ID of the cluster that the newest plan or adoption created.
+    pub(super) fn current_cluster(&self) -> Option<u64> {
+        self.successions().next().map(|(_, succession)| succession.cluster)
     }
 
     pub(super) fn plan(&self, epoch: Epoch) -> Option<&PlanRecord> {
@@ -226,7 +232,9 @@ impl LedgerContents {
     }
 
     pub(super) fn origin(&self, cluster: u64) -> ClusterOrigin {
-        if let Some((epoch, _)) = self.successions().find(|(_, it)| it.cluster == cluster) {
+        if let Some((epoch, _)) =
+            self.successions().find(|(_, succession)| succession.cluster == cluster)
+        {
             return ClusterOrigin::Plan(Some(epoch));
         }
         match self.successions().next() {
@@ -237,12 +245,14 @@ impl LedgerContents {
 
     /// All cluster IDs that appear in the ledger.
     pub(super) fn clusters(&self) -> BTreeSet<u64> {
-        let hellos = self.registrations.values().filter_map(|(_, hello)| hello.cluster);
-        let votes = self.epochs.iter().flat_map(|page| page.votes.values());
+        let registered =
+            self.registrations.values().filter_map(|(_, registration)| registration.cluster);
+        let votes = self.epochs.iter().flat_map(|records| records.votes.values());
         let votes = votes.filter_map(|vote| Some(vote.data.as_ref()?.cluster));
-        let before =
-            self.successions().flat_map(|(_, it)| it.replaces.iter().copied().chain([it.cluster]));
-        hellos.chain(votes).chain(before).collect()
+        let before = self.successions().flat_map(|(_, succession)| {
+            succession.replaces.iter().copied().chain([succession.cluster])
+        });
+        registered.chain(votes).chain(before).collect()
     }
 
     /// Converts the ledger into the input of the protocol.
@@ -253,24 +263,25 @@ impl LedgerContents {
     ) -> Result<LedgerView<String>, Failure> {
         let roster = hosts.iter().map(|host| host.name.clone()).collect();
         let rounds =
-            self.epochs.iter().map(|page| self.to_round(page)).collect::<Result<_, _>>()?;
+            self.epochs.iter().map(|records| self.to_round(records)).collect::<Result<_, _>>()?;
         Ok(LedgerView { roster, rounds, archived_revision: archived })
     }
 
-    fn to_round(&self, page: &EpochRecords) -> Result<Round<String>, Failure> {
+    fn to_round(&self, records: &EpochRecords) -> Result<Round<String>, Failure> {
         let mut votes = BTreeMap::new();
-        for (host, vote) in &page.votes {
+        for (host, vote) in &records.votes {
             let data = vote.data.as_ref().map(|disk| self.to_vote_data(host, disk)).transpose()?;
             votes.insert(host.clone(), data);
         }
-        let stuck = page.suspicions.iter().filter(|(_, (_, payload))| payload.stuck);
-        let begun = page.begun.iter().map(|(host, begun)| (host.clone(), RestoreMark(begun.mark)));
+        let stuck = records.suspicions.iter().filter(|(_, (_, payload))| payload.stuck);
+        let begun =
+            records.begun.iter().map(|(host, begun)| (host.clone(), RestoreMark(begun.mark)));
         Ok(Round {
             suspects: stuck.map(|(host, _)| host.clone()).collect(),
             votes,
-            dead: page.dead.keys().cloned().collect(),
-            published: page.published.keys().cloned().collect(),
-            decision: page.decision.as_ref().map(DecisionRecord::to_decision),
+            dead: records.dead.keys().cloned().collect(),
+            published: records.published.keys().cloned().collect(),
+            decision: records.decision.as_ref().map(DecisionRecord::to_decision),
             begun: begun.collect(),
         })
     }
@@ -286,6 +297,17 @@ impl LedgerContents {
             conflicts_with_archive: false,
             memberships: disk.memberships.clone(),
         })
+    }
+}
+
+/// Vote data that states only which plan created the data. Enough to decide whether etcd may start.
+pub(super) fn origin_only(plan: Option<Epoch>) -> VoteData<String> {
+    VoteData {
+        plan,
+        last_entry: (0, 0),
+        revision: 0,
+        conflicts_with_archive: false,
+        memberships: BTreeSet::new(),
     }
 }
 
@@ -405,13 +427,13 @@ mod tests {
                 kinds: BTreeMap::new(),
             },
         };
-        let mut pages = LedgerContents::default();
+        let mut contents = LedgerContents::default();
         let decided = serde_json::to_vec(&DecisionRecord::Plan(planned)).unwrap();
-        pages.add(&["00001", "decision"], &decided).unwrap();
+        contents.add(&["00001", "decision"], &decided).unwrap();
         // A plan's own result does not count towards its bump.
-        assert_eq!(pages.revision_bump(Epoch(1), &point), 1_000_000_000);
-        assert_eq!(pages.revision_bump(Epoch(2), &point), 2_000_000_000);
+        assert_eq!(contents.revision_bump(Epoch(1), &point), 1_000_000_000);
+        assert_eq!(contents.revision_bump(Epoch(2), &point), 2_000_000_000);
         let saved_since = LedgerPoint { revision: 1_000_000_050, ..point };
-        assert_eq!(pages.revision_bump(Epoch(2), &saved_since), 1_000_000_000);
+        assert_eq!(contents.revision_bump(Epoch(2), &saved_since), 1_000_000_000);
     }
 }

@@ -1,6 +1,6 @@
-//! `rekindle unattended`: this host's part of automatic recovery.
+//! This host's part of automatic recovery.
 //!
-//! `crates/recovery/src/unattended` chooses each step from freshly read state, and this module
+//! `plan::unattended` chooses each step from freshly read state, and this module
 //! executes it. It runs as a separate process that the agent restarts whenever it exits. A crash or
 //! memory exhaustion therefore does not affect the agent, and every start exercises the code that
 //! resumes from any step. `docs/recovery-protocol.md` explains why the protocol is safe.
@@ -10,13 +10,16 @@ mod leader_probe;
 mod ledger;
 mod local_state;
 mod messages;
+mod observation;
 mod overrides;
 mod restore_point;
 mod start_gate;
 mod status;
 mod steps;
+#[cfg(test)]
+mod tests;
 
-pub(crate) use overrides::{adopt_or_warn, declare_dead};
+pub(crate) use overrides::{adopt, adopt_or_warn, declare_dead};
 pub(crate) use start_gate::{
     ensure_may_start, ensure_no_auto_recovery, ensure_no_prior_cluster, record_join,
     suspend_auto_recovery,
@@ -24,35 +27,30 @@ pub(crate) use start_gate::{
 pub(crate) use status::read_status;
 use steps::START_TIMEOUT;
 
-use super::member::{LocalMember, MemberArgs, data_dir, steps as member_steps};
-use crate::args::ConnectArgs;
+use super::member::{LocalMember, MemberOptions, data_dir, steps as member_steps};
 use crate::ops::access::archive::open_configured;
 use crate::ops::access::cluster::connect;
-use crate::ops::access::key_files::create_signing_key;
 use crate::ops::calls::CallRunner;
-use crate::ops::configured;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::output::print;
-use crate::terminal;
-use clap::Args as ClapArgs;
-use leader_probe::LeaderTracker;
+use crate::ops::options::ConnectOptions;
 use ledger::Ledger;
-use local_state::DurableState;
+use local_state::{DurableState, auto_recovery, not_configured};
 use messages::{LedgerContents, LedgerId, LedgerPoint, LivenessCall, Registration};
-use rekindle_agent::supervisor::Pause;
+use observation::{Observation, WaitState};
 use rekindle_archive::format::header::Moment;
 use rekindle_client::Client;
 use rekindle_config::{Cluster, Unattended};
+use rekindle_protocol::exit::Code;
+use rekindle_protocol::pause::Pause;
 use rekindle_protocol::unattended::Phase;
 pub(crate) use rekindle_recovery::plan::unattended::FENCE_PREFIX;
 use rekindle_recovery::plan::unattended::{
-    Decision, Epoch, LeaderlessTimer, LedgerView, OwnState, Step, VoteOutcome, next_step,
-    tally_votes,
+    Decision, Epoch, LedgerView, OwnState, Step, VoteOutcome, next_step, tally_votes,
 };
 use rustix::process::{Pid, getppid};
 use status::StatusPublisher;
-use std::path::PathBuf;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 /// Maximum interval between leader checks. At least `LEADER_CHECKS_MIN` checks fit into the leaderless
 /// timeout.
@@ -71,44 +69,12 @@ const STEP_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const DO_NOT_INTERVENE: &str = "do not intervene while the agents recover the cluster. Run `rekindle check` to see their \
      progress and whether they need help";
 
-/// Run this host's part of automatic recovery (started by the agent)
+/// Runs this host's part of automatic recovery until it is interrupted, or until the agent exits.
 ///
-/// The hosts are listed under `autoRecovery` in the configuration. When the cluster has had no
-/// leader for long enough, all hosts stop etcd, report their data through an archive's storage, and
-/// agree on one plan. If a quorum of members has intact data, they are restarted and nothing is
-/// lost. Otherwise, all members are restored from the source that loses the least data. If the safe
-/// choice is unclear, the agent alerts an administrator.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct UnattendedArgs {
-    /// Create this host's signing key in FILE, and print the public key for the configuration of
-    /// all hosts
-    #[arg(
-        long = "generate-key",
-        alias = "make-key",
-        value_name = "FILE",
-        conflicts_with = "adopt"
-    )]
-    pub make_key: Option<PathBuf>,
-    /// Register the running cluster as the current cluster, after a manual recovery
-    #[arg(long)]
-    pub adopt: bool,
-    #[command(flatten)]
-    pub connect: ConnectArgs,
-}
-
-pub(crate) fn run(args: &UnattendedArgs) -> Result<(), Failure> {
-    if let Some(path) = &args.make_key {
-        return print(&format!("{}\n", create_signing_key(path)?));
-    }
-    if args.adopt {
-        return overrides::adopt(&args.connect);
-    }
-    Participant::new(&args.connect)?.run_loop()
-}
-
-fn not_configured() -> Failure {
-    Failure::usage("automatic recovery is not configured")
-        .remedy("add --config FILE with a configuration that has `autoRecovery`")
+/// # Errors
+/// Automatic recovery is not configured or cannot work on this host, or the process is interrupted.
+pub(crate) fn participate(context: &Context, connect: &ConnectOptions) -> Result<(), Failure> {
+    Participant::new(context, connect)?.run_loop()
 }
 
 /// Checks at startup that this host has a private key for each encrypted archive, so that a missing
@@ -116,11 +82,11 @@ fn not_configured() -> Failure {
 fn ensure_can_decrypt(cluster: &Cluster) -> Result<(), Failure> {
     for archive in cluster.archives.iter().filter(|archive| archive.identities.is_empty()) {
         if open_configured(archive).is_ok_and(|opened| opened.is_encrypted()) {
-            let what = format!(
+            let message = format!(
                 "no private key is configured on this host for the encrypted archive {}",
                 archive.place
             );
-            return Err(Failure::refused(what).remedy(
+            return Err(Failure::refused(message).remedy(
                 "add the key file to that archive's `identityFiles` on all hosts. Automatic \
                  recovery may need to restore from this archive",
             ));
@@ -129,76 +95,69 @@ fn ensure_can_decrypt(cluster: &Cluster) -> Result<(), Failure> {
     Ok(())
 }
 
-fn local_member(connect: &ConnectArgs) -> Result<LocalMember, Failure> {
-    MemberArgs::default().resolve(connect)
+fn local_member(context: &Context, connect: &ConnectOptions) -> Result<LocalMember, Failure> {
+    MemberOptions::default().resolve(context, connect)
+}
+
+fn random_bytes<const N: usize>() -> Result<[u8; N], Failure> {
+    let mut bytes = [0; N];
+    getrandom::fill(&mut bytes).map_err(|error| {
+        Failure::new(Code::Failed, format!("cannot generate random bytes: {error}"))
+    })?;
+    Ok(bytes)
 }
 
 /// The state of this host's automatic recovery process.
-struct Participant {
-    cluster: &'static Cluster,
-    settings: &'static Unattended,
+struct Participant<'a> {
+    context: &'a Context,
+    cluster: &'a Cluster,
+    settings: &'a Unattended,
     local: LocalMember,
     ledger: Ledger,
     durable: DurableState,
     client: Client,
     calls: CallRunner,
-    leaderless: LeaderlessTimer,
+    observation: Observation,
     status: StatusPublisher,
-    started_at: Instant,
     /// Process ID of the parent agent.
     agent_pid: Option<Pid>,
-    /// When this host began to wait for the others, and in which state.
-    waiting_since: Option<(Instant, WaitState)>,
     /// The newest restore point, once the archives have been queried.
     newest_point: Option<LedgerPoint>,
-    /// Modification time of the local database at the last check.
-    db_modified: Option<SystemTime>,
-    /// A new value for `DurableState::pending_unrest` that has not been saved yet.
-    pending_unrest: Option<Option<String>>,
-    leaders: LeaderTracker,
-    _lock: std::fs::File,
+    _process_lock: std::fs::File,
 }
 
-/// The open epoch, and whether this host has reported no leader, is fenced, and has voted.
-type WaitState = (Epoch, bool, bool, bool);
-
-impl Participant {
-    fn new(args: &ConnectArgs) -> Result<Self, Failure> {
+impl<'a> Participant<'a> {
+    fn new(context: &'a Context, options: &ConnectOptions) -> Result<Self, Failure> {
         // Read the parent first, because the agent may exit during the slower setup below.
-        let agent = getppid();
-        let cluster = configured::cluster().ok_or_else(not_configured)?;
-        let settings = cluster.unattended.as_ref().ok_or_else(not_configured)?;
-        let lock = local_state::lock_process()?;
-        let here = local_member(args)?;
+        let agent_pid = getppid();
+        let (cluster, settings) = auto_recovery(context).ok_or_else(not_configured)?;
+        let process_lock = local_state::lock_process(context)?;
+        let local = local_member(context, options)?;
         let ledger = Ledger::open(cluster, settings)?;
-        ledger.check_key(&here.name)?;
+        ledger.check_key(&local.name)?;
         ledger.probe()?;
         ensure_can_decrypt(cluster)?;
         Ok(Self {
+            context,
             cluster,
             settings,
-            local: here,
+            local,
             ledger,
-            durable: DurableState::load()?,
-            client: connect(args)?.client,
-            calls: CallRunner::new(terminal::stop_flag()?)?,
-            leaderless: LeaderlessTimer::new(settings.after.0),
-            status: StatusPublisher::new()?,
-            started_at: Instant::now(),
-            agent_pid: agent,
-            waiting_since: None,
+            durable: DurableState::load(context)?,
+            client: connect(context, options)?.client,
+            calls: context.calls()?,
+            observation: Observation::new(settings.after.0),
+            status: StatusPublisher::new(context)?,
+            agent_pid,
             newest_point: None,
-            db_modified: None,
-            pending_unrest: None,
-            leaders: LeaderTracker::default(),
-            _lock: lock,
+            _process_lock: process_lock,
         })
     }
 
     /// Runs the recovery loop until the process is interrupted, or until the agent exits while the
     /// loop is idle.
     fn run_loop(&mut self) -> Result<(), Failure> {
-        let mut read: Option<Instant> = None;
+        let mut last_read: Option<Instant> = None;
         loop {
             let was_emptied = self.durable.emptied.is_some();
             let is_emptied = self.is_emptied().unwrap_or_else(|failure| {
@@ -206,32 +165,32 @@ impl Participant {
                 false
             });
             if is_emptied && !was_emptied {
-                read = None;
+                last_read = None;
             }
             let is_stuck = self.check_leaderless()?;
             if self.has_leader(is_stuck) {
-                self.leaders.record_leader();
+                self.observation.leaders.record_leader();
             }
             let is_idle =
-                !is_stuck && self.durable.fenced.is_none() && self.waiting_since.is_none();
+                !is_stuck && self.durable.fenced.is_none() && !self.observation.is_waiting();
             if is_idle && getppid() != self.agent_pid {
                 // The agent has exited. Its successor starts a new process.
                 return Ok(());
             }
-            let every =
+            let read_interval =
                 if self.status.is_settled() { LEDGER_READ_INTERVAL } else { REGISTRATION_INTERVAL };
-            if is_idle && read.is_some_and(|at| at.elapsed() < every) {
+            if is_idle && last_read.is_some_and(|at| at.elapsed() < read_interval) {
                 self.sleep(self.check_interval())?;
                 continue;
             }
-            read = Some(Instant::now());
-            let has_done = self.tick(is_stuck || is_emptied).unwrap_or_else(|failure| {
+            last_read = Some(Instant::now());
+            let has_executed = self.tick(is_stuck || is_emptied).unwrap_or_else(|failure| {
                 self.status.publish_failure(&failure, is_idle);
                 false
             });
             self.calls.check_interrupted()?;
-            if has_done {
-                read = None;
+            if has_executed {
+                last_read = None;
             } else {
                 self.sleep(if is_idle { self.check_interval() } else { STEP_INTERVAL })?;
             }
@@ -251,8 +210,8 @@ impl Participant {
 
     /// Reads the ledger and executes at most one step. Returns whether a step was executed.
     fn tick(&mut self, is_stuck: bool) -> Result<bool, Failure> {
-        let hand = local_state::open_action_lock()?;
-        if hand.try_lock().is_err() {
+        let action_lock = local_state::open_action_lock(self.context)?;
+        if action_lock.try_lock().is_err() {
             self.status.publish(
                 Phase::NotReady,
                 "a manual rekindle command is running on this host",
@@ -261,19 +220,14 @@ impl Participant {
             return Ok(false);
         }
         // A manual command may have changed the saved state.
-        self.durable = DurableState::load()?;
-        if let Some(unrest) =
-            self.pending_unrest.take().filter(|unrest| *unrest != self.durable.unrest)
-        {
-            self.durable.unrest = unrest;
-            self.durable.save()?;
-        }
-        let pages = self.ledger.read()?;
-        self.answer_liveness_call(&pages)?;
-        if self.init_ledger(&pages)? {
+        self.durable = DurableState::load(self.context)?;
+        self.save_pending_unrest()?;
+        let contents = self.ledger.read()?;
+        self.answer_liveness_call(&contents)?;
+        if self.init_ledger(&contents)? {
             return Ok(true);
         }
-        self.reconcile_fence(&pages)?;
+        self.reconcile_fence(&contents)?;
         if let Some((id, None)) = self.current_fence()? {
             self.status.publish(
                 Phase::Asks,
@@ -282,20 +236,16 @@ impl Participant {
             );
             return Ok(false);
         }
-        self.register(&pages)?;
-        let hindrance = self.blocker(&pages);
-        if hindrance.is_none() && self.alert_if_emptied_unclear(&pages)? {
+        self.register(&contents)?;
+        let blocker = self.blocker(&contents);
+        if blocker.is_none() && self.alert_if_emptied_unclear(&contents)? {
             return Ok(false);
         }
-        let (data, mark) = self.local_data(&pages)?;
-        let view = pages.to_view(&self.settings.hosts, None)?;
+        let (data, mark) = self.local_data(&contents)?;
+        let view = contents.to_view(&self.settings.hosts, None)?;
         let open = view.open_epoch();
         if self.is_left_behind(&view) {
-            self.durable.resumed = Some(open.0);
-            self.durable.save()?;
-            member_steps::restart(&self.local, START_TIMEOUT)?;
-            self.leaderless.reset(self.started_at.elapsed());
-            eprintln!("recovery attempt {}: started etcd with its existing data", open.0);
+            self.resume_etcd(open)?;
             return Ok(true);
         }
         self.record_serving(is_stuck, open)?;
@@ -304,23 +254,44 @@ impl Participant {
             data,
             mark,
             next_fenced_step: self.durable.fenced.map(|promise| Epoch(promise.epoch)),
-            is_stuck: is_stuck && hindrance.is_none(),
+            is_stuck: is_stuck && blocker.is_none(),
             is_late: self.check_timeout(open, &view),
             has_served: self.durable.served == Some(open.0) || self.durable.emptied.is_some(),
         };
-        let (step, view) = self.decide_next(&own, view, &pages)?;
+        let (step, view) = self.decide_next(&own, view, &contents)?;
         // After etcd was started, keep the previous status until the cluster has a leader.
         let is_starting = own.next_fenced_step.is_none() && !is_stuck && !self.has_leader(is_stuck);
         if !is_starting || !self.status.is_recovering() {
-            self.status.publish_step(&step, &own, &view, hindrance.as_deref());
+            self.status.publish_step(&step, &own, &view, blocker.as_deref());
         }
-        match self.run_step(&step, &pages)? {
+        match self.run_step(&step, &contents)? {
             Some(done) => {
-                eprintln!("recovery attempt {}: {done}", open.0);
+                self.context.info(format!("recovery attempt {}: {done}", open.0));
                 Ok(true)
             }
             None => Ok(false),
         }
+    }
+
+    fn save_pending_unrest(&mut self) -> Result<(), Failure> {
+        match self.observation.pending_unrest.take() {
+            Some(unrest) if unrest != self.durable.unrest => {
+                self.durable.unrest = unrest;
+                self.durable.save(self.context)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Starts etcd on its existing data, and records that this was done in the open epoch.
+    fn resume_etcd(&mut self, open: Epoch) -> Result<(), Failure> {
+        self.durable.resumed = Some(open.0);
+        self.durable.save(self.context)?;
+        member_steps::restart(&self.local, START_TIMEOUT)?;
+        self.observation.reset_leaderless();
+        self.context
+            .info(format!("recovery attempt {}: started etcd with its existing data", open.0));
+        Ok(())
     }
 
     /// Whether etcd is still stopped after the other hosts resumed, because they reached their
@@ -333,8 +304,8 @@ impl Participant {
                 && round.suspects.contains(&self.local.name)
         });
         let is_free = self.durable.fenced.is_none() && self.data_cluster_id().is_some();
-        let is_off = || matches!(data_dir::is_running(&self.local.paths), Ok(false));
-        is_resumed && is_free && self.durable.resumed != Some(open) && is_off()
+        let is_stopped = || matches!(data_dir::is_running(&self.local.paths), Ok(false));
+        is_resumed && is_free && self.durable.resumed != Some(open) && is_stopped()
     }
 
     /// Chooses the next step. The archives are queried only after all hosts have voted.
@@ -342,7 +313,7 @@ impl Participant {
         &mut self,
         own: &OwnState<String>,
         view: LedgerView<String>,
-        pages: &LedgerContents,
+        contents: &LedgerContents,
     ) -> Result<(Step<String>, LedgerView<String>), Failure> {
         let round = view.rounds.get(usize::from(view.open_epoch().0));
         let restores = round.is_some_and(|round| {
@@ -356,8 +327,9 @@ impl Participant {
             return Ok((next_step(own, &view), view));
         }
         self.newest_point = match restore_point::newest_point(
+            self.context,
             self.cluster,
-            pages,
+            contents,
             self.durable.emptied.map(Moment),
         ) {
             // Give up, because a manual recovery is impossible while the members stay fenced.
@@ -373,23 +345,16 @@ impl Participant {
 
     /// Creates the ledger's ID, or checks it against the saved one, because promises are valid in
     /// only one ledger. Returns whether it tried to create the ID.
-    fn init_ledger(&mut self, pages: &LedgerContents) -> Result<bool, Failure> {
-        match (&pages.id, &self.durable.ledger) {
+    fn init_ledger(&mut self, contents: &LedgerContents) -> Result<bool, Failure> {
+        match (&contents.id, &self.durable.ledger) {
             (Some(id), Some(known)) if id == known => Ok(false),
             (Some(id), None) => {
                 self.durable.ledger = Some(id.clone());
-                self.durable.save()?;
+                self.durable.save(self.context)?;
                 Ok(false)
             }
             (None, None) => {
-                let mut chance = [0; 4];
-                getrandom::fill(&mut chance).map_err(|error| {
-                    Failure::new(
-                        rekindle_protocol::exit::Code::Failed,
-                        format!("cannot generate random bytes: {error}"),
-                    )
-                })?;
-                let id = format!("{:08x}", u32::from_le_bytes(chance));
+                let id = format!("{:08x}", u32::from_le_bytes(random_bytes()?));
                 self.ledger.publish("ledger", &LedgerId { id })?;
                 Ok(true)
             }
@@ -415,26 +380,28 @@ impl Participant {
         Registration { hosts, cluster }
     }
 
-    fn register(&self, pages: &LedgerContents) -> Result<(), Failure> {
-        let (own, hello) = (&self.local.name, self.registration());
-        let registered = pages.registration(own);
+    fn register(&self, contents: &LedgerContents) -> Result<(), Failure> {
+        let (own, registration) = (&self.local.name, self.registration());
+        let registered = contents.registration(own);
         // A host that has lost its data keeps its earlier registration.
-        let is_said = registered.is_some_and(|registered| {
-            registered.hosts == hello.hosts
-                && (hello.cluster.is_none() || registered.cluster == hello.cluster)
+        let is_registered = registered.is_some_and(|registered| {
+            registered.hosts == registration.hosts
+                && (registration.cluster.is_none() || registered.cluster == registration.cluster)
         });
-        if !is_said {
-            self.ledger
-                .publish(&format!("hosts/{own}/{:05}", pages.next_registration(own)), &hello)?;
+        if !is_registered {
+            self.ledger.publish(
+                &format!("hosts/{own}/{:05}", contents.next_registration(own)),
+                &registration,
+            )?;
         }
         Ok(())
     }
 
     /// Replies to a liveness call from `recover --declare-dead`.
-    fn answer_liveness_call(&self, pages: &LedgerContents) -> Result<(), Failure> {
+    fn answer_liveness_call(&self, contents: &LedgerContents) -> Result<(), Failure> {
         let (own, open) =
-            (&self.local.name, pages.to_view(&self.settings.hosts, None)?.open_epoch());
-        let call = pages.epoch(open).and_then(|page| page.last_call(own));
+            (&self.local.name, contents.to_view(&self.settings.hosts, None)?.open_epoch());
+        let call = contents.epoch(open).and_then(|records| records.last_call(own));
         if let Some((number, false)) = call {
             self.ledger
                 .publish(&format!("{:05}/answers/{own}/{number:05}", open.0), &LivenessCall {})?;
@@ -444,18 +411,20 @@ impl Participant {
 
     /// Whether this host has waited for the others for the whole coordination timeout.
     fn has_wait_expired(&self) -> bool {
-        self.waiting_since.is_some_and(|(since, _)| since.elapsed() >= self.settings.within.0)
+        self.observation.has_waited_for(self.settings.within.0)
     }
 
     /// The reason why no recovery may start now, if any. A recovery in progress continues.
-    fn blocker(&self, pages: &LedgerContents) -> Option<String> {
+    fn blocker(&self, contents: &LedgerContents) -> Option<String> {
         let hosts = self.registration().hosts;
-        let differs =
-            |name: &&String| pages.registration(name).is_none_or(|hello| hello.hosts != hosts);
+        let differs = |name: &&String| {
+            contents.registration(name).is_none_or(|registration| registration.hosts != hosts)
+        };
         let own = &self.local.name;
-        let others = self.settings.hosts.iter().map(|host| &host.name).filter(|name| *name != own);
-        if let Some(other) = others.clone().find(differs) {
-            return Some(match pages.registration(other) {
+        let mut others =
+            self.settings.hosts.iter().map(|host| &host.name).filter(|name| *name != own);
+        if let Some(other) = others.find(differs) {
+            return Some(match contents.registration(other) {
                 None => {
                     format!("the agent on {other} has not registered for automatic recovery yet")
                 }
@@ -476,20 +445,21 @@ impl Participant {
         if let Err(failure) = self.local.ensure_can_start(&settings) {
             return Some(failure.message);
         }
-        let told = self
+        let election_timeout = self
             .local
             .configured_flags()
-            .and_then(|told| told.flags.get("election-timeout")?.parse().ok());
-        let elections = told.map(|timeout| ELECTIONS_MIN * Duration::from_millis(timeout));
-        if let Some(least) = elections.filter(|least| self.settings.after.0 < *least) {
+            .and_then(|source| source.flags.get("election-timeout")?.parse().ok());
+        let minimum =
+            election_timeout.map(|timeout| ELECTIONS_MIN * Duration::from_millis(timeout));
+        if let Some(minimum) = minimum.filter(|minimum| self.settings.after.0 < *minimum) {
             return Some(format!(
                 "autoRecovery.leaderlessTimeout is too short: it must be at least {ELECTIONS_MIN} \
                  times etcd's election timeout (minimum: {} s)",
-                least.as_secs()
+                minimum.as_secs()
             ));
         }
         let now = jiff::Timestamp::now();
-        let state = local_state::state_dir().ok()?;
+        let state = local_state::state_dir(self.context).ok()?;
         let pause = Pause::read(&state, now)
             .or_else(|| Pause::read(state.parent()?.parent()?, now))
             .map(|pause| pause.to_string());
@@ -505,41 +475,36 @@ impl Participant {
     fn check_timeout(&mut self, open: Epoch, view: &LedgerView<String>) -> bool {
         let own = &self.local.name;
         let round = view.rounds.get(usize::from(open.0));
-        let suspects = round.is_some_and(|round| round.suspects.contains(own));
-        let votes = round.is_some_and(|round| round.votes.contains_key(own));
-        let waits = (open, suspects, self.durable.fenced.is_some(), votes);
-        if !waits.1 && !waits.2 {
-            self.waiting_since = None;
-            return false;
-        }
-        let since =
-            self.waiting_since.filter(|(_, before)| *before == waits).map(|(since, _)| since);
-        let since = since.unwrap_or_else(Instant::now);
-        self.waiting_since = Some((since, waits));
+        self.observation.record_wait(WaitState {
+            epoch: open,
+            has_suspected: round.is_some_and(|round| round.suspects.contains(own)),
+            is_fenced: self.durable.fenced.is_some(),
+            has_voted: round.is_some_and(|round| round.votes.contains_key(own)),
+        });
         self.has_wait_expired()
     }
 
     /// Whether this host is not fenced and the cluster has a leader.
     fn has_leader(&self, is_stuck: bool) -> bool {
-        let still_for = self.leaderless.leaderless_for(self.started_at.elapsed());
-        !is_stuck && still_for.is_zero() && self.durable.fenced.is_none()
+        !is_stuck && self.observation.leaderless_for().is_zero() && self.durable.fenced.is_none()
     }
 
     /// Records that the cluster had a leader in this epoch, and restarts the components that were
     /// stopped with etcd.
     fn record_serving(&mut self, is_stuck: bool, open: Epoch) -> Result<(), Failure> {
-        let (is_led, was_led) = (self.has_leader(is_stuck), self.leaders.had_leader_in(open));
-        if (is_led || was_led) && self.durable.served != Some(open.0) {
+        let (has_leader, had_leader) =
+            (self.has_leader(is_stuck), self.observation.leaders.had_leader_in(open));
+        if (has_leader || had_leader) && self.durable.served != Some(open.0) {
             self.durable.served = Some(open.0);
-            self.durable.save()?;
+            self.durable.save(self.context)?;
         }
-        if !is_led {
+        if !has_leader {
             return Ok(());
         }
         if let Some(id) = self.durable.unfinished.clone() {
             member_steps::finish(&self.local, &id)?;
             self.durable.unfinished = None;
-            self.durable.save()?;
+            self.durable.save(self.context)?;
         }
         Ok(())
     }

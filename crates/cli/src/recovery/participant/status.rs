@@ -1,14 +1,13 @@
 //! Publishes the status of automatic recovery to the agent and to `rekindle check`.
 
 use super::local_state;
-use crate::ops::configured;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::unattended::{Phase, STATUS_FILE, Standing};
 use rekindle_recovery::plan::unattended::{Escalation, LedgerView, OwnState, Step};
 use std::collections::BTreeSet;
-use std::io::Write;
 use std::path::PathBuf;
 
 const REPLACE_ADVICE: &str = "run `rekindle replace` on this host";
@@ -17,20 +16,22 @@ const REPLACE_ADVICE: &str = "run `rekindle replace` on this host";
 const REGISTRATION_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
 
 pub(super) struct StatusPublisher {
+    context: Context,
     path: PathBuf,
     last: Option<Standing>,
 }
 
 /// The status that this host's automatic recovery process last published.
-pub(crate) fn read_status() -> Option<Standing> {
-    configured::cluster()?.unattended.as_ref()?;
-    let text = std::fs::read_to_string(configured::state_dir()?.join(STATUS_FILE)).ok()?;
+pub(crate) fn read_status(context: &Context) -> Option<Standing> {
+    local_state::auto_recovery(context)?;
+    let text = std::fs::read_to_string(context.state_dir()?.join(STATUS_FILE)).ok()?;
     Standing::parse(&text)
 }
 
 impl StatusPublisher {
-    pub(super) fn new() -> Result<Self, Failure> {
-        Ok(Self { path: local_state::state_dir()?.join(STATUS_FILE), last: None })
+    pub(super) fn new(context: &Context) -> Result<Self, Failure> {
+        let path = local_state::state_dir(context)?.join(STATUS_FILE);
+        Ok(Self { context: context.clone(), path, last: None })
     }
 
     /// Whether the status is ready, or has been unchanged for so long that frequent polling is
@@ -58,9 +59,9 @@ impl StatusPublisher {
         let standing = Standing { phase, what: message, remedy, since: Timestamp::now() };
         let text = standing.to_json();
         // A closed pipe to the agent must not stop the recovery.
-        let _ = writeln!(std::io::stdout(), "{text}");
+        let _ = self.context.print(&format!("{text}\n"));
         if let Err(failure) = local_state::write_durably(&self.path, text.as_bytes()) {
-            eprintln!("warning: {}", failure.message);
+            self.context.warn(&failure.message);
         }
         self.last = Some(standing);
     }

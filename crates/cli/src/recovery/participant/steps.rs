@@ -7,21 +7,22 @@
 use super::local_state::FencePromise;
 use super::messages::{
     BeginRecord, ClusterOrigin, DecisionRecord, DiskSummary, EpochRecords, LedgerContents,
-    LedgerPoint, PlanRecord, Succession, Suspicion, Vote, invalid_object,
+    LedgerPoint, PlanRecord, Succession, Suspicion, Vote, invalid_object, origin_only,
 };
 use super::{Participant, empty_start, restore_point};
-use crate::ops::drill::find_in_path;
 use crate::ops::error::Failure;
+use crate::ops::options::{MomentOptions, PointOptions};
+use crate::ops::restore::RestoreOptions;
 use crate::recovery::member::steps::{self, StateAfterUndo};
 use crate::recovery::member::{StagedSummary, data_dir};
 use rekindle_datadir::{Fence, RealDisk, fence_at};
+use rekindle_os::exec::find_in_path;
 use rekindle_protocol::exit::Code;
 use rekindle_recovery::plan::recover::Voter;
 use rekindle_recovery::plan::unattended::{
     Decision, Epoch, FENCE_PREFIX, Plan, PlanSource, RestoreMark, Step, VoteData,
 };
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -34,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Marker file that identifies one copy of the data, and is lost together with it.
 pub(super) const MARKER_FILE: &str = "member/rekindle-mark";
 
-impl Participant {
+impl Participant<'_> {
     /// The fence ID of an epoch, which is also the token of the cluster that the epoch creates.
     pub(super) fn fence_id(&self, epoch: Epoch) -> String {
         format!("{FENCE_PREFIX}{}-{}", self.durable.ledger.as_deref().unwrap_or_default(), epoch.0)
@@ -52,29 +53,29 @@ impl Participant {
 
     /// Reconciles the fence with the saved promise. A missing fence is recreated unless the promise
     /// is already fulfilled.
-    pub(super) fn reconcile_fence(&mut self, pages: &LedgerContents) -> Result<(), Failure> {
-        let standing = self.current_fence()?;
-        match (self.durable.fenced, &standing) {
+    pub(super) fn reconcile_fence(&mut self, contents: &LedgerContents) -> Result<(), Failure> {
+        let fence = self.current_fence()?;
+        match (self.durable.fenced, &fence) {
             // The saved state was lost, but the fence still exists.
             (None, Some((_, Some(epoch)))) => self.save_promise(*epoch),
             (Some(FencePromise { is_kept: false, .. }), Some((_, Some(_)))) => Ok(()),
             (Some(FencePromise { epoch, is_kept: false }), None) => {
-                let page = pages.epoch(Epoch(epoch));
-                let decision = page.and_then(|page| page.decision.as_ref());
+                let records = contents.epoch(Epoch(epoch));
+                let decision = records.and_then(|records| records.decision.as_ref());
                 if let Some(DecisionRecord::Resume | DecisionRecord::GiveUp) = decision {
                     // The next step releases the promise.
                     return Ok(());
                 }
                 // The member was replaced in the meantime, and belongs to the current cluster.
-                let newest = pages.successions().next().map(|(_, it)| it.cluster);
+                let newest = contents.current_cluster();
                 if newest.is_some() && self.data_cluster_id() == newest {
                     self.durable.fenced = None;
-                    return self.durable.save();
+                    return self.durable.save(self.context);
                 }
                 steps::fence(&self.local, &self.fence_id(Epoch(epoch)), FENCE_REASON)
             }
             (Some(FencePromise { epoch, is_kept: true }), None) => {
-                self.finish_release(Epoch(epoch), pages)
+                self.finish_release(Epoch(epoch), contents)
             }
             _ => Ok(()),
         }
@@ -82,21 +83,21 @@ impl Participant {
 
     /// Completes a release that was interrupted after the fence was lifted, when etcd may not have
     /// been started yet.
-    fn finish_release(&mut self, epoch: Epoch, pages: &LedgerContents) -> Result<(), Failure> {
-        let newest = pages.successions().next().map(|(_, it)| it.cluster);
+    fn finish_release(&mut self, epoch: Epoch, contents: &LedgerContents) -> Result<(), Failure> {
+        let newest = contents.current_cluster();
         let own = self.data_cluster_id();
         if own.is_some() && (newest.is_none() || own == newest) {
             steps::restart(&self.local, START_TIMEOUT)?;
-            self.leaderless.reset(self.started_at.elapsed());
+            self.observation.reset_leaderless();
             self.durable.unfinished = Some(self.fence_id(epoch));
         }
         self.durable.fenced = None;
-        self.durable.save()
+        self.durable.save(self.context)
     }
 
     fn save_promise(&mut self, epoch: Epoch) -> Result<(), Failure> {
         self.durable.fenced = Some(FencePromise { epoch: epoch.0, is_kept: false });
-        self.durable.save()
+        self.durable.save(self.context)
     }
 
     /// Marks the promise as fulfilled, runs `start`, and then clears the promise.
@@ -107,12 +108,12 @@ impl Participant {
     ) -> Result<(), Failure> {
         if let Some(promise) = &mut self.durable.fenced {
             promise.is_kept = true;
-            self.durable.save()?;
+            self.durable.save(self.context)?;
         }
         start(self)?;
-        self.leaderless.reset(self.started_at.elapsed());
+        self.observation.reset_leaderless();
         (self.durable.fenced, self.durable.unfinished) = (None, Some(id));
-        self.durable.save()
+        self.durable.save(self.context)
     }
 
     /// Waits for the etcd process, so that the next step does not start it a second time.
@@ -128,7 +129,7 @@ impl Participant {
     /// The origin of this host's data, and the marker of the restore that created it.
     pub(super) fn local_data(
         &self,
-        pages: &LedgerContents,
+        contents: &LedgerContents,
     ) -> Result<(Option<VoteData<String>>, Option<RestoreMark>), Failure> {
         let (data, wal) = self.data_paths()?;
         let mark = read_mark(&data);
@@ -136,22 +137,10 @@ impl Participant {
             return Ok((None, None));
         }
         let Some(found) = data_dir::wal_metadata(&wal) else { return Ok((None, None)) };
-        let ClusterOrigin::Plan(plan) = pages.origin(found.cluster.0) else {
+        let ClusterOrigin::Plan(plan) = contents.origin(found.cluster.0) else {
             return Err(super::messages::unknown_cluster(&self.local.name, found.cluster.0));
         };
-        let mark = mark.unwrap_or_default();
-        let (last, revision, contradicts) = ((0, 0), 0, false);
-        let memberships = BTreeSet::new();
-        Ok((
-            Some(VoteData {
-                plan,
-                last_entry: last,
-                revision,
-                conflicts_with_archive: contradicts,
-                memberships,
-            }),
-            Some(mark),
-        ))
+        Ok((Some(origin_only(plan)), Some(mark.unwrap_or_default())))
     }
 
     pub(super) fn data_cluster_id(&self) -> Option<u64> {
@@ -162,33 +151,34 @@ impl Participant {
     /// The relevant data directory and its WAL: staged data if it is complete, else the data that a
     /// fence moved aside, else the data in place.
     fn data_paths(&self) -> Result<(PathBuf, PathBuf), Failure> {
-        let place = &self.local.paths;
+        let paths = &self.local.paths;
         let Some((id, _)) = self.current_fence()? else {
-            return Ok((place.data_dir.clone(), data_dir::wal_directory(place)));
+            return Ok((paths.data_dir.clone(), data_dir::wal_directory(paths)));
         };
-        let fence = Fence::new(place, &id)?;
+        let fence = Fence::new(paths, &id)?;
         let staged = fence.staged_data_dir();
         if read_mark(&staged).is_some() {
-            let log = fence.staged_wal_dir().unwrap_or_else(|| staged.join("member/wal"));
-            return Ok((staged, log));
+            let wal_dir = fence.staged_wal_dir().unwrap_or_else(|| staged.join("member/wal"));
+            return Ok((staged, wal_dir));
         }
         let (data, wal) = steps::data_paths(&self.local, &fence)?;
-        let below = if data.join("member").is_dir() { data.join("member") } else { data.clone() };
-        Ok((data, wal.unwrap_or_else(|| below.join("wal"))))
+        let member_dir =
+            if data.join("member").is_dir() { data.join("member") } else { data.clone() };
+        Ok((data, wal.unwrap_or_else(|| member_dir.join("wal"))))
     }
 
     /// Executes a step. Returns a log message, or `None` if the step requires no action.
     pub(super) fn run_step(
         &mut self,
         step: &Step<String>,
-        pages: &LedgerContents,
+        contents: &LedgerContents,
     ) -> Result<Option<String>, Failure> {
         let own = self.local.name.clone();
         let done = match step {
             Step::Wait | Step::Join | Step::Escalate(_) => return Ok(None),
             Step::Suspect(epoch) | Step::Withdraw(epoch) => {
                 let stuck = matches!(step, Step::Suspect(_));
-                let number = pages.next_suspicion(*epoch, &own);
+                let number = contents.next_suspicion(*epoch, &own);
                 self.ledger.publish(
                     &format!("{:05}/suspects/{own}/{number:05}", epoch.0),
                     &Suspicion { stuck },
@@ -202,8 +192,8 @@ impl Participant {
                 "stopped etcd and fenced its data directory".to_owned()
             }
             Step::Vote(epoch) => self.vote(*epoch)?,
-            Step::Publish(epoch) => self.publish(*epoch, pages)?,
-            Step::Decide(epoch, decision) => match self.decide(*epoch, decision, pages) {
+            Step::Publish(epoch) => self.publish(*epoch, contents)?,
+            Step::Decide(epoch, decision) => match self.decide(*epoch, decision, contents) {
                 // Give up on a plan that cannot be restored, because no other point can be restored
                 // manually while all members are fenced.
                 Err(failure)
@@ -211,16 +201,16 @@ impl Participant {
                         && failure.code != Code::Interrupted
                         && self.has_wait_expired() =>
                 {
-                    eprintln!(
+                    self.context.info(format!(
                         "recovery attempt {}: cannot restore the cluster: {}",
                         epoch.0, failure.message
-                    );
-                    self.decide(*epoch, &Decision::GiveUp, pages)?
+                    ));
+                    self.decide(*epoch, &Decision::GiveUp, contents)?
                 }
                 decided => decided?,
             },
             Step::Release => self.release()?,
-            Step::Restore(epoch) => self.restore(*epoch, pages)?,
+            Step::Restore(epoch) => self.restore(*epoch, contents)?,
             Step::Begin(epoch) => {
                 let mark = read_mark(&self.data_paths()?.0).unwrap_or_default();
                 self.ledger.publish(
@@ -231,7 +221,7 @@ impl Participant {
             }
             Step::Start => {
                 let epoch = self.durable.fenced.map_or(Epoch(0), |promise| Epoch(promise.epoch));
-                let cluster = require_plan(pages, epoch)?.initial_cluster.clone();
+                let cluster = require_plan(contents, epoch)?.initial_cluster.clone();
                 let id = self.fence_id(epoch);
                 // Clear this first, so that the restored data never counts as emptied after a crash.
                 self.durable.emptied = None;
@@ -250,13 +240,13 @@ impl Participant {
         if self.current_fence()?.is_none() && data_dir::is_running(&self.local.paths)? {
             // etcd was never stopped.
             self.durable.fenced = None;
-            self.durable.save()?;
+            self.durable.save(self.context)?;
             return Ok("etcd was not stopped, and keeps running with its existing data".to_owned());
         }
         let id = self.fence_id(epoch);
         self.durable.resumed = Some(epoch.0 + 1);
         let start = |host: &Self| {
-            steps::undo(&host.local, &id, StateAfterUndo::Started)?;
+            steps::undo(host.context, &host.local, &id, StateAfterUndo::Started)?;
             host.wait_until_running()
         };
         self.fulfill_promise(start, id.clone())?;
@@ -267,8 +257,8 @@ impl Participant {
         let fence = self.fence_id(epoch);
         let (data, wal) = steps::data_paths(&self.local, &Fence::new(&self.local.paths, &fence)?)?;
         // etcd may have started on an empty directory just before it was fenced.
-        let log = wal.clone().unwrap_or_else(|| data.join("member/wal"));
-        self.update_emptied_state(&data, data_dir::wal_metadata(&log).is_some())?;
+        let wal_dir = wal.clone().unwrap_or_else(|| data.join("member/wal"));
+        self.update_emptied_state(&data, data_dir::wal_metadata(&wal_dir).is_some())?;
         let vote = match data_dir::facts(&data, wal.as_deref(), None) {
             _ if self.durable.emptied.is_some() => Vote {
                 data: None,
@@ -305,13 +295,13 @@ impl Participant {
             // host, so an administrator must decide.
             memberships.insert(BTreeSet::from(["a member that was being changed".to_owned()]));
         }
-        let beyond = i64::try_from(found.beyond).unwrap_or(i64::MAX);
+        let wal_only = i64::try_from(found.beyond).unwrap_or(i64::MAX);
         DiskSummary {
             cluster: facts.cluster,
             member: facts.member,
             term: facts.last_entry.0,
             index: facts.last_entry.1,
-            revision: found.revision.saturating_add(beyond),
+            revision: found.revision.saturating_add(wal_only),
             memberships,
         }
     }
@@ -331,21 +321,23 @@ impl Participant {
         members.iter().map(host).collect()
     }
 
-    fn publish(&mut self, epoch: Epoch, pages: &LedgerContents) -> Result<String, Failure> {
+    fn publish(&mut self, epoch: Epoch, contents: &LedgerContents) -> Result<String, Failure> {
         let own = &self.local.name;
-        let page = pages.epoch(epoch);
-        let disk = page.and_then(|page| page.disk(own)).ok_or_else(|| {
+        let records = contents.epoch(epoch);
+        let disk = records.and_then(|records| records.disk(own)).ok_or_else(|| {
             invalid_object(
                 "this host's vote",
                 "the vote does not describe any etcd data on this host",
             )
         })?;
-        let archive = self.cluster.archives.iter().find(|it| it.name == self.settings.archive);
+        let archive =
+            self.cluster.archives.iter().find(|archive| archive.name == self.settings.archive);
         let archive = archive.ok_or_else(|| {
             Failure::usage("autoRecovery.archive does not name a configured archive")
         })?;
         let etcd = self.settings.etcd.clone().or_else(|| find_in_path(Path::new("etcd")));
         let point = restore_point::publish(
+            self.context,
             &self.local,
             &self.fence_id(epoch),
             disk,
@@ -363,7 +355,7 @@ impl Participant {
         &mut self,
         epoch: Epoch,
         decision: &Decision<String>,
-        pages: &LedgerContents,
+        contents: &LedgerContents,
     ) -> Result<String, Failure> {
         let (decided, message) = match decision {
             Decision::Resume => (
@@ -378,7 +370,7 @@ impl Participant {
                     .to_owned(),
             ),
             Decision::Plan(plan) => {
-                let planned = self.plan(epoch, plan, pages)?;
+                let planned = self.plan(epoch, plan, contents)?;
                 let LedgerPoint { place, revision, .. } = &planned.point;
                 let message =
                     format!("all members will be restored from revision {revision} of {place}");
@@ -397,12 +389,15 @@ impl Participant {
         &mut self,
         epoch: Epoch,
         plan: &Plan<String>,
-        pages: &LedgerContents,
+        contents: &LedgerContents,
     ) -> Result<PlanRecord, Failure> {
         let (member, point) = match &plan.source {
             PlanSource::Member(name) => {
-                let page: Option<&EpochRecords> = pages.epoch(epoch);
-                (Some(name.clone()), page.and_then(|page| page.published.get(name)).cloned())
+                let records: Option<&EpochRecords> = contents.epoch(epoch);
+                (
+                    Some(name.clone()),
+                    records.and_then(|records| records.published.get(name)).cloned(),
+                )
             }
             PlanSource::Archive | PlanSource::Manual => (None, self.newest_point.clone()),
         };
@@ -410,7 +405,7 @@ impl Participant {
             .ok_or_else(|| invalid_object("the recovery plan", "no restore point is available"))?;
         // If that member's WAL could not be applied, the archive may have a newer point.
         let is_newer =
-            |it: &LedgerPoint| it.cluster == point.cluster && it.revision > point.revision;
+            |other: &LedgerPoint| other.cluster == point.cluster && other.revision > point.revision;
         let (member, point) = match self.newest_point.clone().filter(is_newer) {
             Some(newer) => (None, newer),
             None => (member, point),
@@ -419,15 +414,15 @@ impl Participant {
         let pairs = members
             .flat_map(|host| host.peer_urls.iter().map(|url| format!("{}={url}", host.name)));
         let initial_cluster = pairs.collect::<Vec<_>>().join(",");
-        let revision_bump = pages.revision_bump(epoch, &point);
+        let revision_bump = contents.revision_bump(epoch, &point);
         let restored = self.stage(epoch, &point, revision_bump, &initial_cluster, false)?;
         let fence = self.fence_id(epoch);
         let fence = Fence::new(&self.local.paths, &fence)?;
-        let log =
+        let wal_dir =
             fence.staged_wal_dir().unwrap_or_else(|| fence.staged_data_dir().join("member/wal"));
-        let found = data_dir::wal_metadata(&log)
+        let found = data_dir::wal_metadata(&wal_dir)
             .ok_or_else(|| invalid_object("the restored data", "the WAL is missing"))?;
-        let mut replaces = pages.clusters();
+        let mut replaces = contents.clusters();
         replaces.insert(point.cluster);
         let succession = Succession { cluster: found.cluster.0, replaces };
         let members = plan.members.clone();
@@ -450,24 +445,31 @@ impl Participant {
         if let Some(staged) = steps::staged_from(&self.local, &id, &from)? {
             return Ok(staged);
         }
-        let (revision, revision_bump) = (revision.to_string(), revision_bump.to_string());
-        let mut words = vec![&**place, "--to-revision", &revision, "--timeline", timeline];
-        // Watchers of the old cluster have seen later revisions than the restore point.
-        words.extend(["--bump-revision", &revision_bump, "--mark-compacted"]);
-        if is_decided {
-            words.push("--allow-live-peers");
-        }
-        let words: Vec<_> = words.into_iter().map(OsString::from).collect();
-        steps::stage(&self.local, &id, &from, initial_cluster, &words)
+        let options = RestoreOptions {
+            source: Some(place.into()),
+            point: PointOptions {
+                moment: MomentOptions {
+                    to_revision: Some(revision.to_string()),
+                    ..MomentOptions::default()
+                },
+                timeline: Some(timeline.clone()),
+            },
+            // Watchers of the old cluster have seen later revisions than the restore point.
+            bump_revision: Some(revision_bump),
+            mark_compacted: true,
+            allow_live_peers: is_decided,
+            ..RestoreOptions::default()
+        };
+        steps::stage(self.context, &self.local, &id, &from, initial_cluster, &options)
     }
 
-    fn restore(&mut self, epoch: Epoch, pages: &LedgerContents) -> Result<String, Failure> {
-        let planned = require_plan(pages, epoch)?;
+    fn restore(&mut self, epoch: Epoch, contents: &LedgerContents) -> Result<String, Failure> {
+        let planned = require_plan(contents, epoch)?;
         if self.durable.fenced.is_none() {
             self.save_promise(epoch)?;
             steps::fence(&self.local, &self.fence_id(epoch), FENCE_REASON)?;
         }
-        let revision_bump = pages.revision_bump(epoch, &planned.point);
+        let revision_bump = contents.revision_bump(epoch, &planned.point);
         let restored =
             self.stage(epoch, &planned.point, revision_bump, &planned.initial_cluster, true)?;
         if restored != planned.restored {
@@ -486,8 +488,8 @@ impl Participant {
     }
 }
 
-fn require_plan(pages: &LedgerContents, epoch: Epoch) -> Result<&PlanRecord, Failure> {
-    pages.plan(epoch).ok_or_else(|| {
+fn require_plan(contents: &LedgerContents, epoch: Epoch) -> Result<&PlanRecord, Failure> {
+    contents.plan(epoch).ok_or_else(|| {
         invalid_object(&format!("recovery attempt {}", epoch.0), "no recovery plan is recorded")
     })
 }

@@ -1,20 +1,20 @@
 //! `rekindle reconfigure`: decides before each start how this host's etcd must start.
 
 mod rendezvous;
+#[cfg(test)]
+mod tests;
 
-use super::member::{LocalMember, MemberArgs, data_dir};
+use super::member::restore_source::{exact_point, storage_for_restore};
+use super::member::{LocalMember, MemberOptions, data_dir};
 use super::participant;
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{Args, Command, ConnectArgs, StoreArgs};
 use crate::ops::access::cluster::connect;
-use crate::ops::calls::CallRunner;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::ops::restore::append_archive_flags;
-use crate::ops::time::parse_duration;
-use crate::{output, terminal};
-use clap::{Args as ClapArgs, Parser};
+use crate::ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
+use crate::ops::restore::{RestoreOptions, restore};
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_etcd::InitialCluster;
+use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::exit::Code;
 use rekindle_recovery::health::{ObservedCluster, ObservedMember, observe};
 use rekindle_recovery::host::env_var_name;
@@ -24,74 +24,53 @@ use rekindle_recovery::plan::reconfigure::{
 };
 use rekindle_recovery::plan::replace::ListedMember;
 use rendezvous::{CandidateArchives, NewestPoint, Rendezvous};
-use std::ffi::OsString;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Decide how this host's etcd must start (for ExecStartPre in its systemd unit)
-///
-/// A member with intact data starts unchanged. For a member without data, there are three cases. If
-/// the member has been added to a running cluster, it joins that cluster. If the archive has never
-/// contained a cluster, the member starts a new cluster. If all hosts have reported in the
-/// archive's storage that their data is lost, the member is restored from the archive. In every
-/// other case, the command fails and prints what to do, and etcd does not start.
-///
-/// With --env-file, ETCD_INITIAL_CLUSTER and ETCD_INITIAL_CLUSTER_STATE are written to a file for
-/// the unit's EnvironmentFile=.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct ReconfigureArgs {
-    /// Archive to restore from. It is also used to check whether a cluster existed before [default:
-    /// all configured archives]
+/// The inputs of [`reconfigure`].
+#[derive(Clone, Debug)]
+#[cfg_attr(test, derive(Default))]
+pub(crate) struct ReconfigureOptions {
+    /// The archive to restore from. `None` means all configured archives.
     pub archive: Option<String>,
-    /// All members of a new or restored cluster, as NAME=PEER-URL,...
-    #[arg(long, value_name = "MEMBERS")]
+    /// All members of a new or restored cluster, as `NAME=PEER-URL,...`.
     pub initial_cluster: String,
-    /// Write etcd's startup settings to this environment file
-    #[arg(long = "env-file", alias = "environment", value_name = "FILE")]
+    /// The environment file that receives etcd's startup settings.
     pub environment: Option<PathBuf>,
-    /// Start a new, empty cluster although no archive is configured. Use it only if no cluster
-    /// existed before
-    #[arg(long = "allow-new-cluster", alias = "allow-fresh")]
+    /// Allows a new, empty cluster although no archive is configured.
     pub allow_fresh: bool,
-    /// In a restore, write only the current version of each key, and mark all history as compacted.
-    #[arg(long)]
+    /// Restores only the current version of each key.
     pub compact: bool,
-    /// Database size limit that etcd will run with, in bytes. The restore is refused if the
-    /// database is larger. Defaults to the quota in the manifest or systemd unit. If neither sets a
-    /// quota, etcd's default of 2 GiB is used, unless the backup is already larger
-    #[arg(long, value_name = "BYTES")]
+    /// The quota in bytes, for a host whose manifest or unit sets none.
     pub quota_backend_bytes: Option<u64>,
-    /// Timeout for the responses of the other members
-    #[arg(long = "peer-timeout", alias = "answer-within", value_name = "DURATION", value_parser = parse_duration, default_value = "5s")]
+    /// Timeout for the responses of the other members.
     pub answer_within: Duration,
-    #[command(flatten)]
-    pub member: MemberArgs,
-    #[command(flatten)]
-    pub store: StoreArgs,
-    #[command(flatten)]
-    pub keys: ReadKeyArgs,
-    #[command(flatten)]
-    pub connect: ConnectArgs,
+    /// This host's member.
+    pub member: MemberOptions,
+    /// Settings for object storage.
+    pub store: StorageOptions,
+    /// Keys for an encrypted backup.
+    pub keys: ReadKeyOptions,
+    /// How to reach the cluster.
+    pub connect: ConnectOptions,
 }
 
-impl ReconfigureArgs {
-    fn archives(&self, rendezvous: Rendezvous) -> CandidateArchives {
-        let configured = crate::ops::configured::cluster().into_iter().flat_map(|it| &it.archives);
-        let places = match &self.archive {
-            Some(place) => vec![place.clone()],
+impl ReconfigureOptions {
+    fn archives(&self, context: &Context, rendezvous: Rendezvous) -> CandidateArchives {
+        let configured = context.cluster().into_iter().flat_map(|cluster| &cluster.archives);
+        let locations = match &self.archive {
+            Some(location) => vec![location.clone()],
             None => configured.map(|archive| archive.place.clone()).collect(),
         };
         CandidateArchives {
-            locations: places,
+            context: context.clone(),
+            locations,
             rendezvous,
             store: self.store.clone(),
             keys: self.keys.clone(),
         }
     }
-}
 
-impl ReconfigureArgs {
     /// Startup settings of a member that starts together with all other members.
     fn bootstrap_settings(&self, state: &str) -> Vec<(&'static str, String)> {
         let cluster = ("initial-cluster", self.initial_cluster.clone());
@@ -99,92 +78,92 @@ impl ReconfigureArgs {
     }
 }
 
-pub(crate) fn run(args: &ReconfigureArgs) -> Result<(), Failure> {
-    let here = args.member.resolve_paths(&args.connect)?;
-    participant::ensure_may_start(&here)?;
-    let bad = |fault| Failure::usage(format!("invalid --initial-cluster: {fault}"));
-    let cluster = InitialCluster::parse(&args.initial_cluster).map_err(bad)?;
-    if cluster.peer_urls(&here.name).is_none() {
+/// Decides how this host's etcd must start, restores its data if necessary, and writes its startup
+/// settings.
+///
+/// # Errors
+/// etcd must not start: the failure is transient if the next attempt may succeed.
+pub(crate) fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<(), Failure> {
+    let local = options.member.resolve_paths(context, &options.connect)?;
+    participant::ensure_may_start(context, &local)?;
+    let invalid = |error| Failure::usage(format!("invalid --initial-cluster: {error}"));
+    let cluster = InitialCluster::parse(&options.initial_cluster).map_err(invalid)?;
+    if cluster.peer_urls(&local.name).is_none() {
         return Err(Failure::usage(format!(
             "member {} is missing from --initial-cluster",
-            here.name
+            local.name
         )));
     }
-    let archives = args.archives(Rendezvous::new(&cluster).map_err(bad)?);
-    let local_data = inspect_data_dir(&here)?;
-    let mut answer = query_cluster(args)?;
+    let archives = options.archives(context, Rendezvous::new(&cluster).map_err(invalid)?);
+    let local_data = inspect_data_dir(&local)?;
+    let mut answer = query_cluster(context, options)?;
     if is_ahead(&local_data, &answer) {
         // Members that have just started may have reported a stale revision. They have since served
         // a linearizable read, so a second query is current.
-        answer = query_cluster(args)?;
+        answer = query_cluster(context, options)?;
     }
-    let alone = (&local_data, &answer) == (&LocalData::Empty, &ClusterAnswer::Unavailable);
-    let (known, point) = match alone {
+    let needs_archives = (&local_data, &answer) == (&LocalData::Empty, &ClusterAnswer::Unavailable);
+    let (archive_state, point) = match needs_archives {
         // The archives do not affect the decision in this case.
         false => (ArchiveState::NoArchive, None),
-        true => archives.find_prior_cluster(&here.name)?,
+        true => archives.find_prior_cluster(&local.name)?,
     };
-    let start = decide_start(&local_data, &answer, &known, &here.peer_urls, args.allow_fresh);
-    let (word, settings) = match start {
+    let start =
+        decide_start(&local_data, &answer, &archive_state, &local.peer_urls, options.allow_fresh);
+    let (outcome, settings) = match start {
         StartDecision::Bootstrap => {
-            participant::ensure_no_prior_cluster(&here)?;
-            ("fresh", args.bootstrap_settings("new"))
+            participant::ensure_no_prior_cluster(context, &local)?;
+            ("fresh", options.bootstrap_settings("new"))
         }
         StartDecision::Restart => {
             if let LocalData::Member { cluster, .. } = local_data {
-                archives.report_data_present(&here.name, cluster);
+                archives.report_data_present(&local.name, cluster);
             }
             ("restart", Vec::new())
         }
         StartDecision::Join => {
-            // A member that joins acknowledges writes, so it must not be restored from this point
-            // later.
-            if let (ClusterAnswer::Serving { cluster, .. }, (Some(point), _)) =
-                (&answer, archives.newest_point())
-            {
-                let (revision, cluster) = (point.revision, *cluster);
-                let note_state = NoteState::Restored { revision, cluster };
-                let _ = archives.rendezvous.publish_note(&point.archive, &here.name, note_state);
+            if let ClusterAnswer::Serving { cluster, .. } = answer {
+                archives.report_join(&local.name, cluster);
             }
-            participant::record_join(&here)?;
-            ("join", join_settings(&here, &answer))
+            participant::record_join(context, &local)?;
+            ("join", join_settings(&local, &answer))
         }
         StartDecision::Restore => {
-            participant::ensure_no_auto_recovery(&here)?;
-            restore(args, &here, &archives.rendezvous, point.as_ref())?;
-            ("restore", args.bootstrap_settings("existing"))
+            participant::ensure_no_auto_recovery(context, &local)?;
+            restore_member(context, options, &local, &archives.rendezvous, point.as_ref())?;
+            ("restore", options.bootstrap_settings("existing"))
         }
         StartDecision::Wait(why) => {
-            let what = format!("{}: {why}", here.name);
-            return Err(Failure::new(Code::Transient, what).remedy(
+            let message = format!("{}: {why}", local.name);
+            return Err(Failure::new(Code::Transient, message).remedy(
                 "wait for the next start of etcd, which repeats this check. If the other \
                          hosts will not return, run `rekindle recover`",
             ));
         }
         StartDecision::Refuse(why, remedy) => {
-            return Err(Failure::refused(format!("{}: {why}", here.name)).remedy(remedy));
+            return Err(Failure::refused(format!("{}: {why}", local.name)).remedy(remedy));
         }
     };
-    if let Some(path) = &args.environment {
+    if let Some(path) = &options.environment {
         write_environment(path, &settings)?;
     }
-    output::print(&format!("{}: {word}\n", here.name))
+    context.print(&format!("{}: {outcome}\n", local.name))
 }
 
-fn inspect_data_dir(here: &LocalMember) -> Result<LocalData, Failure> {
-    if let Some(id) = fence_at(&RealDisk, &here.paths)? {
+fn inspect_data_dir(local: &LocalMember) -> Result<LocalData, Failure> {
+    if let Some(id) = fence_at(&RealDisk, &local.paths)? {
         return Ok(LocalData::Fenced(id));
     }
-    if !data_dir::has_member_data(&here.paths)? {
+    if !data_dir::has_member_data(&local.paths)? {
         return Ok(LocalData::Empty);
     }
-    let database = here.paths.data_dir.join("member/snap/db");
+    let database = local.paths.data_dir.join("member/snap/db");
     let has_database = database.try_exists();
     let has_database =
         has_database.map_err(|error| Failure::io("inspecting", &database, &error))?;
     let metadata =
-        data_dir::wal_metadata(&data_dir::wal_directory(&here.paths)).filter(|_| has_database);
-    let revision = data_dir::revision(&here.paths);
+        data_dir::wal_metadata(&data_dir::wal_directory(&local.paths)).filter(|_| has_database);
+    let revision = data_dir::revision(&local.paths);
     Ok(metadata.map_or(LocalData::Unreadable, |found| LocalData::Member {
         cluster: found.cluster.0,
         id: found.member.0,
@@ -204,18 +183,21 @@ fn is_ahead(local_data: &LocalData, answer: &ClusterAnswer) -> bool {
 
 /// Queries the cluster. Only an available cluster counts, because the member list is unreliable
 /// without a quorum.
-fn query_cluster(args: &ReconfigureArgs) -> Result<ClusterAnswer, Failure> {
-    let calls = CallRunner::new(terminal::stop_flag()?)?;
-    let client = connect(&args.connect)?.client;
-    let look = || {
-        let observed = observe(&client, args.answer_within, false);
+fn query_cluster(
+    context: &Context,
+    options: &ReconfigureOptions,
+) -> Result<ClusterAnswer, Failure> {
+    let calls = context.calls()?;
+    let client = connect(context, &options.connect)?.client;
+    let query = || {
+        let observed = observe(&client, options.answer_within, false);
         calls.wait(async { Ok::<_, Failure>(observed.await) })
     };
     let serves = |it: &ObservedCluster| it.members.iter().any(ObservedMember::is_serving);
-    let mut observed = look()?;
+    let mut observed = query()?;
     if serves(&observed) && observed.list_error.is_some() {
         // The cluster became available between two requests, so the member list can be read now.
-        observed = look()?;
+        observed = query()?;
     }
     if let (true, Some(cluster)) = (serves(&observed), observed.cluster) {
         let revision = observed.revision();
@@ -234,16 +216,17 @@ fn query_cluster(args: &ReconfigureArgs) -> Result<ClusterAnswer, Failure> {
         });
     }
     if let (true, Some(why)) = (serves(&observed), &observed.list_error) {
-        let what = format!("cannot get the member list, although the cluster is available: {why}");
-        return Err(Failure::refused(what).remedy(
+        let message =
+            format!("cannot get the member list, although the cluster is available: {why}");
+        return Err(Failure::refused(message).remedy(
             "add --user with the name and password of an etcd user that may list members, or set \
              both in the configuration",
         ));
     }
     // An endpoint that rejects our credentials is still a cluster, and must not count as absent.
-    let barred =
+    let rejected =
         observed.members.iter().flat_map(|member| &member.probes).find(|it| it.is_rejected);
-    match barred.and_then(|it| it.read.as_ref().err().map(|why| (&it.endpoint, why))) {
+    match rejected.and_then(|it| it.read.as_ref().err().map(|why| (&it.endpoint, why))) {
         Some((endpoint, why)) => Err(Failure::refused(format!(
             "cannot determine whether the cluster is available: {endpoint} rejected the request: \
              {why}"
@@ -257,56 +240,52 @@ fn query_cluster(args: &ReconfigureArgs) -> Result<ClusterAnswer, Failure> {
 
 /// Restores the member from the newest point. All hosts compute the same plan, and so the same
 /// cluster.
-fn restore(
-    args: &ReconfigureArgs,
-    here: &LocalMember,
+fn restore_member(
+    context: &Context,
+    options: &ReconfigureOptions,
+    local: &LocalMember,
     rendezvous: &Rendezvous,
     point: Option<&NewestPoint>,
 ) -> Result<(), Failure> {
     let Some(point) = point else {
         return Err(Failure::usage("no archive was given to restore from"));
     };
-    let mut words: Vec<OsString> = ["rekindle", "restore"].map(OsString::from).to_vec();
-    words.push(point.archive.store().location().into());
-    let mut add = |flag: &str, value: OsString| words.extend([OsString::from(flag), value]);
-    add("--to-revision", point.revision.to_string().into());
-    add("--timeline", point.timeline.to_string().into());
-    // Fix the highest revision, because each host could otherwise find a different one.
-    add("--highest-revision", point.revision.to_string().into());
-    add("--name", here.name.clone().into());
-    add("--initial-cluster", args.initial_cluster.clone().into());
-    add("--data-dir", here.paths.data_dir.clone().into());
-    if let Some(wal) = &here.paths.wal {
-        add("--wal-dir", wal.wal_dir.clone().into());
-    }
-    append_archive_flags(&args.store, &args.keys, &mut words);
-    words.extend(["--yes".into()]);
-    let parsed = Args::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))?;
-    let Command::Restore(mut restore) = parsed.command else {
-        return Err(Failure::usage("internal error: the arguments are not a restore command"));
+    let restore_options = RestoreOptions {
+        source: Some(point.archive.store().location().into()),
+        point: exact_point(point.revision, point.timeline),
+        // Fix the highest revision, because each host could otherwise find a different one.
+        highest_revision: Some(point.revision),
+        name: Some(local.name.clone()),
+        initial_cluster: Some(options.initial_cluster.clone()),
+        data_dir: Some(local.paths.data_dir.clone()),
+        wal_dir: local.paths.wal.as_ref().map(|wal| wal.wal_dir.clone()),
+        store: storage_for_restore(&options.store),
+        keys: options.keys.clone(),
+        compact: options.compact,
+        quota_backend_bytes: local.quota().or(options.quota_backend_bytes),
+        yes: true,
+        ..RestoreOptions::default()
     };
-    restore.compact = args.compact;
-    restore.quota_backend_bytes = here.quota().or(args.quota_backend_bytes);
     // `Restoring` allows a retry after a failure. `Restored` prevents a second restore from the
     // same point.
-    rendezvous.publish_note(&point.archive, &here.name, NoteState::Restoring(point.revision))?;
-    crate::ops::restore::run(&restore)?;
-    let LocalData::Member { cluster, .. } = inspect_data_dir(here)? else {
+    rendezvous.publish_note(&point.archive, &local.name, NoteState::Restoring(point.revision))?;
+    restore(context, &restore_options)?;
+    let LocalData::Member { cluster, .. } = inspect_data_dir(local)? else {
         return Err(Failure::new(
             Code::Failed,
-            format!("{}: the data directory has no member data after the restore", here.name),
+            format!("{}: the data directory has no member data after the restore", local.name),
         ));
     };
     let note_state = NoteState::Restored { revision: point.revision, cluster };
-    Ok(rendezvous.publish_note(&point.archive, &here.name, note_state)?)
+    Ok(rendezvous.publish_note(&point.archive, &local.name, note_state)?)
 }
 
-fn join_settings(here: &LocalMember, answer: &ClusterAnswer) -> Vec<(&'static str, String)> {
+fn join_settings(local: &LocalMember, answer: &ClusterAnswer) -> Vec<(&'static str, String)> {
     let ClusterAnswer::Serving { members, .. } = answer else { return Vec::new() };
     let pairs = members.iter().flat_map(|it| {
-        let own = it.peer_urls.iter().any(|url| here.peer_urls.contains(url));
+        let own = it.peer_urls.iter().any(|url| local.peer_urls.contains(url));
         let name = match (own, &*it.name) {
-            (true, _) => here.name.clone(),
+            (true, _) => local.name.clone(),
             (false, "") => format!("m{:x}", it.id),
             (false, name) => name.to_owned(),
         };
@@ -319,12 +298,8 @@ fn join_settings(here: &LocalMember, answer: &ClusterAnswer) -> Vec<(&'static st
 }
 
 fn write_environment(path: &Path, settings: &[(&'static str, String)]) -> Result<(), Failure> {
-    let failed = |error| Failure::io("writing", path, &error);
-    let part = path.with_added_extension("part");
-    let mut file = std::fs::File::create(&part).map_err(failed)?;
-    for (flag, value) in settings {
-        writeln!(file, "{}={value}", env_var_name(flag)).map_err(failed)?;
-    }
-    file.sync_all().map_err(failed)?;
-    std::fs::rename(&part, path).map_err(failed)
+    let line = |(flag, value): &(&str, String)| format!("{}={value}\n", env_var_name(flag));
+    let text: String = settings.iter().map(line).collect();
+    write_atomic(path, text, 0o666, Durability::Synced)
+        .map_err(|error| Failure::io("writing", path, &error))
 }

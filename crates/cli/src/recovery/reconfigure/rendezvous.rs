@@ -1,10 +1,10 @@
 //! Queries archives for an earlier cluster before etcd starts, and exchanges notes between hosts
 //! through the archives' storage.
 
-use crate::args::StoreArgs;
-use crate::args::keys::ReadKeyArgs;
 use crate::ops::access::archive::try_open_archive;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::{ReadKeyOptions, StorageOptions};
 use crate::ops::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 use jiff::Timestamp;
 use rekindle_archive::format::TimelineId;
@@ -27,17 +27,18 @@ const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// All archives that may hold the cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct CandidateArchives {
+pub(super) struct CandidateArchives {
+    pub context: Context,
     pub locations: Vec<String>,
     pub rendezvous: Rendezvous,
-    pub store: StoreArgs,
-    pub keys: ReadKeyArgs,
+    pub store: StorageOptions,
+    pub keys: ReadKeyOptions,
 }
 
 /// The hosts of one intended cluster. Hosts with a different member list would restore a different
 /// cluster, so they use a different directory.
 #[derive(Clone, Debug)]
-pub(crate) struct Rendezvous {
+pub(super) struct Rendezvous {
     /// Names of all members.
     members: Vec<String>,
     /// Storage directory in which the hosts record the state of their data.
@@ -45,7 +46,7 @@ pub(crate) struct Rendezvous {
 }
 
 /// The newest restore point found in an archive.
-pub(crate) struct NewestPoint {
+pub(super) struct NewestPoint {
     pub archive: Archive,
     pub revision: i64,
     pub timeline: TimelineId,
@@ -54,7 +55,7 @@ pub(crate) struct NewestPoint {
 }
 
 impl Rendezvous {
-    pub(crate) fn new(cluster: &InitialCluster) -> Result<Self, ClusterFault> {
+    pub(super) fn new(cluster: &InitialCluster) -> Result<Self, ClusterFault> {
         // Derive the ID without a token, because every restored cluster gets a new token.
         let id = cluster.with_token("")?.id;
         let members = cluster.iter().map(|(name, _)| name.to_owned()).collect();
@@ -69,7 +70,7 @@ impl Rendezvous {
     }
 
     /// Publishes a note about `member` to all hosts that use this archive.
-    pub(crate) fn publish_note(
+    pub(super) fn publish_note(
         &self,
         archive: &Archive,
         member: &str,
@@ -79,7 +80,7 @@ impl Rendezvous {
             HostNote { member: member.to_owned(), at_ms: Timestamp::now().as_millisecond(), state };
         let name = format!("{}/{}", self.directory, note.name());
         match archive.store().create(&name, b"{}\n".to_vec()) {
-            Err(fault) if fault.kind == StoreErrorKind::Exists => Ok(()),
+            Err(error) if error.kind == StoreErrorKind::Exists => Ok(()),
             created => created,
         }
     }
@@ -91,7 +92,7 @@ impl CandidateArchives {
     ///
     /// A single unreachable archive makes the result [`ArchiveState::Unreachable`], because restoring from
     /// another archive could lose newer writes.
-    pub(crate) fn find_prior_cluster(
+    pub(super) fn find_prior_cluster(
         &self,
         own_name: &str,
     ) -> Result<(ArchiveState, Option<NewestPoint>), Failure> {
@@ -99,28 +100,28 @@ impl CandidateArchives {
             return Ok((ArchiveState::NoArchive, None));
         }
         let point = match self.newest_point() {
-            (_, Some(away)) => return Ok((ArchiveState::Unreachable(away), None)),
+            (_, Some(unreachable)) => return Ok((ArchiveState::Unreachable(unreachable), None)),
             (None, None) => return Ok((ArchiveState::Empty, None)),
             (Some(point), None) => point,
         };
         // Only notes in the same archive count, because hosts that use different archives would
         // restore different data.
         let now = Timestamp::now().as_millisecond();
-        let (meeting, archive) = (&self.rendezvous, &point.archive);
-        if !is_already_noted(&meeting.read_notes(archive)?, own_name, NoteState::DataLost, now) {
-            meeting.publish_note(archive, own_name, NoteState::DataLost)?;
+        let (rendezvous, archive) = (&self.rendezvous, &point.archive);
+        if !is_already_noted(&rendezvous.read_notes(archive)?, own_name, NoteState::DataLost, now) {
+            rendezvous.publish_note(archive, own_name, NoteState::DataLost)?;
         }
         // List the notes after writing ours, so that two hosts that write at once see each other.
-        let all = &meeting.members;
+        let all = &rendezvous.members;
         let gone =
-            count_lost_hosts(&meeting.read_notes(archive)?, own_name, all, point.revision, now);
+            count_lost_hosts(&rendezvous.read_notes(archive)?, own_name, all, point.revision, now);
         Ok((ArchiveState::Cluster { gone, all: all.len() }, Some(point)))
     }
 
     /// Returns the newest point of all archives, and the error of an archive that could not be
     /// read.
-    pub(crate) fn newest_point(&self) -> (Option<NewestPoint>, Option<String>) {
-        let (mut newest, mut away) = (None::<NewestPoint>, None);
+    fn newest_point(&self) -> (Option<NewestPoint>, Option<String>) {
+        let (mut newest, mut unreachable) = (None::<NewestPoint>, None);
         for location in &self.locations {
             match self.newest_point_in(location) {
                 Ok(Some(point)) => {
@@ -131,16 +132,17 @@ impl CandidateArchives {
                     }
                 }
                 Ok(None) => {}
-                Err(why) => away = Some(why),
+                Err(why) => unreachable = Some(why),
             }
         }
-        (newest, away)
+        (newest, unreachable)
     }
 
     /// Returns `None` only if the archive has never held a cluster. Unreadable contents are an
     /// error.
     fn newest_point_in(&self, location: &str) -> Result<Option<NewestPoint>, String> {
-        let archive = try_open_archive(location, &self.store).map_err(|failure| failure.message)?;
+        let archive = try_open_archive(&self.context, location, &self.store)
+            .map_err(|failure| failure.message)?;
         let archive = archive.ok_or_else(|| format!("no archive found at {location}"))?;
         let listing = archive.list().map_err(|error| error.to_string())?;
         if listing.bases.is_empty() {
@@ -148,7 +150,7 @@ impl CandidateArchives {
                 return Err(format!("cannot read the base backups in {location}: {error}"));
             }
             let others =
-                archive.store().list(TIMELINES_PREFIX).map_err(|fault| fault.to_string())?;
+                archive.store().list(TIMELINES_PREFIX).map_err(|error| error.to_string())?;
             return match others.is_empty() {
                 true => Ok(None),
                 false => Err(format!(
@@ -157,21 +159,20 @@ impl CandidateArchives {
                 )),
             };
         }
-        let notes = self.rendezvous.read_notes(&archive).map_err(|fault| fault.to_string())?;
+        let notes = self.rendezvous.read_notes(&archive).map_err(|error| error.to_string())?;
         let last = last_cluster(&notes, &self.rendezvous.members).map(ClusterId);
         let last =
             last.filter(|last| listing.bases.iter().any(|it| it.header.facts.cluster == *last));
         let point =
             last.map_or_else(|| location.to_owned(), |last| format!("{location}@{last}:latest"));
-        let users = AuthPolicy::Enforce(None);
         let access = SourceOptions {
             store: &self.store,
             spool: None,
             keys: &self.keys,
             point: None,
-            auth_policy: users,
+            auth_policy: AuthPolicy::Enforce(None),
         };
-        let source = Source::open_any(Path::new(&point), None, &access)
+        let source = Source::open_any(&self.context, Path::new(&point), None, &access)
             .map_err(|failure| failure.message)?;
         let SourceKind::Base(base) = source.kind else {
             return Err(format!("{location} is not an archive"));
@@ -184,27 +185,36 @@ impl CandidateArchives {
         }))
     }
 
+    /// Records that this host joins `cluster`. A member that joins acknowledges writes, so it must
+    /// not be restored from the newest point later. Failures are ignored.
+    pub(super) fn report_join(&self, own_name: &str, cluster: u64) {
+        if let (Some(point), _) = self.newest_point() {
+            let state = NoteState::Restored { revision: point.revision, cluster };
+            let _ = self.rendezvous.publish_note(&point.archive, own_name, state);
+        }
+    }
+
     /// Records that this host has data of `cluster`, which supersedes its earlier notes. Failures
     /// only cause warnings, so they never prevent etcd from starting.
-    pub(crate) fn report_data_present(&self, own_name: &str, cluster: u64) {
+    pub(super) fn report_data_present(&self, own_name: &str, cluster: u64) {
         let (done, wait) = channel();
         let (archives, own_name) = (self.clone(), own_name.to_owned());
         std::thread::spawn(move || {
             for location in &archives.locations {
                 if let Err(why) = archives.report_data_present_in(location, &own_name, cluster) {
-                    eprintln!(
-                        "warning: cannot record in archive {location} that this host has etcd data: \
+                    archives.context.warn(format!(
+                        "cannot record in archive {location} that this host has etcd data: \
                          {why}"
-                    );
+                    ));
                 }
             }
             // The receiver may have timed out.
             let _ = done.send(());
         });
         if wait.recv_timeout(NOTE_TIMEOUT).is_err() {
-            eprintln!(
-                "warning: an archive did not respond in time. Its record of whether this \
-                       host has etcd data may be out of date"
+            self.context.warn(
+                "an archive did not respond in time. Its record of whether this \
+                       host has etcd data may be out of date",
             );
         }
     }
@@ -215,10 +225,11 @@ impl CandidateArchives {
         own_name: &str,
         cluster: u64,
     ) -> Result<(), String> {
-        let archive = try_open_archive(location, &self.store).map_err(|failure| failure.message)?;
+        let archive = try_open_archive(&self.context, location, &self.store)
+            .map_err(|failure| failure.message)?;
         let Some(archive) = archive else { return Ok(()) };
-        let notes = self.rendezvous.read_notes(&archive).map_err(|fault| fault.to_string())?;
+        let notes = self.rendezvous.read_notes(&archive).map_err(|error| error.to_string())?;
         let Some(state) = correcting_note(&notes, own_name, cluster) else { return Ok(()) };
-        self.rendezvous.publish_note(&archive, own_name, state).map_err(|fault| fault.to_string())
+        self.rendezvous.publish_note(&archive, own_name, state).map_err(|error| error.to_string())
     }
 }

@@ -1,9 +1,10 @@
 //! Refuses a restore while members on other hosts could form a quorum and keep accepting writes.
 
 use super::source::RecoveryBackup;
-use super::{Recovery, host_facts, shell_quote};
+use super::{Recovery, host_facts};
 use crate::ops::error::Failure;
 use crate::recovery::member::{HostReport, MemberDataReport, VoterSets, VotersAt};
+use rekindle_os::exec::shell_quote;
 use rekindle_recovery::plan::recover::{Voter, can_form_quorum, omitted_voters, startable_hosts};
 use std::collections::BTreeSet;
 
@@ -28,8 +29,8 @@ impl Recovery<'_> {
         reports: &[HostReport],
         backup: Option<&RecoveryBackup>,
     ) -> Result<Vec<String>, Failure> {
-        let fit = startable_hosts(&host_facts(reports));
-        let good = fit.iter().filter_map(|at| reports.get(*at)?.data.as_ref());
+        let startable = startable_hosts(&host_facts(reports));
+        let good = startable.iter().filter_map(|at| reports.get(*at)?.data.as_ref());
         let last =
             good.filter(|data| !data.members.is_empty()).max_by_key(|it| it.to_facts().last_entry);
         // The best data directory overrules only what is not newer: its host may have been emptied, or down for a long time.
@@ -59,11 +60,12 @@ impl Recovery<'_> {
         sets: &[Vec<Voter>],
     ) -> Result<Vec<String>, Failure> {
         let (hosts, mut labels) = (host_facts(reports), BTreeSet::new());
-        let is_off = |voter: &Voter| self.args.without.iter().any(|word| voter.matches_name(word));
+        let is_excluded =
+            |voter: &Voter| self.options.without.iter().any(|name| voter.matches_name(name));
         for voters in sets {
             let mut running = omitted_voters(&hosts, voters);
             labels.extend(running.iter().map(|voter| voter.label()));
-            running.retain(|voter| !is_off(voter));
+            running.retain(|voter| !is_excluded(voter));
             if can_form_quorum(running.len(), voters.len()) {
                 let ids = |set: &[Voter]| set.iter().map(|it| it.id).collect::<BTreeSet<_>>();
                 let conflicts = sets.iter().any(|other| ids(other) != ids(voters));
@@ -88,7 +90,7 @@ impl Recovery<'_> {
                       several possible lists. The recovery must be safe for all of them",
             );
         }
-        if !self.args.without.is_empty() && running.iter().any(|voter| voter.name.is_empty()) {
+        if !self.options.without.is_empty() && running.iter().any(|voter| voter.name.is_empty()) {
             failure = failure.append(
                 "the database does not have the names of these members, so --exclude-member \
                       needs their peer URLs or IDs",

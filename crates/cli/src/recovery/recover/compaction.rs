@@ -1,32 +1,37 @@
-//! The restore flags that make every host keep the same history and check the same quota.
+//! The restore options that make every host keep the same history and check the same quota.
 
-use super::RecoverArgs;
+use super::RecoverOptions;
 use super::source::RecoveryBackup;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::restore::RestoreOptions;
 use crate::recovery::member::HostReport;
-use std::ffi::OsString;
+use rekindle_os::exec::shell_quote;
 
-/// The flags of `recover` that `restore` has under the same name.
-pub(super) fn user_flags(args: &RecoverArgs) -> impl Iterator<Item = OsString> {
-    let quota = args.quota_backend_bytes.map(|bytes| format!("--quota-backend-bytes={bytes}"));
-    args.compact.then(|| "--compact".to_owned()).into_iter().chain(quota).map(OsString::from)
+/// The options for restoring `backup` with the compaction and quota that the user asked for.
+pub(super) fn restore_options(options: &RecoverOptions, backup: &RecoveryBackup) -> RestoreOptions {
+    RestoreOptions {
+        compact: options.compact,
+        quota_backend_bytes: options.quota_backend_bytes,
+        ..backup.restore.clone()
+    }
 }
 
-/// The flags for each host's restore. The recorded compaction applies only if all hosts support it,
-/// because all hosts must end up with the same HashKV.
-pub(super) fn restore_flags(
-    args: &RecoverArgs,
+/// The options for each host's restore. The recorded compaction applies only if all hosts support
+/// it, because all hosts must end up with the same HashKV.
+pub(super) fn host_restore_options(
+    options: &RecoverOptions,
     hosts: &[HostReport],
     backup: &RecoveryBackup,
-) -> Vec<OsString> {
+) -> RestoreOptions {
     let recorded = backup.compact_revision.filter(|_| hosts.iter().all(|host| host.compacts));
-    let recorded = recorded.map(|revision| format!("--compact-revision={revision}").into());
-    user_flags(args).chain(recorded).collect()
+    RestoreOptions { compact_revision: recorded, ..restore_options(options, backup) }
 }
 
 /// Refuses `--compact`, or warns, if a host runs a release that cannot compact.
 pub(super) fn ensure_hosts_can_compact(
-    args: &RecoverArgs,
+    context: &Context,
+    options: &RecoverOptions,
     hosts: &[HostReport],
     backup: Option<&RecoveryBackup>,
 ) -> Result<(), Failure> {
@@ -34,17 +39,16 @@ pub(super) fn ensure_hosts_can_compact(
     if old.is_empty() {
         return Ok(());
     }
-    let what = format!(
+    let message = format!(
         "the rekindle version on the host of {} is too old to support --compact",
         old.join(", ")
     );
-    if args.compact {
-        return Err(
-            Failure::refused(what).remedy("upgrade rekindle on those hosts, or remove --compact")
-        );
+    if options.compact {
+        return Err(Failure::refused(message)
+            .remedy("upgrade rekindle on those hosts, or remove --compact"));
     }
     if backup.is_some_and(|backup| backup.compact_revision.is_some()) {
-        eprintln!("warning: {what}. All history since the base backup will be restored");
+        context.warn(format!("{message}. All history since the base backup will be restored"));
     }
     Ok(())
 }
@@ -60,6 +64,6 @@ pub(super) fn compact_without_restore(hosts: &[HostReport]) -> Failure {
     )
     .remedy(format!(
         "add --from={} to restore all members from that member's data, or remove --compact",
-        super::shell_quote(name)
+        shell_quote(name)
     ))
 }

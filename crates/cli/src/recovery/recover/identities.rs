@@ -3,11 +3,10 @@
 use super::Recovery;
 use crate::recovery::member::MemberIdentity;
 use rekindle_recovery::health::{EndpointProbe, ObservedCluster};
-use std::sync::PoisonError;
 
 impl Recovery<'_> {
     pub(super) fn record_started(&self, member: Option<MemberIdentity>) {
-        self.started.lock().unwrap_or_else(PoisonError::into_inner).extend(member);
+        self.started.lock().extend(member);
     }
 
     /// Removes the answers of other clusters. Also returns a description of one, for an error message.
@@ -15,7 +14,7 @@ impl Recovery<'_> {
         &self,
         observed: ObservedCluster,
     ) -> (ObservedCluster, Option<String>) {
-        let started = self.started.lock().unwrap_or_else(PoisonError::into_inner);
+        let started = self.started.lock();
         match started.first() {
             Some(member) => filter_cluster(member.cluster, observed),
             None => (observed, None),
@@ -37,15 +36,15 @@ fn filter_cluster(
         );
     }
     let mut foreign = None;
-    for seen in observed.members.iter_mut().flat_map(|member| &mut member.probes) {
-        let answered = seen.status.as_ref().ok().map(|status| status.header.cluster_id);
+    for probe in observed.members.iter_mut().flat_map(|member| &mut member.probes) {
+        let answered = probe.status.as_ref().ok().map(|status| status.header.cluster_id);
         if let Some(other) = answered.filter(|answered| *answered != cluster) {
             let why = format!(
                 "{} belongs to cluster {other:x} instead of the expected cluster {cluster:x}",
-                seen.endpoint
+                probe.endpoint
             );
-            *seen =
-                EndpointProbe { status: Err(why.clone()), read: Err(why.clone()), ..seen.clone() };
+            *probe =
+                EndpointProbe { status: Err(why.clone()), read: Err(why.clone()), ..probe.clone() };
             foreign = Some(why);
         }
     }

@@ -1,65 +1,75 @@
 //! `recover --members`: creates a data directory for each host to copy manually, with instructions.
 
-use super::RecoverArgs;
 use super::source::RecoveryBackup;
-use crate::args::{Args, Command};
+use super::{RecoverOptions, compaction};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::ops::restore;
-use crate::output;
-use clap::Parser;
+use crate::ops::restore::{RestoreOptions, restore};
 use rekindle_etcd::InitialCluster;
-use std::ffi::OsString;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 /// The data directory that the instructions use without `--data-dir`.
 const DEFAULT_DATA_DIR: &str = "/var/lib/etcd";
 
-/// Restores each member into a directory in `folder`, and writes its instructions next to it.
-pub(super) fn write_member_dirs(args: &RecoverArgs, folder: &Path) -> Result<(), Failure> {
-    let wanted = args.initial_cluster.as_deref().unwrap_or_default();
-    let cluster = InitialCluster::parse(wanted).map_err(|fault| {
-        Failure::usage(format!("invalid --initial-cluster: {fault}"))
+/// Restores each member into a subdirectory of `directory`, and writes its instructions next to it.
+pub(super) fn write_member_dirs(
+    context: &Context,
+    options: &RecoverOptions,
+    directory: &Path,
+) -> Result<(), Failure> {
+    let initial_cluster = options.initial_cluster.as_deref().unwrap_or_default();
+    let cluster = InitialCluster::parse(initial_cluster).map_err(|error| {
+        Failure::usage(format!("invalid --initial-cluster: {error}"))
             .remedy("list all members: --initial-cluster m1=https://10.0.0.1:2380,m2=...")
     })?;
-    let backup = RecoveryBackup::open(args, args.store.source_path(args.source.as_deref())?)?;
-    let mut words: Vec<OsString> = vec!["rekindle".into(), "restore".into()];
-    // `restore` gets a file by its path here, not from standard input.
-    let directory = backup.directory.map(|it| (it.path, it.wal));
-    let named = Some(PathBuf::from(&backup.name)).filter(|path| path.is_file());
-    let file = named.or(backup.file);
-    let (source, wal) = directory.map_or((file, None), |(path, wal)| (Some(path), wal));
-    words.extend(source.map(PathBuf::into_os_string));
-    words.extend(wal.into_iter().flat_map(|wal| ["--source-wal-dir".into(), wal.into()]));
-    words.extend(super::compaction::user_flags(args));
-    words.extend(backup.restore_args.into_iter().filter(|word| word != "-"));
-    words.extend(["--members".into(), folder.into(), "--initial-cluster".into(), wanted.into()]);
-    words.extend(args.dry_run.then(|| "--dry-run".into()));
-    words.extend(args.allow_live_peers.then(|| "--allow-live-peers".into()));
-    let parsed = Args::try_parse_from(words).map_err(|error| Failure::usage(error.to_string()))?;
-    let Command::Restore(restored) = parsed.command else {
-        return Err(Failure::usage("internal error: the arguments are not a restore command"));
+    let backup = RecoveryBackup::open(
+        context,
+        options,
+        options.store.source_path(options.source.as_deref())?,
+    )?;
+    let (source, source_wal_dir) = match &backup.directory {
+        Some(data_dir) => (Some(data_dir.path.clone()), data_dir.wal.clone()),
+        None => {
+            let named = Some(PathBuf::from(&backup.name)).filter(|path| path.is_file());
+            (backup.restore.source.clone().or(named).or_else(|| backup.file.clone()), None)
+        }
     };
-    restore::run(&restored)?;
-    if args.dry_run {
+    let restore_options = RestoreOptions {
+        source,
+        source_wal_dir,
+        members: Some(directory.to_owned()),
+        initial_cluster: Some(initial_cluster.to_owned()),
+        dry_run: options.dry_run,
+        allow_live_peers: options.allow_live_peers,
+        ..compaction::restore_options(options, &backup)
+    };
+    restore(context, &restore_options)?;
+    if options.dry_run {
         return Ok(());
     }
     let names: Vec<_> = cluster.iter().map(|(name, _)| name).collect();
     for name in &names {
-        let path = folder.join(format!("{name}.txt"));
-        let text = instructions(args, folder, name, wanted);
+        let path = directory.join(format!("{name}.txt"));
+        let text = instructions(options, directory, name, initial_cluster);
         std::fs::write(&path, text).map_err(|error| Failure::io("writing", &path, &error))?;
     }
-    let listed = names.iter().map(|name| folder.join(format!("{name}.txt")).display().to_string());
-    output::print(&format!(
+    let listed =
+        names.iter().map(|name| directory.join(format!("{name}.txt")).display().to_string());
+    context.print(&format!(
         "The commands to run on each host are in: {}\n",
         listed.collect::<Vec<_>>().join(", ")
     ))
 }
 
-fn instructions(args: &RecoverArgs, folder: &Path, name: &str, initial_cluster: &str) -> String {
-    let data = args.member.data_dir.as_deref().unwrap_or(Path::new(DEFAULT_DATA_DIR)).display();
-    let log = args.member.wal_dir.as_deref().map(Path::display);
+fn instructions(
+    options: &RecoverOptions,
+    directory: &Path,
+    name: &str,
+    initial_cluster: &str,
+) -> String {
+    let data = options.member.data_dir.as_deref().unwrap_or(Path::new(DEFAULT_DATA_DIR)).display();
+    let wal = options.member.wal_dir.as_deref().map(Path::display);
     let mut text = format!(
         "# Commands for the host of {name}. Finish each step on all hosts before you start the \
          next.\n# Existing data is moved aside, and nothing is deleted.\n"
@@ -87,20 +97,20 @@ fn instructions(args: &RecoverArgs, folder: &Path, name: &str, initial_cluster: 
         "   Check that both have stopped. This command must print nothing:",
         &["pgrep -x etcd; pgrep -x kube-apiserver".to_owned()],
     );
-    add("2. Move any existing data aside.", &move_aside_commands(args));
-    let from = folder.join(name).join("member");
+    add("2. Move any existing data aside.", &move_aside_commands(options));
+    let from = directory.join(name).join("member");
     add(
         "3. Copy the restored data to this host. Run this on the host where it was restored:",
         &[format!("rsync -a {} root@HOST:{data}/", from.display())],
     );
-    let mut give = vec![format!("chown -R --reference={data} {data}/member")];
-    if let Some(log) = log {
-        give.push(format!("mv {data}/member/wal/* {log}/ && rmdir {data}/member/wal"));
+    let mut ownership = vec![format!("chown -R --reference={data} {data}/member")];
+    if let Some(wal) = wal {
+        ownership.push(format!("mv {data}/member/wal/* {wal}/ && rmdir {data}/member/wal"));
     }
     add(
         "   Make the owner of the data directory also own the copied files (if the directory is \
          new, first run chown etcd:etcd on it):",
-        &give,
+        &ownership,
     );
     add(
         "4. If etcd's unit or manifest sets these flags, they must have these values:",
@@ -128,19 +138,19 @@ fn instructions(args: &RecoverArgs, folder: &Path, name: &str, initial_cluster: 
     text
 }
 
-fn move_aside_commands(args: &RecoverArgs) -> Vec<String> {
-    let data = args.member.data_dir.as_deref().unwrap_or(Path::new(DEFAULT_DATA_DIR)).display();
-    let log = args.member.wal_dir.as_deref().map(Path::display);
+fn move_aside_commands(options: &RecoverOptions) -> Vec<String> {
+    let data = options.member.data_dir.as_deref().unwrap_or(Path::new(DEFAULT_DATA_DIR)).display();
+    let wal = options.member.wal_dir.as_deref().map(Path::display);
     // Stay inside the data directory, which may be a mount point.
     let aside = format!("{data}/member.before");
     let mut set_aside = vec![
         format!("mkdir -p -m 700 {data}"),
         format!("[ ! -e {data}/member ] || mv {data}/member {aside}"),
     ];
-    set_aside.extend(log.iter().flat_map(|log| {
+    set_aside.extend(wal.iter().flat_map(|wal| {
         [
-            format!("mkdir -p -m 700 {log}/before"),
-            format!("find {log} -maxdepth 1 -name '*.wal' -exec mv {{}} {log}/before/ ';'"),
+            format!("mkdir -p -m 700 {wal}/before"),
+            format!("find {wal} -maxdepth 1 -name '*.wal' -exec mv {{}} {wal}/before/ ';'"),
         ]
     }));
     set_aside

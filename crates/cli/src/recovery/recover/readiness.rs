@@ -14,7 +14,7 @@ impl Recovery<'_> {
     /// does not serve.
     pub(super) fn serving_revision(&self, reports: &[HostReport]) -> Result<Option<i64>, Failure> {
         let (observed, _) = self.observe()?;
-        let from_hosts = reports.iter().filter_map(|it| match it.asked {
+        let from_hosts = reports.iter().filter_map(|report| match report.asked {
             Some(Availability::Serves(revision)) => Some(revision),
             _ => None,
         });
@@ -34,8 +34,8 @@ impl Recovery<'_> {
         reports: &[HostReport],
         backup: Option<&RecoveryBackup>,
     ) -> Result<(), Failure> {
-        let begun = reports.iter().any(|it| it.restored_from.is_some());
-        if begun || self.args.although_it_serves {
+        let begun = reports.iter().any(|report| report.restored_from.is_some());
+        if begun || self.options.although_it_serves {
             return Ok(());
         }
         let Some(revision) = self.serving_revision(reports)? else { return Ok(()) };
@@ -62,20 +62,20 @@ fn ensure_queries_allowed(
     reports: &[HostReport],
     observed: &ObservedCluster,
 ) -> Result<(), Failure> {
-    let has_answered = |it: &HostReport| {
+    let has_answered = |report: &HostReport| {
         let mut members = observed.members.iter();
         members.any(|member| {
             let answers =
-                member.probes.iter().any(|reports| reports.status.is_ok() && !reports.is_rejected);
-            answers && member.peer_urls.iter().any(|url| it.peer_urls.contains(url))
+                member.probes.iter().any(|probe| probe.status.is_ok() && !probe.is_rejected);
+            answers && member.peer_urls.iter().any(|url| report.peer_urls.contains(url))
         })
     };
-    for it in reports.iter().filter(|it| it.runs && !has_answered(it)) {
-        if let Some(Availability::Barred(why)) = &it.asked {
+    for report in reports.iter().filter(|report| report.runs && !has_answered(report)) {
+        if let Some(Availability::Barred(why)) = &report.asked {
             return Err(Failure::refused(format!(
                 "cannot determine whether the cluster is serving requests: etcd is running on {}, \
                  but the query failed: {why}",
-                it.name
+                report.name
             ))
             .remedy(
                 "check --cacert, --cert, --key and --user, here and in that host's \

@@ -4,11 +4,11 @@ use super::source::RecoveryBackup;
 use super::transport::Transport;
 use super::verify::HashVerification;
 use super::wal_only::UnappliedWal;
-use crate::commands::check::told;
 use crate::ops::restore::format_key_sample;
 use crate::ops::text;
 use crate::ops::text::group_digits;
 use crate::ops::time::now;
+use crate::recovery::health_report::health_report;
 use crate::recovery::member::{HostReport, NewerKeyCounts, StagedSummary};
 use rekindle_recovery::health::{Health, ObservedCluster};
 use rekindle_recovery::plan::recover::RecoverySource;
@@ -26,9 +26,10 @@ pub(super) fn member_source_label(name: &str) -> String {
 }
 
 /// All members in the format of etcd's `--initial-cluster`.
-pub(super) fn initial_cluster(seen: &[HostReport]) -> String {
-    let pairs =
-        seen.iter().flat_map(|it| it.peer_urls.iter().map(move |url| format!("{}={url}", it.name)));
+pub(super) fn initial_cluster(reports: &[HostReport]) -> String {
+    let pairs = reports
+        .iter()
+        .flat_map(|it| it.peer_urls.iter().map(move |url| format!("{}={url}", it.name)));
     pairs.collect::<Vec<_>>().join(",")
 }
 
@@ -56,14 +57,14 @@ pub(super) struct RecoveryPlanText<'a> {
 impl RecoveryPlanText<'_> {
     pub(super) fn render(&self) -> String {
         let mut text = format!("Recovery plan ({}):\n", self.id);
-        for (seen, host) in self.reports.iter().zip(self.hosts) {
+        for (report, host) in self.reports.iter().zip(self.hosts) {
             let _ = writeln!(
                 text,
                 "  {} ({}, {}): {}",
-                seen.name,
+                report.name,
                 host.name(),
-                seen.data_dir.display(),
-                format_host_state(seen)
+                report.data_dir.display(),
+                format_host_state(report)
             );
         }
         text += &self.running_note();
@@ -84,12 +85,12 @@ impl RecoveryPlanText<'_> {
                 self.omitted_voters.join(", ")
             );
         }
-        for (at, seen) in self.reports.iter().enumerate() {
+        for (at, report) in self.reports.iter().enumerate() {
             let _ = writeln!(
                 text,
                 "  {}: will stop etcd ({}), move the data directory aside, restore, and start \
                  etcd ({})",
-                seen.name, seen.stops, seen.starts
+                report.name, report.stops, report.starts
             );
             for line in self.changes.get(at).into_iter().flatten() {
                 let _ = writeln!(text, "    {line}");
@@ -126,34 +127,37 @@ impl RecoveryPlanText<'_> {
              needed, and no data will be lost.\n"
                 .to_owned();
         let all = self.reports.iter().enumerate();
-        for (_, seen) in all.filter(|(at, _)| !self.startable.contains(at)) {
-            if seen.data.is_some() && seen.fault.is_none() {
+        for (_, report) in all.filter(|(at, _)| !self.startable.contains(at)) {
+            if report.data.is_some() && report.fault.is_none() {
                 let _ = writeln!(
                     text,
                     "  {} will not be started: its data has a different history, because it was \
                      started empty or from older data",
-                    seen.name
+                    report.name
                 );
             }
-            let _ =
-                writeln!(text, "  afterwards, run `rekindle replace` on the host of {}", seen.name);
+            let _ = writeln!(
+                text,
+                "  afterwards, run `rekindle replace` on the host of {}",
+                report.name
+            );
         }
         text
     }
 
     fn host_section(&self, at: usize) -> String {
-        let seen = &self.reports[at];
+        let report = &self.reports[at];
         let mut text =
-            format!("All members will be restored from {}.\n", member_source_label(&seen.name));
+            format!("All members will be restored from {}.\n", member_source_label(&report.name));
         text += &self.unapplied_wal.as_ref().map(UnappliedWal::text).unwrap_or_default();
         text += "  any writes that the cluster committed but this member did not receive will be \
              lost\n";
-        if let Some((backup, own)) = self.backup.zip(seen.data.as_ref()) {
+        if let Some((backup, own)) = self.backup.zip(report.data.as_ref()) {
             let lost = own.revision - backup.revision;
             let _ = writeln!(
                 text,
                 "  restoring the backup instead would lose {lost} more revisions{}",
-                format_newer_keys(seen)
+                format_newer_keys(report)
             );
         }
         text
@@ -179,13 +183,13 @@ impl RecoveryPlanText<'_> {
                     text += "  any writes after this backup will be lost. Their number is unknown, \
                          because no member has data left\n";
                 }
-                Some(seen) if revision(&seen) > backup.revision => {
-                    let lost = revision(&seen) - backup.revision;
-                    let name = &seen.name;
+                Some(report) if revision(&report) > backup.revision => {
+                    let lost = revision(&report) - backup.revision;
+                    let name = &report.name;
                     let _ = writeln!(
                         text,
                         "  {lost} revisions on {name} will be lost{}",
-                        format_newer_keys(seen)
+                        format_newer_keys(report)
                     );
                 }
                 Some(_) => {}
@@ -197,13 +201,14 @@ impl RecoveryPlanText<'_> {
                 text,
                 "  the archive has later changes, up to revision {to}, that will not be restored:"
             );
-            let sorts = [
+            let groups = [
                 ("were created later and will be missing", &changed.created),
                 ("were deleted later and will exist again", &changed.deleted),
             ];
-            for (fate, names) in sorts.into_iter().filter(|(_, names)| !names.is_empty()) {
+            for (outcome, names) in groups.into_iter().filter(|(_, names)| !names.is_empty()) {
                 let count = group_digits(names.len());
-                let _ = writeln!(text, "    {count} key(s) {fate}: {}", format_key_sample(names));
+                let _ =
+                    writeln!(text, "    {count} key(s) {outcome}: {}", format_key_sample(names));
             }
             if changed.written > 0 {
                 let count = group_digits(changed.written);
@@ -218,8 +223,8 @@ impl RecoveryPlanText<'_> {
 }
 
 /// Summarises the key changes that a host's data has and the backup lacks.
-fn format_newer_keys(seen: &HostReport) -> String {
-    let newer = seen.data.as_ref().and_then(|data| data.newer.as_ref());
+fn format_newer_keys(report: &HostReport) -> String {
+    let newer = report.data.as_ref().and_then(|data| data.newer.as_ref());
     let Some(NewerKeyCounts { created, deleted, written, kinds }) = newer else {
         return String::new();
     };
@@ -266,29 +271,30 @@ fn format_age(milliseconds: i64) -> String {
 }
 
 /// The flags that differ between hosts, each with the value on every host.
-fn differing_flags(seen: &[HostReport]) -> Vec<(&str, String)> {
-    let known: Vec<_> = seen.iter().filter_map(|it| Some((it.flags.as_ref()?, &it.name))).collect();
+fn differing_flags(reports: &[HostReport]) -> Vec<(&str, String)> {
+    let known: Vec<_> =
+        reports.iter().filter_map(|it| Some((it.flags.as_ref()?, &it.name))).collect();
     let flags: std::collections::BTreeSet<_> =
         known.iter().flat_map(|(flags, _)| flags.keys()).collect();
     let mut found = Vec::new();
     for flag in flags {
         let values: Vec<_> = known.iter().map(|(flags, name)| (flags.get(flag), *name)).collect();
         let differ = values.iter().any(|(value, _)| *value != values[0].0);
-        let told = values.iter().map(|(value, name)| {
+        let by_host = values.iter().map(|(value, name)| {
             format!("{name} {}", value.map_or("etcd's default", String::as_str))
         });
         if differ {
-            found.push((&**flag, told.collect::<Vec<_>>().join(", ")));
+            found.push((&**flag, by_host.collect::<Vec<_>>().join(", ")));
         }
     }
     found
 }
 
-fn format_host_state(seen: &HostReport) -> String {
-    let fault = seen.fault.clone().unwrap_or_default();
-    match (seen.opened, &seen.data) {
+fn format_host_state(report: &HostReport) -> String {
+    let fault = report.fault.clone().unwrap_or_default();
+    match (report.opened, &report.data) {
         (true, _) => "already restored and in place".to_owned(),
-        (false, Some(data)) if seen.fault.is_none() => {
+        (false, Some(data)) if report.fault.is_none() => {
             let facts = data.to_facts();
             format!(
                 "intact data of cluster {:x} up to revision {}, WAL up to index {}",
@@ -307,7 +313,7 @@ pub(super) fn format_result(
     id: &str,
 ) -> String {
     let Health { serving, voters, .. } = health;
-    let text = told(observed, health, None).text;
+    let text = health_report(observed, health, None).text;
     format!(
         "{text}Recovered in {took:.1} s: {serving} of {voters} members are available. Any \
              replaced data was moved to *.fenced-{id}\n"
@@ -315,16 +321,16 @@ pub(super) fn format_result(
 }
 
 /// Describes the restored data and how many members verified it.
-pub(super) fn format_restored(staged: &StagedSummary, proof: &HashVerification) -> String {
+pub(super) fn format_restored(staged: &StagedSummary, verification: &HashVerification) -> String {
     let StagedSummary { revision, hash, kinds, .. } = staged;
     let keys = group_digits(kinds.values().sum::<u64>());
-    let HashVerification { verified: proven, unverified: unknown } = proof;
-    let all = proven + unknown.len();
+    let HashVerification { verified, unverified } = verification;
+    let all = verified + unverified.len();
     let mut rows = vec![
         ("restored", format!("{keys} keys, revision {revision}, HashKV {hash}")),
-        ("verified", format!("{proven} of {all} members report this HashKV")),
+        ("verified", format!("{verified} of {all} members report this HashKV")),
     ];
-    rows.extend(unknown.iter().map(|why| ("not verified", why.clone())));
+    rows.extend(unverified.iter().map(|why| ("not verified", why.clone())));
     let mut text = text::key_value_lines(&rows);
     let kinds: Vec<_> = kinds.iter().filter(|(kind, _)| !kind.is_empty()).collect();
     if !kinds.is_empty() {

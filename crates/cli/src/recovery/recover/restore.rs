@@ -5,11 +5,10 @@ use super::transport::Transport;
 use super::wal_only::UnappliedWal;
 use super::{Recovery, compaction, report};
 use crate::ops::error::Failure;
-use crate::recovery::member::{HostReport, HostStepArgs, ReplayedCopy, StagedSummary, wal_replay};
+use crate::ops::restore::RestoreOptions;
+use crate::recovery::member::{HostReport, HostStep, ReplayedCopy, StagedSummary, wal_replay};
 use rekindle_etcd::restore::DEFAULT_BUMP;
 use rekindle_protocol::exit::Code;
-use std::ffi::OsString;
-use std::path::Path;
 use std::sync::atomic::Ordering;
 
 impl Recovery<'_> {
@@ -18,83 +17,81 @@ impl Recovery<'_> {
         &self,
         reports: &[HostReport],
         at: usize,
-        log: Option<&UnappliedWal>,
+        unapplied: Option<&UnappliedWal>,
     ) -> Result<RecoveryBackup, Failure> {
         let data = reports[at].data.as_ref();
         self.fence()?;
         let name = report::member_source_label(&reports[at].name);
-        let place = self.args.spool.directory().map_or_else(std::env::temp_dir, Path::to_owned);
+        let directory = self.options.spool.clone().unwrap_or_else(std::env::temp_dir);
         // The directory may be shared, so the file has an unpredictable name and is private.
-        let file = tempfile::Builder::new().prefix("recover-").suffix(".db").tempfile_in(&place);
-        let file = file.map_err(|error| Failure::io("creating a file in", &place, &error));
+        let file =
+            tempfile::Builder::new().prefix("recover-").suffix(".db").tempfile_in(&directory);
+        let file = file.map_err(|error| Failure::io("creating a file in", &directory, &error));
         let file = self.roll_back_on_error(file)?.into_temp_path();
-        let mut send = self.step_args(["send"]);
-        if let Some(etcd) = log.and_then(|log| log.etcd.clone()) {
-            send.0.extend(["--etcd".into(), etcd.into_os_string()]);
-            send.add(["--serves-within", &self.ready_timeout_arg()]);
-        }
+        let send = HostStep::Send {
+            id: self.id.clone(),
+            etcd: unapplied.and_then(|unapplied| unapplied.etcd.clone()),
+            ready_timeout: self.options.serves_within,
+        };
         let fetched = self.hosts[at].run_to_file(&send, &file);
         self.roll_back_on_error(fetched)?;
         Ok(RecoveryBackup::from_host(name, data.map_or(0, |data| data.revision), file))
     }
 
-    /// Restores `backup` on all hosts and starts the members. `log` applies if the backup is a data
+    /// Restores `backup` on all hosts and starts the members. `unapplied` applies if the backup is a data
     /// directory.
     pub(super) fn restore(
         &self,
         reports: &[HostReport],
         backup: &RecoveryBackup,
-        log: Option<&UnappliedWal>,
+        unapplied: Option<&UnappliedWal>,
     ) -> Result<StagedSummary, Failure> {
         self.fence()?;
         self.roll_back_on_error(self.calls.check_interrupted())?;
-        let replayed = self.roll_back_on_error(self.replay_source_wal(backup, log))?;
+        let replayed = self.roll_back_on_error(self.replay_source_wal(backup, unapplied))?;
         let database = replayed.as_ref().map(|replayed| &replayed.database);
         if let Some(file) = database.or(backup.file.as_ref()) {
-            let receive =
-                |_: usize, host: &Transport| host.run(&self.step_args(["receive"]), Some(file));
+            let step = HostStep::Receive { id: self.id.clone() };
+            let receive = |_: usize, host: &Transport| host.run(&step, Some(file));
             self.roll_back_on_error(
                 self.report_on_all("received the database to restore", receive),
             )?;
         }
-        let mut words = backup.restore_args.clone();
-        words.extend(compaction::restore_flags(self.args, reports, backup));
-        words.extend([
-            "--highest-revision".into(),
-            highest_known_revision(reports, backup).to_string().into(),
-        ]);
-        // A member that answers at a peer URL now was started by this recovery before it was
-        // interrupted.
-        if reports.iter().any(|host| host.opened) {
-            words.push("--allow-live-peers".into());
-        }
-        self.stage_and_activate(reports, &backup.name, words)
+        let restore = RestoreOptions {
+            highest_revision: Some(highest_known_revision(reports, backup)),
+            // A member that answers at a peer URL now was started by this recovery before it was
+            // interrupted.
+            allow_live_peers: reports.iter().any(|host| host.opened),
+            ..compaction::host_restore_options(self.options, reports, backup)
+        };
+        self.stage_and_activate(reports, &backup.name, restore)
     }
 
-    /// Restores with the arguments `restore` on each host that has not done so yet, then starts the
-    /// members.
+    /// Restores on each host that has not done so yet, then starts the members.
     pub(super) fn stage_and_activate(
         &self,
         reports: &[HostReport],
         from: &str,
-        restore: Vec<OsString>,
+        restore: RestoreOptions,
     ) -> Result<StagedSummary, Failure> {
         let initial_cluster = report::initial_cluster(reports);
-        let mut words = self.step_args(["stage"]);
-        words.add(["--from", from, "--initial-cluster", &initial_cluster, "--"]);
-        words.0.extend(restore);
+        let step = HostStep::Stage {
+            id: self.id.clone(),
+            from: from.to_owned(),
+            initial_cluster: initial_cluster.clone(),
+            restore: Box::new(restore),
+        };
         let staged = self.report_on_all("restored the data into a staging directory", |_, host| {
-            host.run_json(&words)
+            host.run_json(&step)
         });
         let staged = self.roll_back_on_error(staged.and_then(ensure_identical))?;
         self.roll_back_on_error(self.calls.check_interrupted())?;
         // From here on, the restored cluster may accept writes.
         self.is_activated.store(true, Ordering::Relaxed);
-        let mut words = self.step_args(["open"]);
-        words.add(["--initial-cluster", &initial_cluster]);
-        words.add(["--serves-within", &self.ready_timeout_arg()]);
+        let ready_timeout = self.options.serves_within;
+        let step = HostStep::Open { id: self.id.clone(), initial_cluster, ready_timeout };
         let open = |_: usize, host: &Transport| {
-            let printed = host.run(&words, None)?;
+            let printed = host.run(&step, None)?;
             let last = printed.trim_ascii_end().rsplit(|byte| *byte == b'\n').next();
             self.record_started(last.and_then(|line| serde_json::from_slice(line).ok()));
             Ok(())
@@ -116,27 +113,22 @@ impl Recovery<'_> {
             // The file is sent to the hosts.
             return Ok(());
         }
-        let mut words = HostStepArgs::new(["read", "--"]);
-        words.0.extend(backup.restore_args.iter().cloned());
-        words.0.extend(compaction::restore_flags(self.args, reports, backup));
-        self.run_on_all(|_, host| host.run(&words, None)).map(drop)
+        let restore = compaction::host_restore_options(self.options, reports, backup);
+        let step = HostStep::Read { restore: Box::new(restore) };
+        self.run_on_all(|_, host| host.run(&step, None)).map(drop)
     }
 
     /// Applies the WAL of a data directory source on this host.
     fn replay_source_wal(
         &self,
         backup: &RecoveryBackup,
-        log: Option<&UnappliedWal>,
+        unapplied: Option<&UnappliedWal>,
     ) -> Result<Option<ReplayedCopy>, Failure> {
-        let etcd = log.and_then(|log| log.etcd.as_ref());
+        let etcd = unapplied.and_then(|unapplied| unapplied.etcd.as_ref());
         let Some((directory, etcd)) = backup.directory.as_ref().zip(etcd) else { return Ok(None) };
         let wal = directory.wal.as_deref();
-        wal_replay::replay(&directory.path, wal, etcd, self.args.serves_within).map(Some)
-    }
-
-    /// The ready timeout as an argument of `on-host`.
-    fn ready_timeout_arg(&self) -> String {
-        format!("{}ms", self.args.serves_within.as_millis())
+        wal_replay::replay(self.context, &directory.path, wal, etcd, self.options.serves_within)
+            .map(Some)
     }
 }
 
@@ -144,8 +136,8 @@ impl Recovery<'_> {
 /// they bump the revision by the same amount.
 fn highest_known_revision(reports: &[HostReport], backup: &RecoveryBackup) -> i64 {
     let last = |opened: bool| {
-        let them = reports.iter().filter(|it| it.opened == opened);
-        them.filter_map(|it| it.data.as_ref().map(|data| data.revision)).max()
+        let hosts = reports.iter().filter(|it| it.opened == opened);
+        hosts.filter_map(|it| it.data.as_ref().map(|data| data.revision)).max()
     };
     let before = last(false).unwrap_or_default().max(backup.highest_revision);
     last(true).map_or(before, revision_before_bump)

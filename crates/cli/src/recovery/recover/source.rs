@@ -1,25 +1,28 @@
 //! The backup that a cluster can be recovered from.
 
-use super::RecoverArgs;
-use crate::ops::access::archive::parse_source;
+use super::RecoverOptions;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::ops::restore::KeepHistory;
+use crate::ops::options::PointOptions;
+use crate::ops::restore::{KeepHistory, RestoreOptions};
 use crate::ops::source::point::PointSpec;
-use crate::ops::source::{AuthPolicy, Source, SourceKind, SourceOptions, find_database};
+use crate::ops::source::point::parse_source;
+use crate::ops::source::{
+    ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions, find_database,
+};
 use crate::ops::time::format_time;
-use crate::recovery::member::VotersAt;
-use clap::ValueEnum;
+use crate::recovery::member::restore_source::{exact_point, storage_for_restore};
+use crate::recovery::member::{HostReport, VotersAt};
 use rekindle_archive::format::header::Moment;
 use rekindle_etcd::{Changed, Revision};
 use rekindle_recovery::plan::recover;
-use std::ffi::OsString;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tempfile::TempPath;
 
-/// A restore source, with the arguments that make each host restore it.
+/// A restore source, with the options that make each host restore it.
 #[derive(Clone, Debug)]
 pub(super) struct RecoveryBackup {
     pub name: String,
@@ -36,7 +39,8 @@ pub(super) struct RecoveryBackup {
     pub later_changes: Option<Changed>,
     /// The compact revision that the change log has recorded for it, if that is above its base backup's.
     pub compact_revision: Option<i64>,
-    pub restore_args: Vec<OsString>,
+    /// The options that select this backup. They have no source if `file` is sent to the hosts.
+    pub restore: RestoreOptions,
     /// The voters at the restore point, and at the archive's newest base backup.
     pub voters: Vec<VotersAt>,
     /// A local file that must be sent to the other hosts.
@@ -66,26 +70,41 @@ pub(super) struct SourceDataDir {
     pub unapplied_entries: u64,
 }
 
-/// Whether the arguments select a restore point other than the latest.
-pub(super) fn selects_point(args: &RecoverArgs) -> Result<bool, Failure> {
-    if args.source.is_none() && args.store.storage_provider.is_none() {
+/// Whether the options select a restore point other than the latest.
+pub(super) fn selects_point(context: &Context, options: &RecoverOptions) -> Result<bool, Failure> {
+    if options.source.is_none() && options.store.storage_provider.is_none() {
         return Ok(false);
     }
-    let point = PointSpec::from_args(&args.point, crate::ops::time::now())?;
-    let place = args.store.source_path(args.source.as_deref())?.display().to_string();
-    let named = || Ok::<_, Failure>(parse_source(&place, &args.store)?.map(|it| it.1));
+    let point = PointSpec::from_options(&options.point, crate::ops::time::now())?;
+    let location = options.store.source_path(options.source.as_deref())?.display().to_string();
+    let named =
+        || Ok::<_, Failure>(parse_source(context, &location, &options.store)?.map(|it| it.1));
     let point = point.map_or_else(named, |point| Ok(Some(point)))?;
     Ok(point.is_some_and(|point| point != PointSpec::Latest))
 }
 
-/// The arguments of `restore` that select the same point on every host.
-fn point_args(place: &str, base: &crate::ops::source::ArchivePoint) -> Vec<OsString> {
-    if let Some(point) = &base.pinned_spec {
-        return vec![format!("{place}@{point}").into()];
+/// The options that restore the same point of the archive at `location` on every host.
+fn archive_restore_options(
+    options: &RecoverOptions,
+    location: &str,
+    base: &ArchivePoint,
+) -> RestoreOptions {
+    let (source, point) = match &base.pinned_spec {
+        Some(spec) => (format!("{location}@{spec}"), PointOptions::default()),
+        None => (
+            location.to_owned(),
+            exact_point(base.revision().get(), base.entry.header.facts.timeline),
+        ),
+    };
+    RestoreOptions {
+        source: Some(source.into()),
+        point,
+        accept_auth_from: options.accept_auth_from,
+        skip_hash_check: options.skip_hash_check,
+        store: storage_for_restore(&options.store),
+        keys: options.keys.clone(),
+        ..RestoreOptions::default()
     }
-    let revision = base.revision().get().to_string();
-    let timeline = base.entry.header.facts.timeline.to_string();
-    [place, "--to-revision", &revision, "--timeline", &timeline].map(OsString::from).to_vec()
 }
 
 impl super::Recovery<'_> {
@@ -94,17 +113,20 @@ impl super::Recovery<'_> {
     pub(super) fn find_sources(
         &self,
         source: Option<PathBuf>,
-    ) -> Result<(Option<RecoveryBackup>, Vec<crate::recovery::member::HostReport>), Failure> {
-        let backup = source.map(|path| RecoveryBackup::open(self.args, path)).transpose()?;
-        let seen = self.inspect_hosts(backup.as_ref())?;
+    ) -> Result<(Option<RecoveryBackup>, Vec<HostReport>), Failure> {
+        let backup = source
+            .map(|path| RecoveryBackup::open(self.context, self.options, path))
+            .transpose()?;
+        let reports = self.inspect_hosts(backup.as_ref())?;
         self.is_activated
-            .fetch_or(seen.iter().any(|it| it.opened), std::sync::atomic::Ordering::Relaxed);
-        let has_nothing = backup.is_none() && seen.iter().all(|it| !it.runs && it.data.is_none());
-        match crate::ops::configured::cluster().map(|cluster| &cluster.archives[..]) {
-            Some([archive]) if has_nothing && self.args.from.is_none() => {
+            .fetch_or(reports.iter().any(|it| it.opened), std::sync::atomic::Ordering::Relaxed);
+        let has_nothing =
+            backup.is_none() && reports.iter().all(|it| !it.runs && it.data.is_none());
+        match self.context.cluster().map(|cluster| &cluster.archives[..]) {
+            Some([archive]) if has_nothing && self.options.from.is_none() => {
                 self.find_sources(Some(archive.place.clone().into()))
             }
-            _ => Ok((backup, seen)),
+            _ => Ok((backup, reports)),
         }
     }
 }
@@ -112,44 +134,41 @@ impl super::Recovery<'_> {
 impl RecoveryBackup {
     /// Opens the backup at `path`. Its `name` is stored on the hosts and compared
     /// when a recovery resumes, so that format must not change.
-    pub(super) fn open(args: &RecoverArgs, path: PathBuf) -> Result<Self, Failure> {
+    pub(super) fn open(
+        context: &Context,
+        options: &RecoverOptions,
+        path: PathBuf,
+    ) -> Result<Self, Failure> {
         let access = SourceOptions {
-            store: &args.store,
-            spool: args.spool.directory(),
-            keys: &args.keys,
-            point: Some(&args.point),
-            auth_policy: AuthPolicy::Enforce(args.accept_auth_from.map(Into::into)),
+            store: &options.store,
+            spool: options.spool.as_deref(),
+            keys: &options.keys,
+            point: Some(&options.point),
+            auth_policy: AuthPolicy::Enforce(options.accept_auth_from),
         };
-        let wal = args.source_wal_dir.clone();
-        let source = Source::open_any(&path, wal.as_deref(), &access)?;
-        if !args.skip_hash_check {
+        let wal = options.source_wal_dir.clone();
+        let source = Source::open_any(context, &path, wal.as_deref(), &access)?;
+        if !options.skip_hash_check {
             source.require_hash()?;
         }
         let facts = source.backend()?.facts().map_err(Failure::from)?;
         let voters = VotersAt::from_source(&source)?;
         let name = path.display().to_string();
-        let mut words: Vec<OsString> = Vec::new();
         if let SourceKind::Base(base) = &source.kind {
-            let place = name.rsplit_once('@').map_or(&*name, |it| it.0);
+            let location = name.rsplit_once('@').map_or(&*name, |it| it.0);
             let (revision, time) = (base.revision().get(), base.time());
-            words.extend(point_args(place, base));
-            if let Some(which) = args.accept_auth_from.and_then(|it| it.to_possible_value()) {
-                words.extend(["--accept-auth-from".into(), which.get_name().into()]);
-            }
-            words.extend(args.skip_hash_check.then(|| "--skip-hash-check".into()));
-            crate::ops::restore::append_archive_flags(&args.store, &args.keys, &mut words);
             return Ok(Self {
-                name: format!("{place}@{revision} of {}", format_time(time)),
+                name: format!("{location}@{revision} of {}", format_time(time)),
                 revision,
                 highest_revision: base.archive.highest_revision()?.get(),
-                is_explicit: selects_point(args)?,
+                is_explicit: selects_point(context, options)?,
                 time: Some(time),
                 // The later changes are informative only, so an error is ignored.
                 later_changes: base.changed_since().ok().flatten(),
                 compact_revision: KeepHistory::AsInCluster
                     .compact_revision(&source, &facts)?
                     .map(Revision::get),
-                restore_args: words,
+                restore: archive_restore_options(options, location, base),
                 voters,
                 file: None,
                 directory: None,
@@ -157,9 +176,8 @@ impl RecoveryBackup {
             });
         }
         let revision = facts.revision().get();
-        words.push("-".into());
-        let skip = !matches!(source.kind, SourceKind::Snapshot(_));
-        words.extend(skip.then(|| "--skip-hash-check".into()));
+        let skip_hash_check = !matches!(source.kind, SourceKind::Snapshot(_));
+        let restore = RestoreOptions { skip_hash_check, ..RestoreOptions::default() };
         let SourceKind::DataDir(log) = &source.kind else {
             let opened = source.file().map(File::try_clone).transpose();
             let opened = opened.map_err(|error| Failure::io("opening", &path, &error))?;
@@ -167,18 +185,12 @@ impl RecoveryBackup {
             let fd = opened.as_ref().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()));
             let (file, _file_guard) =
                 (fd.map(PathBuf::from), opened.map(|it| Arc::new(FileGuard::Opened(it))));
-            return Ok(Self {
-                restore_args: words,
-                voters,
-                file,
-                _file_guard,
-                ..Self::new(name, revision)
-            });
+            return Ok(Self { restore, voters, file, _file_guard, ..Self::new(name, revision) });
         };
         if log.segments == 0 {
-            let what =
+            let message =
                 format!("no WAL found for {name}: writes that are only in the WAL would be lost");
-            return Err(Failure::refused(what).remedy(
+            return Err(Failure::refused(message).remedy(
                 "add --source-wal-dir DIR. If the WAL is lost, restore only the database: \
                  DIR/member/snap/db --skip-hash-check",
             ));
@@ -189,7 +201,7 @@ impl RecoveryBackup {
         // Giving a data directory always means that exactly this data should be restored.
         Ok(Self {
             is_explicit: true,
-            restore_args: words,
+            restore,
             voters,
             file,
             directory,
@@ -199,29 +211,25 @@ impl RecoveryBackup {
 
     /// A backup made of a host's database, which was fetched into `file`.
     pub(super) fn from_host(name: String, revision: i64, file: TempPath) -> Self {
-        let (words, path) = (vec!["-".into()], file.to_path_buf());
+        let path = file.to_path_buf();
         let _file_guard = Some(Arc::new(FileGuard::Fetched(file)));
-        Self { restore_args: words, file: Some(path), _file_guard, ..Self::new(name, revision) }
+        Self { file: Some(path), _file_guard, ..Self::new(name, revision) }
     }
 
     fn new(name: String, revision: i64) -> Self {
-        let (is_named, time, changed) = (false, None, None);
-        let (words, voters) = (Vec::new(), Vec::new());
-        let (file, directory, _file_guard) = (None, None, None);
-        let highest = revision;
         Self {
             name,
             revision,
-            highest_revision: highest,
-            is_explicit: is_named,
-            time,
-            later_changes: changed,
+            highest_revision: revision,
+            is_explicit: false,
+            time: None,
+            later_changes: None,
             compact_revision: None,
-            restore_args: words,
-            voters,
-            file,
-            directory,
-            _file_guard,
+            restore: RestoreOptions::default(),
+            voters: Vec::new(),
+            file: None,
+            directory: None,
+            _file_guard: None,
         }
     }
 

@@ -2,27 +2,24 @@
 
 use super::Recovery;
 use crate::ops::error::Failure;
-use crate::output;
-use crate::recovery::member::{HostReport, StateAfterUndo};
-use crate::terminal::confirm;
+use crate::recovery::member::{HostReport, HostStep, StateAfterUndo};
 use rekindle_protocol::exit::Code;
 use std::fmt::Write;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 impl Recovery<'_> {
     /// Implements `--rollback`: prints the plan, asks for confirmation, and rolls back.
     pub(super) fn undo(&self) -> Result<(), Failure> {
         let (id, reports) = (&self.id, self.inspect_hosts(None)?);
-        if reports.iter().all(|it| it.ran.is_none()) {
-            let what = format!("recovery {id} was not found on these hosts");
-            return Err(Failure::new(Code::NotFound, what).remedy(
+        if reports.iter().all(|report| report.ran.is_none()) {
+            let message = format!("recovery {id} was not found on these hosts");
+            return Err(Failure::new(Code::NotFound, message).remedy(
                 "check the ID. It is in the output of the recovery, and in the names of the old \
                  data directories (*.fenced-ID)",
             ));
         }
-        output::print(&self.rollback_plan_text(&reports))?;
-        if !self.args.although_it_serves
+        self.context.print(&self.rollback_plan_text(&reports))?;
+        if !self.options.although_it_serves
             && let Some(revision) = self.serving_revision(&reports)?
         {
             return Err(Failure::refused(format!(
@@ -32,19 +29,17 @@ impl Recovery<'_> {
             ))
             .remedy("add --allow-healthy-cluster to roll back anyway"));
         }
-        if self.args.dry_run {
+        if self.options.dry_run {
             return Ok(());
         }
-        if !self.args.yes {
-            confirm("The recovery will be rolled back as shown above.")?;
-        }
+        self.confirm("The recovery will be rolled back as shown above.")?;
         self.roll_back()
     }
 
     fn rollback_plan_text(&self, reports: &[HostReport]) -> String {
         let mut text = format!("Rollback plan ({}):\n", self.id);
-        for it in reports {
-            let then = match it.ran {
+        for report in reports {
+            let then = match report.ran {
                 None => "nothing to roll back on this host",
                 Some(true) => {
                     "will move the old data back and start etcd with its earlier settings"
@@ -54,20 +49,20 @@ impl Recovery<'_> {
                      stopped"
                 }
             };
-            let came = if it.opened {
+            let first = if report.opened {
                 "will stop etcd and move the restored data aside, then "
             } else {
                 ""
             };
-            let _ = writeln!(text, "  {} ({}): {came}{then}", it.name, it.data_dir.display());
+            let _ =
+                writeln!(text, "  {} ({}): {first}{then}", report.name, report.data_dir.display());
         }
         text
     }
 
     /// Puts the old data back on all hosts, and restarts the members that were running.
     pub(super) fn roll_back(&self) -> Result<(), Failure> {
-        let mut undo = self.step_args(["undo"]);
-        undo.add(["--then", StateAfterUndo::AsBefore.as_str()]);
+        let undo = HostStep::Undo { id: self.id.clone(), then: StateAfterUndo::AsBefore };
         self.report_on_all("rolled back", |_, host| host.run(&undo, None))?;
         self.has_begun.store(false, Ordering::Relaxed);
         Ok(())
@@ -97,8 +92,8 @@ impl Recovery<'_> {
                 }
             }
         }
-        eprintln!("{}", failure.message);
-        eprintln!("rolling back all hosts");
+        self.context.info(&failure.message);
+        self.context.info("rolling back all hosts");
         match self.roll_back() {
             Ok(()) => Err(failure.with_progress("all hosts were rolled back")),
             Err(undo) => {
@@ -110,7 +105,7 @@ impl Recovery<'_> {
     /// Restarts the members that were stopped for inspection when the recovery is abandoned before
     /// any restore.
     pub(super) fn restart_stopped(&self, reports: &[HostReport], failure: Failure) -> Failure {
-        let restored = reports.iter().any(|it| it.restored_from.is_some());
+        let restored = reports.iter().any(|report| report.restored_from.is_some());
         if restored || !self.stopped_to_inspect.load(Ordering::Relaxed) {
             return failure;
         }
@@ -129,7 +124,7 @@ impl Recovery<'_> {
         if !self.has_begun.load(Ordering::Relaxed) {
             return failure;
         }
-        let done = self.last_step.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let done = self.last_step.lock().clone();
         let done = done.map(|done| format!("last step completed on all hosts: {done}\n"));
         let (done, id) = (done.unwrap_or_default(), &self.id);
         failure.with_progress(&format!(

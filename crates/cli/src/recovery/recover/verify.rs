@@ -24,23 +24,25 @@ impl Recovery<'_> {
     ) -> Result<HashVerification, Failure> {
         let listed = observed.members.iter().flat_map(|it| it.client_urls.iter().cloned());
         let client = self.client.with_more(listed)?;
-        let mut proof = HashVerification { verified: 0, unverified: Vec::new() };
+        let mut verification = HashVerification { verified: 0, unverified: Vec::new() };
         for member in &observed.members {
             let best = member.best_probe();
-            let is_it =
-                |it: &&Member| best.is_some_and(|seen| it.endpoint().to_string() == seen.endpoint);
-            let found = match (best.map(|seen| &seen.read), client.members().iter().find(is_it)) {
-                // The member may hang, and waiting for it again would delay the whole recovery.
-                (Some(Err(why)), _) => Err(why.clone()),
-                (_, Some(target)) => self.verify_member_hash(staged, member, target)?,
-                (_, None) => Err("the member advertises no client URL".to_owned()),
+            let is_probed = |it: &&Member| {
+                best.is_some_and(|probe| it.endpoint().to_string() == probe.endpoint)
             };
+            let found =
+                match (best.map(|probe| &probe.read), client.members().iter().find(is_probed)) {
+                    // The member may hang, and waiting for it again would delay the whole recovery.
+                    (Some(Err(why)), _) => Err(why.clone()),
+                    (_, Some(target)) => self.verify_member_hash(staged, member, target)?,
+                    (_, None) => Err("the member advertises no client URL".to_owned()),
+                };
             match found {
-                Ok(()) => proof.verified += 1,
-                Err(why) => proof.unverified.push(format!("{}: {why}", member.label())),
+                Ok(()) => verification.verified += 1,
+                Err(why) => verification.unverified.push(format!("{}: {why}", member.label())),
             }
         }
-        Ok(proof)
+        Ok(verification)
     }
 
     /// Compares one member's hash. A mismatch is the outer error, and the inner error says why no

@@ -3,9 +3,9 @@
 
 use super::Recovery;
 use super::source::RecoveryBackup;
-use crate::ops::drill::find_in_path;
 use crate::ops::error::Failure;
 use crate::recovery::member::HostReport;
+use rekindle_os::exec::find_in_path;
 use rekindle_recovery::plan::recover::RecoverySource;
 use std::path::PathBuf;
 
@@ -27,8 +27,8 @@ impl Recovery<'_> {
         reports: &[HostReport],
         backup: Option<&RecoveryBackup>,
     ) -> Option<UnappliedWal> {
-        let named = || self.args.etcd.clone();
-        let log = match from {
+        let named = || self.options.etcd.clone();
+        let unapplied = match from {
             RecoverySource::Restart => return None,
             RecoverySource::Host(at) => {
                 let host = reports.get(at)?;
@@ -43,27 +43,26 @@ impl Recovery<'_> {
                 UnappliedWal { entries, source_name: backup.name.clone(), etcd }
             }
         };
-        (log.entries > 0).then_some(log)
+        (unapplied.entries > 0).then_some(unapplied)
     }
 
     /// Requires `--allow-wal-loss` if entries would be lost. Confirming the plan is not enough,
     /// because a user who passes `--yes` has not read it.
     pub(super) fn ensure_wal_loss_allowed(
         &self,
-        log: Option<&UnappliedWal>,
+        unapplied: Option<&UnappliedWal>,
     ) -> Result<(), Failure> {
-        match log.filter(|log| log.etcd.is_none() && !self.args.allow_lost_log) {
-            Some(UnappliedWal { entries, source_name: whose, .. }) => {
-                Err(Failure::refused(format!(
-                    "acknowledged writes could be lost: {entries} entries are only in the WAL of \
-                 {whose}, and no etcd binary was found to apply them"
-                ))
-                .remedy(
-                    "add --etcd FILE with an etcd binary of the cluster's version on that host \
+        match unapplied.filter(|unapplied| unapplied.etcd.is_none() && !self.options.allow_lost_log)
+        {
+            Some(UnappliedWal { entries, source_name, .. }) => Err(Failure::refused(format!(
+                "acknowledged writes could be lost: {entries} entries are only in the WAL of \
+                 {source_name}, and no etcd binary was found to apply them"
+            ))
+            .remedy(
+                "add --etcd FILE with an etcd binary of the cluster's version on that host \
                      (from the etcd release or container image). To continue without these \
                      entries, add --allow-wal-loss",
-                ))
-            }
+            )),
             None => Ok(()),
         }
     }
@@ -71,13 +70,15 @@ impl Recovery<'_> {
 
 impl UnappliedWal {
     pub(super) fn text(&self) -> String {
-        let Self { entries, source_name: whose, etcd } = self;
-        let fate = match etcd {
+        let Self { entries, source_name, etcd } = self;
+        let outcome = match etcd {
             Some(etcd) => format!("{} will apply them to a copy of the data", etcd.display()),
             None => "they will be lost, because no etcd binary was found. Add --etcd FILE to \
                      apply them, or --allow-wal-loss to accept the loss"
                 .to_owned(),
         };
-        format!("  {entries} entries are in the WAL of {whose} but not in its database: {fate}\n")
+        format!(
+            "  {entries} entries are in the WAL of {source_name} but not in its database: {outcome}\n"
+        )
     }
 }

@@ -1,17 +1,18 @@
 //! `rekindle replace`: replaces this host's member while the other members keep the quorum.
 
+#[cfg(test)]
+mod tests;
+
 use super::member::steps::clear_excluded_marker;
-use super::member::{LocalMember, MemberArgs, MemberIdentity, data_dir};
+use super::member::{LocalMember, MemberIdentity, MemberOptions, data_dir};
 use super::participant;
-use crate::args::ConnectArgs;
 use crate::ops::access::cluster::connect;
 use crate::ops::access::discovery::single_cluster_client;
 use crate::ops::calls::CallRunner;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::ops::time::{self, parse_duration};
-use crate::output;
-use crate::terminal::{self, confirm};
-use clap::Args as ClapArgs;
+use crate::ops::options::ConnectOptions;
+use crate::ops::time;
 use rekindle_client::{Client, Error, EtcdFault, MemberInfo, Role, Status};
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_protocol::exit::Code;
@@ -36,73 +37,65 @@ const FENCE_PREFIX: &str = "replace-";
 const RESUME_ADVICE: &str = "To resume, run `rekindle replace` again on this host. While the cluster still lists the old \
      member, `rekindle replace --rollback` restarts it with its old data.";
 
-/// Replace this host's failed etcd member while the other members have a quorum
-///
-/// Run the command on the failed member's host. It stops etcd, moves the data directory aside and
-/// fences it, removes the member, and adds it again as a learner. It then starts etcd with an empty
-/// data directory, and promotes the learner when it has caught up. No data is deleted.
-///
-/// If the command is interrupted, run it again to resume. It also continues with a learner that was
-/// added by other means.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct ReplaceArgs {
-    #[command(flatten)]
-    pub member: MemberArgs,
-    /// Timeout for the new member to catch up with the cluster
-    #[arg(long = "catch-up-timeout", alias = "catch-up", value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
+/// The inputs of [`replace`].
+#[derive(Clone, Debug)]
+#[cfg_attr(test, derive(Default))]
+pub(crate) struct ReplaceOptions {
+    /// This host's member.
+    pub member: MemberOptions,
+    /// Timeout for the new member to catch up with the cluster.
     pub catch_up: Duration,
-    /// Timeout for etcd to start, and for the member to become healthy after its promotion
-    #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
+    /// Timeout for etcd to start, and for the member to become healthy after its promotion.
     pub serves_within: Duration,
-    /// Roll back an interrupted replacement and restart the member with its old data. Possible only
-    /// while the cluster still lists the old member
-    #[arg(long = "rollback", alias = "undo")]
+    /// Rolls back an interrupted replacement instead of resuming it.
     pub undo: bool,
-    /// Print the plan and change nothing
-    #[arg(long)]
+    /// Prints the plan and changes nothing.
     pub dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(long)]
+    /// Skips all confirmations.
     pub yes: bool,
-    #[command(flatten)]
-    pub connect: ConnectArgs,
+    /// How to reach the cluster.
+    pub connect: ConnectOptions,
 }
 
-pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
-    let here = args.member.resolve(&args.connect)?;
-    let _hand = participant::suspend_auto_recovery()?;
-    let calls = CallRunner::new(terminal::stop_flag()?)?;
-    let client = calls.wait(single_cluster_client(connect(&args.connect)?.client))?;
-    let begun = RefCell::default();
-    let replacing = Replacement {
-        local: here,
+/// Replaces this host's member with a new one, or resumes an interrupted replacement.
+///
+/// # Errors
+/// The member is healthy, the others have no quorum, the user declines, or a step fails.
+pub(crate) fn replace(context: &Context, options: &ReplaceOptions) -> Result<(), Failure> {
+    let local = options.member.resolve(context, &options.connect)?;
+    let _suspension = participant::suspend_auto_recovery(context)?;
+    let calls = context.calls()?;
+    let client =
+        calls.wait(single_cluster_client(context, connect(context, &options.connect)?.client))?;
+    let replacement = Replacement {
+        context,
+        local,
         calls,
         client,
-        args,
-        last_step: begun,
+        options,
+        last_step: RefCell::default(),
         cluster_id: OnceCell::new(),
     };
-    if args.undo {
-        return replacing.undo();
+    if options.undo {
+        return replacement.undo();
     }
-    let situation = replacing.inspect()?;
-    if let (Err(Refusal::Healthy), true) = (situation.plan(), replacing.local.host.is_unfinished())
-    {
-        replacing.local.host.finish()?;
-        return output::print(
+    let inputs = replacement.inspect()?;
+    if let (Err(Refusal::Healthy), true) = (inputs.plan(), replacement.local.host.is_unfinished()) {
+        replacement.local.host.finish()?;
+        return context.print(
             "The member is healthy. Components that were stopped together with etcd are running \
              again.\n",
         );
     }
-    let plan = situation.plan().map_err(|refusal| replacing.refusal_failure(refusal))?;
-    output::print(&replacing.plan_text(&situation, &plan)?)?;
-    if args.dry_run {
+    let plan = inputs.plan().map_err(|refusal| replacement.refusal_failure(refusal))?;
+    context.print(&replacement.plan_text(&inputs, &plan)?)?;
+    if options.dry_run {
         return Ok(());
     }
-    if !args.yes {
-        confirm("The member will be replaced.")?;
+    if !options.yes {
+        context.confirm("The member will be replaced.")?;
     }
-    replacing.execute().map_err(|failure| match &*replacing.last_step.borrow() {
+    replacement.execute().map_err(|failure| match &*replacement.last_step.borrow() {
         Some(step) if failure.code == Code::Interrupted => {
             failure.with_progress(&format!("last step started: {step}\n{RESUME_ADVICE}"))
         }
@@ -111,10 +104,11 @@ pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
 }
 
 struct Replacement<'a> {
+    context: &'a Context,
     local: LocalMember,
     calls: CallRunner,
     client: Client,
-    args: &'a ReplaceArgs,
+    options: &'a ReplaceOptions,
     /// Description of the last step that was started.
     last_step: RefCell<Option<String>>,
     /// The ID of the cluster that answered first. No other cluster is used afterwards.
@@ -174,35 +168,31 @@ impl Replacement<'_> {
     fn execute(&self) -> Result<(), Failure> {
         let mut done = 0;
         loop {
-            let situation = self.inspect()?;
-            let step = match situation.next_step() {
+            let inputs = self.inspect()?;
+            let step = match inputs.next_step() {
                 Err(Refusal::Healthy) if done > 0 => break,
                 next => next.map_err(|refusal| self.refusal_failure(refusal))?,
             };
-            self.announce_and_run(step, &situation)?;
+            self.announce_and_run(step, &inputs)?;
             done += 1;
         }
         let LocalMember { name, host, .. } = &self.local;
         host.finish()?;
-        output::print(&format!("Replaced {name}. It is a healthy voting member again.\n"))
+        self.context.print(&format!("Replaced {name}. It is a healthy voting member again.\n"))
     }
 
     /// Prints a step and executes it.
-    fn announce_and_run(
-        &self,
-        step: ReplaceStep,
-        situation: &ReplaceInputs,
-    ) -> Result<(), Failure> {
-        let words = self.describe_step(step, situation)?;
-        eprintln!("{words}");
-        *self.last_step.borrow_mut() = Some(words);
-        self.run_step(step, situation)
+    fn announce_and_run(&self, step: ReplaceStep, inputs: &ReplaceInputs) -> Result<(), Failure> {
+        let description = self.describe_step(step, inputs)?;
+        self.context.info(&description);
+        *self.last_step.borrow_mut() = Some(description);
+        self.run_step(step, inputs)
     }
 
-    fn run_step(&self, step: ReplaceStep, situation: &ReplaceInputs) -> Result<(), Failure> {
-        let Self { local: here, calls, client, .. } = self;
+    fn run_step(&self, step: ReplaceStep, inputs: &ReplaceInputs) -> Result<(), Failure> {
+        let Self { local, calls, client, .. } = self;
         match step {
-            ReplaceStep::Fence => here.fence(
+            ReplaceStep::Fence => local.fence(
                 &self.fence_id()?,
                 &format!("This member is being replaced. {RESUME_ADVICE}"),
             ),
@@ -211,7 +201,7 @@ impl Replacement<'_> {
                 |members| members.iter().all(|it| it.id != id),
             ),
             ReplaceStep::AddLearner => {
-                let urls = &here.peer_urls;
+                let urls = &local.peer_urls;
                 let add = || {
                     let added = client.member_add(urls.clone(), Role::Learner);
                     let added = calls.wait(async { Ok::<_, Failure>(added.await) })?;
@@ -232,13 +222,13 @@ impl Replacement<'_> {
             ReplaceStep::Start(id) => {
                 // This may fail, so it runs before the fence is lifted. Without the fence, etcd
                 // could start on an empty directory.
-                participant::record_join(here)?;
-                Fence::new(&here.paths, &self.fence_id()?)?.open_empty(&RealDisk)?;
-                self.start(id, situation)
+                participant::record_join(self.context, local)?;
+                Fence::new(&local.paths, &self.fence_id()?)?.open_empty(&RealDisk)?;
+                self.start(id, inputs)
             }
             ReplaceStep::Restart(id) => {
-                participant::record_join(here)?;
-                self.start(id, situation)
+                participant::record_join(self.context, local)?;
+                self.start(id, inputs)
             }
             ReplaceStep::Promote(id) => {
                 self.promote(id)?;
@@ -247,7 +237,7 @@ impl Replacement<'_> {
         }
     }
 
-    /// Retries a membership change until `is_so` holds. etcd rejects changes until its members have
+    /// Retries a membership change until `is_done` holds. etcd rejects changes until its members have
     /// been connected for a few seconds.
     fn change_membership(
         &self,
@@ -290,9 +280,9 @@ impl Replacement<'_> {
     }
 
     /// Startup settings of the new member.
-    fn settings(&self, situation: &ReplaceInputs) -> StartSettings {
+    fn settings(&self, inputs: &ReplaceInputs) -> StartSettings {
         let LocalMember { name, peer_urls, .. } = &self.local;
-        let others = situation.members.iter().filter(|it| it.peer_urls != *peer_urls);
+        let others = inputs.members.iter().filter(|it| it.peer_urls != *peer_urls);
         let others = others.flat_map(|it| {
             // etcd ignores the other members' names, and a member that has never started has none.
             let name = if it.name.is_empty() { format!("m{:x}", it.id) } else { it.name.clone() };
@@ -307,14 +297,14 @@ impl Replacement<'_> {
 
     /// Starts etcd and promotes the learner directly. A full status query in between would block on
     /// a member that is receiving a snapshot.
-    fn start(&self, id: u64, situation: &ReplaceInputs) -> Result<(), Failure> {
+    fn start(&self, id: u64, inputs: &ReplaceInputs) -> Result<(), Failure> {
         clear_excluded_marker(&self.local.paths)?;
-        self.local.host.start(&self.settings(situation))?;
+        self.local.host.start(&self.settings(inputs))?;
         self.wait_until_running(id).map_err(|failure| self.fence_other_data(id, failure))?;
         let members = self.members()?;
         let own = members.iter().find(|it| it.peer_urls == self.local.peer_urls);
         match own.filter(|own| own.role == Role::Learner).map(|own| ReplaceStep::Promote(own.id)) {
-            Some(step) => self.announce_and_run(step, situation),
+            Some(step) => self.announce_and_run(step, inputs),
             None => Ok(()),
         }
     }
@@ -325,7 +315,7 @@ impl Replacement<'_> {
 
     fn wait_until_running(&self, id: u64) -> Result<(), Failure> {
         let runs = || self.local.is_running_as(self.expected_identity(id));
-        self.wait_until(self.args.serves_within, "etcd did not start", runs).map_err(|failure| {
+        self.wait_until(self.options.serves_within, "etcd did not start", runs).map_err(|failure| {
             match failure.code {
                 Code::Interrupted => failure,
                 _ => self.local.stop_if_unidentified(failure),
@@ -351,7 +341,7 @@ impl Replacement<'_> {
 
     fn wait_until_serving(&self, id: u64) -> Result<(), Failure> {
         self.wait_until(
-            self.args.serves_within,
+            self.options.serves_within,
             "the promoted member did not become healthy",
             || {
                 // A request that arrives too early hangs while the next one succeeds, so the
@@ -366,7 +356,7 @@ impl Replacement<'_> {
     }
 
     fn promote(&self, id: u64) -> Result<(), Failure> {
-        let deadline = Instant::now() + self.args.catch_up;
+        let deadline = Instant::now() + self.options.catch_up;
         loop {
             let promoted = self
                 .calls
@@ -380,7 +370,7 @@ impl Replacement<'_> {
             if Instant::now() >= deadline {
                 let message = format!(
                     "the learner did not catch up with the cluster within {:?}",
-                    self.args.catch_up
+                    self.options.catch_up
                 );
                 return Err(Failure::new(Code::Transient, message)
                     .remedy("check etcd's log, then run the same command again to resume"));
@@ -439,8 +429,8 @@ impl Replacement<'_> {
     /// Rolls back the replacement. This is impossible after the member was removed, because the
     /// cluster rejects a removed member ID forever.
     fn undo(&self) -> Result<(), Failure> {
-        let LocalMember { name, paths: place, host, .. } = &self.local;
-        let id = fence_at(&RealDisk, place)?.filter(|id| id.starts_with(FENCE_PREFIX));
+        let LocalMember { name, paths, host, .. } = &self.local;
+        let id = fence_at(&RealDisk, paths)?.filter(|id| id.starts_with(FENCE_PREFIX));
         let id = id.ok_or_else(|| {
             Failure::new(
                 Code::NotFound,
@@ -448,7 +438,7 @@ impl Replacement<'_> {
             )
             .remedy("run `rekindle check` to see the state of the member")
         })?;
-        let fence = Fence::new(place, &id)?;
+        let fence = Fence::new(paths, &id)?;
         let (aside, log) = (fence.set_aside(), fence.set_aside_wal());
         let below = [aside.join("member/wal"), aside.join("wal")];
         let log = log.or_else(|| below.into_iter().find(|log| log.is_dir()));
@@ -464,42 +454,37 @@ impl Replacement<'_> {
                  from the other members",
             ));
         }
-        output::print(&format!(
+        self.context.print(&format!(
             "Will move {} back into place and restart {name} with that data.\n",
             aside.display()
         ))?;
-        if self.args.dry_run {
+        if self.options.dry_run {
             return Ok(());
         }
-        if !self.args.yes {
-            confirm("The replacement will be rolled back.")?;
+        if !self.options.yes {
+            self.context.confirm("The replacement will be rolled back.")?;
         }
         fence.undo(&RealDisk)?;
         host.restore_settings()?;
         host.start(&StartSettings::new())?;
         self.wait_until_running(own.unwrap_or_default())?;
         host.finish()?;
-        output::print(&format!(
-            "Rolled back the replacement: {name} is running with its old data.\n"
-        ))
+        self.context
+            .print(&format!("Rolled back the replacement: {name} is running with its old data.\n"))
     }
 
-    fn plan_text(
-        &self,
-        situation: &ReplaceInputs,
-        plan: &[ReplaceStep],
-    ) -> Result<String, Failure> {
-        let LocalMember { name, paths: place, .. } = &self.local;
+    fn plan_text(&self, inputs: &ReplaceInputs, plan: &[ReplaceStep]) -> Result<String, Failure> {
+        let LocalMember { name, paths, .. } = &self.local;
         let mut text =
-            format!("Will replace member {name} ({}) in these steps:\n", place.data_dir.display());
+            format!("Will replace member {name} ({}) in these steps:\n", paths.data_dir.display());
         self.local.ensure_settings_match()?;
         if plan.iter().any(|step| matches!(step, ReplaceStep::Start(_))) {
             self.local.ensure_can_join()?;
         }
         for (number, step) in plan.iter().enumerate() {
-            let _ = writeln!(text, "  {}. {}", number + 1, self.describe_step(*step, situation)?);
+            let _ = writeln!(text, "  {}. {}", number + 1, self.describe_step(*step, inputs)?);
             if let ReplaceStep::Start(_) | ReplaceStep::Restart(_) = step {
-                for line in self.local.ensure_can_start(&self.settings(situation))? {
+                for line in self.local.ensure_can_start(&self.settings(inputs))? {
                     let _ = writeln!(text, "       {line}");
                 }
             }
@@ -507,11 +492,7 @@ impl Replacement<'_> {
         Ok(text)
     }
 
-    fn describe_step(
-        &self,
-        step: ReplaceStep,
-        situation: &ReplaceInputs,
-    ) -> Result<String, Failure> {
+    fn describe_step(&self, step: ReplaceStep, inputs: &ReplaceInputs) -> Result<String, Failure> {
         let (stop, start) = self.local.host.describe_actions();
         Ok(match step {
             ReplaceStep::Fence => {
@@ -524,7 +505,7 @@ impl Replacement<'_> {
                 format!("add {} as a learner", self.local.peer_urls.join(","))
             }
             ReplaceStep::Start(_) => {
-                let settings = self.settings(situation);
+                let settings = self.settings(inputs);
                 format!(
                     "start etcd with an empty data directory ({start}) and \
                      --initial-cluster-state={}",

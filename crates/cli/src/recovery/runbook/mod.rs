@@ -1,20 +1,18 @@
-//! `rekindle runbook`: prints recovery instructions for the configured cluster.
+//! Writes recovery instructions for the configured cluster.
 
-mod recovery;
+mod commands;
+#[cfg(test)]
+mod tests;
 
-use crate::args::ConnectArgs;
-use crate::args::keys::ReadKeyArgs;
 use crate::ops::access::archive::open_configured;
 use crate::ops::access::cluster::connect;
 use crate::ops::access::key_files::unlock;
 use crate::ops::access::manifest::Manifest;
-use crate::ops::calls::CallRunner;
-use crate::ops::configured;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::options::{ConnectOptions, ReadKeyOptions};
 use crate::ops::text::group_digits;
 use crate::ops::time::format_time;
-use crate::{output, terminal};
-use clap::Args as ClapArgs;
 use jiff::Timestamp;
 use rekindle_archive::Archive;
 use rekindle_client::MemberInfo;
@@ -34,33 +32,20 @@ const IDENTITY_PLACEHOLDER: &str = "IDENTITY-FILE";
 /// Directory that holds static pod manifests while their pods must not run.
 const STOPPED_MANIFESTS_DIR: &str = "/etc/kubernetes/stopped";
 
-/// Print a disaster recovery runbook for the configured cluster, to keep on paper
+/// The runbook as Markdown. Facts that cannot be queried are left blank, with a warning.
 ///
-/// The runbook lists the members' names and URLs, the locations of backups and keys, the version
-/// and checksum of this program, and the exact recovery commands for this cluster. It contains no
-/// secrets. Details that cannot be queried now are left blank for you to fill in. Print it again
-/// after members, archives or keys change.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct RunbookArgs {}
-
-pub(crate) fn run(_: &RunbookArgs) -> Result<(), Failure> {
-    let Some(cluster) = configured::cluster() else {
+/// # Errors
+/// There is no configuration, the manifest or this program cannot be read, or the user interrupts.
+pub(crate) fn runbook(context: &Context) -> Result<String, Failure> {
+    let Some(cluster) = context.cluster() else {
         return Err(Failure::usage(
             "a runbook requires a configuration that describes the cluster",
         )
         .remedy("add --config FILE"));
     };
-    let known = RunbookFacts::gather(cluster)?;
-    let mut text = known.header()?;
-    for source in &known.sources {
-        text += &source.section();
-    }
-    text += &known.snapshots_section();
-    text += &known.replace_section();
-    text += &known.all_members_section();
-    text += &known.host_files_section();
-    text += POST_RECOVERY_SECTION;
-    output::print(&text)
+    let mut facts = RunbookFacts::from_config(context, cluster)?;
+    facts.query_cluster()?;
+    Ok(facts.render(&Executable::current()?))
 }
 
 const POST_RECOVERY_SECTION: &str = "
@@ -115,7 +100,7 @@ impl<'a> RunbookArchive<'a> {
         &self.archive.place
     }
 
-    fn section(&self) -> String {
+    fn section(&self, context: &Context) -> String {
         let rekindle_config::Archive { name, place, store, identities, .. } = self.archive;
         let mut text = format!("\n## Archive {name}: `{place}`\n\n");
         let mut line = |what: &str| _ = writeln!(text, "- {what}");
@@ -134,14 +119,16 @@ impl<'a> RunbookArchive<'a> {
             };
             line(&format!("Credentials: {names}. Where they are stored: {BLANK}"));
         }
-        let is_sealed = match &self.opened {
+        let is_encrypted = match &self.opened {
             Ok(opened) => {
                 line(&format!(
                     "Archive ID {}, key fingerprint {}",
                     opened.id(),
                     opened.fingerprint()
                 ));
-                if let Some(base) = opened.list().ok().and_then(|it| it.bases.last().cloned()) {
+                if let Some(base) =
+                    opened.list().ok().and_then(|listing| listing.bases.last().cloned())
+                {
                     let facts = &base.header.facts;
                     let (revision, at) =
                         (group_digits(facts.last.get()), format_time(facts.state_at));
@@ -165,14 +152,18 @@ impl<'a> RunbookArchive<'a> {
                 true
             }
         };
-        if !is_sealed {
+        if !is_encrypted {
             line("Not encrypted: anyone who can read this location can restore from it");
             return text;
         }
         line("Encrypted: a restore is impossible without one of these private keys");
-        let owners = self.opened.clone().and_then(|it| unlock(it, &ReadKeyArgs::default()));
-        for owner in owners.as_ref().map(Archive::recipients).unwrap_or_default() {
-            let _ = writeln!(text, "  - the private key for recipient {owner} is kept at: {BLANK}");
+        let unlocked = self
+            .opened
+            .clone()
+            .and_then(|opened| unlock(context, opened, &ReadKeyOptions::default()));
+        for recipient in unlocked.as_ref().map(Archive::recipients).unwrap_or_default() {
+            let _ =
+                writeln!(text, "  - the private key for recipient {recipient} is kept at: {BLANK}");
         }
         for path in identities {
             let _ = writeln!(text, "  - on this host: `{}`", path.display());
@@ -184,8 +175,9 @@ impl<'a> RunbookArchive<'a> {
 
 /// The facts for the runbook. Missing facts are printed as blanks.
 struct RunbookFacts<'a> {
+    context: &'a Context,
     cluster: &'a Cluster,
-    sources: Vec<RunbookArchive<'a>>,
+    archives: Vec<RunbookArchive<'a>>,
     id: Option<u64>,
     members: Vec<MemberInfo>,
     version: Option<String>,
@@ -193,33 +185,52 @@ struct RunbookFacts<'a> {
 }
 
 impl<'a> RunbookFacts<'a> {
-    fn gather(cluster: &'a Cluster) -> Result<Self, Failure> {
+    /// Reads the manifest and opens the archives, without contacting the cluster.
+    fn from_config(context: &'a Context, cluster: &'a Cluster) -> Result<Self, Failure> {
         let manifest = cluster.manifest.clone();
         let manifest = manifest.map(|path| Manifest::read(&path).map(|read| (path, read)));
-        let mut this = Self {
+        Ok(Self {
+            context,
             cluster,
-            sources: cluster.archives.iter().map(RunbookArchive::open).collect(),
+            archives: cluster.archives.iter().map(RunbookArchive::open).collect(),
             id: None,
             members: Vec::new(),
             version: None,
             manifest: manifest.transpose()?,
-        };
-        let calls = CallRunner::new(terminal::stop_flag()?)?;
-        let client = connect(&ConnectArgs::default())?.client;
+        })
+    }
+
+    /// Adds the cluster's ID, members and version. An unreachable cluster is only a warning.
+    fn query_cluster(&mut self) -> Result<(), Failure> {
+        let calls = self.context.calls()?;
+        let client = connect(self.context, &ConnectOptions::default())?.client;
         match calls.wait(client.member_list()) {
             Ok(mut listed) => {
                 listed.members.sort_by(|a, b| a.name.cmp(&b.name));
-                (this.id, this.members) = (Some(listed.header.cluster_id), listed.members);
+                (self.id, self.members) = (Some(listed.header.cluster_id), listed.members);
                 let first = client.members().first();
                 let status = first.map(|member| calls.wait(member.status()));
-                this.version = status.and_then(Result::ok).map(|status| status.version);
+                self.version = status.and_then(Result::ok).map(|status| status.version);
             }
             Err(failure) if failure.code == Code::Interrupted => return Err(failure),
             Err(failure) => {
-                eprintln!("warning: cannot get the cluster's member list: {}", failure.message);
+                self.context
+                    .warn(format!("cannot get the cluster's member list: {}", failure.message));
             }
         }
-        Ok(this)
+        Ok(())
+    }
+
+    fn render(&self, executable: &Executable) -> String {
+        let mut text = self.header(executable);
+        for source in &self.archives {
+            text += &source.section(self.context);
+        }
+        text += &self.snapshots_section();
+        text += &self.replace_section();
+        text += &self.all_members_section();
+        text += &self.host_files_section();
+        text + POST_RECOVERY_SECTION
     }
 
     /// The facts that could not be queried, which the reader must fill in.
@@ -228,23 +239,23 @@ impl<'a> RunbookFacts<'a> {
         if self.members.is_empty() {
             missing.push("the cluster's member list".to_owned());
         }
-        for source in self.sources.iter().filter(|source| source.opened.is_err()) {
+        for source in self.archives.iter().filter(|source| source.opened.is_err()) {
             missing.push(format!("the keys of {}", source.location()));
         }
         missing
     }
 
-    fn header(&self) -> Result<String, Failure> {
+    fn header(&self, executable: &Executable) -> String {
         let name = &self.cluster.name;
         let now = Timestamp::now().strftime("%Y-%m-%d %H:%M UTC");
         let id = self.id.map_or_else(|| BLANK.to_owned(), |id| format!("{id:x}"));
         let version = self.version.clone().unwrap_or_else(|| BLANK.to_owned());
-        let (program, digest) = executable_info()?;
+        let Executable { path: program, digest } = executable;
         let mut text = format!("# Disaster recovery runbook for {name}\n\n");
         let missing = self.missing_facts();
         if !missing.is_empty() {
             let missing = missing.join(", ");
-            eprintln!("warning: the runbook is incomplete: could not read {missing}");
+            self.context.warn(format!("the runbook is incomplete: could not read {missing}"));
             let _ = writeln!(
                 text,
                 "**This runbook is incomplete**: could not read {missing}. Fill in the blanks, or \
@@ -273,7 +284,7 @@ impl<'a> RunbookFacts<'a> {
                  the running etcd): {BLANK}"
             );
         }
-        Ok(text)
+        text
     }
 
     fn snapshots_section(&self) -> String {
@@ -312,9 +323,9 @@ impl<'a> RunbookFacts<'a> {
     }
 
     fn data_dir(&self) -> String {
-        let named = self.manifest.as_ref().and_then(|(_, read)| read.path_flag("data-dir"));
-        let named = named.or_else(|| Some(self.cluster.member.as_ref()?.data_dir.clone()));
-        named.map_or_else(|| DATA_DIR_PLACEHOLDER.to_owned(), |path| path.display().to_string())
+        let path = self.manifest.as_ref().and_then(|(_, read)| read.path_flag("data-dir"));
+        let path = path.or_else(|| Some(self.cluster.member.as_ref()?.data_dir.clone()));
+        path.map_or_else(|| DATA_DIR_PLACEHOLDER.to_owned(), |path| path.display().to_string())
     }
 
     /// The section on recovering all members. The commands differ only in the member name, so that
@@ -326,7 +337,7 @@ impl<'a> RunbookFacts<'a> {
              backups are kept.\n";
         text += "2. **Choose one restore point and use it on every host.** To list the restore \
              points:\n\n";
-        for source in &self.sources {
+        for source in &self.archives {
             let (place, store) = (source.location(), source.store_flags());
             let _ = writeln!(text, "       rekindle archive list {place}{store}");
         }
@@ -345,13 +356,13 @@ impl<'a> RunbookFacts<'a> {
     }
 
     fn write_static_pod_steps(&self, text: &mut String, path: &Path) {
-        let folder = path.parent().unwrap_or(Path::new("/")).display();
+        let directory = path.parent().unwrap_or(Path::new("/")).display();
         let file = path.file_name().unwrap_or_default().to_string_lossy();
         let path = path.display();
         let initial = self.initial_cluster();
         let _ = write!(
             text,
-            "       mkdir -p {STOPPED_MANIFESTS_DIR}\n       mv {folder}/kube-apiserver.yaml {path} \
+            "       mkdir -p {STOPPED_MANIFESTS_DIR}\n       mv {directory}/kube-apiserver.yaml {path} \
              {STOPPED_MANIFESTS_DIR}/\n       pgrep -x etcd   # repeat until it prints nothing\n\n4. Restore on \
              every host:\n\n"
         );
@@ -364,7 +375,7 @@ impl<'a> RunbookFacts<'a> {
         let _ = write!(
             text,
             "\n5. On every host, start etcd first and then the API server:\n\n       mv \
-             {STOPPED_MANIFESTS_DIR}/{file} {path}\n       mv {STOPPED_MANIFESTS_DIR}/kube-apiserver.yaml {folder}/\n"
+             {STOPPED_MANIFESTS_DIR}/{file} {path}\n       mv {STOPPED_MANIFESTS_DIR}/kube-apiserver.yaml {directory}/\n"
         );
     }
 
@@ -397,7 +408,7 @@ impl<'a> RunbookFacts<'a> {
     /// Writes the restore commands for every archive, because any of them may be the only one left.
     fn write_restore_commands(&self, text: &mut String, flags: &[String]) {
         let mut all: Vec<_> = self
-            .sources
+            .archives
             .iter()
             .map(|source| {
                 let name = format!("archive {}", source.archive.name);
@@ -419,9 +430,9 @@ impl<'a> RunbookFacts<'a> {
             }
         }
         for (number, (name, from, identity)) in all.iter().enumerate() {
-            let word = if number == 0 { "From" } else { "\n   Or, if that is unavailable, from" };
-            let word = if number == 0 { format!("   {word}") } else { word.to_owned() };
-            let _ = writeln!(text, "{word} {name}:\n");
+            let intro = if number == 0 { "From" } else { "\n   Or, if that is unavailable, from" };
+            let intro = if number == 0 { format!("   {intro}") } else { intro.to_owned() };
+            let _ = writeln!(text, "{intro} {name}:\n");
             for flags in flags {
                 let _ = writeln!(text, "       rekindle restore {from} {flags}{identity}");
             }
@@ -429,7 +440,7 @@ impl<'a> RunbookFacts<'a> {
     }
 
     fn host_files_section(&self) -> String {
-        let with_files = self.sources.iter().filter(|it| it.archive.host_files.is_some());
+        let with_files = self.archives.iter().filter(|source| source.archive.host_files.is_some());
         let lines: String = with_files
             .map(|source| {
                 let (place, store, identity) =
@@ -449,18 +460,26 @@ impl<'a> RunbookFacts<'a> {
 }
 
 /// The path and SHA-256 of the running executable.
-fn executable_info() -> Result<(String, String), Failure> {
-    let path = std::env::current_exe()
-        .map_err(|error| Failure::io("locating", Path::new("the rekindle executable"), &error))?;
-    let failure = |error| Failure::io("reading", &path, &error);
-    let mut file = std::fs::File::open(&path).map_err(failure)?;
-    let (mut digest, mut buffer) = (SnapshotDigest::new(), vec![0; 1 << 20]);
-    loop {
-        let read = file.read(&mut buffer).map_err(failure)?;
-        if read == 0 {
-            break;
+struct Executable {
+    path: String,
+    digest: String,
+}
+
+impl Executable {
+    fn current() -> Result<Self, Failure> {
+        let path = std::env::current_exe().map_err(|error| {
+            Failure::io("locating", Path::new("the rekindle executable"), &error)
+        })?;
+        let failure = |error| Failure::io("reading", &path, &error);
+        let mut file = std::fs::File::open(&path).map_err(failure)?;
+        let (mut digest, mut buffer) = (SnapshotDigest::new(), vec![0; 1 << 20]);
+        loop {
+            let read = file.read(&mut buffer).map_err(failure)?;
+            if read == 0 {
+                break;
+            }
+            digest.update(buffer.get(..read).unwrap_or_default());
         }
-        digest.update(buffer.get(..read).unwrap_or_default());
+        Ok(Self { path: path.display().to_string(), digest: digest.of_all().to_string() })
     }
-    Ok((path.display().to_string(), digest.of_all().to_string()))
 }

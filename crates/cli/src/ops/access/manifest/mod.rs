@@ -11,8 +11,9 @@ mod remembered;
 
 use crate::ops::error::Failure;
 use pod::{EtcdContainer, Pod, has_reference};
+use rekindle_config::etcd_flags::{Flags, StartSettings, env_var_name};
+use rekindle_config::static_pod::{current_manifest_path, patch};
 use rekindle_protocol::exit::Code;
-use rekindle_recovery::host::{Flags, StartSettings, current_manifest_path, env_var_name, patch};
 use std::path::{Path, PathBuf};
 
 /// Path of kubeadm's etcd manifest.
@@ -26,12 +27,14 @@ pub(crate) const USE_COMMANDS_REMEDY: &str = "use --start-command and --stop-com
 /// A parsed manifest: etcd's flags, keyed by name without dashes, and its volume mounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
+    /// Path of the manifest while its pod runs.
     pub path: PathBuf,
     yaml: String,
     etcd: EtcdContainer,
 }
 
 impl Manifest {
+    /// Reads a manifest, also while a recovery has moved it away.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let io = |error| {
             Failure::io("reading manifest", path, &error)

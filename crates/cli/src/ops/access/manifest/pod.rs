@@ -1,6 +1,6 @@
 //! The pod fields that determine how etcd starts, interpreted as the kubelet does.
 
-use rekindle_recovery::host::{Flags, flags_from_args, flags_from_env, is_etcd};
+use rekindle_config::etcd_flags::{Flags, flags_from_args, flags_from_env, is_etcd};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;

@@ -2,16 +2,17 @@
 
 use super::objects::{fetch_full_snapshot, stream_changes};
 use crate::ops::access::spool::Spool;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::ops::source::Source;
+use crate::ops::source::{Source, SourceKind};
 use crate::ops::text::group_digits;
 use crate::ops::time::now;
 use rekindle_archive::format::ObjectId;
 use rekindle_archive::format::header::{Moment, ObjectFacts};
 use rekindle_archive::format::segment::LeaseGrant;
 use rekindle_archive::{
-    Archive, BaseRequest, Change as Told, LogWriter, SegmentBuilder, SnapshotOrigin, SourceMember,
-    Store, WriteProgress, prepare_base,
+    Archive, BaseRequest, Change, LogWriter, SegmentBuilder, SnapshotOrigin, SourceMember, Store,
+    WriteProgress, prepare_base,
 };
 use rekindle_etcd::restore::UNKNOWN_LEASE_S;
 use rekindle_etcd::{ClusterId, MemberId, Revision};
@@ -27,7 +28,11 @@ const SEGMENT_BYTES: usize = 4 << 20;
 /// The destination and options of an import.
 #[derive(Clone, Copy)]
 pub(crate) struct Importer<'a> {
+    /// Receives the warnings.
+    pub context: &'a Context,
+    /// The archive to import into.
     pub archive: &'a Archive,
+    /// The staging file for full snapshots.
     pub spool: &'a Spool,
     /// Overrides the cluster ID, which is otherwise computed from the snapshot's members.
     pub cluster: Option<ClusterId>,
@@ -35,6 +40,7 @@ pub(crate) struct Importer<'a> {
     pub skip_hash_check: bool,
     /// Progress counter: bytes of key versions processed so far.
     pub progress_bytes: &'a AtomicU64,
+    /// Interrupts the import when it is set.
     pub stop: &'a AtomicBool,
 }
 
@@ -45,7 +51,7 @@ pub(crate) struct ImportedSet {
     pub base: ObjectFacts,
     /// The last revision in the change log after the base backup.
     pub last_revision: Revision,
-    /// Time of revision `last`, or of the base backup if no changes were imported.
+    /// Time of `last_revision`, or of the base backup if no changes were imported.
     pub at: Moment,
     /// Number of imported leases whose TTL is unknown.
     pub unknown_leases: usize,
@@ -91,21 +97,21 @@ impl Importer<'_> {
     ) -> Result<(ObjectFacts, bool), Failure> {
         match source.require_hash() {
             Ok(()) => {}
-            Err(failure) if self.skip_hash_check => eprintln!("warning: {}", failure.message),
+            Err(failure) if self.skip_hash_check => self.context.warn(failure.message),
             Err(failure) => return Err(failure),
         }
-        if let crate::ops::source::SourceKind::Snapshot(_) = source.kind {
+        if let SourceKind::Snapshot(_) = source.kind {
             source.verify_digest(self.stop)?;
         }
         let backend = source.backend()?;
         let own = backend.facts()?;
         let of_members = || ClusterId::of_members(own.members.iter().map(|it| it.id));
         let cluster = self.cluster.unwrap_or_else(of_members);
-        let is_it = |it: &&ObjectFacts| {
+        let is_same = |it: &&ObjectFacts| {
             it.cluster == cluster && it.last == own.revision() && it.state_at == state
         };
         let listing = self.archive.list()?;
-        if let Some(known) = listing.bases.iter().map(|it| &it.header.facts).find(is_it) {
+        if let Some(known) = listing.bases.iter().map(|it| &it.header.facts).find(is_same) {
             return Ok((known.clone(), false));
         }
         if let Some(end) = self.archive.log_end(cluster)?.filter(|end| end.last > own.revision()) {
@@ -229,7 +235,7 @@ impl LogImporter {
     fn end_revision(&mut self) -> Result<(), Failure> {
         let Some(last) = self.pending_changes.last() else { return Ok(()) };
         self.at = self.at.max(Moment(last.received_ms));
-        let to_event = |change| Told { kv: DeltaChange::kv(change), is_delete: change.is_delete };
+        let to_event = |change| Change { kv: DeltaChange::kv(change), is_delete: change.is_delete };
         self.builder
             .add(&self.pending_changes.iter().map(to_event).collect::<Vec<_>>(), self.at)?;
         for change in self.pending_changes.drain(..).filter(|change| change.lease != 0) {
@@ -246,8 +252,8 @@ impl LogImporter {
 
     fn flush_segment(&mut self) -> Result<(), Failure> {
         if !self.builder.is_empty() {
-            let cut = self.builder.take_segment(self.witness, self.at)?;
-            self.writer.append(&cut, now())?;
+            let segment = self.builder.take_segment(self.witness, self.at)?;
+            self.writer.append(&segment, now())?;
         }
         Ok(())
     }

@@ -1,10 +1,10 @@
 //! Finds, downloads, decompresses and decrypts other tools' backups.
 
-use crate::args::StoreArgs;
 use crate::ops::access::key_files::load_identities;
-use crate::ops::access::spool::Spool;
+use crate::ops::access::spool::{Spool, free_space};
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::ops::restore::free_space;
+use crate::ops::options::StorageOptions;
 use crate::ops::snapshots::configured_identities;
 use crate::ops::source::SourceOptions;
 use crate::ops::source::download::unnamed_file;
@@ -27,24 +27,30 @@ const SPACE_MARGIN: u64 = 64 << 20;
 /// A location that contains etcdbrctl backups, with their parsed names.
 #[derive(Debug)]
 pub(crate) struct BrctlBackups {
+    /// The location.
     pub store: Store,
+    /// The full and delta snapshots.
     pub names: Vec<SnapshotName>,
 }
 
 impl BrctlBackups {
-    /// Lists the etcdbrctl backups at `place`; `None` if there are none.
-    pub(crate) fn find(location: &Location, store: &StoreArgs) -> Result<Option<Self>, Failure> {
-        let may_be_one = match location {
+    /// Lists the etcdbrctl backups at `location`; `None` if there are none.
+    pub(crate) fn find(
+        context: &Context,
+        location: &Location,
+        store: &StorageOptions,
+    ) -> Result<Option<Self>, Failure> {
+        let is_candidate = match location {
             Location::Directory(path) => looks_like_brctl_directory(path),
             // A name with a file extension is a single snapshot.
             Location::Bucket { prefix, .. } => {
                 !prefix.rsplit('/').next().is_some_and(|it| it.contains('.'))
             }
         };
-        if !may_be_one {
+        if !is_candidate {
             return Ok(None);
         }
-        let store = store.clone().read_only().open(location)?;
+        let store = store.clone().read_only().open(context, location)?;
         let listed = store.list("")?;
         let names: Vec<_> = listed.iter().filter_map(|it| SnapshotName::parse(&it.name)).collect();
         Ok((!names.is_empty()).then_some(Self { store, names }))
@@ -90,8 +96,8 @@ fn open_object(store: &Store, object: &SnapshotName) -> Result<Box<dyn Read + Se
         .map_err(|error| bad_object_error(store, object, &error.to_string()))
 }
 
-fn bad_object_error(store: &Store, object: &SnapshotName, fault: &str) -> Failure {
-    let message = format!("{}: {fault}", store.full_name(&object.name));
+fn bad_object_error(store: &Store, object: &SnapshotName, error: &str) -> Failure {
+    let message = format!("{}: {error}", store.full_name(&object.name));
     Failure::new(Code::BadData, message)
         .remedy("set --to-revision to a revision before this snapshot")
 }
@@ -114,10 +120,12 @@ pub(crate) fn fetch_full_snapshot(
     FileSource::of(file).map_err(|error| Failure::io("opening", &spool.file, &error))
 }
 
+/// Bytes that may be written to the spool.
 pub(crate) fn available_space(spool: &Spool) -> Result<u64, Failure> {
     Ok(free_space(spool.directory())?.saturating_sub(SPACE_MARGIN))
 }
 
+/// The refusal for a file that needs more than `max_bytes` in the spool when decompressed.
 pub(crate) fn too_large_error(name: &str, max_bytes: u64) -> Failure {
     let message = format!(
         "not enough free space in the staging directory: {name} needs more than the available {} \
@@ -134,31 +142,32 @@ const AGE_MAGIC: &[u8; 21] = b"age-encryption.org/v1";
 /// Decrypts an age-encrypted file, such as talos-backup writes, into the spool. Returns `None` if
 /// the file is not encrypted.
 pub(crate) fn decrypt_to_spool(
-    sealed: &FileSource,
+    context: &Context,
+    encrypted: &FileSource,
     path: &Path,
-    access: &SourceOptions<'_>,
+    options: &SourceOptions<'_>,
 ) -> Result<Option<FileSource>, Failure> {
     let mut head = [0; AGE_MAGIC.len()];
-    if sealed.read_exact_at(&mut head, 0).is_err() || head != *AGE_MAGIC {
+    if encrypted.read_exact_at(&mut head, 0).is_err() || head != *AGE_MAGIC {
         return Ok(None);
     }
     let name = path.display().to_string();
-    if access.keys.fingerprint.is_some() {
+    if options.keys.fingerprint.is_some() {
         let message = format!("--fingerprint requires an archive, but {name} is not an archive");
         return Err(Failure::usage(message).remedy("remove --fingerprint"));
     }
-    let identities = load_identities(&name, access.keys, configured_identities())?;
-    let failed = |fault: &str| {
-        Failure::new(Code::BadData, format!("{name}: {fault}")).remedy(
+    let identities = load_identities(&name, options.keys, configured_identities(context))?;
+    let failed = |error: &str| {
+        Failure::new(Code::BadData, format!("{name}: {error}")).remedy(
             "set --identity to the private key that this snapshot was encrypted for, or use \
              another copy of the snapshot",
         )
     };
-    let mut input = sealed.file();
+    let mut input = encrypted.file();
     input.rewind().map_err(|error| Failure::io("reading", path, &error))?;
     let opened = decrypt_stream(&identities, BufReader::new(input)).map_err(failed)?;
-    let spool = Spool::new(access.spool, &format!("unseal-{}.db", std::process::id()))?;
-    spool.check_space(sealed.size())?;
+    let spool = Spool::new(context, options.spool, &format!("unseal-{}.db", std::process::id()))?;
+    spool.check_space(encrypted.size())?;
     let mut file = unnamed_file(&spool)?;
     io::copy(&mut BufReader::new(opened), &mut file).map_err(|error| match error.kind() {
         io::ErrorKind::StorageFull => Failure::io("writing to", spool.directory(), &error),

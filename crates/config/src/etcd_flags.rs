@@ -1,9 +1,21 @@
 //! Parses etcd's flags from command lines and environment variables.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 /// Flag values by name, without leading dashes.
 pub type Flags = BTreeMap<String, String>;
+
+/// The flags that etcd must start with, by name without leading dashes.
+pub type StartSettings = BTreeMap<&'static str, String>;
+
+/// Whether a word names etcd's binary, with or without a version: `etcd`, `etcd3`, `etcd-v3.5.16`.
+#[must_use]
+pub fn is_etcd(word: &str) -> bool {
+    let is_version = |rest: &str| rest.chars().all(|c| c.is_ascii_digit() || "-_.v".contains(c));
+    let name = Path::new(word).file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    !word.contains('=') && name.strip_prefix("etcd").is_some_and(is_version)
+}
 
 /// Parses the flags of a command line. Other words are ignored.
 #[must_use]

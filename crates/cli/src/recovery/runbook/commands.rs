@@ -1,10 +1,9 @@
 //! The runbook's sections on `rekindle replace` and `rekindle recover`.
 
 use super::{DATA_DIR_PLACEHOLDER, POINT_PLACEHOLDER, RunbookFacts};
-use crate::ops::configured;
-use crate::recovery::recover::shell_quote;
 use rekindle_client::MemberInfo;
 use rekindle_config::LocalMember;
+use rekindle_os::exec::shell_quote;
 use std::fmt::Write;
 use std::path::Path;
 
@@ -56,21 +55,26 @@ impl RunbookFacts<'_> {
         if hosts.is_empty() {
             hosts = " --host=HOST --host=...".to_owned();
         }
-        let own: String = configured::child_args()
+        let config_flags: String = self
+            .context
+            .child_args()
             .iter()
-            .map(|it| format!(" {}", quote_path(it.as_ref())))
+            .map(|argument| format!(" {}", quote_path(argument.as_ref())))
             .collect();
         let mut text =
             "To recover with one command, run it on a host that can reach all members with ssh. \
              Each host needs Rekindle and a configuration with its `member`. The command inspects \
              every disk, shows what will be lost, and asks for confirmation:\n\n"
                 .to_owned();
-        for source in &self.sources {
+        for source in &self.archives {
             let (place, store, identity) =
                 (source.location(), source.store_flags(), source.identity_flag());
-            let _ = writeln!(text, "    rekindle recover {place}{store}{identity}{own}{hosts}");
+            let _ = writeln!(
+                text,
+                "    rekindle recover {place}{store}{identity}{config_flags}{hosts}"
+            );
         }
-        if self.sources.iter().any(|source| !source.identity_flag().is_empty()) {
+        if self.archives.iter().any(|source| !source.identity_flag().is_empty()) {
             text += "\nEach host reads the archive itself, so the private key file must exist at the \
                  same path on every host.\n";
         }

@@ -1,6 +1,25 @@
-//! Edits etcd's flags in the text of a manifest, preserving comments and order.
+//! Locates etcd's static pod manifest, and edits the flags in it, preserving comments and order.
 
-use super::StartSettings;
+use crate::etcd_flags::StartSettings;
+use std::path::{Path, PathBuf};
+
+/// Name of the directory, next to the kubelet's, that holds the manifests of stopped pods.
+pub const HELD_DIR: &str = "rekindle-held";
+
+/// Path of a manifest while its pod is stopped.
+#[must_use]
+pub fn held_path(manifest: &Path) -> PathBuf {
+    let name = manifest.file_name().unwrap_or_default();
+    let directory = manifest.parent().and_then(Path::parent).unwrap_or(Path::new("/"));
+    directory.join(HELD_DIR).join(name)
+}
+
+/// The manifest's current path: in the kubelet's directory, or in the directory of stopped pods.
+#[must_use]
+pub fn current_manifest_path(manifest: &Path) -> PathBuf {
+    let held = held_path(manifest);
+    if !manifest.exists() && held.exists() { held } else { manifest.to_owned() }
+}
 
 /// Returns the manifest with `settings` applied, one flag per line as kubeadm writes them.
 ///
@@ -48,7 +67,8 @@ pub fn patch(text: &str, settings: &StartSettings) -> Result<String, String> {
 }
 
 /// The removed lines (`-`) and added lines (`+`) between two texts.
-pub(super) fn diff_lines(old: &str, new: &str) -> Vec<String> {
+#[must_use]
+pub fn diff_lines(old: &str, new: &str) -> Vec<String> {
     let only = |sign: char, one: &str, other: &str| {
         let lines = one.lines().filter(|line| !other.lines().any(|it| it == *line));
         lines.map(|line| format!("{sign} {}", line.trim())).collect::<Vec<_>>()

@@ -1,11 +1,11 @@
 //! Describes a cluster's schedule and effective retention.
 
-use super::format_columns;
-use crate::commands::agent::pause_reason;
 use crate::ops::drill::find_etcd;
 use crate::ops::error::Failure;
+use crate::ops::preflight::format_columns;
 use jiff::Timestamp;
 use rekindle_agent::jobs::{Job, jobs_of};
+use rekindle_agent::supervisor::Pause;
 use rekindle_config::{Cluster, Config};
 
 pub(super) fn describe(config: &Config, cluster: &Cluster) -> Result<String, Failure> {
@@ -50,4 +50,17 @@ fn drill_note(cluster: &Cluster, job: &str) -> Option<String> {
         Some(etcd) => format!("\nstarts {} on the restored data", etcd.display()),
         None => "\nchecks the restored data without starting etcd, which is not in PATH".to_owned(),
     })
+}
+
+/// If a cluster's scheduled jobs are paused, returns the reason and how to resume them.
+pub(super) fn pause_reason(config: &Config, cluster: &Cluster) -> Option<(String, String)> {
+    if let Some(why) = &cluster.paused {
+        return Some((why.clone(), "remove the paused key from the configuration".to_owned()));
+    }
+    let now = Timestamp::now();
+    let own = Pause::read(&config.state_dir_of(cluster), now);
+    let own =
+        own.map(|it| (it, format!("rekindle agent resume --config-cluster={}", cluster.name)));
+    let all = || Some((Pause::read(&config.state, now)?, "rekindle agent resume".to_owned()));
+    own.or_else(all).map(|(pause, remedy)| (pause.to_string(), remedy))
 }

@@ -1,15 +1,15 @@
 //! Shows the latest member hashes that an archive has recorded, without querying the members.
 
+use super::Report;
 use crate::ops::access::archive::open_configured;
-use crate::ops::configured;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
 use crate::ops::time::{format_time, now};
-use crate::output::Output;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, Identity};
 use rekindle_etcd::Revision;
+use rekindle_protocol::health;
 use rekindle_recovery::health::ObservedCluster;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -27,29 +27,22 @@ struct RecordedHash {
 
 /// Adds each member's latest recorded hash to the report.
 pub(super) fn add_recorded_hashes(
-    out: &mut Output,
+    context: &Context,
+    report: &mut Report,
     observed: &ObservedCluster,
 ) -> Result<(), Failure> {
-    let archive = configured::cluster().and_then(|cluster| cluster.archives.first());
+    let archive = context.cluster().and_then(|cluster| cluster.archives.first());
     let archive = archive.ok_or_else(|| {
         Failure::usage("--show-recorded-hashes requires a configured archive")
             .remedy("add --config FILE with a configuration that lists the cluster's archives")
     })?;
     let latest = latest_hashes(&open_unlocked(archive)?)?;
-    let of = |id: Option<u64>| id.and_then(|id| latest.get(&id));
-    let listed = out.json.get_mut("members").and_then(Value::as_array_mut);
-    for (member, json) in observed.members.iter().zip(listed.into_iter().flatten()) {
-        if let Some(json) = json.as_object_mut() {
-            json.insert(
-                "witness".to_owned(),
-                of(member.id).map_or(Value::Null, RecordedHash::json),
-            );
-        }
-    }
-    for member in &observed.members {
-        let text = of(member.id)
-            .map_or("no HashKV is recorded for this member".to_owned(), RecordedHash::text);
-        out.text += &format!("{}: {text}\n", member.label());
+    for (member, json) in observed.members.iter().zip(&mut report.json.members) {
+        let hash = member.id.and_then(|id| latest.get(&id));
+        json.witness = Some(hash.map(RecordedHash::json));
+        let text =
+            hash.map_or("no HashKV is recorded for this member".to_owned(), RecordedHash::text);
+        report.output.text += &format!("{}: {text}\n", member.label());
     }
     Ok(())
 }
@@ -58,8 +51,10 @@ pub(super) fn add_recorded_hashes(
 fn open_unlocked(archive: &rekindle_config::Archive) -> Result<Archive, Failure> {
     let opened = open_configured(archive)?;
     let read = |path: &PathBuf| Identity::parse_file(&std::fs::read_to_string(path).ok()?).ok();
-    let own: Vec<_> = archive.identities.iter().filter_map(read).flatten().collect();
-    let unlocked = (!own.is_empty()).then(|| opened.clone().with_identities(&own).ok()).flatten();
+    let identities: Vec<_> = archive.identities.iter().filter_map(read).flatten().collect();
+    let unlocked = (!identities.is_empty())
+        .then(|| opened.clone().with_identities(&identities).ok())
+        .flatten();
     Ok(unlocked.unwrap_or(opened))
 }
 
@@ -71,7 +66,7 @@ fn latest_hashes(archive: &Archive) -> Result<BTreeMap<u64, RecordedHash>, Failu
     let mut hashes: BTreeMap<_, Vec<Option<u32>>> = BTreeMap::new();
     for entry in &newest {
         let facts = &entry.facts;
-        let hash = archive.read_witness(entry).ok().map(|latest| latest.hash);
+        let hash = archive.read_witness(entry).ok().map(|witness| witness.hash);
         hashes.entry((facts.timeline, facts.last, facts.compact)).or_default().push(hash);
     }
     let mut latest = BTreeMap::new();
@@ -87,17 +82,21 @@ fn latest_hashes(archive: &Archive) -> Result<BTreeMap<u64, RecordedHash>, Failu
 }
 
 impl RecordedHash {
-    fn json(&self) -> Value {
-        json!({ "revision": self.revision.get(), "time": format_time(self.at), "equal": self.is_equal })
+    fn json(&self) -> health::RecordedHash {
+        health::RecordedHash {
+            revision: self.revision.get(),
+            time: format_time(self.at),
+            equal: self.is_equal,
+        }
     }
 
     fn text(&self) -> String {
-        let word = match self.is_equal {
+        let comparison = match self.is_equal {
             Some(true) => " (matches the other members)",
             Some(false) => " (differs from another member)",
             None => "",
         };
         let minutes = now().0.saturating_sub(self.at.0) / 60_000;
-        format!("HashKV of revision {}{word} was recorded {minutes} min ago", self.revision)
+        format!("HashKV of revision {}{comparison} was recorded {minutes} min ago", self.revision)
     }
 }

@@ -1,9 +1,14 @@
 //! `rekindle agent`: runs the agent, and sends commands to a running one.
 
+mod schedule;
+
 use crate::logging::{self, LogFormat, Mode};
 use crate::ops::access::archive::open_configured;
 use crate::ops::access::key_pin::KeyPin;
+use crate::ops::context::Context;
 use crate::ops::error::Failure;
+use crate::ops::init::DEFAULT_CONFIG_PATH;
+use crate::ops::preflight::is_agent_running;
 use crate::ops::time::parse_duration;
 use crate::ops::{configured, preflight};
 use crate::output::print;
@@ -21,6 +26,7 @@ use rekindle_config::Config;
 use rekindle_os::child::{Program, StopSignal};
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
+use schedule::pause_reason;
 use sd_notify::NotifyState;
 use signal_hook::consts::SIGHUP;
 use std::path::{Path, PathBuf};
@@ -28,8 +34,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-/// Default path of the configuration file.
-pub(crate) const DEFAULT_CONFIG_PATH: &str = "/etc/rekindle/config.yaml";
 /// Interval between polls for the result of a backup request.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for a command that reads a backup's contents for the dashboard.
@@ -106,6 +110,7 @@ pub(crate) struct BackupNowArgs {
 
 /// Runs the command. `config` and `cluster` are the values of `--config` and `--config-cluster`.
 pub(crate) fn run(
+    context: &Context,
     args: &AgentArgs,
     config: Option<&Path>,
     cluster: Option<&str>,
@@ -121,7 +126,13 @@ pub(crate) fn run(
     let path =
         path.map_err(|error| Failure::io("resolving", Path::new(DEFAULT_CONFIG_PATH), &error))?;
     match &args.command {
-        _ if args.check => preflight::run(&path, &configured::read(&path)?, args.strict),
+        _ if args.check => preflight::run(
+            context,
+            &path,
+            &configured::read(&path)?,
+            args.strict,
+            schedule::describe,
+        ),
         Some(AgentCommand::Pause(args)) => pause(&load_effective_config(&path)?, cluster, args),
         Some(AgentCommand::Resume(_)) => resume(&load_effective_config(&path)?, cluster),
         Some(AgentCommand::BackupNow(args)) => {
@@ -210,22 +221,6 @@ fn resume(config: &Config, cluster: Option<&str>) -> Result<(), Failure> {
     print(if resumed { "Resumed scheduled jobs.\n" } else { "There was no pause to end.\n" })
 }
 
-/// If a cluster's scheduled jobs are paused, returns the reason and how to resume them.
-pub(crate) fn pause_reason(
-    config: &Config,
-    cluster: &rekindle_config::Cluster,
-) -> Option<(String, String)> {
-    if let Some(why) = &cluster.paused {
-        return Some((why.clone(), "remove the paused key from the configuration".to_owned()));
-    }
-    let now = Timestamp::now();
-    let own = Pause::read(&config.state_dir_of(cluster), now);
-    let own =
-        own.map(|it| (it, format!("rekindle agent resume --config-cluster={}", cluster.name)));
-    let all = || Some((Pause::read(&config.state, now)?, "rekindle agent resume".to_owned()));
-    own.or_else(all).map(|(pause, remedy)| (pause.to_string(), remedy))
-}
-
 fn backup_now(config: &Config, cluster: Option<&str>, args: &BackupNowArgs) -> Result<(), Failure> {
     let Some(cluster) = config.cluster(cluster) else {
         return Err(cluster.map_or_else(
@@ -278,11 +273,6 @@ fn ensure_agent_running(config: &Config) -> Result<(), Failure> {
         "start the agent with systemctl start rekindle, or take a backup directly with rekindle \
          save",
     ))
-}
-
-pub(crate) fn is_agent_running(config: &Config) -> bool {
-    let lock = std::fs::File::open(config.state.join("agent.lock"));
-    matches!(lock.map(|lock| lock.try_lock_shared()), Ok(Err(_)))
 }
 
 fn report_backup_results(records: &[Record]) -> Result<(), Failure> {
@@ -339,7 +329,7 @@ fn run_daemon(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), F
         host: host.clone(),
         log: Arc::clone(&log),
     };
-    let guard = Supervisor::start(agent)?;
+    let supervisor = Supervisor::start(agent).map_err(start_failure)?;
     if let Some(listen) = listen {
         let (state, tls, log) = (config.state.clone(), config.http.tls.clone(), Arc::clone(&log));
         let config = file;
@@ -353,12 +343,12 @@ fn run_daemon(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), F
             run,
             remote_agents: None,
         };
-        start_http_server(settings, guard.shared())?;
+        start_http_server(settings, supervisor.shared())?;
     }
     log(info_line("agent started".to_owned()));
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     let signals = AgentSignals { stop: &stop, reload: &reload };
-    guard.run(signals, |alarms| {
+    supervisor.run(signals, |alarms| {
         let status = match alarms.len() {
             0 => "running, no alerts".to_owned(),
             1 => "running, 1 alert is firing".to_owned(),
@@ -416,22 +406,21 @@ fn info_line(text: String) -> LogLine {
     LogLine { level: Level::Info, cluster: None, job: None, text }
 }
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        let message = error.to_string();
-        match error {
-            Error::StateLocked { .. } => Self::refused(message).remedy(
-                "run only one agent for each state directory; one agent can back up several \
+/// Explains why the agent cannot start.
+fn start_failure(error: Error) -> Failure {
+    let message = error.to_string();
+    match error {
+        Error::StateLocked { .. } => Failure::refused(message).remedy(
+            "run only one agent for each state directory; one agent can back up several \
                  clusters",
-            ),
-            Error::State { path, cause, .. } => {
-                let failure = Self::io("", Path::new(&path), &cause);
-                Self { message, ..failure }
-            }
-            Error::Records(fault) => fault.into(),
-            Error::Configuration(_) => Self::usage(message),
-            _ => Self::new(Code::Failed, message),
+        ),
+        Error::State { path, cause, .. } => {
+            let failure = Failure::io("", Path::new(&path), &cause);
+            Failure { message, ..failure }
         }
+        Error::Records(fault) => fault.into(),
+        Error::Configuration(_) => Failure::usage(message),
+        _ => Failure::new(Code::Failed, message),
     }
 }
 
@@ -439,7 +428,7 @@ impl From<Error> for Failure {
 mod tests {
     #[test]
     fn documented_config_is_valid() {
-        let page = include_str!("../../../../docs/agent.md");
+        let page = include_str!("../../../../../docs/agent.md");
         let (_, rest) = page.split_once("```yaml\n").unwrap();
         let (yaml, _) = rest.split_once("```").unwrap();
         let config = rekindle_config::Config::parse(yaml).unwrap();
@@ -458,7 +447,7 @@ mod tests {
 
     #[test]
     fn config_reference_is_up_to_date() {
-        let kept = include_str!("../../../../docs/configuration.md");
+        let kept = include_str!("../../../../../docs/configuration.md");
         assert!(
             kept == super::config_reference(),
             "regenerate docs/configuration.md with rekindle agent --reference"

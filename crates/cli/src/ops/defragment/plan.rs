@@ -19,7 +19,7 @@ const NOSPACE_ALARM: &str = "NOSPACE";
 
 /// Thresholds for defragmenting a member. Both must be reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DefragmentThresholds {
+pub(super) struct DefragmentThresholds {
     /// Minimum free space in the database file, in bytes.
     pub bytes: u64,
     /// Minimum free space, as a percentage of the database file.
@@ -28,14 +28,14 @@ pub struct DefragmentThresholds {
 
 /// The members to defragment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DefragmentPlan {
+pub(super) struct DefragmentPlan {
     /// Indexes into the member list, in execution order. The leader is last.
     pub order: Vec<usize>,
 }
 
 /// Returns the unused bytes in the member's database file.
 #[must_use]
-pub fn unused_bytes(status: &Status) -> u64 {
+pub(super) fn unused_bytes(status: &Status) -> u64 {
     status.db_size.saturating_sub(status.db_size_in_use)
 }
 
@@ -43,19 +43,19 @@ pub fn unused_bytes(status: &Status) -> u64 {
 ///
 /// # Errors
 /// Returns the reason if defragmentation is unsafe now.
-pub fn plan(
+pub(super) fn plan(
     members: &[Candidate],
     thresholds: DefragmentThresholds,
 ) -> Result<DefragmentPlan, String> {
     let statuses = ensure_healthy(members)?;
-    let is_worth = |status: &Status| {
+    let exceeds_thresholds = |status: &Status| {
         let free = unused_bytes(status);
         free >= thresholds.bytes
             && u128::from(free) * 100 >= u128::from(status.db_size) * u128::from(thresholds.percent)
     };
     let is_leader = |status: &Status| status.leader == status.header.member_id;
-    let worthy = statuses.iter().enumerate().filter(|(_, status)| is_worth(status));
-    let mut order: Vec<_> = worthy.map(|(number, _)| number).collect();
+    let selected = statuses.iter().enumerate().filter(|(_, status)| exceeds_thresholds(status));
+    let mut order: Vec<_> = selected.map(|(number, _)| number).collect();
     if let Some(status) = order.iter().filter_map(|number| statuses.get(*number)).find(|status| {
         Version::parse(&status.version)
             .is_some_and(|version| CRASH_UNSAFE_VERSIONS.contains(&version))
@@ -75,12 +75,12 @@ pub fn plan(
 ///
 /// # Errors
 /// Describes the first condition that does not hold.
-pub fn ensure_healthy(members: &[Candidate]) -> Result<Vec<&Status>, String> {
+pub(super) fn ensure_healthy(members: &[Candidate]) -> Result<Vec<&Status>, String> {
     let mut statuses = Vec::new();
     for (number, member) in members.iter().enumerate() {
         match &member.status {
             Ok(status) => statuses.push(status),
-            Err(why) => return Err(format!("member {} is unreachable: {why}", number + 1)),
+            Err(reason) => return Err(format!("member {} is unreachable: {reason}", number + 1)),
         }
     }
     let newest = statuses.iter().map(|status| status.raft_index).max().unwrap_or_default();
@@ -95,8 +95,8 @@ pub fn ensure_healthy(members: &[Candidate]) -> Result<Vec<&Status>, String> {
         if newest.saturating_sub(status.raft_applied_index) > RAFT_LAG_MAX {
             return Err(format!("member {id:x} lags behind the other members"));
         }
-        if let Some(complaint) = status.errors.iter().find(|it| !it.contains(NOSPACE_ALARM)) {
-            return Err(format!("member {id:x} reports an error: {complaint}"));
+        if let Some(error) = status.errors.iter().find(|it| !it.contains(NOSPACE_ALARM)) {
+            return Err(format!("member {id:x} reports an error: {error}"));
         }
         if status.is_learner {
             return Err(format!("member {id:x} is a learner and has not been promoted yet"));

@@ -1,0 +1,93 @@
+//! `rekindle check`: reports a cluster's health as a table and an exit code.
+
+use crate::args::{ConnectArgs, OutputArgs};
+use crate::ops::context::Context;
+use crate::ops::error::Failure;
+use crate::ops::report::Output;
+use crate::ops::time::parse_duration;
+use crate::output;
+use crate::recovery::check::{self, CheckOptions};
+use clap::Args as ClapArgs;
+use rekindle_recovery::health::Thresholds;
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Check the health of every cluster member, and suggest fixes
+///
+/// Queries all members in parallel for their status, certificate and clock, and sends each a
+/// linearizable read, which needs a quorum.
+///
+/// Exit codes: 0 healthy; 10 available, but with a critical problem; 11 no quorum; 12 no endpoint
+/// is reachable, so the endpoints are wrong or no member is running. With --state, a cluster that
+/// was reachable in an earlier check gives 11 instead of 12.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct CheckArgs {
+    /// Also compare the HashKV of all members. Each member blocks writes while it computes its hash
+    #[arg(long)]
+    pub deep: bool,
+    /// Repeat the check at this interval, and print only changes [default interval: 5s]
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "5s",
+          value_parser = parse_duration, conflicts_with = "deep")]
+    pub watch: Option<Duration>,
+    /// Also show each member's latest HashKV as recorded in the first archive of --config, without
+    /// computing new hashes
+    #[arg(long = "show-recorded-hashes", alias = "witnesses")]
+    pub witnesses: bool,
+    /// Timeout for the responses of all members
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "4s")]
+    pub timeout: Duration,
+    /// Keep check results in this file between runs, so that a member counts as failed only after
+    /// --failure-threshold failed checks. Use this flag when a timer or cron job runs the check
+    #[arg(long, value_name = "FILE")]
+    pub state: Option<PathBuf>,
+    /// Number of consecutive failed checks before a member counts as failed (with --state or
+    /// --watch)
+    #[arg(long = "failure-threshold", alias = "fails-after", value_name = "N", default_value_t = Thresholds::default().failures)]
+    pub fails_after: u32,
+    /// Number of consecutive successful checks before a failed member counts as healthy again
+    #[arg(long = "success-threshold", alias = "well-after", value_name = "N", default_value_t = Thresholds::default().successes)]
+    pub well_after: u32,
+    #[command(flatten)]
+    pub connect: ConnectArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+impl From<&CheckArgs> for CheckOptions {
+    fn from(args: &CheckArgs) -> Self {
+        let CheckArgs {
+            deep,
+            watch: _,
+            witnesses,
+            timeout,
+            state,
+            fails_after,
+            well_after,
+            connect,
+            output: _,
+        } = args;
+        Self {
+            deep: *deep,
+            witnesses: *witnesses,
+            timeout: *timeout,
+            state: state.clone(),
+            thresholds: Thresholds { failures: *fails_after, successes: *well_after },
+            connect: connect.into(),
+        }
+    }
+}
+
+pub(crate) fn run(context: &Context, args: &CheckArgs) -> Result<(), Failure> {
+    let print = |report: &Output| output::print_report(report, args.output.format());
+    if let Some(interval) = args.watch {
+        return check::watch(context, &args.into(), interval, |report| {
+            print(report)?;
+            let _ = std::io::stdout().flush();
+            Ok(())
+        });
+    }
+    let result = check::check(context, &args.into())?;
+    print(&result.report)?;
+    result.exit_status()
+}

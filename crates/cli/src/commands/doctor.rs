@@ -1,0 +1,66 @@
+//! `rekindle doctor`: diagnoses the cluster, this host's member and the backups.
+
+use crate::args::keys::ReadKeyArgs;
+use crate::args::member::MemberArgs;
+use crate::args::{ConnectArgs, OutputArgs};
+use crate::ops::context::Context;
+use crate::ops::error::Failure;
+use crate::ops::time::parse_duration;
+use crate::output;
+use crate::recovery::diagnose::{DoctorOptions, diagnose};
+use clap::Args as ClapArgs;
+use jiff::Timestamp;
+use rekindle_agent::jobs::records::{self, Outcome};
+use rekindle_archive::Store;
+use std::time::Duration;
+
+/// Diagnose problems with the cluster, this host's member, certificates and backups
+///
+/// Each finding comes with evidence and a suggested fix. For the most complete result, run the
+/// command as root on a member's host. It writes a small temporary file next to the data directory
+/// to measure disk latency, and changes nothing else.
+///
+/// Exit codes: 0 no critical problem; 10 at least one critical problem.
+#[derive(Debug, ClapArgs)]
+pub(crate) struct DoctorArgs {
+    /// Timeout for the responses of all members
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "4s")]
+    pub timeout: Duration,
+    #[command(flatten)]
+    pub member: MemberArgs,
+    #[command(flatten)]
+    pub keys: ReadKeyArgs,
+    #[command(flatten)]
+    pub connect: ConnectArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+impl From<&DoctorArgs> for DoctorOptions {
+    fn from(args: &DoctorArgs) -> Self {
+        let DoctorArgs { timeout, member, keys, connect, output: _ } = args;
+        Self {
+            timeout: *timeout,
+            member: member.into(),
+            keys: keys.into(),
+            connect: connect.into(),
+        }
+    }
+}
+
+pub(crate) fn run(context: &Context, args: &DoctorArgs) -> Result<(), Failure> {
+    let diagnosis = diagnose(context, &args.into(), &last_verified)?;
+    output::print_report(&diagnosis.report(), args.output.format())?;
+    diagnosis.exit_status()
+}
+
+/// When a job last proved that the archive can be restored, according to the agent's job records.
+fn last_verified(store: &Store, cluster: &str) -> Option<Timestamp> {
+    let is_proof = |record: &&records::Record| {
+        let output = record.output.as_ref();
+        record.outcome == Outcome::Done
+            && output.is_some_and(|json| json["level"] == "proven" && json["verdict"] == "OK")
+    };
+    let latest = records::latest_per_job(store, cluster, Timestamp::UNIX_EPOCH).ok()?;
+    latest.iter().filter(is_proof).map(|record| record.ended).max()
+}
