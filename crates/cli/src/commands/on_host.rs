@@ -295,4 +295,20 @@ mod tests {
         );
         assert_member_round_trip("--unit=etcd.service");
     }
+
+    #[test]
+    fn tls_verification_and_timeouts_reach_the_local_step() {
+        assert_member_round_trip(
+            "--insecure-skip-tls-verify=true --dial-timeout=1ms --command-timeout=2ms \
+             --stall-timeout=3ms --keepalive-time=4ms --keepalive-timeout=5ms",
+        );
+    }
+
+    #[test]
+    fn storage_flags_reach_the_restore_on_other_hosts() {
+        assert_released_round_trip(
+            "read -- s3://b/p --bandwidth 52428800 --object-lock 2592000000ms \
+             --object-lock-mode governance",
+        );
+    }
 }

@@ -6,7 +6,7 @@
 use super::RecoverOptions;
 use crate::ops::context::Context;
 use crate::ops::error::Failure;
-use crate::ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
+use crate::ops::options::{ConnectOptions, LockMode, ReadKeyOptions, StorageOptions};
 use crate::ops::restore::RestoreOptions;
 use crate::recovery::member::{HostStep, MemberOptions};
 use rekindle_archive::UsersSource;
@@ -267,10 +267,17 @@ impl Arguments {
     }
 
     fn storage(&mut self, store: &StorageOptions) -> &mut Self {
+        let lock_mode = store.object_lock.map(|_| match store.object_lock_mode {
+            LockMode::Governance => "governance",
+            LockMode::Compliance => "compliance",
+        });
         self.optional("--endpoint-url", store.endpoint_url.as_ref())
             .optional("--region", store.region.as_ref())
             .optional("--store-ca", store.store_ca.as_ref())
             .switch("--virtual-host-style", store.virtual_host_style)
+            .optional("--bandwidth", displayed(store.bandwidth))
+            .optional("--object-lock", store.object_lock.map(milliseconds))
+            .optional("--object-lock-mode", lock_mode)
     }
 }
 
@@ -350,7 +357,13 @@ pub(crate) fn local_member_args(member: &MemberOptions, connect: &ConnectOptions
         .joined("--endpoints", connect.endpoints.as_ref())
         .joined("--cacert", connect.cacert.as_ref())
         .joined("--cert", connect.cert.as_ref())
-        .joined("--key", connect.key.as_ref());
+        .joined("--key", connect.key.as_ref())
+        .joined("--insecure-skip-tls-verify", displayed(connect.insecure_skip_tls_verify))
+        .joined("--dial-timeout", connect.dial_timeout.map(milliseconds))
+        .joined("--command-timeout", connect.command_timeout.map(milliseconds))
+        .joined("--stall-timeout", connect.stall_timeout.map(milliseconds))
+        .joined("--keepalive-time", connect.keepalive_time.map(milliseconds))
+        .joined("--keepalive-timeout", connect.keepalive_timeout.map(milliseconds));
     args.0
 }
 
