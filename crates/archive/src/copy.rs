@@ -7,14 +7,14 @@
 //! intact one is available, and a base backup never appears before its data.
 
 use crate::catalog::inventory::Inventory;
-use crate::catalog::{Archive, BaseEntry};
+use crate::catalog::{Archive, marks};
 use crate::error::Error;
 use crate::names::{self, KeyName};
 use crate::plan::cover::{SegmentEntry, cover};
+use crate::plan::entry::BaseEntry;
 use crate::plan::log_needs::{Range, lost_segments};
 use crate::plan::retain::{is_duplicate, is_erasure_pair};
 use crate::plan::verdict::{FindingKind, ObjectState, PointState, Verdict, VerificationLevel};
-use crate::prune;
 use crate::read::fallback::{EpochScope, find_substitutes};
 use crate::read::log_tail::ErasedObjects;
 use crate::read::read_base;
@@ -91,7 +91,7 @@ impl<'a> Transfer<'a> {
         transfer.skip_unreadable(&source);
         let needs = source.observed.points.iter().flat_map(|point| &point.needs);
         let needs: BTreeSet<_> = needs.collect();
-        let pruned = prune::marked_objects(from)?.into_iter().map(Arc::<str>::from);
+        let pruned = marks::marked_objects(from)?.into_iter().map(Arc::<str>::from);
         let pruned = pruned.filter(|name| !needs.contains(name)).collect();
         let mut unwanted = transfer.skip_erased(&source, &pruned)?;
         unwanted.extend(pruned);
@@ -99,7 +99,7 @@ impl<'a> Transfer<'a> {
         let of_there = source.observed.points.iter().filter(exists);
         let of_there = of_there.flat_map(|point| &point.needs).map(ToString::to_string).collect();
         let going =
-            prune::soon_deleted_objects(&Archive::open(to.clone())?, &of_there, request.now)?;
+            marks::soon_deleted_objects(&Archive::open(to.clone())?, &of_there, request.now)?;
         for (name, reading) in &source.checks {
             if unwanted.contains(name) {
                 continue;
@@ -242,7 +242,7 @@ impl<'a> Transfer<'a> {
         here: &Verification<'_>,
         source: &Verification<'_>,
     ) -> Result<BTreeSet<Arc<str>>, Error> {
-        let marked = prune::marked_objects(here.archive)?;
+        let marked = marks::marked_objects(here.archive)?;
         let erased = ErasedObjects::read(here.archive)?;
         let points = &here.observed.points;
         let needed: BTreeSet<&str> =

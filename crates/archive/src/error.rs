@@ -1,10 +1,9 @@
 //! The error type of archive operations.
 
 use crate::format::{FormatError, Generation};
-use crate::keys::{KeyUnavailableReason, RekeyError};
 use crate::store::{StoreError, StoreErrorKind};
-use crate::write::Contradiction;
-use rekindle_etcd::Revision;
+use rekindle_etcd::{RecordKey, Revision};
+use std::fmt;
 
 /// The failure of an archive operation.
 #[derive(Debug, thiserror::Error)]
@@ -420,4 +419,133 @@ impl Error {
     pub(crate) fn corrupt(object: &str, error: FormatError) -> Self {
         Self::Corrupt { object: object.to_owned(), fault: error }
     }
+}
+
+/// Evidence that a snapshot does not continue an older base backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Contradiction {
+    /// The first record found to be inconsistent.
+    pub record: RecordKey,
+    /// The kind of inconsistency.
+    pub kind: ContradictionKind,
+}
+
+/// The way in which a record contradicts an older base backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ContradictionKind {
+    /// The record is in the older base backup but not in the snapshot.
+    Missing,
+    /// The record is in the snapshot but not in the older base backup.
+    Added,
+    /// The record is in both, with different contents.
+    Changed,
+    /// Records are missing between this record and the previous one in the snapshot.
+    Gap,
+}
+
+impl fmt::Display for Contradiction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = match self.kind {
+            ContradictionKind::Missing => {
+                "is in the archive but missing from the snapshot, although compaction cannot have \
+                 removed it"
+            }
+            ContradictionKind::Added => "is in the snapshot but not in the archive",
+            ContradictionKind::Changed => "differs between the snapshot and the archive",
+            ContradictionKind::Gap => {
+                "does not directly follow the previous key version in the snapshot"
+            }
+        };
+        write!(f, "key version {} {what}", self.record)
+    }
+}
+
+impl Contradiction {
+    /// The last revision before the contradicting record.
+    pub(crate) fn last_agreed(&self) -> Revision {
+        Revision::new(self.record.revision.get() - 1).unwrap_or_default()
+    }
+}
+
+/// The reason why the private key of a generation is unavailable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyUnavailableReason {
+    /// No identity was given.
+    NoIdentity,
+    /// The generation's key is encrypted to other recipients than the given identities.
+    OtherRecipients {
+        /// The generations that the given identities do decrypt.
+        open: Vec<Generation>,
+    },
+    /// The archive has no such generation.
+    UnknownGeneration,
+    /// All key files of the generation are missing.
+    Missing,
+    /// The generation's key file is corrupt.
+    Corrupt {
+        /// The error from reading the key file.
+        fault: String,
+    },
+}
+
+impl KeyUnavailableReason {
+    /// Whether the key is lost, as opposed to being accessible only with a different identity.
+    pub(crate) fn is_lost(&self) -> bool {
+        matches!(self, Self::Missing | Self::Corrupt { .. })
+    }
+}
+
+impl fmt::Display for KeyUnavailableReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoIdentity => f.write_str("no private key (--identity) was given"),
+            Self::OtherRecipients { open } => {
+                let open: Vec<_> = open.iter().map(ToString::to_string).collect();
+                write!(
+                    f,
+                    "the private keys (--identity) decrypt only these key generations: {}",
+                    open.join(", ")
+                )
+            }
+            Self::UnknownGeneration => f.write_str("the archive has no such key generation"),
+            Self::Missing => f.write_str(
+                "the key file for this key generation is missing from the archive's keys/ \
+                 directory",
+            ),
+            Self::Corrupt { fault: error } => {
+                write!(f, "the key file of this generation is unusable: {error}")
+            }
+        }
+    }
+}
+
+/// The reason why a key change is rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RekeyError {
+    /// The request neither adds nor removes a key.
+    #[error("nothing to change: no recipient or signer to add or remove was given")]
+    NoChange,
+    /// A key to be added is already a recipient or signer.
+    #[error("cannot add key {who}: the key is already a recipient or signer of the archive")]
+    AlreadyPresent {
+        /// The public key that was to be added.
+        who: String,
+    },
+    /// A key to be removed is not a current recipient or signer.
+    #[error("cannot remove key {who}: the key is not a current recipient or signer of the archive")]
+    NotPresent {
+        /// The public key that was to be removed.
+        who: String,
+    },
+    /// The request would remove every recipient.
+    #[error("cannot remove the last recipient: no private key could decrypt new backups")]
+    LastRecipient,
+    /// The archive is not encrypted, so it has no keys to change.
+    #[error("cannot change the archive's keys: the archive is not encrypted")]
+    Unencrypted,
+    /// The archive's keys changed after the plan was computed.
+    #[error("another process changed the archive's keys while this command was running")]
+    ConcurrentChange,
 }

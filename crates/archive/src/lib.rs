@@ -17,6 +17,7 @@ mod copy;
 mod error;
 mod forget;
 pub mod format;
+mod json;
 mod keys;
 mod log;
 mod names;
@@ -30,18 +31,18 @@ mod write;
 
 pub use catalog::dispute::Dispute;
 pub use catalog::host_files::HostFilesEntry;
+pub use catalog::marks::GRACE_PERIOD_MS;
 pub use catalog::verified::VerificationRecord;
 pub use catalog::witness::{MemberHash, WitnessEntry};
-pub use catalog::{Archive, BaseEntry, Listing};
+pub use catalog::{Archive, Listing};
 pub use conflict::{Conflict, ConsistencyReport, SkippedComparison};
 pub use copy::{SkippedObject, Transfer, TransferItem, TransferSummary};
-pub use error::Error;
+pub use error::{Contradiction, ContradictionKind, Error, KeyUnavailableReason, RekeyError};
 pub use forget::{ForgetPlan, ForgetPoint, ForgetRequest, ForgetSummary, KeySelector, plan_forget};
 pub use format::segment::{RevisionAtTime, last_monotonic_index};
 pub use keys::{
-    EncryptedHeader, EncryptionMode, Identity, KeyError, KeyUnavailableReason, Protection,
-    Recipient, RekeyError, RekeyPlan, RekeyRequest, Signer, SigningKey, SnapshotEncryptor,
-    decrypt_stream, verify_statement,
+    EncryptedHeader, EncryptionMode, Identity, KeyError, Protection, Recipient, RekeyPlan,
+    RekeyRequest, Signer, SigningKey, SnapshotEncryptor, decrypt_stream, verify_statement,
 };
 pub use log::{
     Change, Claim, Journal, JournalEntry, JournalView, LivenessWriter, LogEnd, LogWriter, MergeJob,
@@ -49,9 +50,9 @@ pub use log::{
     WrittenSegment,
 };
 pub use names::Epoch;
+pub use plan::entry::BaseEntry;
 pub use prune::{
-    GRACE_PERIOD_MS, PrunePlan, PruneRequest, PruneSummary, RetentionPolicy, RetentionReason,
-    plan_prune, store_time,
+    PrunePlan, PruneRequest, PruneSummary, RetentionPolicy, RetentionReason, plan_prune, store_time,
 };
 pub use read::auth::{UsersDrift, UsersSource};
 pub use read::log_tail::{LogAfterBase, LogRange, Tail};
@@ -69,7 +70,6 @@ pub use verify::{
     VerifyRequest,
 };
 pub use write::{
-    BaseComparison, BaseRequest, ContinuityNotice, ContinuityOptions, Contradiction,
-    ContradictionKind, PreparedBase, PublishedBase, RecordCounts, SnapshotOrigin, WriteProgress,
-    prepare_base,
+    BaseComparison, BaseRequest, ContinuityNotice, ContinuityOptions, PreparedBase, PublishedBase,
+    RecordCounts, SnapshotOrigin, WriteProgress, prepare_base,
 };

@@ -1,29 +1,31 @@
 //! Creates, opens and lists an archive, and manages its keys and timelines.
 
+pub(crate) mod dependencies;
 pub(crate) mod dispute;
 pub(crate) mod host_files;
 pub(crate) mod index;
 pub(crate) mod inventory;
+pub(crate) mod marks;
 pub(crate) mod object;
+pub(crate) mod timeline;
 pub(crate) mod verified;
 pub(crate) mod witness;
 
 use crate::error::Error;
 use crate::format::base::{Part, PartKind};
-use crate::format::header::{Header, MAX_HEADER_LEN, Moment};
-use crate::format::{
-    ArchiveId, DigestDomain, Fingerprint, FormatError, Generation, ObjectKind, TimelineId,
-};
+use crate::format::header::{MAX_HEADER_LEN, Moment};
+use crate::format::{ArchiveId, Fingerprint, FormatError, Generation, ObjectKind, TimelineId};
+use crate::json::{FORMAT_VERSION, MAX_JSON_BYTES, format_time, from_json, to_json};
 use crate::keys::{
     self, ArchiveKeys, EncryptionMode, GenerationKeys, Identity, Keys, Protection, Recipient,
     RekeyPlan, RekeyRequest, Secret, Secrets, Signer, SigningKey,
 };
-use crate::names;
-use crate::names::KeyName;
+use crate::names::{self, KeyName};
+use crate::plan::entry::BaseEntry;
 use crate::plan::order;
 use crate::store::{ListedObject, Store, StoreErrorKind};
 use inventory::Inventory;
-use rekindle_etcd::{ClusterId, Revision};
+use rekindle_etcd::Revision;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,11 +37,6 @@ pub struct Archive {
     id: ArchiveId,
     keys: Arc<Keys>,
 }
-
-/// The format version of the archive's JSON files.
-pub(crate) const FORMAT_VERSION: u16 = 1;
-/// Maximum size of a JSON file, in bytes.
-pub(crate) const MAX_JSON_BYTES: u64 = 1 << 20;
 
 /// The contents of `archive.json`. Unknown fields are ignored.
 #[derive(Debug, Serialize, Deserialize)]
@@ -70,40 +67,6 @@ impl ArchiveFile {
             None => Err(Error::Json { object, fault: "the archive ID is invalid".to_owned() }),
         }
     }
-}
-
-/// The contents of `timeline.json`.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct TimelineFile {
-    format: u16,
-    requires: Vec<String>,
-    timeline: String,
-    cluster: String,
-    /// The ID of the parent timeline, if known. The field is required, but may be null.
-    #[serde(deserialize_with = "Option::deserialize")]
-    parent: Option<String>,
-    /// The last revision shared with the parent timeline, or 0 if unknown.
-    fork: i64,
-    began: String,
-    pub reason: String,
-}
-
-impl TimelineFile {
-    /// See [`Archive::parent_of`].
-    pub(crate) fn parent(&self) -> Option<(TimelineId, Revision)> {
-        TimelineId::parse(self.parent.as_ref()?).zip(Revision::new(self.fork))
-    }
-}
-
-/// A base backup as listed in the archive, without its body.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BaseEntry {
-    /// The object name, relative to the archive.
-    pub name: String,
-    /// The size of the object in bytes.
-    pub bytes: u64,
-    /// The object's parsed header.
-    pub header: Header,
 }
 
 /// The base backups of an archive.
@@ -674,204 +637,6 @@ impl Archive {
         let names: Vec<_> = names.into_iter().filter(wanted).collect();
         Ok(self.store.extend_locks(&names)?)
     }
-
-    /// The cluster's current timeline: the newest one that is not the parent of another timeline
-    /// with a base backup. Clocks alone cannot determine it.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
-    pub(crate) fn current_timeline(
-        &self,
-        listing: &Listing,
-        cluster: ClusterId,
-    ) -> Result<Option<TimelineId>, Error> {
-        let of_cluster = || {
-            let facts = listing.bases.iter().map(|base| &base.header.facts);
-            facts.filter(|facts| facts.cluster == cluster).map(|facts| facts.timeline)
-        };
-        let all: BTreeSet<_> = of_cluster().collect();
-        let mut left = BTreeSet::new();
-        for timeline in all.iter().filter(|_| all.len() > 1) {
-            left.extend(self.parent_of(*timeline)?.map(|(parent, _)| parent));
-        }
-        Ok(of_cluster()
-            .rev()
-            .find(|timeline| !left.contains(timeline))
-            .or(of_cluster().next_back()))
-    }
-
-    /// A timeline's parent and the last revision that they share. `None` if unknown.
-    pub(crate) fn parent_of(
-        &self,
-        timeline: TimelineId,
-    ) -> Result<Option<(TimelineId, Revision)>, Error> {
-        Ok(self.timeline_file(timeline)?.and_then(|file| file.parent()))
-    }
-
-    /// The start time of a timeline's first base backup, even if that backup was pruned. `None` if
-    /// unknown.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
-    pub fn timeline_start(&self, timeline: TimelineId) -> Result<Option<Moment>, Error> {
-        let file = self.timeline_file(timeline)?;
-        let began = file.and_then(|file| file.began.parse::<jiff::Timestamp>().ok());
-        Ok(began.map(|began| Moment(began.as_millisecond())))
-    }
-
-    /// Reads `timeline.json`. Returns `None` if the file is missing or invalid, which verification
-    /// reports.
-    pub(crate) fn timeline_file(
-        &self,
-        timeline: TimelineId,
-    ) -> Result<Option<TimelineFile>, Error> {
-        let name = names::timeline(timeline);
-        let bytes = match self.store.read(&name, MAX_JSON_BYTES) {
-            Err(error)
-                if matches!(error.kind, StoreErrorKind::NotFound | StoreErrorKind::TooLarge) =>
-            {
-                return Ok(None);
-            }
-            read => read?,
-        };
-        Ok(from_json(&self.store.full_name(&name), &bytes).ok())
-    }
-
-    /// Checks that the fields of a `timeline.json` produce the timeline's ID.
-    ///
-    /// # Errors
-    /// [`Error::Json`], [`Error::Misplaced`]; [`Error::UnsupportedVersion`] or [`Error::UnsupportedFeature`] if a later
-    /// version wrote the file.
-    pub(crate) fn check_timeline(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
-        let object = self.store.full_name(name);
-        let file: TimelineFile = from_json(&object, bytes)?;
-        let number = |text: &str| u64::from_str_radix(text, 16).ok();
-        let parent = file.parent.as_deref().map(TimelineId::parse);
-        let id = number(&file.cluster).zip(Revision::new(file.fork)).and_then(|(cluster, fork)| {
-            let parent = parent.map_or(Some(None), |parent| parent.map(Some))?;
-            Some(TimelineOrigin { parent, fork_revision: fork, reason: "" }.id(ClusterId(cluster)))
-        });
-        let began: Result<jiff::Timestamp, _> = file.began.parse();
-        let want = id.filter(|_| began.is_ok()).ok_or_else(|| Error::Json {
-            object: object.clone(),
-            fault: "the cluster ID, parent, fork revision or start time of the timeline is invalid"
-                .to_owned(),
-        })?;
-        match file.timeline == want.to_string() && names::timeline(want) == name {
-            true => Ok(()),
-            false => Err(Error::Misplaced {
-                object,
-                got: format!("timeline {}", file.timeline),
-                want: format!("timeline {want}"),
-            }),
-        }
-    }
-
-    /// Returns the ID of the cluster's timeline with this origin, and creates the timeline if
-    /// necessary.
-    ///
-    /// # Errors
-    /// [`Error::Store`], [`Error::Json`].
-    pub(crate) fn ensure_timeline(
-        &self,
-        cluster: ClusterId,
-        origin: TimelineOrigin,
-        began: Moment,
-    ) -> Result<TimelineId, Error> {
-        let id = origin.id(cluster);
-        let name = names::timeline(id);
-        let file = TimelineFile {
-            format: FORMAT_VERSION,
-            requires: Vec::new(),
-            fork: origin.fork_revision.get(),
-            timeline: id.to_string(),
-            cluster: cluster.to_string(),
-            parent: origin.parent.map(|parent| parent.to_string()),
-            began: format_time(began),
-            reason: origin.reason.to_owned(),
-        };
-        match self.store.create(&name, to_json(&file)) {
-            Err(error) if error.kind == StoreErrorKind::Exists => {}
-            done => done?,
-        }
-        let object = self.store.full_name(&name);
-        let existing: TimelineFile = from_json(&object, &self.store.read(&name, MAX_JSON_BYTES)?)?;
-        let ours = [file.timeline, file.cluster];
-        let theirs = [existing.timeline, existing.cluster];
-        match ours == theirs {
-            true => Ok(id),
-            false => {
-                let [got, want] = [theirs, ours]
-                    .map(|[timeline, cluster]| format!("timeline {timeline} of cluster {cluster}"));
-                Err(Error::Misplaced { object, got, want })
-            }
-        }
-    }
-}
-
-/// The start of a timeline.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct TimelineOrigin {
-    /// The parent timeline, if any.
-    pub parent: Option<TimelineId>,
-    /// The last revision shared with the parent, or 0 if unknown.
-    pub fork_revision: Revision,
-    /// A human-readable reason why the timeline started.
-    pub reason: &'static str,
-}
-
-impl TimelineOrigin {
-    fn id(self, cluster: ClusterId) -> TimelineId {
-        let parent = self.parent.map_or([0; 16], |parent| parent.0);
-        let parts =
-            [&cluster.0.to_le_bytes()[..], &parent, &self.fork_revision.get().to_le_bytes()];
-        let digest = DigestDomain::Timeline.digest(&parts);
-        let mut id = [0; 16];
-        id.iter_mut().zip(digest).for_each(|(byte, digit)| *byte = digit);
-        TimelineId(id)
-    }
-}
-
-pub(crate) fn to_json(file: &impl Serialize) -> Vec<u8> {
-    // Serializing a struct of strings and numbers cannot fail.
-    let mut bytes = serde_json::to_vec_pretty(file).unwrap_or_default();
-    bytes.push(b'\n');
-    bytes
-}
-
-/// Parses a JSON file of the archive. An unsupported version or feature is reported before any
-/// other error.
-pub(crate) fn from_json<T: for<'a> Deserialize<'a>>(
-    object: &str,
-    bytes: &[u8],
-) -> Result<T, Error> {
-    #[derive(Deserialize)]
-    struct Format {
-        format: u16,
-        #[serde(default)]
-        requires: Vec<String>,
-    }
-    let json = |error: serde_json::Error| Error::Json {
-        object: object.to_owned(),
-        fault: error.to_string(),
-    };
-    let Format { format, requires } = serde_json::from_slice(bytes).map_err(json)?;
-    if format == 0 {
-        return Err(Error::Json {
-            object: object.to_owned(),
-            fault: "format version 0 is invalid".to_owned(),
-        });
-    }
-    if format > FORMAT_VERSION {
-        let (object, newest) = (object.to_owned(), FORMAT_VERSION);
-        return Err(Error::UnsupportedVersion { object, got: format, newest });
-    }
-    if let Some(what) =
-        requires.into_iter().find(|what| !keys::SUPPORTED_FEATURES.contains(&what.as_str()))
-    {
-        return Err(Error::UnsupportedFeature { object: object.to_owned(), what });
-    }
-    serde_json::from_slice(bytes).map_err(json)
 }
 
 /// The current time by this host's clock.
@@ -884,11 +649,6 @@ pub(crate) fn is_in_future(moment: Moment) -> bool {
     /// The tolerated clock skew between hosts, in milliseconds.
     const DIFFER: i64 = 5 * 60_000;
     moment.0 > now().0.saturating_add(DIFFER)
-}
-
-/// Formats a time as RFC 3339 for the JSON files.
-pub(crate) fn format_time(moment: Moment) -> String {
-    jiff::Timestamp::from_millisecond(moment.0).map_or_else(|_| String::new(), |at| at.to_string())
 }
 
 #[cfg(test)]
@@ -938,22 +698,5 @@ mod tests {
         let store = Store::memory().unwrap();
         store.create(names::ARCHIVE, more.into_bytes()).unwrap();
         assert_eq!(Archive::open(store).unwrap().id(), id, "unknown fields are ignored");
-    }
-
-    #[test]
-    fn timeline_creation_is_idempotent() {
-        let archive = memory_archive();
-        let origin =
-            TimelineOrigin { parent: None, fork_revision: Revision::default(), reason: "first" };
-        let (a, b) = (ClusterId(1), ClusterId(2));
-        let one = archive.ensure_timeline(a, origin, Moment(0)).unwrap();
-        assert_eq!(archive.ensure_timeline(a, origin, Moment(1)).unwrap(), one);
-        assert_ne!(archive.ensure_timeline(b, origin, Moment(0)).unwrap(), one);
-        let child = TimelineOrigin {
-            parent: Some(one),
-            fork_revision: Revision::new(7).unwrap(),
-            reason: "restored",
-        };
-        assert_ne!(archive.ensure_timeline(a, child, Moment(0)).unwrap(), one);
     }
 }

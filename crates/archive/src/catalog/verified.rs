@@ -8,12 +8,14 @@
 //! needless full backup, or force the user to select the newest point explicitly. Restored data is
 //! always verified regardless.
 
-use super::{Archive, BaseEntry, FORMAT_VERSION, format_time, from_json, now, object, to_json};
+use super::{Archive, marks, now, object};
 use crate::error::Error;
 use crate::format::header::Moment;
+use crate::json::{FORMAT_VERSION, format_time, from_json, to_json};
+use crate::names;
+use crate::plan::entry::BaseEntry;
 use crate::plan::verdict::{FindingKind, PointResult, Verdict, VerificationLevel};
 use crate::store::StoreErrorKind;
-use crate::{names, prune};
 use rekindle_etcd::Revision;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -236,7 +238,7 @@ impl Archive {
         let (requires, replaces) = (Vec::new(), files.clone());
         let file = VerifiedFile { format: FORMAT_VERSION, requires, replaces, points };
         let name = names::verified(object::random_id()?);
-        let replace = || files.iter().try_for_each(|name| prune::remove(self, name).map(drop));
+        let replace = || files.iter().try_for_each(|name| marks::remove(self, name).map(drop));
         match self.store().create(&name, to_json(&file)) {
             // The store is full, and prune must be able to free space. Delete the old results
             // first: a verification can recreate them.

@@ -7,11 +7,12 @@ mod records;
 mod sources;
 
 use crate::catalog::index::RevisionSpan;
-use crate::catalog::{Archive, BaseEntry, Listing};
+use crate::catalog::{Archive, Listing};
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::names;
 use crate::plan::cover::contiguous_ranges;
+use crate::plan::entry::BaseEntry;
 use crate::read::log_tail::ErasedObjects;
 use records::CompareOutcome;
 use rekindle_etcd::Revision;

@@ -3,8 +3,7 @@
 use crate::catalog::index::RevisionSpan;
 use crate::error::Error;
 use crate::format::FormatError;
-use crate::read::BaseRecords;
-use crate::verify::proof::from_records_error;
+use crate::read::{BaseRecords, from_records_error};
 use rekindle_etcd::{RecordKey, Records, Revision};
 
 /// The records that a base backup or the change log holds in a range of revisions.

@@ -1,13 +1,14 @@
 //! Compares one base backup with the change log or with another base backup, reading only what they do not share.
 
 use super::records::{self, CompareOutcome, RecordCursor};
+use crate::catalog::Archive;
 use crate::catalog::index::RevisionSpan;
-use crate::catalog::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::base::{Part, PartKind};
 use crate::names::Epoch;
 use crate::plan::cover::{SegmentEntry, contiguous_ranges, cover, merge_ranges, subtract_ranges};
+use crate::plan::entry::BaseEntry;
 use crate::read::log_tail::TailSlice;
 use crate::read::{BaseRecords, read_base};
 use rekindle_etcd::Revision;

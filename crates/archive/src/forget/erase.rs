@@ -5,9 +5,10 @@ use super::search::{
     ErasureImpact, LogRangeKey, covering_pieces, for_each_record, log_range_key, open_piece,
 };
 use super::{ForgetRequest, KeySelector};
+use crate::catalog::Archive;
+use crate::catalog::dependencies::find_missing;
 use crate::catalog::inventory::Inventory;
 use crate::catalog::object::{self, OpenedRun};
-use crate::catalog::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::block::{self, BlockSettings};
@@ -17,11 +18,12 @@ use crate::format::{
 };
 use crate::names::{self, SegmentName};
 use crate::plan::cover::SegmentEntry;
+use crate::plan::entry::BaseEntry;
 use crate::read::frame::Frame;
 use crate::read::{object_matches_part, read_base};
 use crate::store::StoreErrorKind;
 use crate::verify::proof::compute_hash;
-use crate::write::{PACK_TARGET_BYTES, TIME_LIMIT_MS, find_missing};
+use crate::write::{PACK_TARGET_BYTES, TIME_LIMIT_MS};
 use rekindle_etcd::{Backend, KeyValue, RecordKey};
 use roaring::RoaringBitmap;
 use std::collections::BTreeMap;

@@ -1,10 +1,11 @@
 //! Computes the HashKV that a base backup must have before and after an erasure.
 
 use super::ForgetRequest;
-use crate::catalog::{Archive, BaseEntry};
+use crate::catalog::Archive;
 use crate::error::Error;
 use crate::format::FormatError;
 use crate::format::base::Base;
+use crate::plan::entry::BaseEntry;
 use crate::read::BaseRecords;
 use crate::verify::proof::from_hash_error;
 use rekindle_bolt::Pair;

@@ -24,14 +24,15 @@ mod expect;
 mod search;
 
 use crate::catalog::inventory::Inventory;
-use crate::catalog::{Archive, BaseEntry};
+use crate::catalog::{Archive, dependencies, marks};
 use crate::error::Error;
 use crate::format::TimelineId;
 use crate::format::header::Moment;
+use crate::names;
 use crate::plan::cover::SegmentEntry;
+use crate::plan::entry::BaseEntry;
 use crate::read::log_tail::LogRange;
 use crate::verify::VerifyProgress;
-use crate::{names, prune};
 use erase::{Eraser, RewriteOutcome};
 use rekindle_etcd::Revision;
 use search::{ErasureImpact, ObjectHits, Search};
@@ -262,7 +263,7 @@ impl<'a> Erasure<'a> {
         self.summary.marked += names.len();
         self.summary.marked_bytes += bytes.iter().sum::<u64>();
         if !names.is_empty() {
-            prune::write_mark(self.archive, names, true, (self.request.now)())?;
+            marks::write_mark(self.archive, names, true, (self.request.now)())?;
         }
         Ok(())
     }
@@ -279,10 +280,10 @@ impl<'a> Erasure<'a> {
             RewriteOutcome::OriginalMissing => return Ok(()),
             RewriteOutcome::Replaced { old, name } => (old, name),
         };
-        let needs = prune::required_objects(&old.parts, inventory);
-        prune::remove_void_marks(self.archive, &needs, (self.request.now)())?;
+        let needs = dependencies::required_objects(&old.parts, inventory);
+        marks::remove_void_marks(self.archive, &needs, (self.request.now)())?;
         self.archive.move_verified(&entry.name, name)?;
-        let held = prune::remove(self.archive, &entry.name)?;
+        let held = marks::remove(self.archive, &entry.name)?;
         self.archive.remove_verified(&BTreeSet::from([entry.name.clone()]))?;
         match held {
             None => self.summary.bases += 1,

@@ -3,17 +3,18 @@
 use super::{ForgetPoint, ForgetRequest, KeySelector};
 use crate::catalog::inventory::Inventory;
 use crate::catalog::object::{self, OpenedRun};
-use crate::catalog::{Archive, BaseEntry};
+use crate::catalog::{Archive, dependencies, marks};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::filter::{self, KeyHash};
 use crate::format::{DIGEST_LEN, FormatError, ObjectKind, TimelineId};
+use crate::names;
 use crate::plan::cover::{SegmentEntry, SegmentSlice, superseded};
+use crate::plan::entry::BaseEntry;
 use crate::plan::verdict::ObjectState;
 use crate::read::{object_matches_part, read_base};
 use crate::store::{ListedObject, StoreErrorKind};
 use crate::verify::object_state;
-use crate::{names, prune};
 use rekindle_etcd::{Backend, KeyValue, RecordKey};
 use roaring::RoaringBitmap;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -99,12 +100,12 @@ impl<'a> Search<'a> {
         request: &'a ForgetRequest<'a>,
         bases: Vec<BaseEntry>,
     ) -> Result<Self, Error> {
-        let waiting = prune::erased_objects(archive)?;
+        let waiting = marks::erased_objects(archive)?;
         let inventory = Inventory::from_listing(archive.store().list(names::TIMELINES)?);
         let (mut needed, mut packs) = (BTreeSet::new(), BTreeMap::new());
         for entry in &bases {
             let base = read_base(archive, entry)?;
-            needed.append(&mut prune::required_objects(&base.parts, &inventory));
+            needed.append(&mut dependencies::required_objects(&base.parts, &inventory));
             for part in base.parts {
                 if let PartKind::Pack { id, .. } = part.kind {
                     let name = names::pack(part.timeline, id);

@@ -18,20 +18,18 @@ mod snapshot;
 mod statement;
 mod stream;
 
-pub(crate) use public::{ArchiveKeys, GenerationKeys, SUPPORTED_FEATURES, load_later_generations};
-pub use rekey::{RekeyError, RekeyPlan, RekeyRequest};
+use crate::error::{Error, KeyUnavailableReason};
+use crate::format::header::{FLAG_ENCRYPTED, FLAG_SIGNED};
+use crate::format::{Generation, Header};
+pub(crate) use public::{ArchiveKeys, GenerationKeys, load_later_generations};
+pub use rekey::{RekeyPlan, RekeyRequest};
 pub(crate) use rekey::{execute, plan};
 pub(crate) use seal::{DecryptFailure, RangeDecryptor, decrypt_body, encrypt_in_place};
 pub use seal::{Identity, KeyError, Recipient, decrypt_stream};
-pub use secrets::KeyUnavailableReason;
 pub(crate) use secrets::{Secret, Secrets, check_key_file, create_key_file};
 pub use sign::{Signer, SigningKey};
 pub use snapshot::{EncryptedHeader, SnapshotEncryptor};
 pub use statement::verify_statement;
-
-use crate::error::Error;
-use crate::format::header::{FLAG_ENCRYPTED, FLAG_SIGNED};
-use crate::format::{Generation, Header};
 
 /// The encryption and signing settings for a new archive.
 #[derive(Clone, Debug)]

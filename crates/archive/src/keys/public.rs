@@ -2,23 +2,16 @@
 
 use super::seal::{Identity, Recipient};
 use super::sign::{Signer, SigningKey};
-use crate::catalog::{FORMAT_VERSION, MAX_JSON_BYTES, format_time, from_json, to_json};
 use crate::error::Error;
 use crate::format::header::{Moment, SIGNATURE_LEN};
 use crate::format::keys::{EncryptionKeys, PublicKeys};
 use crate::format::{ArchiveId, Fingerprint, Generation, hex, parse_hex};
+use crate::json::{
+    ENCRYPTED, FORMAT_VERSION, MAX_JSON_BYTES, SIGNED, UNENCRYPTED, format_time, from_json, to_json,
+};
 use crate::names::{self, KeyName};
 use crate::store::Store;
 use serde::{Deserialize, Serialize};
-
-/// The `requires` entry of an unencrypted archive.
-const UNENCRYPTED: &str = "unencrypted";
-/// The `requires` entry of an archive whose object bodies are encrypted.
-const ENCRYPTED: &str = "sealed";
-/// The `requires` entry of an archive whose objects are signed.
-const SIGNED: &str = "signed";
-/// All `requires` entries that this version supports.
-pub(crate) const SUPPORTED_FEATURES: [&str; 3] = [UNENCRYPTED, ENCRYPTED, SIGNED];
 
 /// The validated public keys of one generation.
 #[derive(Clone, Debug)]

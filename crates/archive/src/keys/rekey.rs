@@ -6,7 +6,7 @@ use super::public::{GenerationKeys, encode_generation_file};
 use super::seal::{Identity, Recipient};
 use super::secrets::{Secret, create_key_file};
 use super::sign::Signer;
-use crate::error::Error;
+use crate::error::{Error, RekeyError};
 use crate::format::header::Moment;
 use crate::format::{ArchiveId, Generation};
 use crate::names;
@@ -23,36 +23,6 @@ pub struct RekeyRequest {
     pub add_signers: Vec<Signer>,
     /// Signers to remove.
     pub remove_signers: Vec<Signer>,
-}
-
-/// The reason why a key change is rejected.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum RekeyError {
-    /// The request neither adds nor removes a key.
-    #[error("nothing to change: no recipient or signer to add or remove was given")]
-    NoChange,
-    /// A key to be added is already a recipient or signer.
-    #[error("cannot add key {who}: the key is already a recipient or signer of the archive")]
-    AlreadyPresent {
-        /// The public key that was to be added.
-        who: String,
-    },
-    /// A key to be removed is not a current recipient or signer.
-    #[error("cannot remove key {who}: the key is not a current recipient or signer of the archive")]
-    NotPresent {
-        /// The public key that was to be removed.
-        who: String,
-    },
-    /// The request would remove every recipient.
-    #[error("cannot remove the last recipient: no private key could decrypt new backups")]
-    LastRecipient,
-    /// The archive is not encrypted, so it has no keys to change.
-    #[error("cannot change the archive's keys: the archive is not encrypted")]
-    Unencrypted,
-    /// The archive's keys changed after the plan was computed.
-    #[error("another process changed the archive's keys while this command was running")]
-    ConcurrentChange,
 }
 
 /// The planned effects of a key change.

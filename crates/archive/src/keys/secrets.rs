@@ -3,66 +3,12 @@
 
 use super::public::GenerationKeys;
 use super::seal::{DecryptFailure, Identity, Recipient, decrypt, encrypt};
-use crate::error::Error;
+use crate::error::{Error, KeyUnavailableReason};
 use crate::format::keys::{KeyFileText, MAX_KEY_FILE_BYTES};
 use crate::format::{ArchiveId, DigestDomain, Generation, ObjectId};
 use crate::names::{self, KeyName};
 use crate::store::{Store, StoreErrorKind};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-
-/// The reason why the private key of a generation is unavailable.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum KeyUnavailableReason {
-    /// No identity was given.
-    NoIdentity,
-    /// The generation's key is encrypted to other recipients than the given identities.
-    OtherRecipients {
-        /// The generations that the given identities do decrypt.
-        open: Vec<Generation>,
-    },
-    /// The archive has no such generation.
-    UnknownGeneration,
-    /// All key files of the generation are missing.
-    Missing,
-    /// The generation's key file is corrupt.
-    Corrupt {
-        /// The error from reading the key file.
-        fault: String,
-    },
-}
-
-impl KeyUnavailableReason {
-    /// Whether the key is lost, as opposed to being accessible only with a different identity.
-    pub(crate) fn is_lost(&self) -> bool {
-        matches!(self, Self::Missing | Self::Corrupt { .. })
-    }
-}
-
-impl fmt::Display for KeyUnavailableReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoIdentity => f.write_str("no private key (--identity) was given"),
-            Self::OtherRecipients { open } => {
-                let open: Vec<_> = open.iter().map(ToString::to_string).collect();
-                write!(
-                    f,
-                    "the private keys (--identity) decrypt only these key generations: {}",
-                    open.join(", ")
-                )
-            }
-            Self::UnknownGeneration => f.write_str("the archive has no such key generation"),
-            Self::Missing => f.write_str(
-                "the key file for this key generation is missing from the archive's keys/ \
-                 directory",
-            ),
-            Self::Corrupt { fault: error } => {
-                write!(f, "the key file of this generation is unusable: {error}")
-            }
-        }
-    }
-}
 
 /// The decrypted private key of one generation.
 #[derive(Clone, Debug)]

@@ -1,48 +1,21 @@
 //! The journal: a local buffer of recently captured changes, unencrypted and readable only by its
 //! owner. Segments are written from it, and base backups are compared with it. It is not part of an
 //! archive, and anything lost from it is recovered from a snapshot.
-//!
-//! Each cut is one file with this layout (sizes in bytes):
-//!
-//! ```text
-//! 16   "rekindle cut 1" and two zeros
-//! 8    first revision
-//! 8    last revision
-//! 8    number of records
-//! 8    uncompressed size
-//! 8    number of leases
-//! 8    time of the last revision, in milliseconds since 1970
-//! 8    cluster ID
-//! 8    member ID
-//! 8    raft term
-//! 8    length of the content
-//! the content of a segment
-//! 32   BLAKE3 of all preceding bytes
-//! ```
 
-use super::segment_builder::{PendingSegment, SourceMember};
+use super::journal_entry::{ENTRY_EXTENSION, JournalEntry, remove_if_exists, spool_error};
+use super::segment_builder::PendingSegment;
+use crate::catalog::marks::GRACE_PERIOD_MS;
 use crate::catalog::object;
 use crate::error::Error;
-use crate::format::cursor::Cursor;
 use crate::format::header::Moment;
-use crate::format::run::RunIndex;
-use crate::format::{
-    ArchiveId, DIGEST_LEN, DigestDomain, FormatError, ObjectId, TimelineId, segment,
-};
-use crate::prune::GRACE_PERIOD_MS;
-use rekindle_etcd::{ClusterId, MemberId, RaftTerm, RecordKey, Revision};
+use crate::format::{ArchiveId, ObjectId, TimelineId};
+use rekindle_etcd::Revision;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-const MAGIC: &[u8; 16] = b"rekindle cut 1\0\0";
-/// The size of a journal file's header in bytes.
-const HEADER_LEN: usize = MAGIC.len() + 10 * 8;
-const ERROR_SUBJECT: &str = "a journal file";
-const ENTRY_EXTENSION: &str = "cut";
 /// Extension of the file that names the archive timeline that this journal is written to.
 const LINK_EXTENSION: &str = "feeds";
 /// Extension of the file that names the archive timeline to which another host writes the same
@@ -70,28 +43,6 @@ pub struct Journal {
     max_bytes: u64,
     /// The lock file, which keeps other processes from using the journal.
     _lock: File,
-}
-
-/// A cut stored in the journal.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JournalEntry {
-    path: Arc<Path>,
-    /// The cut's first revision.
-    pub first: Revision,
-    /// The cut's last revision.
-    pub last: Revision,
-    /// The number of records in the cut.
-    pub records: u64,
-    /// The time at which the cluster was at the last revision.
-    pub state_at: Moment,
-    /// The member that reported the revisions.
-    pub source: SourceMember,
-    logical_bytes: u64,
-    leases: u64,
-    /// The size of the cut's content in bytes.
-    pub bytes: u64,
-    /// The cut itself, if the disk was too full to store it.
-    memory: Option<Arc<PendingSegment>>,
 }
 
 impl Journal {
@@ -577,234 +528,6 @@ impl Journal {
     }
 }
 
-impl JournalEntry {
-    /// Whether the cut is only in memory because the disk was full.
-    pub(super) fn is_in_memory(&self) -> bool {
-        self.memory.is_some()
-    }
-
-    /// Syncs the cut's file so that it survives a host crash. Errors are ignored.
-    pub fn sync(&self) {
-        // A lost cut is recovered from the next snapshot.
-        let _ = File::open(&self.path).and_then(|file| file.sync_all());
-    }
-
-    /// Writes a cut to a new file. The file is removed on failure.
-    fn write(directory: &Path, cut: &PendingSegment) -> Result<Self, (Arc<Path>, io::Error)> {
-        let (first, last) = (cut.first, cut.last);
-        let name = format!("{:020}-{:020}.{ENTRY_EXTENSION}", first.get(), last.get());
-        let path: Arc<Path> = directory.join(name).into();
-        let mut head = Vec::with_capacity(HEADER_LEN);
-        head.extend_from_slice(MAGIC);
-        for number in [first.get(), last.get()] {
-            head.extend_from_slice(&number.to_le_bytes());
-        }
-        for number in [cut.records, cut.logical_bytes, cut.leases] {
-            head.extend_from_slice(&number.to_le_bytes());
-        }
-        head.extend_from_slice(&cut.state_at.0.to_le_bytes());
-        let SourceMember { cluster, member, term } = cut.source;
-        for number in [cluster.0, member.0, term.0, cut.content.len() as u64] {
-            head.extend_from_slice(&number.to_le_bytes());
-        }
-        let digest = DigestDomain::Table.digest(&[&head, &cut.content]);
-        // Write the content without copying it: it may be many megabytes, and capture is blocked
-        // meanwhile.
-        let parts: [&[u8]; 3] = [&head, &cut.content, &digest];
-        let _ = std::fs::remove_file(&path);
-        let mut options = OpenOptions::new();
-        let file = options.write(true).create_new(true).mode(0o600).open(&path);
-        // The file is not synced: changes lost in a crash are recovered from a snapshot. See
-        // [`JournalEntry::sync`].
-        let write = |mut file: File| parts.iter().try_for_each(|part| file.write_all(part));
-        if let Err(error) = file.and_then(write) {
-            let _ = std::fs::remove_file(&path);
-            return Err((path, error));
-        }
-        Ok(Self::new(path, cut))
-    }
-
-    fn in_memory(path: Arc<Path>, cut: &PendingSegment) -> Self {
-        Self { memory: Some(Arc::new(cut.clone())), ..Self::new(path, cut) }
-    }
-
-    fn new(path: Arc<Path>, cut: &PendingSegment) -> Self {
-        Self {
-            path,
-            first: cut.first,
-            last: cut.last,
-            records: cut.records,
-            state_at: cut.state_at,
-            source: cut.source,
-            logical_bytes: cut.logical_bytes,
-            leases: cut.leases,
-            bytes: cut.content.len() as u64,
-            memory: None,
-        }
-    }
-
-    /// Whether the cut is at least a day old. By then, an archive may no longer record which of its
-    /// keys were erased.
-    #[must_use]
-    pub fn is_old(&self, now: Moment) -> bool {
-        now.0.saturating_sub(self.state_at.0) >= GRACE_PERIOD_MS
-    }
-
-    /// Reads the header of a journal file. Returns `None` if the file is invalid or has the wrong
-    /// size.
-    fn open(path: &Path) -> Option<Self> {
-        let mut head = [0; HEADER_LEN];
-        let mut file = File::open(path).ok()?;
-        file.read_exact(&mut head).ok()?;
-        let kept = Self::parse(path, &head).ok()?;
-        let len = (HEADER_LEN + DIGEST_LEN) as u64;
-        let whole = file.metadata().ok()?.len() == len.saturating_add(kept.bytes);
-        Some(kept).filter(|_| whole)
-    }
-
-    fn parse(path: &Path, head: &[u8]) -> Result<Self, FormatError> {
-        let mut cursor = Cursor::new(head, ERROR_SUBJECT);
-        if cursor.array()? != *MAGIC {
-            return Err(FormatError::BadMagic);
-        }
-        let mut number = || cursor.array().map(u64::from_le_bytes);
-        let mut next = || -> Result<Revision, FormatError> {
-            let revision = Revision::new(number()?.cast_signed());
-            revision.ok_or(FormatError::Invalid { what: ERROR_SUBJECT })
-        };
-        let (first, last) = (next()?, next()?);
-        let (records, logical_bytes, leases) = (number()?, number()?, number()?);
-        let state = Moment(number()?.cast_signed());
-        let (cluster, member) = (ClusterId(number()?), MemberId(number()?));
-        let witness = SourceMember { cluster, member, term: RaftTerm(number()?) };
-        let (path, bytes) = (path.into(), number()?);
-        match first <= last {
-            true => Ok(Self {
-                path,
-                first,
-                last,
-                records,
-                state_at: state,
-                source: witness,
-                logical_bytes,
-                leases,
-                bytes,
-                memory: None,
-            }),
-            false => Err(FormatError::Invalid { what: ERROR_SUBJECT }),
-        }
-    }
-
-    /// Opens the cut's file, so that it stays readable if the journal is moved. `None` if there is
-    /// no file.
-    #[must_use]
-    pub fn open_file(&self) -> Option<File> {
-        File::open(&self.path).ok()
-    }
-
-    /// Reads and verifies the cut.
-    ///
-    /// # Errors
-    /// [`Error::Journal`].
-    pub fn read(&self) -> Result<PendingSegment, Error> {
-        self.read_from(self.open_file())
-    }
-
-    /// Reads and verifies the cut from a handle returned by [`Self::open_file`].
-    ///
-    /// # Errors
-    /// [`Error::Journal`].
-    pub fn read_from(&self, file: Option<File>) -> Result<PendingSegment, Error> {
-        if let Some(cut) = &self.memory {
-            return Ok(PendingSegment::clone(cut));
-        }
-        let damaged = |fault| self.corrupt(&fault);
-        let mut bytes = Vec::new();
-        let read = file.ok_or(io::ErrorKind::NotFound.into());
-        let read = read.and_then(|mut file| file.read_to_end(&mut bytes));
-        read.map_err(|error: io::Error| self.corrupt(&error))?;
-        let end = bytes.len().checked_sub(DIGEST_LEN).filter(|end| *end >= HEADER_LEN);
-        let end = end.ok_or_else(|| damaged(FormatError::Truncated { what: ERROR_SUBJECT }))?;
-        let (whole, digest) = bytes.split_at(end);
-        if DigestDomain::Table.digest(&[whole]) != *digest {
-            return Err(damaged(FormatError::DigestMismatch { what: ERROR_SUBJECT }));
-        }
-        if Self::parse(&self.path, whole).map_err(damaged)? != *self {
-            return Err(damaged(FormatError::BodyMismatch));
-        }
-        // Trim in place, because the content may be many megabytes.
-        bytes.truncate(end);
-        bytes.drain(..HEADER_LEN);
-        Ok(PendingSegment {
-            first: self.first,
-            last: self.last,
-            records: self.records,
-            logical_bytes: self.logical_bytes,
-            leases: self.leases,
-            state_at: self.state_at,
-            source: self.source,
-            content: bytes,
-        })
-    }
-
-    /// The time at which one of the cut's revisions was received.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
-    pub(crate) fn received_at(&self, revision: Revision) -> Result<Option<Moment>, Error> {
-        let cut = self.read()?;
-        let (meta, _) = segment::parse(&cut.content).map_err(|error| self.corrupt(&error))?;
-        Ok(meta.times.time_of(revision).map(|seen| seen.at))
-    }
-
-    /// The records of the cut's last revision.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
-    pub fn last_records(&self) -> Result<Vec<(RecordKey, Vec<u8>)>, Error> {
-        self.records_from(self.last)
-    }
-
-    /// All records of the cut, in order.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
-    pub fn records(&self) -> Result<Vec<(RecordKey, Vec<u8>)>, Error> {
-        self.records_from(self.first)
-    }
-
-    fn records_from(&self, first: Revision) -> Result<Vec<(RecordKey, Vec<u8>)>, Error> {
-        let cut = self.read()?;
-        let find = || -> Result<_, FormatError> {
-            let (_, content) = segment::parse(&cut.content)?;
-            let run = RunIndex::parse_index(content)?;
-            let mut found = Vec::new();
-            for (range, entry) in run.blocks().filter(|(_, it)| it.last.revision >= first) {
-                let mut records = RunIndex::open_block(content, &range, entry)?;
-                while let Some(key) = records.advance() {
-                    if key.revision >= first {
-                        found.push((key, records.value().to_vec()));
-                    }
-                }
-            }
-            Ok(found)
-        };
-        find().map_err(|error| self.corrupt(&error))
-    }
-
-    pub(super) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    pub(super) fn corrupt(&self, why: &dyn std::fmt::Display) -> Error {
-        Error::Journal { path: self.path.display().to_string(), cause: why.to_string() }
-    }
-
-    fn remove(&self) -> Result<(), Error> {
-        remove_if_exists(&self.path)
-    }
-}
-
 /// Parses a `.feeds` file: the timeline, and the last revision to write to it if there is a limit.
 fn parse_link(text: &str) -> Option<(TimelineId, Option<Revision>)> {
     let Some((timeline, until)) = text.trim().split_once(' ') else {
@@ -821,13 +544,6 @@ fn is_disk_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-fn remove_if_exists(path: &Path) -> Result<(), Error> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(spool_error(path, &error)),
-        _ => Ok(()),
-    }
-}
-
 /// The files with this extension in a directory, sorted by name.
 fn list_files(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, Error> {
     let failed = |error: io::Error| spool_error(directory, &error);
@@ -840,10 +556,6 @@ fn list_files(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, Error> 
     }
     paths.sort();
     Ok(paths)
-}
-
-fn spool_error(path: &Path, error: &io::Error) -> Error {
-    Error::Spool { path: path.display().to_string(), cause: error.to_string() }
 }
 
 /// A view of the journal for writing a base backup. Segments that were written from these cuts can

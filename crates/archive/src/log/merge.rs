@@ -7,7 +7,8 @@
 //! Invariants: segments of different epochs are never merged, journal data never replaces segments
 //! written by another host, and a merged segment is never removed if it is the only copy.
 
-use super::journal::{JournalEntry, JournalView};
+use super::journal::JournalView;
+use super::journal_entry::JournalEntry;
 use super::segment_builder::{PendingSegment, SegmentBuilder, SourceMember};
 use super::writer::{WriterTenure, WrittenSegment};
 use crate::catalog::index::is_large;

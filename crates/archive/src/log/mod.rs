@@ -4,13 +4,16 @@
 //! Invariants: a revision is never written in part, and a segment never counts as written if
 //! another writer may have claimed the log before it appeared.
 
+pub(crate) mod digest_row;
 mod journal;
+mod journal_entry;
 mod merge;
 mod rows;
 mod segment_builder;
 mod writer;
 
-pub use journal::{Journal, JournalEntry, JournalView};
+pub use journal::{Journal, JournalView};
+pub use journal_entry::JournalEntry;
 pub use merge::{MergeJob, MergeScheduler, Merger};
 pub(crate) use rows::{LogRows, LogSource, LogSummary, ReadableLogRange, StoredSegment};
 pub use segment_builder::{Change, PendingSegment, SegmentBuilder, SourceMember};

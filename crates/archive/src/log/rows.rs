@@ -1,6 +1,7 @@
 //! Reads a range of the change log as rows for comparison with a snapshot.
 
-use super::journal::JournalEntry;
+use super::digest_row::{DigestRow, ValueHasher};
+use super::journal_entry::JournalEntry;
 use crate::catalog::Archive;
 use crate::catalog::object::{self, OpenedRun};
 use crate::error::Error;
@@ -13,7 +14,6 @@ use crate::format::{
     DIGEST_LEN, FormatError, LogDigest, ObjectFacts, ObjectKind, TimelineId, ValueDigester, segment,
 };
 use crate::plan::cover::SegmentEntry;
-use crate::write::{DigestRow, ValueHasher};
 use bytes::Bytes;
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use roaring::RoaringBitmap;

@@ -6,16 +6,14 @@
 
 use super::merge::Merger;
 use super::segment_builder::{PendingSegment, SourceMember};
-use crate::catalog::{
-    Archive, BaseEntry, FORMAT_VERSION, Listing, MAX_JSON_BYTES, format_time, from_json, object,
-    to_json,
-};
+use crate::catalog::{Archive, Listing, marks, object};
 use crate::error::Error;
 use crate::format::header::{Header, Moment, ObjectFacts};
 use crate::format::{ObjectId, ObjectKind, TimelineId};
+use crate::json::{FORMAT_VERSION, MAX_JSON_BYTES, format_time, from_json, to_json};
 use crate::names::{self, Epoch, SegmentName};
 use crate::plan::cover::{SegmentEntry, cover_from};
-use crate::prune;
+use crate::plan::entry::BaseEntry;
 use crate::read::log_tail::{ErasedObjects, headers};
 use crate::store::StoreErrorKind;
 use rekindle_etcd::{ClusterId, RaftIndex, Revision};
@@ -440,7 +438,7 @@ impl WriterTenure {
 
     /// The first of `names` that is marked for deletion.
     pub(super) fn first_marked(&self, names: &[String]) -> Result<Option<String>, Error> {
-        let marked = prune::marked_objects(&self.archive)?;
+        let marked = marks::marked_objects(&self.archive)?;
         Ok(names.iter().find(|name| marked.contains(*name)).cloned())
     }
 

@@ -4,7 +4,7 @@
 //! years. Within a timeline, the raft term and index therefore decide. Clocks decide only between
 //! timelines, and for etcd 3.4, whose snapshots have no term and whose index is reset by a restore.
 
-use crate::catalog::BaseEntry;
+use super::entry::BaseEntry;
 use rekindle_etcd::RaftTerm;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

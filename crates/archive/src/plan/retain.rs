@@ -8,7 +8,7 @@
 //! - the newest backup of a timeline that reached a higher revision than all later timelines;
 //! - the newest complete backup, if newer ones lack objects.
 
-use crate::catalog::BaseEntry;
+use super::entry::BaseEntry;
 use crate::format::header::Moment;
 use crate::format::{ObjectFacts, TimelineId};
 use jiff::Timestamp;

@@ -1,6 +1,6 @@
 //! Derives the status of restore points from the observed state of the objects that they need.
 
-use crate::catalog::BaseEntry;
+use super::entry::BaseEntry;
 use rekindle_etcd::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

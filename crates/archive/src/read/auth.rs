@@ -4,11 +4,12 @@
 use super::frame::Frame;
 use super::log_tail::headers;
 use super::read_base;
+use crate::catalog::Archive;
 use crate::catalog::index::IndexedObject;
-use crate::catalog::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::Base;
 use crate::format::segment::AuthState;
+use crate::plan::entry::BaseEntry;
 use rekindle_etcd::schema;
 use std::collections::BTreeSet;
 use std::fmt;

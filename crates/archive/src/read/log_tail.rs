@@ -6,7 +6,7 @@ use super::{forks, read_base};
 use crate::catalog::index::{IndexedObject, RevisionSpan, is_large, read_segment_metas};
 use crate::catalog::inventory::Inventory;
 use crate::catalog::object::{self, OpenedRun};
-use crate::catalog::{Archive, BaseEntry, Listing, is_in_future};
+use crate::catalog::{Archive, Listing, is_in_future, marks};
 use crate::error::Error;
 use crate::format::base::Base;
 use crate::format::header::{Header, MAX_HEADER_LEN, Moment};
@@ -17,9 +17,9 @@ use crate::plan::cover::{
     SegmentEntry, SegmentSlice, consistent_version, contiguous_ranges, cover, cover_from,
     merge_ranges, subtract_ranges, superseded,
 };
+use crate::plan::entry::BaseEntry;
 use crate::plan::log_needs::restorable_revisions;
 use crate::plan::retain::is_erasure_pair;
-use crate::prune;
 use crate::store::ListedObject;
 use rekindle_bolt::Pair;
 use rekindle_etcd::schema::{self, is_kubernetes_record};
@@ -169,7 +169,7 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`].
     pub fn restorable_log_ranges(&self, listing: &Listing) -> Result<Vec<LogRange>, Error> {
-        let going = match prune::marked_objects(self) {
+        let going = match marks::marked_objects(self) {
             Err(
                 Error::Json { .. }
                 | Error::UnsupportedVersion { .. }
@@ -235,7 +235,7 @@ impl ErasedObjects {
     /// # Errors
     /// [`Error::Store`].
     pub(crate) fn read(archive: &Archive) -> Result<Self, Error> {
-        match prune::erased_objects(archive) {
+        match marks::erased_objects(archive) {
             Err(
                 Error::Json { .. }
                 | Error::UnsupportedVersion { .. }

@@ -6,9 +6,9 @@
 
 use super::fallback::{EpochScope, open_substitutes};
 use super::log_tail::{ErasedObjects, Tail, TailSlice};
-use super::{BaseRecords, ObjectSource, ReadRange, forks, sources};
+use super::{BaseRecords, ObjectSource, ReadRange, forks, from_records_error, sources};
+use crate::catalog::Archive;
 use crate::catalog::index::{IndexPrefetcher, IndexedObject, RevisionSpan};
-use crate::catalog::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::Base;
 use crate::format::block::BlockEntry;
@@ -17,8 +17,8 @@ use crate::format::header::Moment;
 use crate::format::{FormatError, TimelineId};
 use crate::names;
 use crate::plan::cover::{SegmentEntry, cover, superseded};
+use crate::plan::entry::BaseEntry;
 use crate::store::{ListedObject, StoreErrorKind};
-use crate::verify::proof::from_records_error;
 use rekindle_etcd::{KeyValue, RecordKey, Records, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -14,9 +14,9 @@ pub(crate) mod lookup;
 pub(crate) mod past_revision;
 
 use crate::buffer_pool::BufferPool;
+use crate::catalog::Archive;
 use crate::catalog::index::{IndexedObject, RevisionSpan, is_large};
 use crate::catalog::object::{self, OpenedRun};
-use crate::catalog::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::block::{self, BlockEntry};
@@ -24,6 +24,7 @@ use crate::format::header::Header;
 use crate::format::run::RunIndex;
 use crate::format::{DIGEST_LEN, FormatError, LogDigest, ObjectKind, ValueDigester};
 use crate::names;
+use crate::plan::entry::BaseEntry;
 use crate::store::ListedObject;
 use fallback::{EpochScope, open_substitutes};
 use log_tail::{ErasedObjects, Tail, TailSlice};
@@ -679,4 +680,9 @@ impl DecompressJob {
         let has_erased = clip.is_some() && self.object.header.facts.has_erased;
         Ok(DecodedBlock { part, span: clip, records, values: values.into_iter(), has_erased })
     }
+}
+
+/// Extracts the archive error from a failure of [`BaseRecords`].
+pub(crate) fn from_records_error(fault: RecordsFault) -> Error {
+    fault.downcast::<Error>().map_or(Error::Panicked, |error| *error)
 }

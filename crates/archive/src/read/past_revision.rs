@@ -8,8 +8,8 @@ use super::fallback::open_piece;
 use super::frame::Frame;
 use super::log_tail::{ErasedObjects, TailSlice, resolve_time};
 use super::{object_matches_part, read_base};
+use crate::catalog::Archive;
 use crate::catalog::object::{self, OpenedRun};
-use crate::catalog::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::header::{Header, Moment, ObjectFacts};
@@ -17,6 +17,7 @@ use crate::format::segment::{RevisionAtTime, RevisionTime};
 use crate::format::{FormatError, ObjectKind};
 use crate::names;
 use crate::plan::cover::SegmentEntry;
+use crate::plan::entry::BaseEntry;
 use rekindle_etcd::{RecordKey, Revision, schema};
 
 /// A base backup truncated to an earlier revision.

@@ -1,9 +1,10 @@
 //! Verifies that each timeline holds one history.
 
 use super::VerifyProgress;
-use crate::catalog::{Archive, BaseEntry};
+use crate::catalog::Archive;
 use crate::conflict::{ConsistencyReport, SkippedComparison, TimelineChecker};
 use crate::error::Error;
+use crate::plan::entry::BaseEntry;
 use crate::plan::verdict::{Finding, FindingKind, Verdict};
 use std::collections::BTreeSet;
 

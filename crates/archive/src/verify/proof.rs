@@ -1,11 +1,12 @@
 //! Verifies that the keyspace assembled from a base backup has the HashKV of the original snapshot.
 
 use super::{VerifyProgress, object_state};
-use crate::catalog::{Archive, BaseEntry};
+use crate::catalog::Archive;
 use crate::error::Error;
 use crate::format::base::{Base, Part};
+use crate::plan::entry::BaseEntry;
 use crate::plan::verdict::{FindingKind, ObjectState, PointProblem};
-use crate::read::{BaseRecords, read_base};
+use crate::read::{BaseRecords, from_records_error, read_base};
 use rekindle_bolt::Pair;
 use rekindle_etcd::{Backend, HashRequest, Records, RecordsError, RecordsFault};
 
@@ -105,11 +106,6 @@ pub(crate) fn from_hash_error(error: RecordsError) -> Error {
         RecordsError::Records(fault) => from_records_error(fault),
         _ => Error::Panicked,
     }
-}
-
-/// Extracts the archive error from a failure of [`BaseRecords`].
-pub(crate) fn from_records_error(fault: RecordsFault) -> Error {
-    fault.downcast::<Error>().map_or(Error::Panicked, |error| *error)
 }
 
 /// Wraps a record stream to report progress and check the stop flag.

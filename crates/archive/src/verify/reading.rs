@@ -70,7 +70,7 @@ impl ObjectCheck {
 
     fn fetch(&self, archive: &Archive, name: &str) -> PendingRequest<Bytes> {
         let most = match self.kind {
-            ExpectedKind::Timeline | ExpectedKind::Key => crate::catalog::MAX_JSON_BYTES,
+            ExpectedKind::Timeline | ExpectedKind::Key => crate::json::MAX_JSON_BYTES,
             ExpectedKind::Pack(_)
             | ExpectedKind::Base
             | ExpectedKind::Witness

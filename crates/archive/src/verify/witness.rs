@@ -3,10 +3,11 @@
 
 use super::proof::{ProgressRecords, from_hash_error};
 use super::{VerifyProgress, object_state};
+use crate::catalog::Archive;
 use crate::catalog::witness::{self, WitnessEntry};
-use crate::catalog::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::ObjectFacts;
+use crate::plan::entry::BaseEntry;
 use crate::plan::verdict::{Finding, FindingKind, Verdict, VerificationLevel};
 use crate::read::{BaseRecords, read_base};
 use rekindle_etcd::{Backend, HashRequest, Revision, TombstonesAtCompaction, Version};

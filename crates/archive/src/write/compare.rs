@@ -13,59 +13,13 @@
 //! If revisions between the two were compacted without being captured (a gap), deleted keys cannot
 //! be distinguished from lost ones. Such records are counted as unverified.
 
-use super::digest_table::{DigestRow, RowReader};
-use crate::error::Error;
+use super::digest_table::RowReader;
+use crate::error::{Contradiction, ContradictionKind, Error};
 use crate::format::filter::KeyHash;
+use crate::log::digest_row::DigestRow;
 use crate::log::{LogRows, LogSummary};
 use rekindle_etcd::{RecordKey, Revision};
 use std::collections::HashMap;
-use std::fmt;
-
-/// Evidence that a snapshot does not continue an older base backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Contradiction {
-    /// The first record found to be inconsistent.
-    pub record: RecordKey,
-    /// The kind of inconsistency.
-    pub kind: ContradictionKind,
-}
-
-/// The way in which a record contradicts an older base backup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ContradictionKind {
-    /// The record is in the older base backup but not in the snapshot.
-    Missing,
-    /// The record is in the snapshot but not in the older base backup.
-    Added,
-    /// The record is in both, with different contents.
-    Changed,
-    /// Records are missing between this record and the previous one in the snapshot.
-    Gap,
-}
-
-impl fmt::Display for Contradiction {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let what = match self.kind {
-            ContradictionKind::Missing => {
-                "is in the archive but missing from the snapshot, although compaction cannot have \
-                 removed it"
-            }
-            ContradictionKind::Added => "is in the snapshot but not in the archive",
-            ContradictionKind::Changed => "differs between the snapshot and the archive",
-            ContradictionKind::Gap => {
-                "does not directly follow the previous key version in the snapshot"
-            }
-        };
-        write!(f, "key version {} {what}", self.record)
-    }
-}
-
-impl Contradiction {
-    /// The last revision before the contradicting record.
-    pub(crate) fn last_agreed(&self) -> Revision {
-        Revision::new(self.record.revision.get() - 1).unwrap_or_default()
-    }
-}
 
 /// The revisions that determine the rules of a comparison.
 #[derive(Clone, Copy, Debug)]

@@ -8,14 +8,15 @@
 //!    sizes that the snapshot gives them. An etcd that restarts from an older disk holds an election.
 //! 3. A running `capture` extends the log after the snapshot was taken.
 
+use super::BaseRequest;
 use super::digest_table::DigestTable;
+use super::last_base::table_path;
 use super::log_reuse::{self, LogComparison, compare_rows, is_from_journal, read_facts};
 use super::sizes::has_same_size;
 use super::timeline::newest_base;
-use super::{BaseRequest, Contradiction, table_path};
 use crate::catalog::index::RevisionSpan;
 use crate::catalog::{Archive, Listing};
-use crate::error::Error;
+use crate::error::{Contradiction, Error};
 use crate::format::header::Moment;
 use crate::format::{ObjectFacts, TimelineId};
 use crate::log::{Journal, LogSource, ReadableLogRange, StoredSegment};

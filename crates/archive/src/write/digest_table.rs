@@ -24,61 +24,18 @@ use crate::format::block::{pack_sub_revision, unpack_record_key};
 use crate::format::cursor::{Cursor, EncodeExt};
 use crate::format::filter::KeyHash;
 use crate::format::{DIGEST_LEN, DigestDomain, FormatError, Hasher};
-use highway::{HighwayHash, HighwayHasher, Key};
-use rekindle_etcd::{RecordKey, Revision};
+use crate::log::digest_row::{DigestRow, HASH_KEY_LEN, VALUE_HASH_LEN, ValueHasher};
+use rekindle_etcd::Revision;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 16] = b"rekindle table 2";
-const VALUE_HASH_LEN: usize = 16;
-const HASH_KEY_LEN: usize = 32;
 const BUFFER_BYTES: usize = 1 << 20;
 /// The table is synced after this many bytes. A large sync would delay etcd's own syncs if its WAL
 /// is on the same disk.
 const SYNC_INTERVAL_BYTES: u64 = 4 << 20;
-
-/// The digest table's entry for one record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DigestRow {
-    pub key: RecordKey,
-    /// The record's index within its part.
-    pub index: u64,
-    /// The hash of the record's etcd key.
-    pub key_hash: KeyHash,
-    /// The keyed hash of the record's value.
-    pub value_hash: [u8; VALUE_HASH_LEN],
-}
-
-/// Computes keyed hashes of values with HighwayHash, which is much faster than the archive's
-/// digests. Only this host knows the key, so collisions cannot be crafted.
-#[derive(Clone, Copy)]
-pub(crate) struct ValueHasher([u8; HASH_KEY_LEN]);
-
-impl ValueHasher {
-    /// Generates a new key, for a table that does not continue another.
-    ///
-    /// # Errors
-    /// [`Error::Os`].
-    pub(crate) fn random() -> Result<Self, Error> {
-        let mut key = [0; HASH_KEY_LEN];
-        getrandom::fill(&mut key).map_err(|error| Error::Os {
-            what: "getting random bytes from the operating system",
-            cause: error.to_string(),
-        })?;
-        Ok(Self(key))
-    }
-
-    /// Hashes the encoded `KeyValue` of a record.
-    pub(crate) fn hash(&self, value: &[u8]) -> [u8; VALUE_HASH_LEN] {
-        let (words, _) = self.0.as_chunks();
-        let mut key = [0; 4];
-        key.iter_mut().zip(words).for_each(|(word, bytes)| *word = u64::from_le_bytes(*bytes));
-        let [low, high] = HighwayHasher::new(Key(key)).hash128(value);
-        (u128::from(high) << 64 | u128::from(low)).to_le_bytes()
-    }
-}
 
 /// Writes a new digest table to a temporary file next to the one that it replaces.
 pub(crate) struct TableWriter {

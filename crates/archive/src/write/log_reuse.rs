@@ -5,18 +5,17 @@
 //! therefore refers only to ranges that this host can compare with the snapshot: those written from
 //! its own journal, or those it can decrypt. All other records are written as packs.
 
-use super::digest_table::{DigestRow, ValueHasher};
-use super::{BaseRequest, Contradiction, ContradictionKind};
-use crate::catalog::{Archive, BaseEntry};
-use crate::error::Error;
+use super::BaseRequest;
+use crate::catalog::{Archive, marks};
+use crate::error::{Contradiction, ContradictionKind, Error};
 use crate::format::filter::KeyHash;
 use crate::format::{ObjectFacts, TimelineId};
+use crate::log::digest_row::{DigestRow, ValueHasher};
 use crate::log::{JournalView, LogSource, ReadableLogRange, SourceMember, StoredSegment};
 use crate::plan::cover::{SegmentEntry, contiguous_ranges, cover_earliest, cover_from};
-use crate::prune;
-use crate::read::{BaseRecords, log_tail, read_base};
+use crate::plan::entry::BaseEntry;
+use crate::read::{BaseRecords, from_records_error, log_tail, read_base};
 use crate::store::StoreErrorKind;
-use crate::verify::proof::from_records_error;
 use rekindle_bolt::{ReadAt, Scan};
 use rekindle_etcd::restore::Records;
 use rekindle_etcd::{Backend, RecordKey, Revision, read_record, schema};
@@ -229,7 +228,7 @@ fn select_segments(
     tail: Vec<SegmentEntry>,
 ) -> Result<Option<(Vec<SegmentEntry>, bool)>, Error> {
     // The segments were listed first, so any erasure since then has a mark by now.
-    let [erased, going] = match prune::erased_and_soon_deleted(request.archive, (request.now)()) {
+    let [erased, going] = match marks::erased_and_soon_deleted(request.archive, (request.now)()) {
         Err(
             Error::Json { .. }
             | Error::UnsupportedVersion { .. }

@@ -7,6 +7,7 @@
 mod compare;
 mod continuity;
 mod digest_table;
+mod last_base;
 mod log_reuse;
 mod pack;
 mod same_history;
@@ -14,34 +15,32 @@ mod sizes;
 mod timeline;
 mod walk;
 
-pub use compare::{Contradiction, ContradictionKind, RecordCounts};
-pub use continuity::{ContinuityNotice, ContinuityOptions};
-pub(crate) use digest_table::{DigestRow, ValueHasher};
-pub(crate) use pack::PACK_TARGET_BYTES;
-
-use crate::catalog::inventory::Inventory;
-use crate::catalog::{Archive, BaseEntry, Listing, object};
-use crate::error::Error;
-use crate::format::base::{Base, Part, PartKind};
-use crate::format::header::{MAX_HEADER_LEN, Moment, ObjectFacts};
+use crate::catalog::dependencies::find_missing_in;
+use crate::catalog::{Archive, Listing, object};
+use crate::error::{Contradiction, Error};
+use crate::format::base::{Base, Part};
+use crate::format::header::{Moment, ObjectFacts};
 use crate::format::segment::{RevisionTimes, SegmentMeta};
 use crate::format::{Header, ObjectKind, TimelineId};
 use crate::log::JournalView;
+use crate::log::digest_row::ValueHasher;
 use crate::names;
 use crate::plan::cover::SegmentEntry;
 use crate::plan::reuse::{PreviousBase, Route, RouteTarget, routes};
 use crate::read::log_tail::{self, LogRange};
-use crate::store::{ListedObject, StoreErrorKind};
-use compare::{ArchivedRows, JoinBounds, MergeJoin};
+pub use compare::RecordCounts;
+use compare::{JoinBounds, MergeJoin};
 use continuity::ContinuityDecision;
-use digest_table::{DigestTable, TableWriter};
+pub use continuity::{ContinuityNotice, ContinuityOptions};
+use digest_table::TableWriter;
+use last_base::{LastBase, find_last_base, table_path, with_log};
 use log_reuse::{LogComparison, TailState};
+pub(crate) use pack::PACK_TARGET_BYTES;
 use pack::{PackContext, PackOutput, Packer};
 use rekindle_bolt::ReadAt;
 use rekindle_etcd::{Backend, ClusterId, MemberId, Revision, Status};
-use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::sync::{Arc, Mutex};
@@ -388,28 +387,6 @@ fn relate_to_timeline<S: ReadAt>(
     })
 }
 
-/// Finds the base backup to build on for a snapshot of `revision`, or the reason why there is none.
-fn find_last_base(
-    request: &BaseRequest<'_>,
-    listing: &Listing,
-    choice: &TimelineChoice,
-    revision: Revision,
-) -> Result<(Option<LastBase>, Option<BaseComparison>), Error> {
-    Ok(match choice {
-        TimelineChoice::Continue(_) if request.full => {
-            let reason = "a full backup was requested".to_owned();
-            (None, Some(BaseComparison::Unknown { reason }))
-        }
-        TimelineChoice::Continue(timeline) => {
-            match LastBase::find(request, listing, *timeline, revision)? {
-                Ok(last) => (Some(last), None),
-                Err(reason) => (None, Some(BaseComparison::Unknown { reason })),
-            }
-        }
-        TimelineChoice::Start(_) => (None, Some(BaseComparison::First)),
-    })
-}
-
 /// The header fields of a new base backup that are known before its records are read.
 fn header(request: &BaseRequest<'_>, etcd: &rekindle_etcd::Facts) -> Result<ObjectFacts, Error> {
     Ok(ObjectFacts {
@@ -456,73 +433,6 @@ fn sanitize_version(text: &str) -> String {
     text.chars().filter(char::is_ascii_graphic).take(MAX_ETCD_VERSION_LEN).collect()
 }
 
-/// The last base backup of the cluster that this host wrote.
-struct LastBase {
-    revision: Revision,
-    compact: Option<Revision>,
-    state_at: Moment,
-    timeline: TimelineId,
-    parts: Vec<Part>,
-    rows: ArchivedRows,
-}
-
-impl LastBase {
-    /// Finds the base backup to build on for a snapshot of `revision`. The inner error says why
-    /// there is none, such as a missing or corrupt digest table, another timeline or missing
-    /// objects.
-    fn find(
-        request: &BaseRequest<'_>,
-        listing: &Listing,
-        timeline: TimelineId,
-        revision: Revision,
-    ) -> Result<Result<Self, String>, Error> {
-        let Some(path) = table_path(request) else {
-            return Ok(Err("no spool directory is available".to_owned()));
-        };
-        let table = match DigestTable::open(&path) {
-            Ok(Some(table)) => table,
-            Ok(None) => return Ok(Err("this host has not backed up this cluster yet".to_owned())),
-            Err(error) => return Ok(Err(error.to_string())),
-        };
-        let is_it = |entry: &&BaseEntry| {
-            entry.name == table.base && entry.header.body_digest == table.body_digest
-        };
-        let Some(entry) = listing.bases.iter().find(is_it) else {
-            return Ok(Err("this host's last base backup is not in the archive".to_owned()));
-        };
-        let facts = &entry.header.facts;
-        if facts.timeline != timeline {
-            return Ok(Err("this host's last base backup belongs to another timeline".to_owned()));
-        }
-        // A save that runs alongside capture may have taken a later snapshot and finished first.
-        if facts.ended_at >= request.origin.state_at && facts.last > revision {
-            return Ok(Err("this host's last base backup is newer than this snapshot".to_owned()));
-        }
-        // Rely on the verification results, because a writer may be unable to decrypt the backup.
-        if request.archive.failed_verification(&entry.name) {
-            return Ok(Err(
-                "verification found that this host's last base backup is corrupt".to_owned()
-            ));
-        }
-        if let Some(missing) = find_missing(request.archive, &table.parts)? {
-            return Ok(Err(format!("{missing} is missing or incomplete in the archive")));
-        }
-        Ok(Ok(Self {
-            revision: facts.last,
-            compact: facts.compact,
-            state_at: facts.state_at,
-            timeline,
-            parts: table.parts.clone(),
-            rows: ArchivedRows { table: table.into_rows(), log: None },
-        }))
-    }
-}
-
-fn table_path(request: &BaseRequest<'_>) -> Option<PathBuf> {
-    let name = format!("{}-{}.table", request.archive.id(), request.origin.cluster);
-    request.table_dir.map(|tables| tables.join(name))
-}
-
 impl Archive {
     /// Deletes this host's digest tables for the archive that were written before `before`. The
     /// next base backup is then written in full, and depends on no older object that may be lost.
@@ -549,69 +459,12 @@ impl Archive {
     }
 }
 
-/// The first object or log revision that the parts need and that is missing or has the wrong size.
-pub(crate) fn find_missing(archive: &Archive, parts: &[Part]) -> Result<Option<String>, Error> {
-    let inventory = archive.inventory(parts.iter().map(|part| part.timeline))?;
-    find_missing_in(archive, &inventory, parts)
-}
-
-/// Like [`find_missing`], but uses an existing listing.
-pub(crate) fn find_missing_in(
-    archive: &Archive,
-    inventory: &Inventory,
-    parts: &[Part],
-) -> Result<Option<String>, Error> {
-    let mut segments = BTreeMap::new();
-    for part in parts {
-        match part.kind {
-            PartKind::Pack { id, .. } => {
-                let name = names::pack(part.timeline, id);
-                if inventory.packs.get(&name) != Some(&part.bytes) {
-                    return Ok(Some(name));
-                }
-            }
-            PartKind::Log { .. } => match inventory.cover(part) {
-                Ok(pieces) => segments.extend(
-                    pieces.into_iter().map(|it| (it.segment.name.clone(), it.segment.bytes)),
-                ),
-                Err(lost) => return Ok(Some(format!("revision {lost} of the change log"))),
-            },
-        }
-    }
-    let segments: Vec<_> =
-        segments.into_iter().map(|(name, bytes)| ListedObject { name, bytes }).collect();
-    let starts = archive.store().read_starts(segments.clone(), MAX_HEADER_LEN as u64);
-    for (found, start) in segments.into_iter().zip(starts) {
-        let name = archive.store().full_name(&found.name);
-        let start = match start {
-            Err(error) if error.kind == StoreErrorKind::NotFound => return Ok(Some(found.name)),
-            start => start?,
-        };
-        let header = object::parse(archive, &name, ObjectKind::Segment, &start);
-        let size = header.map(|it| (it.size() as u64).saturating_add(it.body_bytes));
-        if size.ok() != Some(found.bytes) {
-            return Ok(Some(found.name));
-        }
-    }
-    Ok(None)
-}
-
 /// The context for writing one base backup from a snapshot.
 struct BaseWriter<'a, 'r, S> {
     request: &'r BaseRequest<'a>,
     backend: &'r Backend<S>,
     /// The header fields that all objects of the backup share.
     facts: &'r ObjectFacts,
-}
-
-/// Extends the last base backup with the known log after it.
-fn with_log(last: LastBase, tail: TailState) -> LastBase {
-    let TailState::Readable(log) = tail else { return last };
-    let LastBase { compact, timeline, mut parts, rows, .. } = last;
-    let (revision, state) = (log.last, log.state_at());
-    parts.push(log.to_part(timeline));
-    let rows = ArchivedRows { log: Some(log.into_rows(rows.table.hasher)), ..rows };
-    LastBase { revision, compact, state_at: state, timeline, parts, rows }
 }
 
 /// The output of writing a base backup's records.

@@ -2,7 +2,7 @@
 //! the older base backup, and uploads the new records as packs and segments.
 
 use super::compare::{MergeJoin, RecordCounts, RecordMatch};
-use super::digest_table::{DigestRow, TableWriter, ValueHasher};
+use super::digest_table::TableWriter;
 use crate::catalog::{Archive, object};
 use crate::error::Error;
 use crate::format::base::{Part, PartKind};
@@ -11,6 +11,7 @@ use crate::format::header::{Moment, ObjectFacts, ObjectKind};
 use crate::format::segment::{self, SegmentMeta};
 use crate::format::{DIGEST_LEN, LogDigest, ValueDigester, run};
 use crate::log::LogSummary;
+use crate::log::digest_row::{DigestRow, ValueHasher};
 use crate::names::{self, Epoch, SegmentName};
 use crate::plan::reuse::RouteTarget;
 use crate::store::PendingRequest;

@@ -6,11 +6,11 @@
 //! reach the same revision again within seconds. The same holds if both saw the cluster reach a
 //! revision together and stay there.
 
-use super::ValueHasher;
 use crate::catalog::Archive;
 use crate::error::Error;
 use crate::format::ObjectFacts;
 use crate::format::header::Moment;
+use crate::log::digest_row::ValueHasher;
 use crate::log::{JournalEntry, JournalView, LogSource, ReadableLogRange};
 use crate::plan::cover::SegmentEntry;
 use crate::read::log_tail::{self, ErasedObjects};

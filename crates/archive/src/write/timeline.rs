@@ -1,11 +1,13 @@
 //! Chooses the timeline that a snapshot belongs to.
 
-use super::{BaseRequest, Contradiction, ContradictionKind, SnapshotOrigin};
+use super::{BaseRequest, SnapshotOrigin};
 use crate::catalog::dispute::DISPUTE_REASON;
-use crate::catalog::{Archive, BaseEntry, Listing, TimelineOrigin};
-use crate::error::Error;
+use crate::catalog::timeline::TimelineOrigin;
+use crate::catalog::{Archive, Listing};
+use crate::error::{Contradiction, ContradictionKind, Error};
 use crate::format::header::Moment;
 use crate::format::{ObjectFacts, TimelineId};
+use crate::plan::entry::BaseEntry;
 use rekindle_etcd::{ClusterId, Revision};
 
 /// The timeline chosen for a new base backup.

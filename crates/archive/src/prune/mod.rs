@@ -1,0 +1,331 @@
+//! Prunes an archive: deletes the base backups that retention does not keep, and later the objects
+//! that only they needed.
+//!
+//! A writer reuses objects of a base backup that it has listed, and must finish within half of the
+//! grace period. Data is therefore deleted in two steps. First, unneeded objects are listed in a
+//! mark in `prune/`. They are deleted once the mark is as old as the grace period, by both the
+//! store's clock and this host's, and no base backup needs them.
+//!
+//! Invariants:
+//!
+//! - The backups that retention always keeps are never deleted: a cluster's newest, its newest
+//!   verified, its newest complete, and the newest of a timeline that reached a higher revision.
+//! - Data that an existing or unfinished base backup may need is never deleted.
+//! - Nothing is deleted while any base backup is unreadable, because its dependencies are unknown.
+
+mod state;
+
+use crate::catalog::marks::{
+    DeletionMark, GRACE_PERIOD_MS, age, remove, remove_void_mark, write_mark,
+};
+use crate::catalog::{Archive, host_files, object};
+use crate::error::Error;
+use crate::format::base::Base;
+use crate::format::header::Moment;
+use crate::names;
+use crate::plan::entry::BaseEntry;
+use crate::plan::log_needs::{restorable_log, restorable_revisions};
+use crate::plan::retain::retain;
+pub use crate::plan::retain::{RetentionPolicy, RetentionReason};
+use crate::read::log_tail::LogRange;
+use crate::read::read_base;
+use crate::store::{ListedObject, Store, StoreErrorKind};
+use state::{PartsByBase, PruneState};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+/// The maximum time by which the pruning host's clock may be ahead of the store's, in milliseconds.
+const MAX_CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
+
+/// The parameters of a prune.
+#[derive(Clone, Debug)]
+pub struct PruneRequest {
+    /// The retention rules and limits.
+    pub policy: RetentionPolicy,
+    /// The maximum number of base backups to delete in one run. The oldest are deleted first.
+    pub max_deletions: usize,
+    /// The grace period in milliseconds. Always [`GRACE_PERIOD_MS`], except in tests.
+    pub grace_ms: i64,
+    /// The current time by this host's clock.
+    pub now: Moment,
+}
+
+/// The changes that a prune will make.
+#[derive(Clone, Debug)]
+pub struct PrunePlan {
+    /// Every base backup, oldest first, with the reason to keep or delete it.
+    pub bases: Vec<(BaseEntry, RetentionReason)>,
+    /// The number of base backups whose deletion is postponed to the next prune.
+    pub postponed: usize,
+    /// The objects that will be marked now and deleted after the grace period.
+    pub marked: Vec<ListedObject>,
+    /// The marked objects whose grace period has ended, and that will be deleted now.
+    pub collected: Vec<ListedObject>,
+    /// The revisions that will no longer be restorable.
+    pub log: Vec<LogRange>,
+    /// The revisions that a later base backup can still restore, but whose timestamps will be lost.
+    pub undated: Vec<LogRange>,
+    /// The host file backups that will be deleted because they predate all restore points.
+    pub files: Vec<ListedObject>,
+    /// The number of unfinished files in a directory store that are older than the grace period.
+    pub staged: usize,
+    /// The objects that any base backup needed when the plan was created.
+    needed_before: BTreeSet<String>,
+    /// The marks that list any of those objects, and are therefore void.
+    void_marks: Vec<DeletionMark>,
+    parts: PartsByBase,
+    request: PruneRequest,
+}
+
+/// The result of a prune.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PruneSummary {
+    /// The number of base backups deleted.
+    pub bases: usize,
+    /// The number of objects newly marked for deletion.
+    pub marked: usize,
+    /// The number of other objects deleted.
+    pub collected: usize,
+    /// The total size of those objects in bytes.
+    pub collected_bytes: u64,
+    /// The number of unfinished files deleted.
+    pub staged: usize,
+    /// The objects that the store refused to delete, with its reason.
+    pub undeletable: Vec<(String, String)>,
+}
+
+/// Plans a prune, without changing the archive.
+///
+/// # Errors
+/// Fails if any base backup or deletion mark cannot be read.
+pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan, Error> {
+    let look = PruneState::load(archive, request, PartsByBase::new())?;
+    let mut reasons = retain(&look.bases, &request.policy, &look.retention, request.now);
+    for (base, reason) in look.bases.iter().zip(&mut reasons) {
+        if let RetentionReason::Duplicate { base: other } = &reason
+            && !(is_settled(archive, other, request.now, request.grace_ms)?
+                && restores_same_data(
+                    archive,
+                    base,
+                    look.bases.iter().find(|base| base.name == *other),
+                )?)
+        {
+            *reason = RetentionReason::Replaced;
+        }
+    }
+    let mut left = request.max_deletions;
+    let mut postponed = 0;
+    for reason in reasons.iter_mut().filter(|reason| !reason.is_kept()) {
+        match left.checked_sub(1) {
+            Some(fewer) => left = fewer,
+            None => {
+                *reason = RetentionReason::Postponed;
+                postponed += 1;
+            }
+        }
+    }
+    let bases: Vec<_> = look.bases.iter().cloned().zip(reasons).collect();
+    let stays = |name: &String| bases.iter().any(|(base, it)| base.name == *name && it.is_kept());
+    let needed_later = look.needed(stays);
+    let before = look.needed(|_| true);
+    // The plan uses this host's clock only. The store's clock is checked on execution.
+    let is_expired = |mark: &DeletionMark| age(request.now, mark.marked_at.0) >= request.grace_ms;
+    let (ripe, marked) = look.marked(&before, is_expired);
+    let unneeded = |found: &&ListedObject| !needed_later.contains(&found.name);
+    let marks =
+        |found: &&ListedObject| !marked.contains(&found.name) && !ripe.contains(&found.name);
+    let unneeded: Vec<_> = look.data.iter().filter(unneeded).collect();
+    let marked = unneeded.iter().filter(|it| marks(it)).map(|it| (*it).clone()).collect();
+    let ripe = unneeded.iter().filter(|it| ripe.contains(&it.name));
+    let collected = ripe.map(|it| (*it).clone()).collect();
+    let void = look.marks.iter().filter(|mark| !mark.objects.is_disjoint(&before));
+    let void = void.cloned().collect();
+    let staged = staged(archive, request)?.len();
+    let files = archive.store().list(names::HOSTS)?;
+    let kept = bases.iter().filter(|(_, reason)| reason.is_kept());
+    let files =
+        host_files::prunable(&files, kept.map(|(base, _)| base.header.facts.state_at).min());
+    let log = look.lost_revisions(&needed_later, &stays, restorable_revisions);
+    let undated = look.lost_revisions(&needed_later, &stays, |log, bases| {
+        restorable_log(log, &bases.iter().map(|(_, last)| *last).collect())
+    });
+    let is_gone = |it: &LogRange| {
+        log.iter().any(|gone| {
+            gone.timeline == it.timeline && gone.last >= it.first && gone.first <= it.last
+        })
+    };
+    let undated = undated.into_iter().filter(|it| it.first < it.last && !is_gone(it)).collect();
+    let (parts, request) = (look.parts, request.clone());
+    Ok(PrunePlan {
+        bases,
+        postponed,
+        marked,
+        collected,
+        log,
+        undated,
+        files,
+        staged,
+        needed_before: before,
+        void_marks: void,
+        parts,
+        request,
+    })
+}
+
+impl PrunePlan {
+    /// Whether the prune has nothing to do.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.bases_to_delete().next().is_none()
+            && self.marked.is_empty()
+            && self.collected.is_empty()
+            && self.files.is_empty()
+            && self.staged == 0
+    }
+
+    /// The base backups that will be deleted.
+    pub fn bases_to_delete(&self) -> impl Iterator<Item = &BaseEntry> {
+        self.bases.iter().filter(|(_, reason)| !reason.is_kept()).map(|(base, _)| base)
+    }
+
+    /// Executes the plan. The archive is listed again, so that backups written since planning are
+    /// respected.
+    ///
+    /// # Errors
+    /// [`Error::ClockAhead`], in which case nothing is deleted. Also fails if the archive cannot be
+    /// read; completed deletions remain, and the next prune resumes the work.
+    pub fn execute(self, archive: &Archive) -> Result<PruneSummary, Error> {
+        let mut done = PruneSummary::default();
+        // Read the store's time before listing, so that a slow listing does not age the marks.
+        let told = store_time(archive.store(), self.request.now);
+        let is_full =
+            matches!(&told, Err(Error::Store(error)) if error.kind == StoreErrorKind::Full);
+        let store_now = match told {
+            Err(full) if is_full => self.full_store_time(archive, full)?,
+            told => told?,
+        };
+        // Remove void marks first: once the base backups are deleted, nothing shows that these
+        // marks were premature.
+        for mark in &self.void_marks {
+            remove_void_mark(archive, mark, &self.needed_before, self.request.now)?;
+        }
+        let going = self.bases_to_delete().map(|base| base.name.clone()).collect();
+        if !is_full {
+            archive.remove_verified(&going)?;
+        }
+        for (base, reason) in self.bases.iter().filter(|(_, reason)| !reason.is_kept()) {
+            if let RetentionReason::Duplicate { base: other } = reason
+                && !is_settled(archive, other, store_now, self.request.grace_ms)?
+            {
+                continue;
+            }
+            match remove(archive, &base.name)? {
+                None => done.bases += 1,
+                Some(reason) => done.undeletable.push((base.name.clone(), reason)),
+            }
+        }
+        if !is_full {
+            // A concurrent verification may have recorded the deleted backups again.
+            archive.remove_verified(&going)?;
+        }
+        for found in &self.files {
+            match remove(archive, &found.name)? {
+                None => {
+                    done.collected += 1;
+                    done.collected_bytes += found.bytes;
+                }
+                Some(reason) => done.undeletable.push((found.name.clone(), reason)),
+            }
+        }
+        let Self { parts, request, needed_before: before, .. } = self;
+        let look = PruneState::load(archive, &request, parts)?;
+        let needed = look.needed(|_| true);
+        // A mark asserts that none of its objects was needed since. If one was, the grace period
+        // restarts.
+        let before: BTreeSet<_> = before.union(&needed).cloned().collect();
+        let (_, still) = look.marked(&before, |_| false);
+        let is_new = |it: &&ListedObject| !needed.contains(&it.name) && !still.contains(&it.name);
+        let fresh: Vec<_> = look.data.iter().filter(is_new).map(|it| it.name.clone()).collect();
+        look.remove_expired(
+            archive,
+            &before,
+            (request.now, store_now, request.grace_ms),
+            &mut done,
+        )?;
+        look.remove_marks(archive, &before)?;
+        // The deletions have freed space by now.
+        if is_full {
+            archive.remove_verified(&going)?;
+        }
+        // Write the new mark last, when a full store has space for it.
+        done.marked = fresh.len();
+        if !fresh.is_empty() {
+            write_mark(archive, fresh, false, request.now)?;
+        }
+        for file in staged(archive, &request)? {
+            archive.store().remove_staged(&file)?;
+            done.staged += 1;
+        }
+        Ok(done)
+    }
+
+    /// Substitutes for the time of a full store, which accepts neither a probe object nor a new
+    /// base backup that could need pruned data. This host's clock is trusted up to one day after
+    /// the last base backup. A clock that is further ahead could make every backup look old.
+    fn full_store_time(&self, archive: &Archive, full: Error) -> Result<Moment, Error> {
+        let newest = self.bases.iter().max_by_key(|(base, _)| base.header.facts.ended_at);
+        let Some((newest, _)) = newest else { return Err(full) };
+        match age(self.request.now, archive.store().modified(&newest.name)?) {
+            ..=GRACE_PERIOD_MS => Ok(self.request.now),
+            _ => Err(full),
+        }
+    }
+}
+
+/// Whether a rewritten base backup has existed for the grace period at `now`, so that the erasure
+/// that wrote it can no longer withdraw it.
+fn is_settled(archive: &Archive, base: &str, now: Moment, grace: i64) -> Result<bool, Error> {
+    match archive.store().modified(base) {
+        Err(error) if error.kind == StoreErrorKind::NotFound => Ok(false),
+        // Clock skew can make the age negative.
+        made => Ok(age(now, made?).max(0) >= grace),
+    }
+}
+
+/// Whether two base backups with equal header fields also restore the same data.
+fn restores_same_data(
+    archive: &Archive,
+    one: &BaseEntry,
+    other: Option<&BaseEntry>,
+) -> Result<bool, Error> {
+    let Some(other) = other else { return Ok(false) };
+    let (one, other) = (read_base(archive, one)?, read_base(archive, other)?);
+    let content = |base: &Base| (base.hash, base.is_kubernetes, base.erased);
+    Ok(content(&one) == content(&other) && one.frame == other.frame)
+}
+
+/// The unfinished files older than the grace period, by file modification time. No save takes that
+/// long.
+fn staged(archive: &Archive, request: &PruneRequest) -> Result<Vec<PathBuf>, Error> {
+    let grace = Duration::from_millis(request.grace_ms.unsigned_abs());
+    let before = SystemTime::now().checked_sub(grace);
+    Ok(archive.store().list_staged(before.unwrap_or(SystemTime::UNIX_EPOCH))?)
+}
+
+/// Reads the store's clock by creating an empty object. Call this before deleting anything by age.
+///
+/// # Errors
+/// [`Error::ClockAhead`] if `now` is more than an hour later, because a wrong clock could make
+/// every backup look old; [`Error::Store`].
+pub fn store_time(store: &Store, now: Moment) -> Result<Moment, Error> {
+    let name = format!("probe/{}", object::random_id()?);
+    store.create(&name, Vec::new())?;
+    let at = store.modified(&name);
+    store.remove(&name)?;
+    let (at, place) = (at?, store.location().to_owned());
+    match age(now, at) {
+        ahead if ahead > MAX_CLOCK_SKEW_MS => Err(Error::ClockAhead { place, ahead }),
+        _ => Ok(at),
+    }
+}
