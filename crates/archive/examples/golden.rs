@@ -1,5 +1,5 @@
 //! Writes the golden archives of a format version into an empty directory, once and for all:
-//! `golden DIRECTORY`. A version that has its archives keeps them: see tests/golden.rs.
+//! `golden DIRECTORY`. A version that has its archives keeps them: see tests/archive/golden.rs.
 //!
 //! Two archives of the same keyspace, one of them sealed, to `identity.txt`: bases with dead
 //! records, a range of the log, and a last base that contradicts the one before and begins a timeline.

@@ -1,6 +1,6 @@
 //! How much memory it takes, in a process of its own.
 
-#[path = "log/following.rs"]
+#[path = "archive/log/following.rs"]
 #[allow(dead_code, reason = "not every test needs all of it")]
 mod following;
 mod keyspaces;

@@ -1,0 +1,228 @@
+//! Erasing from the log of a cluster that is followed.
+
+use super::following::{Following, merge_due, segments};
+use crate::keyspaces::{Keyspace, Pairs, advance, all_of, forget, forget_in, now, now_is, verdict};
+use crate::keyspaces::{Saving, a_spool, revision, unwatched};
+use rekindle_archive::{
+    Archive, BaseRecords, Error, FindingKind, MergeScheduler, PruneRequest, RetentionPolicy,
+    SkippedObject, Store, Transfer, VerificationLevel, VerifyProgress, VerifyRequest, plan_prune,
+    read_base,
+};
+use rekindle_etcd::restore::Records;
+use rekindle_etcd::{KeyValue, RecordKey};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+const HOUR: i64 = 3_600_000;
+const SECRET: &str = "/secret";
+
+/// What an archive brings back at a revision, of its first base and the log.
+fn at(archive: &Archive, number: i64) -> Pairs {
+    let entry = archive.list().unwrap().bases.remove(0);
+    let behind = archive.log_after(&entry).unwrap();
+    let base = read_base(archive, &entry).unwrap();
+    let (base, tail) = behind.plan_restore(base, revision(number)).unwrap();
+    let mut records = BaseRecords::with_tail(archive, &entry, &base, Some(&tail)).unwrap();
+    let mut pairs = Vec::new();
+    while let Some(pair) = records.next_record().unwrap() {
+        pairs.push((pair.key.to_vec(), pair.value.to_vec()));
+    }
+    pairs
+}
+
+fn prune(archive: &Archive) {
+    let policy = RetentionPolicy {
+        pitr_window: Some(30 * 24 * HOUR),
+        last: 10,
+        ..RetentionPolicy::default()
+    };
+    let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+    plan_prune(archive, &request).unwrap().execute(archive).unwrap();
+}
+
+/// Every segment that had any of it was dropped, and all that came behind it was no restore point any more.
+#[test]
+fn erasure_preserves_log_restore_points() {
+    let mut following = Following::new();
+    let archive = following.saving.archive.clone();
+    let mut states: Vec<Keyspace> = Vec::new();
+    let mut write = |following: &mut Following, changes: &[(&str, bool)]| {
+        following.keyspace.write(changes, 40);
+        states.push(following.keyspace.clone());
+    };
+    for round in 0..4 {
+        write(&mut following, &[("/key/1", false), (SECRET, false)]);
+        // A revision that has nothing else.
+        write(&mut following, &[(SECRET, round == 2)]);
+        write(&mut following, &[(SECRET, false), ("/key/2", false)]);
+        write(&mut following, &[("/key/3", false)]);
+        following.follow();
+    }
+    let check = |archive: &Archive| {
+        for keyspace in &states {
+            let mut want = keyspace.pairs();
+            forget_in(&mut want, SECRET);
+            assert!(at(archive, keyspace.revision) == want, "revision {}", keyspace.revision);
+        }
+        let harmless =
+            |word: &FindingKind| matches!(word, FindingKind::Uploading | FindingKind::Orphan);
+        let found = verdict(archive, now_is()).unwrap().findings;
+        assert!(found.iter().all(|it| harmless(&it.kind)), "{found:?}");
+    };
+    let ranges = archive.log_ranges().unwrap();
+    let forgot = forget(&archive, &all_of(SECRET), &now).unwrap();
+    assert_eq!((forgot.bases, forgot.segments, forgot.marked), (0, 4, 4));
+    assert_eq!(archive.log_ranges().unwrap(), ranges);
+    check(&archive);
+    assert_eq!(forget(&archive, &all_of(SECRET), &now).unwrap().segments, 0, "once is enough");
+
+    for _ in 0..2 {
+        advance(2 * HOUR);
+        prune(&archive);
+    }
+    check(&archive);
+    let listed = archive.store().list("timelines").unwrap();
+    assert!(!listed.iter().any(|it| it.name.contains("/log/0/")), "what was written anew is left");
+
+    // The capture goes on, and so does its next base, which takes nothing of that.
+    following.write(3);
+    following.follow();
+    let base = following.try_save(&following.keyspace, Some(&following.view())).unwrap();
+    assert_eq!(base.facts.last, revision(following.end));
+    check(&archive);
+    assert_eq!(verdict(&archive, now_is()).unwrap().findings, []);
+}
+
+const SECRETS: [&str; 2] = ["/secret/1", "/secret/2"];
+
+/// Secrets that were written, and deleted a day later: the two are in segments of their own, of which the second was merged.
+/// With a copy from between.
+fn deleted_secrets() -> (Following, Archive) {
+    let mut following = Following::new();
+    let archive = following.saving.archive.clone();
+    let (mut merging, mut copy) = (MergeScheduler::default(), None);
+    let written = SECRETS.map(|secret| (secret, false));
+    let deleted = SECRETS.map(|secret| (secret, true));
+    for (changes, hours) in [(&written[..], 24), (&deleted, 1), (&[("/key/1", false)], 48)] {
+        following.keyspace.write(changes, 40);
+        let written = following.follow();
+        merging.record_segment(following.journal.newest().unwrap().clone(), written);
+        copy.get_or_insert_with(|| a_copy(&archive));
+        advance(hours * HOUR);
+    }
+    merge_due(&following, &mut merging);
+    (following, copy.unwrap())
+}
+
+fn request() -> VerifyRequest {
+    VerifyRequest { level: VerificationLevel::Listed, only: None, now: now_is() }
+}
+
+fn carry_out(transfer: Transfer<'_>) -> Vec<SkippedObject> {
+    let (done, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    transfer.run(VerifyProgress { done: &done, stop: &stop }).unwrap().skipped
+}
+
+fn a_copy(archive: &Archive) -> Archive {
+    let copy = archive.open_or_init_copy(Store::memory().unwrap()).unwrap();
+    carry_out(Transfer::copy(archive, copy.store(), &request()).unwrap());
+    copy
+}
+
+#[track_caller]
+fn check_deleted(archive: &Archive, end: i64) {
+    let records = at(archive, end);
+    let newest = records.iter().map(|(key, value)| {
+        let is_deleted = RecordKey::parse(key).unwrap().tombstone;
+        (KeyValue::parse(value).unwrap().key, is_deleted)
+    });
+    let newest: BTreeMap<_, _> = newest.collect();
+    let living = SECRETS.iter().filter(|secret| newest.get(secret.as_bytes()) == Some(&false));
+    assert_eq!(living.count(), 0);
+}
+
+/// The put came from the log as it was before an erasure, and the delete, empty, from the one after it: in a copy that went
+/// on, and while something was erased.
+#[test]
+fn erasure_does_not_revive_deleted_secret() {
+    let (following, early) = deleted_secrets();
+    let archive = &following.saving.archive;
+    let copies = [early, a_copy(archive)];
+    for secret in SECRETS {
+        forget(archive, &all_of(secret), &now).unwrap();
+        for copy in &copies {
+            carry_out(Transfer::copy(archive, copy.store(), &request()).unwrap());
+            check_deleted(copy, following.end);
+        }
+    }
+    // As it is where that was killed: the marks come last.
+    for mark in archive.store().list("prune").unwrap() {
+        archive.store().remove(&mark.name).unwrap();
+        check_deleted(archive, following.end);
+    }
+}
+
+/// What a copy had instead of a lost delete said nothing of the secret any more.
+#[test]
+fn repair_does_not_reintroduce_erased_records() {
+    let (following, _) = deleted_secrets();
+    let archive = &following.saving.archive;
+    let copy = a_copy(archive);
+    forget(&copy, &all_of("/secret"), &now).unwrap();
+    for name in segments(archive).iter().skip(1) {
+        archive.store().remove(name).unwrap();
+    }
+    let repair = || {
+        let found = verdict(archive, now_is()).unwrap();
+        Transfer::repair(archive, &found, &copy, &request(), unwatched()).unwrap()
+    };
+    let refused = repair();
+    assert_eq!(refused.items(), []);
+    assert!(!refused.skipped().is_empty() && refused.skipped().iter().all(|left| left.is_expected));
+    forget(archive, &all_of("/secret"), &now).unwrap();
+    carry_out(repair());
+    check_deleted(archive, following.end);
+}
+
+/// Behind the last base no base says that anything was erased: the copy of every night had it again.
+#[test]
+fn copy_does_not_reintroduce_erased_log() {
+    let (following, _) = deleted_secrets();
+    let archive = &following.saving.archive;
+    let copy = a_copy(archive);
+    forget(&copy, &all_of("/secret"), &now).unwrap();
+    for _ in 0..2 {
+        advance(25 * HOUR);
+        prune(&copy);
+    }
+    let before = segments(&copy);
+    assert!(segments(archive).iter().any(|name| !before.contains(name)), "nothing was erased");
+    let left = carry_out(Transfer::copy(archive, copy.store(), &request()).unwrap());
+    assert!(!left.is_empty() && left.iter().all(|left| left.is_expected), "{left:?}");
+    assert_eq!(segments(&copy), before);
+    // What has come since comes over.
+    forget(archive, &all_of("/secret"), &now).unwrap();
+    assert_eq!(carry_out(Transfer::copy(archive, copy.store(), &request()).unwrap()), []);
+    check_deleted(&copy, following.end);
+}
+
+/// A base of a snapshot that still had a secret came after that was deleted and erased, and stood alone for it: it was alive again.
+#[test]
+fn base_is_withdrawn_if_later_log_was_erased() {
+    let mut following = Following::new();
+    let archive = following.saving.archive.clone();
+    following.keyspace.write(&[(SECRET, false)], 40);
+    following.write(2);
+    following.follow();
+    let snapshot = following.keyspace.clone();
+    let saving = Saving { archive: archive.clone(), spool: a_spool() };
+    let written = saving.prepare_between(&snapshot, || {
+        following.keyspace.write(&[(SECRET, true)], 0);
+        following.write(2);
+        following.follow();
+        forget(&archive, &all_of(SECRET), &now).unwrap();
+    });
+    assert!(matches!(written, Err(Error::Vanished { .. })), "{written:?}");
+    assert_eq!(archive.list().unwrap().bases.len(), 1);
+    saving.prepare_between(&following.keyspace, || {}).unwrap();
+}

@@ -1,0 +1,406 @@
+//! Many segments become one.
+
+use super::following::{
+    Following, a_place, agreed, follow_and_merge, merge_due, of_level, save, segments,
+};
+use crate::keyspaces::{CLUSTER, cut, cut_at, revision};
+use crate::keyspaces::{a_spool, advance, all_of, forget, now, now_is, verdict};
+use rekindle_archive::format::ObjectId;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::{
+    BaseRecords, Error, ForgetRequest, GRACE_PERIOD_MS, Journal, KeySelector, MergeScheduler,
+    PruneRequest, RetentionPolicy, VerificationLevel, VerifyProgress, plan_forget, plan_prune,
+    read_base,
+};
+use rekindle_etcd::Records as _;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+/// The newest of all that can be brought back once went, for no base needed it: what was followed behind
+/// the last base, before the disaster.
+#[test]
+fn log_after_last_base_is_not_pruned() {
+    let mut following = Following::new();
+    following.write(5);
+    following.follow();
+    following.try_save(&following.keyspace, Some(&following.view())).unwrap();
+    following.write(5);
+    following.follow();
+    let archive = following.saving.archive.clone();
+    let end = || archive.log_end(CLUSTER).unwrap().unwrap().last.get();
+    let last = following.keyspace.revision;
+    assert_eq!(end(), last);
+    for _ in 0..3 {
+        advance(72 * 3_600_000);
+        let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
+        assert_eq!(end(), last);
+    }
+    // A later base that was made in full needs it no more.
+    following.keyspace.compact(last);
+    following.write(1);
+    save(&archive, &following.keyspace, a_spool().path(), None).unwrap();
+    let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
+    let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+    assert!(!plan_prune(&archive, &request).unwrap().marked.is_empty());
+}
+
+/// Brings back some of all revisions, and compares them with what the cluster was then.
+fn compare(following: &Following, came: &BTreeMap<i64, Moment>) {
+    let archive = &following.saving.archive;
+    let entry = archive.list().unwrap().bases.remove(0);
+    let behind = archive.log_after(&entry).unwrap();
+    assert_eq!(behind.last().get(), following.end);
+    for (number, at) in came.iter().step_by(97).chain(came.last_key_value()) {
+        let base = read_base(archive, &entry).unwrap();
+        let (base, tail) = behind.plan_restore(base, revision(*number)).unwrap();
+        assert_eq!((tail.at, tail.is_estimated), (*at, false), "{number}");
+        let mut records = BaseRecords::with_tail(archive, &entry, &base, Some(&tail)).unwrap();
+        let mut then = following.keyspace.clone();
+        then.records.retain(|(revision, ..), _| revision <= number);
+        for (key, value) in then.pairs() {
+            let pair = records.next_record().unwrap().unwrap();
+            assert_eq!((pair.key, pair.value), (&key[..], &value[..]), "{number}");
+        }
+        assert!(records.next_record().unwrap().is_none(), "{number}");
+        let found = behind.revision_at(*at).unwrap().certain.unwrap();
+        assert_eq!((found.revision.get(), found.at), (*number, *at));
+    }
+}
+
+/// A day of segments becomes a few, and a prune takes away what they were made of: every revision comes
+/// back with its time, and so do bases that were made meanwhile.
+#[test]
+fn a_log_is_merged() {
+    let mut following = Following::new();
+    let mut came = follow_and_merge(&mut following, 20);
+    let middle = following.try_save(&following.keyspace, Some(&following.view())).unwrap();
+    assert_eq!((agreed(&middle).new, middle.objects), (0, 0));
+    came.append(&mut follow_and_merge(&mut following, 6));
+    let archive = following.saving.archive.clone();
+    let before = segments(&archive);
+    assert_eq!(of_level(&before, 0), came.len());
+    assert!(of_level(&before, 1) > 26 * 12 - 5, "{}", of_level(&before, 1));
+    assert!(of_level(&before, 2) >= 24 && of_level(&before, 3) == 1);
+    compare(&following, &came);
+    for log in [Some(30 * 24 * 3_600_000), None] {
+        for _ in 0..2 {
+            let policy =
+                RetentionPolicy { pitr_window: log, last: 10, ..RetentionPolicy::default() };
+            let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+            plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
+            advance(2000);
+        }
+        let left = segments(&archive);
+        // Of a day, an hour and five minutes, each at both ends of what was followed in two runs.
+        assert!(left.len() < 2 * (24 + 12 + 5), "{} of {}", left.len(), before.len());
+        compare(&following, &came);
+        for entry in archive.list().unwrap().bases {
+            let mut then = following.keyspace.clone();
+            then.records.retain(|(it, ..), _| *it <= entry.header.facts.last.get());
+            assert!(crate::keyspaces::read_back(&archive, &entry).unwrap() == then.pairs());
+        }
+        let verdict = verdict(&archive, now_is()).unwrap();
+        assert!(verdict.findings.is_empty(), "{:?}", verdict.findings);
+        assert!(
+            verdict.points.iter().all(|point| point.level == Some(VerificationLevel::HashVerified))
+        );
+    }
+}
+
+/// Whoever began anew once knew of nothing that was written before: some ninety segments stayed for ever, each time.
+#[test]
+fn segments_from_before_restart_are_merged() {
+    let (mut following, mut came) = (Following::new(), BTreeMap::new());
+    for _ in 0..5 {
+        came.append(&mut follow_and_merge(&mut following, 1));
+        following = following.restart();
+    }
+    advance(24 * 3_600_000);
+    let mut merging = MergeScheduler::default();
+    merging.load_unmerged(&following.writer.merger(), &following.view()).unwrap();
+    merge_due(&following, &mut merging);
+    compare(&following, &came);
+    let archive = &following.saving.archive;
+    for _ in 0..2 {
+        let policy =
+            RetentionPolicy { pitr_window: Some(i64::MAX), last: 1, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(archive, &request).unwrap().execute(archive).unwrap();
+        advance(1);
+    }
+    // Each turn's are its own, and none has any of another's.
+    assert_eq!(segments(archive).len(), 5);
+    let revisions = segments(archive).into_iter().map(|name| {
+        let numbers: Vec<_> = name.rsplit('/').next().unwrap().split('-').collect();
+        numbers[2].parse::<i64>().unwrap() - numbers[1].parse::<i64>().unwrap() + 1
+    });
+    assert_eq!(revisions.sum::<i64>(), i64::try_from(came.len()).unwrap());
+    compare(&following, &came);
+}
+
+/// Another host's journal has the same revisions, cut at the same places: they may be of another history.
+#[test]
+fn segments_of_another_host_are_not_merged() {
+    let mut following = Following::new();
+    let (archive, timeline) = (following.saving.archive.clone(), following.writer.timeline());
+    let directory = following.saving.spool.path().join("ours");
+    let mut ours = Journal::open(&directory, 1 << 30, now_is()).unwrap();
+    for _ in 0..9 {
+        following.write(1);
+        following.follow();
+        ours.add(&cut(&following.keyspace, following.end, following.end)).unwrap();
+    }
+    advance(600_000);
+    let before = segments(&archive);
+    let writer = archive.claim(timeline, ObjectId([8; 16]), "there", now()).unwrap();
+    let mut merging = MergeScheduler::default();
+    merging.load_unmerged(&writer.merger(), &ours.view(timeline, revision(following.end))).unwrap();
+    let merge = merging.next_due(now_is()).unwrap();
+    let refused = writer.merger().merge(&merge, now).unwrap_err();
+    assert!(matches!(refused, Error::Journal { .. }), "{refused}");
+    merging.record_result(&merge, Err(refused), now_is());
+    assert!(merging.next_due(now_is()).is_none(), "it is not tried again and again");
+    assert_eq!(segments(&archive), before);
+}
+
+/// Where the journal has it no more, it stays as it was written.
+#[test]
+fn segments_missing_from_journal_are_not_merged() {
+    let mut following = Following::new();
+    let directory = following.saving.spool.path().join("small");
+    following.journal = Journal::open(&directory, 2000, now_is()).unwrap();
+    follow_and_merge(&mut following, 2);
+    let segments = segments(&following.saving.archive);
+    assert_eq!(of_level(&segments, 0), 120);
+    assert_eq!(of_level(&segments, 2), 0, "an hour of it is more than the journal keeps");
+    let archive = &following.saving.archive;
+    assert_eq!(archive.log_end(CLUSTER).unwrap().unwrap().last.get(), following.end);
+}
+
+/// What was erased from a log comes back by none of: a merge of what the journal has, the next base, whoever
+/// begins to write anew.
+#[test]
+fn merge_does_not_reintroduce_erased_records() {
+    let mut following = Following::new();
+    let mut merging = MergeScheduler::default();
+    for number in 0..4 {
+        let key = if number == 1 { "/secret" } else { "/other" };
+        following.keyspace.write(&[(key, false)], 300);
+        let written = following.follow();
+        merging.record_segment(following.journal.newest().unwrap().clone(), written);
+    }
+    let archive = following.saving.archive.clone();
+    assert!(!archive.log_end(CLUSTER).unwrap().unwrap().has_gap);
+    let what = KeySelector { key: b"/secret".to_vec(), is_prefix: false, max_revision: None };
+    let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
+    let request = ForgetRequest { selector: &what, now: &now, progress };
+    let plan = || plan_forget(&archive, &request).unwrap();
+    plan().execute(&archive, &request).unwrap();
+    assert!(archive.log_end(CLUSTER).unwrap().unwrap().has_gap);
+
+    let before = segments(&archive);
+    assert_eq!(of_level(&before, 0), 4);
+    advance(600_000);
+    let merge = merging.next_due(now_is()).unwrap();
+    let refused = following.writer.merger().merge(&merge, now).unwrap_err();
+    assert!(matches!(refused, Error::Vanished { .. }), "{refused}");
+    merging.record_result(&merge, Err(refused), now_is());
+    assert_eq!(segments(&archive), before);
+    assert!(merging.next_due(now_is()).is_none(), "it is not tried again and again");
+
+    // The cluster has forgotten it, too.
+    following.keyspace.write(&[("/secret", true)], 1);
+    following.keyspace.write(&[("/other", false)], 10);
+    following.journal.add(&cut(&following.keyspace, following.end + 1, following.end + 2)).unwrap();
+    following.end += 2;
+    following.keyspace.compact(following.keyspace.revision);
+    let base = following.try_save(&following.keyspace, Some(&following.view())).unwrap();
+    let entry = archive.list().unwrap().bases.into_iter().find(|it| it.name == base.name).unwrap();
+    let back = crate::keyspaces::read_back(&archive, &entry).unwrap();
+    assert!(back == following.keyspace.pairs());
+    let plan = plan();
+    let points: Vec<_> = plan.points().collect();
+    assert!(plan.is_empty(), "{points:?}");
+    assert!(!archive.log_end(CLUSTER).unwrap().unwrap().has_gap, "the base stands behind it");
+    for _ in 0..2 {
+        let policy =
+            RetentionPolicy { pitr_window: Some(1 << 40), last: 10, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
+        advance(1);
+    }
+    let gone: Vec<_> = before.difference(&segments(&archive)).cloned().collect();
+    assert_eq!(gone.len(), 1, "what has the secret goes: {gone:?}");
+}
+
+/// Whoever erases does not see a merged segment that is only on its way.
+#[test]
+fn records_erased_during_merge_stay_erased() {
+    let mut following = Following::new();
+    let mut merging = MergeScheduler::default();
+    for key in ["/other", "/secret", "/other"] {
+        following.keyspace.write(&[(key, false)], 300);
+        let written = following.follow();
+        merging.record_segment(following.journal.newest().unwrap().clone(), written);
+    }
+    let archive = following.saving.archive.clone();
+    advance(600_000);
+    let merge = merging.next_due(now_is()).unwrap();
+    let erase_first = || {
+        assert_eq!(forget(&archive, &all_of("/secret"), &now).unwrap().segments, 1);
+        now()
+    };
+    let refused = following.writer.merger().merge(&merge, erase_first).unwrap_err();
+    assert!(matches!(refused, Error::Vanished { .. }), "{refused}");
+    assert_eq!(of_level(&segments(&archive), 1), 0, "the merged one has the secret");
+    let again = forget(&archive, &all_of("/secret"), &now).unwrap();
+    assert_eq!((again.segments, again.marked), (0, 0), "nothing of it is left");
+}
+
+/// What a damaged segment was merged of is all that there is.
+#[test]
+fn prune_keeps_inputs_of_corrupt_merge() {
+    let (_directory, place, saving) = a_place();
+    let mut following = Following::into(saving);
+    follow_and_merge(&mut following, 1);
+    let archive = following.saving.archive.clone();
+    let before = segments(&archive);
+    for name in before.iter().filter(|name| !name.contains("/log/0/")) {
+        let path = place.join(name);
+        let mut bytes = std::fs::read(&path).unwrap();
+        let middle = bytes.len() / 2;
+        bytes[middle..].fill(0);
+        std::fs::write(&path, bytes).unwrap();
+    }
+    for _ in 0..2 {
+        let policy = RetentionPolicy { last: 10, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
+        advance(2000);
+    }
+    assert_eq!(of_level(&segments(&archive), 0), of_level(&before, 0));
+}
+
+/// A segment of which two merged ones had a part each stayed for ever.
+#[test]
+fn merge_never_splits_a_segment() {
+    let (mut following, mut merging) = (Following::new(), MergeScheduler::default());
+    for number in 0..6 {
+        let mut write = |name: &str, bytes| {
+            following.keyspace.write(&[(name, false)], bytes);
+            let written = following.follow();
+            merging.record_segment(following.journal.newest().unwrap().clone(), written);
+        };
+        // Two of these are more than is merged into one of an hour.
+        write(&format!("/large/{number}"), 7 << 20);
+        (0..8).for_each(|_| write("/small", 9));
+        advance(300_000);
+        merge_due(&following, &mut merging);
+    }
+    advance(24 * 3_600_000);
+    merge_due(&following, &mut merging);
+    let archive = &following.saving.archive;
+    for _ in 0..3 {
+        let policy =
+            RetentionPolicy { pitr_window: Some(i64::MAX), last: 1, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(archive, &request).unwrap().execute(archive).unwrap();
+    }
+    let left = segments(archive);
+    assert_eq!([0, 1].map(|level| of_level(&left, level)), [0, 0]);
+    let entry = archive.list().unwrap().bases.remove(0);
+    assert_eq!(archive.log_after(&entry).unwrap().last(), revision(following.end));
+}
+
+/// A merged segment and the only one that it was made of went together: of two that have the same revisions a prune once
+/// kept the one, and took it away because of the other.
+#[test]
+fn prune_never_deletes_both_merge_and_inputs() {
+    let (mut following, mut merging) = (Following::new(), MergeScheduler::default());
+    for round in 0..9 {
+        // No two of the first ones fit into one.
+        let bytes = if round < 3 { 1 << 20 } else { 9 };
+        for _ in 0..11 {
+            following.keyspace.write(&[("/key", false)], bytes);
+            let written = following.follow();
+            merging.record_segment(following.journal.newest().unwrap().clone(), written);
+        }
+        advance(300_000);
+        merge_due(&following, &mut merging);
+    }
+    advance(2 * 3_600_000);
+    merge_due(&following, &mut merging);
+    let archive = following.saving.archive.clone();
+    // Each of those was once merged alone.
+    for name in segments(&archive).iter().filter(|name| name.contains("/log/1/")).take(3) {
+        let bytes = archive.store().read(name, u64::MAX).unwrap().to_vec();
+        archive.store().create(&name.replace("/log/1/", "/log/2/"), bytes).unwrap();
+    }
+    let first = archive.list().unwrap().bases.remove(0);
+    // What comes now is in the kept log, and stands on the first base; a later one needs none of it.
+    following.write(3);
+    following.follow();
+    let end = following.end;
+    following.keyspace.compact(end);
+    following.write(1);
+    save(&archive, &following.keyspace, a_spool().path(), None).unwrap();
+    for _ in 0..3 {
+        let policy =
+            RetentionPolicy { pitr_window: Some(3_600_000), last: 1, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
+        assert!(archive.log_after(&first).unwrap().last() >= revision(end));
+    }
+    assert_eq!(of_level(&segments(&archive), 1), 0, "what was merged is gone");
+}
+
+/// It stayed until its time came, with the base that it stands on.
+#[test]
+fn future_dated_log_is_pruned_with_the_rest() {
+    const DAY: i64 = 24 * 3_600_000;
+    let mut following = Following::new();
+    let archive = following.saving.archive.clone();
+    following.write(3);
+    let (first, last) = (following.end + 1, following.keyspace.revision);
+    let ahead = Moment(now_is().0 + 3650 * DAY);
+    let piece = cut_at(&following.keyspace, first, last, |_| ahead);
+    following.writer.append(&piece, now()).unwrap();
+    following.keyspace.compact(last);
+    following.write(1);
+    save(&archive, &following.keyspace, a_spool().path(), None).unwrap();
+    for _ in 0..4 {
+        advance(20 * DAY);
+        let policy = RetentionPolicy { pitr_window: Some(7 * DAY), ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
+    }
+    assert_eq!((segments(&archive).len(), archive.list().unwrap().bases.len()), (0, 1));
+}
+
+/// A prune knew only by the names of its segments what log a base needs: the merged one was marked, and the log seemed to be
+/// gone.
+#[test]
+fn segment_merged_after_prune_plan_is_kept() {
+    let mut following = Following::new();
+    let archive = following.saving.archive.clone();
+    let mut merging = MergeScheduler::default();
+    for _ in 0..12 {
+        following.write(1);
+        let written = following.follow();
+        merging.record_segment(following.journal.newest().unwrap().clone(), written);
+        advance(10_000);
+    }
+    following.try_save(&following.keyspace, Some(&following.view())).unwrap();
+    advance(600_000);
+    let log = || archive.restorable_log_ranges(&archive.list().unwrap()).unwrap();
+    let before = log();
+    let policy = RetentionPolicy { last: 10, ..RetentionPolicy::default() };
+    let request =
+        PruneRequest { policy, max_deletions: 10, grace_ms: GRACE_PERIOD_MS, now: now_is() };
+    let plan = plan_prune(&archive, &request).unwrap();
+    merge_due(&following, &mut merging);
+    plan.execute(&archive).unwrap();
+    assert_eq!(log(), before);
+}

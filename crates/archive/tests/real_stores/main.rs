@@ -1,0 +1,9 @@
+//! The integration tests of the archive that run real object stores.
+
+#[path = "../keyspaces/mod.rs"]
+mod keyspaces;
+#[path = "../store_check/mod.rs"]
+mod store_check;
+
+mod real_object_lock;
+mod real_stores;

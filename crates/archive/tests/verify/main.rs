@@ -1,8 +1,0 @@
-//! Verifying an archive, copying it, repairing it, and what is counted of it.
-
-mod copies;
-mod damage;
-mod fixture;
-mod keys;
-#[path = "../keyspaces/mod.rs"]
-mod keyspaces;
