@@ -1,7 +1,8 @@
 //! A pool of reusable buffers. Fresh memory is faulted in page by page, which takes about as long
 //! as reading data into it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
 /// The maximum number of idle buffers in the pool.
 const MAX_IDLE_BUFFERS: usize = 2;
@@ -21,7 +22,7 @@ impl BufferPool {
         if bytes < CAPACITY_STEP {
             return Vec::with_capacity(bytes);
         }
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.0.lock();
         let fitting = kept.iter().position(|buffer| buffer.capacity() >= bytes);
         if let Some(fitting) = fitting {
             return kept.swap_remove(fitting);
@@ -35,7 +36,7 @@ impl BufferPool {
     /// Returns a buffer to the pool.
     pub(crate) fn recycle(&self, mut buffer: Vec<u8>) {
         buffer.clear();
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.0.lock();
         if kept.len() < MAX_IDLE_BUFFERS
             && (CAPACITY_STEP..=MAX_BUFFER_BYTES).contains(&buffer.capacity())
         {
@@ -59,10 +60,10 @@ mod tests {
         assert!(buffer.is_empty() && buffer.as_ptr() == place);
         // Small buffers are not pooled, and the pool's size is limited.
         spare.recycle(vec![0; 10]);
-        assert_eq!(spare.0.lock().unwrap().len(), 0);
+        assert_eq!(spare.0.lock().len(), 0);
         (0..9).for_each(|_| spare.recycle(Vec::with_capacity(CAPACITY_STEP)));
-        assert_eq!(spare.0.lock().unwrap().len(), MAX_IDLE_BUFFERS);
+        assert_eq!(spare.0.lock().len(), MAX_IDLE_BUFFERS);
         assert!(spare.take(4 * CAPACITY_STEP).capacity() >= 4 * CAPACITY_STEP);
-        assert_eq!(spare.0.lock().unwrap().len(), MAX_IDLE_BUFFERS - 1);
+        assert_eq!(spare.0.lock().len(), MAX_IDLE_BUFFERS - 1);
     }
 }

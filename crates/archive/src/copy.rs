@@ -171,7 +171,7 @@ impl<'a> Transfer<'a> {
     /// lost base backups are verified at the requested level.
     ///
     /// # Errors
-    /// [`Error::Misplaced`] if the archive IDs differ; [`Error::Stopped`]; the errors of
+    /// [`Error::Misplaced`] if the archive IDs differ; [`Error::Interrupted`]; the errors of
     /// [`Self::copy`].
     pub fn repair(
         archive: &Archive,
@@ -348,7 +348,7 @@ impl<'a> Transfer<'a> {
     /// Executes the transfer.
     ///
     /// # Errors
-    /// [`Error::Stopped`]; any failure of this host or of the destination. Objects already
+    /// [`Error::Interrupted`]; any failure of this host or of the destination. Objects already
     /// transferred are kept.
     pub fn run(self, progress: VerifyProgress<'_>) -> Result<TransferSummary, Error> {
         let mut done =

@@ -33,7 +33,7 @@ type Failure = Box<dyn Error>;
 const PREFIX: &str = "/bench/";
 const PAGE: usize = 4096;
 const VALUE_BYTES: usize = 1000;
-/// As the capture cuts by default.
+/// The capture's default.
 const SEGMENT_BYTES: usize = 4 << 20;
 const CLUSTER: ClusterId = ClusterId(1);
 const MEMBER: MemberId = MemberId(2);

@@ -110,7 +110,7 @@ impl Archive {
     /// Reads a host file backup. Requires a private key.
     ///
     /// # Errors
-    /// [`Error::Damaged`]; [`Error::Store`]; [`Error::Closed`] if the key is unavailable.
+    /// [`Error::Corrupt`]; [`Error::Store`]; [`Error::KeyUnavailable`] if the key is unavailable.
     pub fn read_host_files(&self, entry: &HostFilesEntry) -> Result<HostFilesBackup, Error> {
         let bytes = self.store().read(&entry.name, entry.bytes)?;
         check(self, &entry.name, bytes)

@@ -204,7 +204,7 @@ impl Archive {
     /// unencrypted.
     ///
     /// # Errors
-    /// [`Error::WrongIdentity`]; [`Error::KeyFileMissing`]; [`Error::KeyObject`], [`Error::KeyMismatch`]
+    /// [`Error::WrongIdentity`]; [`Error::KeyFileMissing`]; [`Error::InvalidKeyFile`], [`Error::KeyMismatch`]
     /// or [`Error::Misplaced`] if no other key file can be decrypted; [`Error::Store`].
     pub fn with_identities(self, identities: &[Identity]) -> Result<Self, Error> {
         let own = self.store.clone();
@@ -381,7 +381,7 @@ impl Archive {
     /// Plans a key change. Requires a private key that decrypts the newest generation.
     ///
     /// # Errors
-    /// [`Error::Rekey`]; [`Error::Closed`].
+    /// [`Error::Rekey`]; [`Error::KeyUnavailable`].
     pub fn plan_rekey(&self, request: &RekeyRequest) -> Result<RekeyPlan, Error> {
         keys::plan(&self.keys, self.store.location(), request)
     }
@@ -389,7 +389,7 @@ impl Archive {
     /// Executes a key change, and returns the archive reopened with public keys only.
     ///
     /// # Errors
-    /// [`RekeyError::Overtaken`](crate::RekeyFault::Overtaken); [`Error::Store`]. After an error,
+    /// [`RekeyError::ConcurrentChange`](crate::RekeyError::ConcurrentChange); [`Error::Store`]. After an error,
     /// the newest keys are either unchanged or as planned.
     pub fn rekey(&self, plan: &RekeyPlan, now: Moment) -> Result<Self, Error> {
         keys::execute(&self.store, self.id, &self.keys, plan, now)?;

@@ -102,7 +102,7 @@ impl Archive {
     /// Reads the body of a member hash.
     ///
     /// # Errors
-    /// [`Error::Store`]; [`Error::Damaged`] or a signature or key error if the object cannot be
+    /// [`Error::Store`]; [`Error::Corrupt`] or a signature or key error if the object cannot be
     /// trusted.
     pub fn read_witness(&self, entry: &WitnessEntry) -> Result<WitnessBody, Error> {
         read(self, entry)

@@ -13,7 +13,7 @@ use rekindle_etcd::Revision;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// Extension of the file that names the archive timeline that this journal is written to.
@@ -30,11 +30,11 @@ const NEXT_EXTENSION: &str = "next";
 const WRITER_FILE: &str = "writer";
 /// Name of the file that holds the authentication status in the last base backup.
 const AUTH_FILE: &str = "auth";
-/// Maximum bytes of recent cuts kept in memory when the disk is full. Archives are then written
+/// Maximum bytes of recent entries kept in memory when the disk is full. Archives are then written
 /// from memory.
 const MAX_MEMORY_BYTES: u64 = 32 << 20;
 
-/// The local buffer of one cluster's captured changes, with one file for each cut.
+/// The local buffer of one cluster's captured changes, with one file for each entry.
 #[derive(Debug)]
 pub struct Journal {
     directory: PathBuf,
@@ -75,8 +75,8 @@ impl Journal {
             max_bytes,
             _lock: lock,
         };
-        // From the newest cut backwards, keep contiguous cuts, and cuts before a gap that an
-        // archive still needs.
+        // From the newest entry backwards, keep contiguous entries, and entries before a gap that
+        // an archive still needs.
         let waiting = journal.pending_limits()?;
         for path in paths.into_iter().rev() {
             let kept = JournalEntry::open(&path).filter(|kept| match journal.entries.front() {
@@ -102,8 +102,8 @@ impl Journal {
         Ok(journal)
     }
 
-    /// The newest cut in a journal directory, read without the lock. `None` if there is none, or if
-    /// opening would clear the journal.
+    /// The newest entry in a journal directory, read without the lock. `None` if there is none, or
+    /// if opening would clear the journal.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -113,7 +113,8 @@ impl Journal {
         Ok(newest.filter(|kept| !kept.is_old(now)))
     }
 
-    /// The cuts in a directory, without locking or changing the journal. `None` if the directory cannot be listed.
+    /// The entries in a directory, without locking or changing the journal. `None` if the directory
+    /// cannot be listed.
     pub(crate) fn peek(directory: &Path, timeline: TimelineId) -> Option<JournalView> {
         let paths = list_files(directory, ENTRY_EXTENSION).ok()?;
         let kept = paths.iter().filter_map(|path| JournalEntry::open(path)).collect();
@@ -145,7 +146,7 @@ impl Journal {
         Some((timeline, until?))
     }
 
-    /// The revisions up to which cuts must still be written to archives that were unreachable.
+    /// The revisions up to which entries must still be written to archives that were unreachable.
     fn pending_limits(&self) -> Result<BTreeSet<Revision>, Error> {
         let marks = list_files(&self.directory, LINK_EXTENSION)?.into_iter();
         let until = marks.filter_map(|path| parse_link(&std::fs::read_to_string(path).ok()?)?.1);
@@ -230,8 +231,8 @@ impl Journal {
         remove_if_exists(&self.link_path(archive))
     }
 
-    /// Withholds future cuts from each archive until its next base backup. Existing cuts may still
-    /// be written.
+    /// Withholds future entries from each archive until its next base backup. Existing entries may
+    /// still be written.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -289,7 +290,7 @@ impl Journal {
         )
     }
 
-    /// Writes a small state file, deleting the oldest cuts if the disk is full. If that does not
+    /// Writes a small state file, deleting the oldest entries if the disk is full. If that does not
     /// free enough space, the file is removed. A restarted capture then lacks this state and takes
     /// a base backup.
     fn write_state_file(&mut self, path: &Path, bytes: &[u8]) -> Result<(), Error> {
@@ -314,7 +315,7 @@ impl Journal {
     /// The ID that identifies this journal's owner in writer claims. Created on first use.
     ///
     /// # Errors
-    /// [`Error::Spool`]; [`Error::Machine`] if random bytes are unavailable.
+    /// [`Error::Spool`]; [`Error::Os`] if random bytes are unavailable.
     pub fn writer_id(&self) -> Result<ObjectId, Error> {
         let path = self.directory.join(WRITER_FILE);
         let existing = std::fs::read_to_string(&path).ok();
@@ -352,7 +353,7 @@ impl Journal {
         )
     }
 
-    /// The newest cut in the journal.
+    /// The newest entry in the journal.
     #[must_use]
     pub fn newest(&self) -> Option<&JournalEntry> {
         self.entries.back()
@@ -364,31 +365,31 @@ impl Journal {
         &self.directory
     }
 
-    /// The cut that contains `revision`.
+    /// The entry that contains `revision`.
     #[must_use]
     pub fn entry_containing(&self, revision: Revision) -> Option<&JournalEntry> {
         let place = self.entries.partition_point(|kept| kept.last < revision);
         self.entries.get(place).filter(|kept| kept.first <= revision)
     }
 
-    /// Appends a cut. If it overlaps the last cut, the journal is cleared first. The oldest cuts
-    /// are deleted when the journal exceeds its limit or the disk is full. If the new cut still
-    /// does not fit on disk, it is kept in memory.
+    /// Appends a pending segment. If it overlaps the last entry, the journal is cleared first. The
+    /// oldest entries are deleted when the journal exceeds its limit or the disk is full. If the
+    /// new entry still does not fit on disk, it is kept in memory.
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn add(&mut self, cut: &PendingSegment) -> Result<(), Error> {
-        if self.last().is_some_and(|last| cut.first <= last) {
+    pub fn add(&mut self, pending: &PendingSegment) -> Result<(), Error> {
+        if self.last().is_some_and(|last| pending.first <= last) {
             self.clear()?;
         }
         let kept = loop {
-            match JournalEntry::write(&self.directory, cut) {
+            match JournalEntry::write(&self.directory, pending) {
                 Ok(kept) => break kept,
                 Err((_, error)) if is_disk_full(&error) && self.has_files() => {
-                    self.evict_oldest()?
+                    self.evict_oldest()?;
                 }
                 Err((path, error)) if is_disk_full(&error) => {
-                    break JournalEntry::in_memory(path, cut);
+                    break JournalEntry::in_memory(path, pending);
                 }
                 Err((path, error)) => return Err(spool_error(&path, &error)),
             }
@@ -401,9 +402,9 @@ impl Journal {
         Ok(())
     }
 
-    /// Deletes cuts older than two days, up to `settled`, a revision that every archive has in a
+    /// Deletes entries older than two days, up to `settled`, a revision that every archive has in a
     /// base backup. This limits the data exposed if the host is compromised. Two days are needed
-    /// because the daily merge reads the cuts after the day has ended.
+    /// because the daily merge reads the entries after the day has ended.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -428,7 +429,7 @@ impl Journal {
             || in_memory.map(|kept| kept.bytes).sum::<u64>() > MAX_MEMORY_BYTES
     }
 
-    /// Whether the newest cut is only in memory because the disk was full.
+    /// Whether the newest entry is only in memory because the disk was full.
     #[must_use]
     pub fn is_in_memory(&self) -> bool {
         self.newest().is_some_and(|kept| kept.memory.is_some())
@@ -440,7 +441,7 @@ impl Journal {
         oldest.remove()
     }
 
-    /// Deletes all cuts and the links to archives, because the cluster's history has changed.
+    /// Deletes all entries and the links to archives, because the cluster's history has changed.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -457,7 +458,7 @@ impl Journal {
     }
 
     /// Moves the contents to `directory` with a single rename, replacing anything there, and
-    /// continues with an empty journal. Returns the moved journal, whose cuts archives may still
+    /// continues with an empty journal. Returns the moved journal, whose entries archives may still
     /// need.
     ///
     /// # Errors
@@ -519,7 +520,7 @@ impl Journal {
         Ok(marks.filter_map(parse).collect())
     }
 
-    /// A view of the cuts up to revision `last`, for writing a base backup to `timeline`.
+    /// A view of the entries up to revision `last`, for writing a base backup to `timeline`.
     #[must_use]
     pub fn view(&self, timeline: TimelineId, last: Revision) -> JournalView {
         let kept = self.entries.iter().filter(|kept| kept.first <= last).cloned().collect();
@@ -558,14 +559,14 @@ fn list_files(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, Error> 
     Ok(paths)
 }
 
-/// A view of the journal for writing a base backup. Segments that were written from these cuts can
-/// be compared without reading the archive.
+/// A view of the journal for writing a base backup. Segments that were written from these entries
+/// can be compared without reading the archive.
 #[derive(Clone, Debug)]
 pub struct JournalView {
-    /// The timeline that the cuts belong to.
+    /// The timeline that the entries belong to.
     pub timeline: TimelineId,
     entries: Vec<JournalEntry>,
-    /// The first cut with revisions after the view's last revision.
+    /// The first entry with revisions after the view's last revision.
     pub(crate) next: Option<JournalEntry>,
 }
 
@@ -578,7 +579,7 @@ impl JournalView {
         run.first().map(|kept| kept.first)
     }
 
-    /// Contiguous cuts that cover a range of revisions. The first and last may extend beyond it.
+    /// Contiguous entries that cover a range of revisions. The first and last may extend beyond it.
     pub(crate) fn entries_covering(
         &self,
         first: Revision,
@@ -592,7 +593,7 @@ impl JournalView {
         (goes_on && ends == (true, true)).then_some(pieces)
     }
 
-    /// The contiguous cuts that cover exactly this range of revisions. Empty if there are none.
+    /// The contiguous entries that cover exactly this range of revisions. Empty if there are none.
     pub(crate) fn exact_entries(&self, first: Revision, last: Revision) -> &[JournalEntry] {
         let begin = self.entries.partition_point(|kept| kept.first < first);
         let end = self.entries.partition_point(|kept| kept.last <= last);

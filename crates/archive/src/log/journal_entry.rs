@@ -1,6 +1,6 @@
 //! Writes and reads the entries of a journal.
 //!
-//! Each cut is one file with this layout (sizes in bytes):
+//! Each entry is one file with this layout (sizes in bytes):
 //!
 //! ```text
 //! 16   "rekindle cut 1" and two zeros
@@ -41,15 +41,15 @@ const ERROR_SUBJECT: &str = "a journal file";
 
 pub(super) const ENTRY_EXTENSION: &str = "cut";
 
-/// A cut stored in the journal.
+/// A pending segment stored in the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalEntry {
     pub(super) path: Arc<Path>,
-    /// The cut's first revision.
+    /// The entry's first revision.
     pub first: Revision,
-    /// The cut's last revision.
+    /// The entry's last revision.
     pub last: Revision,
-    /// The number of records in the cut.
+    /// The number of records in the entry.
     pub records: u64,
     /// The time at which the cluster was at the last revision.
     pub state_at: Moment,
@@ -57,30 +57,30 @@ pub struct JournalEntry {
     pub source: SourceMember,
     logical_bytes: u64,
     leases: u64,
-    /// The size of the cut's content in bytes.
+    /// The size of the entry's content in bytes.
     pub bytes: u64,
-    /// The cut itself, if the disk was too full to store it.
+    /// The pending segment itself, if the disk was too full to store it.
     pub(super) memory: Option<Arc<PendingSegment>>,
 }
 
 impl JournalEntry {
-    /// Whether the cut is only in memory because the disk was full.
+    /// Whether the entry is only in memory because the disk was full.
     pub(crate) fn is_in_memory(&self) -> bool {
         self.memory.is_some()
     }
 
-    /// Syncs the cut's file so that it survives a host crash. Errors are ignored.
+    /// Syncs the entry's file so that it survives a host crash. Errors are ignored.
     pub fn sync(&self) {
-        // A lost cut is recovered from the next snapshot.
+        // A lost entry is recovered from the next snapshot.
         let _ = File::open(&self.path).and_then(|file| file.sync_all());
     }
 
-    /// Writes a cut to a new file. The file is removed on failure.
+    /// Writes a pending segment to a new file. The file is removed on failure.
     pub(super) fn write(
         directory: &Path,
-        cut: &PendingSegment,
+        pending: &PendingSegment,
     ) -> Result<Self, (Arc<Path>, io::Error)> {
-        let (first, last) = (cut.first, cut.last);
+        let (first, last) = (pending.first, pending.last);
         let name = format!("{:020}-{:020}.{ENTRY_EXTENSION}", first.get(), last.get());
         let path: Arc<Path> = directory.join(name).into();
         let mut head = Vec::with_capacity(HEADER_LEN);
@@ -88,18 +88,18 @@ impl JournalEntry {
         for number in [first.get(), last.get()] {
             head.extend_from_slice(&number.to_le_bytes());
         }
-        for number in [cut.records, cut.logical_bytes, cut.leases] {
+        for number in [pending.records, pending.logical_bytes, pending.leases] {
             head.extend_from_slice(&number.to_le_bytes());
         }
-        head.extend_from_slice(&cut.state_at.0.to_le_bytes());
-        let SourceMember { cluster, member, term } = cut.source;
-        for number in [cluster.0, member.0, term.0, cut.content.len() as u64] {
+        head.extend_from_slice(&pending.state_at.0.to_le_bytes());
+        let SourceMember { cluster, member, term } = pending.source;
+        for number in [cluster.0, member.0, term.0, pending.content.len() as u64] {
             head.extend_from_slice(&number.to_le_bytes());
         }
-        let digest = DigestDomain::Table.digest(&[&head, &cut.content]);
+        let digest = DigestDomain::Table.digest(&[&head, &pending.content]);
         // Write the content without copying it: it may be many megabytes, and capture is blocked
         // meanwhile.
-        let parts: [&[u8]; 3] = [&head, &cut.content, &digest];
+        let parts: [&[u8]; 3] = [&head, &pending.content, &digest];
         let _ = std::fs::remove_file(&path);
         let mut options = OpenOptions::new();
         let file = options.write(true).create_new(true).mode(0o600).open(&path);
@@ -110,30 +110,30 @@ impl JournalEntry {
             let _ = std::fs::remove_file(&path);
             return Err((path, error));
         }
-        Ok(Self::new(path, cut))
+        Ok(Self::new(path, pending))
     }
 
-    pub(super) fn in_memory(path: Arc<Path>, cut: &PendingSegment) -> Self {
-        Self { memory: Some(Arc::new(cut.clone())), ..Self::new(path, cut) }
+    pub(super) fn in_memory(path: Arc<Path>, pending: &PendingSegment) -> Self {
+        Self { memory: Some(Arc::new(pending.clone())), ..Self::new(path, pending) }
     }
 
-    fn new(path: Arc<Path>, cut: &PendingSegment) -> Self {
+    fn new(path: Arc<Path>, pending: &PendingSegment) -> Self {
         Self {
             path,
-            first: cut.first,
-            last: cut.last,
-            records: cut.records,
-            state_at: cut.state_at,
-            source: cut.source,
-            logical_bytes: cut.logical_bytes,
-            leases: cut.leases,
-            bytes: cut.content.len() as u64,
+            first: pending.first,
+            last: pending.last,
+            records: pending.records,
+            state_at: pending.state_at,
+            source: pending.source,
+            logical_bytes: pending.logical_bytes,
+            leases: pending.leases,
+            bytes: pending.content.len() as u64,
             memory: None,
         }
     }
 
-    /// Whether the cut is at least a day old. By then, an archive may no longer record which of its
-    /// keys were erased.
+    /// Whether the entry is at least a day old. By then, an archive may no longer record which of
+    /// its keys were erased.
     #[must_use]
     pub fn is_old(&self, now: Moment) -> bool {
         now.0.saturating_sub(self.state_at.0) >= GRACE_PERIOD_MS
@@ -184,14 +184,14 @@ impl JournalEntry {
         }
     }
 
-    /// Opens the cut's file, so that it stays readable if the journal is moved. `None` if there is
-    /// no file.
+    /// Opens the entry's file, so that it stays readable if the journal is moved. `None` if there
+    /// is no file.
     #[must_use]
     pub fn open_file(&self) -> Option<File> {
         File::open(&self.path).ok()
     }
 
-    /// Reads and verifies the cut.
+    /// Reads and verifies the entry.
     ///
     /// # Errors
     /// [`Error::Journal`].
@@ -199,13 +199,13 @@ impl JournalEntry {
         self.read_from(self.open_file())
     }
 
-    /// Reads and verifies the cut from a handle returned by [`Self::open_file`].
+    /// Reads and verifies the entry from a handle returned by [`Self::open_file`].
     ///
     /// # Errors
     /// [`Error::Journal`].
     pub fn read_from(&self, file: Option<File>) -> Result<PendingSegment, Error> {
-        if let Some(cut) = &self.memory {
-            return Ok(PendingSegment::clone(cut));
+        if let Some(pending) = &self.memory {
+            return Ok(PendingSegment::clone(pending));
         }
         let damaged = |fault| self.corrupt(&fault);
         let mut bytes = Vec::new();
@@ -236,17 +236,17 @@ impl JournalEntry {
         })
     }
 
-    /// The time at which one of the cut's revisions was received.
+    /// The time at which one of the entry's revisions was received.
     ///
     /// # Errors
     /// As [`Self::read`].
     pub(crate) fn received_at(&self, revision: Revision) -> Result<Option<Moment>, Error> {
-        let cut = self.read()?;
-        let (meta, _) = segment::parse(&cut.content).map_err(|error| self.corrupt(&error))?;
+        let pending = self.read()?;
+        let (meta, _) = segment::parse(&pending.content).map_err(|error| self.corrupt(&error))?;
         Ok(meta.times.time_of(revision).map(|seen| seen.at))
     }
 
-    /// The records of the cut's last revision.
+    /// The records of the entry's last revision.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -254,7 +254,7 @@ impl JournalEntry {
         self.records_from(self.last)
     }
 
-    /// All records of the cut, in order.
+    /// All records of the entry, in order.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -263,9 +263,9 @@ impl JournalEntry {
     }
 
     fn records_from(&self, first: Revision) -> Result<Vec<(RecordKey, Vec<u8>)>, Error> {
-        let cut = self.read()?;
+        let pending = self.read()?;
         let find = || -> Result<_, FormatError> {
-            let (_, content) = segment::parse(&cut.content)?;
+            let (_, content) = segment::parse(&pending.content)?;
             let run = RunIndex::parse_index(content)?;
             let mut found = Vec::new();
             for (range, entry) in run.blocks().filter(|(_, it)| it.last.revision >= first) {

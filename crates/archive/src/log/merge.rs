@@ -35,19 +35,19 @@ pub struct MergeScheduler {
     is_signed: bool,
 }
 
-/// A segment together with the journal cuts that it was written from.
+/// A segment together with the journal entries that it was written from.
 #[derive(Clone, Debug)]
 struct MergeCandidate {
     /// The segment. Its level is also raised when it had no neighbour to merge with.
     segment: SegmentEntry,
     /// The time of the segment's last revision.
     at: Moment,
-    /// The journal cuts that hold the same revisions.
+    /// The journal entries that hold the same revisions.
     entries: Vec<JournalEntry>,
 }
 
 impl MergeCandidate {
-    /// Returns `None` if the journal lacks the cuts, or holds any in memory, where they would be
+    /// Returns `None` if the journal lacks the entries, or holds any in memory, where they would be
     /// pinned for a day.
     fn new(segment: SegmentEntry, kept: Vec<JournalEntry>) -> Option<Self> {
         let at = kept.last()?.state_at;
@@ -68,7 +68,7 @@ pub struct MergeJob {
     last: Revision,
     /// The total size of the input segments in bytes.
     bytes: u64,
-    /// The journal cuts of each input segment.
+    /// The journal entries of each input segment.
     parts: Vec<Vec<JournalEntry>>,
     /// The object names of the input segments.
     names: Vec<String>,
@@ -99,25 +99,25 @@ impl MergeJob {
         })
     }
 
-    /// Builds the merged cut from the journal.
+    /// Builds the merged segment from the journal.
     fn build_segment(&self) -> Result<PendingSegment, Error> {
         let room = usize::try_from(self.bytes).unwrap_or_default() + BUFFER_MARGIN_BYTES;
-        let mut cutter = SegmentBuilder::for_merge(self.first, room);
-        self.parts.iter().flatten().try_for_each(|kept| cutter.add_segment(&kept.read()?))?;
+        let mut builder = SegmentBuilder::for_merge(self.first, room);
+        self.parts.iter().flatten().try_for_each(|kept| builder.add_segment(&kept.read()?))?;
         let last = self.parts.iter().flatten().next_back().ok_or(Error::Panicked)?;
-        cutter.take_segment(last.source, last.state_at)
+        builder.take_segment(last.source, last.state_at)
     }
 }
 
 impl MergeScheduler {
-    /// Registers a segment that was written from a journal cut.
+    /// Registers a segment that was written from a journal entry.
     pub fn record_segment(&mut self, kept: JournalEntry, written: WrittenSegment) {
         self.is_signed = written.is_signed;
         self.candidates.extend(MergeCandidate::from_written(&written, vec![kept]));
     }
 
-    /// Finds unmerged segments of earlier epochs whose cuts are still in the journal. A restarted
-    /// writer does not know them otherwise.
+    /// Finds unmerged segments of earlier epochs whose entries are still in the journal. A
+    /// restarted writer does not know them otherwise.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -159,7 +159,7 @@ impl MergeScheduler {
     }
 
     /// Records the result of a merge. A storage failure is retried later. After any other failure,
-    /// such as missing cuts or an erasure, the segments stay unmerged.
+    /// such as missing entries or an erasure, the segments stay unmerged.
     pub fn record_result(
         &mut self,
         merge: &MergeJob,
@@ -196,8 +196,9 @@ impl Merger {
     /// blocks.
     ///
     /// # Errors
-    /// [`Error::Journal`] if the journal lacks the cuts or has different ones; [`Error::Vanished`]
-    /// if an input was erased concurrently; [`Error::Overtaken`]; [`Error::Store`].
+    /// [`Error::Journal`] if the journal lacks the entries or has different ones;
+    /// [`Error::Vanished`] if an input was erased concurrently; [`Error::WriterSuperseded`];
+    /// [`Error::Store`].
     pub fn merge(
         &self,
         merge: &MergeJob,
@@ -211,8 +212,8 @@ impl Merger {
         if let Some(object) = self.tenure.first_marked(&merge.names)? {
             return Err(Error::Vanished { object });
         }
-        let cut = Cow::Owned(merge.build_segment()?);
-        let merged = self.tenure.create((merge.level, merge.epoch), cut, now())?;
+        let pending = Cow::Owned(merge.build_segment()?);
+        let merged = self.tenure.create((merge.level, merge.epoch), pending, now())?;
         // An erasure searches again after writing its mark, so either it finds the merged segment
         // or this check finds the mark.
         if let Some(object) = self.tenure.first_missing(&merge.names)? {
@@ -236,7 +237,7 @@ impl Merger {
     }
 
     /// Checks that segments of an earlier epoch were written from this journal. Another host may
-    /// have cut the log at the same revisions, but its timestamps would differ.
+    /// have split the log at the same revisions, but its timestamps would differ.
     fn check_written_from_journal(&self, merge: &MergeJob) -> Result<(), Error> {
         let headers = self.tenure.headers(&merge.names)?;
         for (header, pieces) in headers.into_iter().zip(&merge.parts) {

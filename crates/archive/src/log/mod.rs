@@ -1,4 +1,4 @@
-//! The write path of the change log. Captured revisions are batched into cuts and buffered in a
+//! The write path of the change log. Captured revisions are batched and buffered in a
 //! local journal. The writer that holds an archive's claim writes them as segments.
 //!
 //! Invariants: a revision is never written in part, and a segment never counts as written if

@@ -29,7 +29,7 @@ pub(crate) struct ReadableLogRange {
 
 /// A source of log records.
 pub(crate) enum LogSource {
-    /// A journal cut that was written to the archive.
+    /// A journal entry that was written to the archive.
     Journal(JournalEntry),
     /// A segment in the archive.
     Archived(Box<StoredSegment>),

@@ -1,4 +1,4 @@
-//! Collects captured revisions into cuts: batches that each become one segment.
+//! Collects captured revisions into batches that each become one segment.
 
 use crate::error::Error;
 use crate::format::block::{self, BlockSettings};
@@ -49,7 +49,7 @@ impl Change<'_> {
 /// A batch of complete revisions that can be written as a segment to any archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingSegment {
-    /// The first revision, or `last` + 1 if the cut is empty.
+    /// The first revision, or `last` + 1 if the segment is empty.
     pub first: Revision,
     /// The last revision.
     pub last: Revision,
@@ -57,7 +57,7 @@ pub struct PendingSegment {
     pub records: u64,
     /// The uncompressed size of the blocks in bytes.
     pub logical_bytes: u64,
-    /// The number of lease grants in the cut.
+    /// The number of lease grants in the segment.
     pub leases: u64,
     /// A time at or before which the cluster had reached the last revision.
     pub state_at: Moment,
@@ -67,8 +67,8 @@ pub struct PendingSegment {
     pub content: Vec<u8>,
 }
 
-/// Accumulates revisions into cuts. Uses a few megabytes of memory, or the size of one revision if
-/// that is larger.
+/// Accumulates revisions into pending segments. Uses a few megabytes of memory, or the size of one
+/// revision if that is larger.
 #[derive(Debug)]
 pub struct SegmentBuilder {
     first: Revision,
@@ -78,7 +78,7 @@ pub struct SegmentBuilder {
     times: Vec<(Revision, Moment)>,
     /// The last revision and its time, if it has no entry in `times` yet.
     unmarked: Option<(Revision, Moment)>,
-    /// The latest arrival time of any revision in the current cut.
+    /// The latest arrival time of any revision in the current segment.
     latest: Option<Moment>,
     mark_interval_ms: i64,
     block_settings: BlockSettings,
@@ -89,7 +89,7 @@ pub struct SegmentBuilder {
 }
 
 impl SegmentBuilder {
-    /// Creates a cutter whose first revision is `next`.
+    /// Creates a builder whose first revision is `next`.
     #[must_use]
     pub fn new(next: Revision) -> Self {
         Self {
@@ -109,7 +109,7 @@ impl SegmentBuilder {
         }
     }
 
-    /// Creates a cutter for merging cuts, with `bytes` of preallocated memory.
+    /// Creates a builder for merging pending segments, with `bytes` of preallocated memory.
     pub(super) fn for_merge(next: Revision, bytes: usize) -> Self {
         let run = run::Builder::with_buffer(Vec::with_capacity(bytes));
         Self {
@@ -126,7 +126,7 @@ impl SegmentBuilder {
         self.next
     }
 
-    /// Whether nothing was added since the last cut.
+    /// Whether nothing was added since the last segment.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.next == self.first
@@ -169,14 +169,16 @@ impl SegmentBuilder {
         Ok(())
     }
 
-    /// Appends a cut, which must start at the next revision.
+    /// Appends a pending segment, which must start at the next revision.
     ///
     /// # Errors
-    /// Fails if the cut starts at another revision or is corrupt.
-    pub(super) fn add_segment(&mut self, cut: &PendingSegment) -> Result<(), Error> {
-        let failed =
-            |error| Error::Record { record: format!("at revision {}", cut.first), fault: error };
-        let (meta, content) = segment::parse(&cut.content).map_err(failed)?;
+    /// Fails if the segment starts at another revision or is corrupt.
+    pub(super) fn add_segment(&mut self, pending: &PendingSegment) -> Result<(), Error> {
+        let failed = |error| Error::Record {
+            record: format!("at revision {}", pending.first),
+            fault: error,
+        };
+        let (meta, content) = segment::parse(&pending.content).map_err(failed)?;
         let run = run::RunIndex::parse_index(content).map_err(failed)?;
         for (range, entry) in run.blocks() {
             if entry.is_incompressible() && entry.first.revision == self.next {
@@ -202,12 +204,12 @@ impl SegmentBuilder {
         for (revision, at) in meta.times.marks {
             self.record_time(revision, at);
         }
-        self.latest = self.latest.max(Some(cut.state_at));
+        self.latest = self.latest.max(Some(pending.state_at));
         self.leases.extend(meta.leases);
         self.auth = meta.auth.or(self.auth);
         self.compactions.extend(meta.compactions);
         meta.unobserved.into_iter().for_each(|range| self.add_unobserved(range));
-        match cut.last.later(1) == Some(self.next) {
+        match pending.last.later(1) == Some(self.next) {
             true => Ok(()),
             false => Err(failed(FormatError::Truncated { what: "a batch of changes" })),
         }
@@ -242,25 +244,25 @@ impl SegmentBuilder {
         }
     }
 
-    /// Records the grant of a lease that keys in this cut are attached to.
+    /// Records the grant of a lease that keys in this segment are attached to.
     pub fn add_lease(&mut self, lease: LeaseGrant) {
         self.leases.push(lease);
     }
 
-    /// Sets the authentication status that the next cut records.
+    /// Sets the authentication status that the next segment records.
     pub fn with_auth(&mut self, auth: Option<AuthState>) -> &mut Self {
         self.auth = auth;
         self
     }
 
-    /// Records compactions of the cluster in the next cut.
+    /// Records compactions of the cluster in the next segment.
     pub fn with_compactions(&mut self, compactions: &[Compaction]) -> &mut Self {
         self.compactions.extend(compactions);
         self
     }
 
-    /// Returns the revisions added since the last cut. If there are none, returns an empty cut that
-    /// records that nothing had changed until `at`.
+    /// Returns the revisions added since the last segment. If there are none, returns an empty
+    /// segment that records that nothing had changed until `at`.
     ///
     /// # Errors
     /// Fails if compression runs out of memory.
@@ -272,7 +274,8 @@ impl SegmentBuilder {
         self.close_block()?;
         let Self { mark_interval_ms: mark_every, block_settings: packing, auth, .. } = *self;
         let compactions = std::mem::take(&mut self.compactions).into_iter().collect();
-        // Preallocate for a next cut of similar size, because growing in steps fragments memory.
+        // Preallocate for a next segment of similar size, because growing in steps fragments
+        // memory.
         let room = if packing == BlockSettings::FAST { self.run.bytes() * 17 / 16 } else { 0 };
         let run = run::Builder::with_buffer(Vec::with_capacity(room));
         let next = Self {
@@ -338,8 +341,8 @@ impl SegmentBuilder {
                 self.times.push((revision, at));
                 self.unmarked = None;
             }
-            // The first entry marks the start of the cut, so revisions with the same time do not
-            // overwrite it.
+            // The first entry marks the start of the segment, so revisions with the same time do
+            // not overwrite it.
             Some((_, before)) if at <= *before && is_first => {
                 let before = *before;
                 self.times.push((revision, before));
@@ -365,7 +368,7 @@ impl SegmentBuilder {
 }
 
 impl PendingSegment {
-    /// Whether the cut is a heartbeat: it has no records and only states that nothing changed.
+    /// Whether the segment is a heartbeat: it has no records and only states that nothing changed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.first > self.last
@@ -386,18 +389,18 @@ mod tests {
 
     #[test]
     fn records_keep_revision_order() {
-        let mut cutter = SegmentBuilder::new(revision(7));
-        assert!(cutter.is_empty());
+        let mut builder = SegmentBuilder::new(revision(7));
+        assert!(builder.is_empty());
         let delete = Change { is_delete: true, ..put(b"b") };
-        cutter.add(&[put(b"z"), delete, put(b"a")], Moment(1000)).unwrap();
-        cutter.add(&[put(b"z")], Moment(1003)).unwrap();
-        cutter.add(&[put(b"z")], Moment(1020)).unwrap();
-        cutter.add(&[put(b"z")], Moment(900)).unwrap();
-        cutter.add_lease(LeaseGrant { id: 5, ttl_s: 60 });
-        let cut = cutter.take_segment(SourceMember::default(), Moment(2000)).unwrap();
-        assert_eq!((cut.first, cut.last), (revision(7), revision(10)));
-        assert_eq!((cut.records, cut.leases, cut.state_at), (6, 1, Moment(1020)));
-        let (meta, rest) = segment::parse(&cut.content).unwrap();
+        builder.add(&[put(b"z"), delete, put(b"a")], Moment(1000)).unwrap();
+        builder.add(&[put(b"z")], Moment(1003)).unwrap();
+        builder.add(&[put(b"z")], Moment(1020)).unwrap();
+        builder.add(&[put(b"z")], Moment(900)).unwrap();
+        builder.add_lease(LeaseGrant { id: 5, ttl_s: 60 });
+        let pending = builder.take_segment(SourceMember::default(), Moment(2000)).unwrap();
+        assert_eq!((pending.first, pending.last), (revision(7), revision(10)));
+        assert_eq!((pending.records, pending.leases, pending.state_at), (6, 1, Moment(1020)));
+        let (meta, rest) = segment::parse(&pending.content).unwrap();
         // A revision within 10 ms of the previous one gets its own timestamp only if a longer pause
         // follows.
         let marks = [(7, 1000), (8, 1003), (10, 1020)];
@@ -424,10 +427,10 @@ mod tests {
         let came = [0, 37, 66, 90, 20_000, 20_050, 20_120, 20_500].map(|at| Moment(1_000 + at));
         let mut merging = SegmentBuilder::for_merge(revision(7), 0);
         for (at, number) in came.iter().zip(7..) {
-            let mut cutter = SegmentBuilder::new(revision(number));
-            cutter.add(&[put(b"a")], *at).unwrap();
+            let mut builder = SegmentBuilder::new(revision(number));
+            builder.add(&[put(b"a")], *at).unwrap();
             merging
-                .add_segment(&cutter.take_segment(SourceMember::default(), *at).unwrap())
+                .add_segment(&builder.take_segment(SourceMember::default(), *at).unwrap())
                 .unwrap();
         }
         let merged = merging.take_segment(SourceMember::default(), Moment(30_000)).unwrap();
@@ -442,45 +445,52 @@ mod tests {
     /// After the clock is set back, revisions get the new time instead of the highest time seen.
     #[test]
     fn uses_new_time_after_clock_is_set_back() {
-        let mut cutter = SegmentBuilder::new(revision(7));
+        let mut builder = SegmentBuilder::new(revision(7));
         for at in [10_000, 3_000, 3_020] {
-            cutter.add(&[put(b"a")], Moment(at)).unwrap();
+            builder.add(&[put(b"a")], Moment(at)).unwrap();
         }
-        let cut = cutter.take_segment(SourceMember::default(), Moment(4_000)).unwrap();
-        // The cut's time is never earlier than the arrival of any of its revisions.
-        assert_eq!(cut.state_at, Moment(10_000));
-        let (meta, _) = segment::parse(&cut.content).unwrap();
+        let pending = builder.take_segment(SourceMember::default(), Moment(4_000)).unwrap();
+        // The segment's time is never earlier than the arrival of any of its revisions.
+        assert_eq!(pending.state_at, Moment(10_000));
+        let (meta, _) = segment::parse(&pending.content).unwrap();
         let want = [(7, 10_000), (8, 3_000), (9, 3_020)];
         assert_eq!(meta.times.marks, want.map(|(number, at)| (revision(number), Moment(at))));
     }
 
     #[test]
     fn idle_period_yields_heartbeat() {
-        let mut cutter = SegmentBuilder::new(revision(7));
-        let cut = cutter.take_segment(SourceMember::default(), Moment(5)).unwrap();
-        assert!(cut.is_empty());
-        assert_eq!((cut.first, cut.last, cut.state_at), (revision(7), revision(6), Moment(5)));
-        cutter.add(&[put(b"a")], Moment(6)).unwrap();
-        let cut = cutter.take_segment(SourceMember::default(), Moment(7)).unwrap();
-        assert_eq!((cut.first, cut.last, cut.state_at), (revision(7), revision(7), Moment(6)));
-        assert_eq!(cutter.next(), revision(8));
+        let mut builder = SegmentBuilder::new(revision(7));
+        let pending = builder.take_segment(SourceMember::default(), Moment(5)).unwrap();
+        assert!(pending.is_empty());
+        assert_eq!(
+            (pending.first, pending.last, pending.state_at),
+            (revision(7), revision(6), Moment(5))
+        );
+        builder.add(&[put(b"a")], Moment(6)).unwrap();
+        let pending = builder.take_segment(SourceMember::default(), Moment(7)).unwrap();
+        assert_eq!(
+            (pending.first, pending.last, pending.state_at),
+            (revision(7), revision(7), Moment(6))
+        );
+        assert_eq!(builder.next(), revision(8));
     }
 
     #[test]
     fn records_unobserved_revisions() {
-        let mut cutter = SegmentBuilder::new(revision(7));
-        let mut cuts = Vec::new();
+        let mut builder = SegmentBuilder::new(revision(7));
+        let mut segments = Vec::new();
         for number in 7..13 {
-            cutter.add(&[put(b"a")], Moment(number)).unwrap();
+            builder.add(&[put(b"a")], Moment(number)).unwrap();
             if [8, 9, 10, 12].contains(&number) {
-                cutter.mark_last_unobserved();
+                builder.mark_last_unobserved();
             }
             if number % 3 == 0 {
-                cuts.push(cutter.take_segment(SourceMember::default(), Moment(number)).unwrap());
+                segments
+                    .push(builder.take_segment(SourceMember::default(), Moment(number)).unwrap());
             }
         }
         let mut merged = SegmentBuilder::for_merge(revision(7), 0);
-        cuts.iter().for_each(|cut| merged.add_segment(cut).unwrap());
+        segments.iter().for_each(|pending| merged.add_segment(pending).unwrap());
         let merged = merged.take_segment(SourceMember::default(), Moment(0)).unwrap();
         let meta = segment::parse(&merged.content).unwrap().0;
         let of =
@@ -491,13 +501,13 @@ mod tests {
 
     #[test]
     fn no_block_ends_within_a_revision() {
-        let mut cutter = SegmentBuilder::new(revision(2));
+        let mut builder = SegmentBuilder::new(revision(2));
         let key = vec![b'k'; 300_000];
         for _ in 0..4 {
-            cutter.add(&[put(&key), put(&key)], Moment(0)).unwrap();
+            builder.add(&[put(&key), put(&key)], Moment(0)).unwrap();
         }
-        let cut = cutter.take_segment(SourceMember::default(), Moment(0)).unwrap();
-        let (_, rest) = segment::parse(&cut.content).unwrap();
+        let pending = builder.take_segment(SourceMember::default(), Moment(0)).unwrap();
+        let (_, rest) = segment::parse(&pending.content).unwrap();
         let run = run::RunIndex::parse_index(rest).unwrap();
         assert_eq!(run.blocks().len(), 4);
         for (_, entry) in run.blocks() {

@@ -301,26 +301,30 @@ impl LogWriter {
         self.tenure.timeline
     }
 
-    /// Writes a cut as a segment. The segment is durably part of the log only if this call
-    /// succeeds. After a storage failure, the same cut may be appended again.
+    /// Writes a pending segment to the log. The segment is durably part of the log only if this
+    /// call succeeds. After a storage failure, the same segment may be appended again.
     ///
     /// # Errors
     /// [`Error::WriterSuperseded`]; [`Error::KeysChanged`], in which case nothing was written;
     /// [`Error::Store`].
-    pub fn append(&mut self, cut: &PendingSegment, now: Moment) -> Result<WrittenSegment, Error> {
-        let own = (cut.first, cut.last, cut.state_at);
+    pub fn append(
+        &mut self,
+        pending: &PendingSegment,
+        now: Moment,
+    ) -> Result<WrittenSegment, Error> {
+        let own = (pending.first, pending.last, pending.state_at);
         let created = self.unconfirmed.take().filter(|(created, _)| *created == own);
         let written = match created {
             // The earlier attempt may have written under the mount point while the file system was
             // unmounted.
             Some((_, created)) if self.tenure.exists(&created.name)? => created,
-            _ => self.tenure.create((0, self.tenure.epoch), Cow::Borrowed(cut), now)?,
+            _ => self.tenure.create((0, self.tenure.epoch), Cow::Borrowed(pending), now)?,
         };
         self.unconfirmed = Some((own, written.clone()));
         self.check_claim()?;
         self.unconfirmed = None;
         // The new segment supersedes the previous heartbeat.
-        let beat = cut.is_empty().then(|| written.name.clone());
+        let beat = pending.is_empty().then(|| written.name.clone());
         if let Some(before) = std::mem::replace(&mut self.last_heartbeat, beat) {
             let _ = self.tenure.archive.store().remove(&before);
         }
@@ -384,35 +388,35 @@ impl WriterTenure {
     pub(super) fn create(
         &self,
         (level, epoch): (u8, Epoch),
-        cut: Cow<'_, PendingSegment>,
+        pending: Cow<'_, PendingSegment>,
         now: Moment,
     ) -> Result<WrittenSegment, Error> {
         self.archive.check_newest_keys()?;
-        let SourceMember { cluster, member, term } = cut.source;
+        let SourceMember { cluster, member, term } = pending.source;
         let facts = ObjectFacts {
             kind: ObjectKind::Segment,
             archive: self.archive.id(),
             timeline: self.timeline,
             id: object::random_id()?,
-            first: cut.first,
-            last: cut.last,
+            first: pending.first,
+            last: pending.last,
             compact: None,
             term,
             index: RaftIndex::default(),
-            state_at: cut.state_at,
+            state_at: pending.state_at,
             ended_at: now,
-            records: cut.records,
-            keys: cut.leases,
-            logical_bytes: cut.logical_bytes,
+            records: pending.records,
+            keys: pending.leases,
+            logical_bytes: pending.logical_bytes,
             new_bytes: 0,
             cluster,
             member,
             etcd_version: String::new(),
             has_erased: false,
         };
-        let built = match cut {
-            Cow::Borrowed(cut) => object::build(&self.archive, &facts, &[&cut.content])?,
-            Cow::Owned(cut) => object::build_in_place(&self.archive, &facts, cut.content)?,
+        let built = match pending {
+            Cow::Borrowed(pending) => object::build(&self.archive, &facts, &[&pending.content])?,
+            Cow::Owned(pending) => object::build_in_place(&self.archive, &facts, pending.content)?,
         };
         let (first, last) = (facts.first, facts.last);
         let place = SegmentName { level, epoch, first, last };

@@ -264,6 +264,22 @@ pub(crate) fn retain(
             }
         }
     }
+    assign_replaced_reasons(bases, replaced, &mut reasons);
+    for (base, reason) in bases.iter().zip(&mut reasons) {
+        let is_told = matches!(reason, RetentionReason::Newest | RetentionReason::Replaced);
+        if known.newest_complete.contains(&base.name) && !is_told {
+            *reason = RetentionReason::NewestComplete;
+        }
+    }
+    reasons
+}
+
+/// Derives the reason of each replaced base backup from the reason of its replacement.
+fn assign_replaced_reasons(
+    bases: &[BaseEntry],
+    replaced: BTreeMap<usize, usize>,
+    reasons: &mut [RetentionReason],
+) {
     for (place, by) in replaced {
         let Some(((base, other), reason)) =
             bases.get(place).zip(bases.get(by)).zip(reasons.get(by))
@@ -281,13 +297,6 @@ pub(crate) fn retain(
             *slot = reason;
         }
     }
-    for (base, reason) in bases.iter().zip(&mut reasons) {
-        let is_told = matches!(reason, RetentionReason::Newest | RetentionReason::Replaced);
-        if known.newest_complete.contains(&base.name) && !is_told {
-            *reason = RetentionReason::NewestComplete;
-        }
-    }
-    reasons
 }
 
 /// Whether one of two base backups is the result of erasing records from the other.

@@ -95,59 +95,63 @@ pub struct PruneSummary {
     pub undeletable: Vec<(String, String)>,
 }
 
+impl PruneSummary {
+    /// Deletes an object other than a base backup, and records the outcome.
+    fn collect(&mut self, archive: &Archive, found: &ListedObject) -> Result<(), Error> {
+        match remove(archive, &found.name)? {
+            None => {
+                self.collected += 1;
+                self.collected_bytes += found.bytes;
+            }
+            Some(reason) => self.undeletable.push((found.name.clone(), reason)),
+        }
+        Ok(())
+    }
+}
+
 /// Plans a prune, without changing the archive.
 ///
 /// # Errors
 /// Fails if any base backup or deletion mark cannot be read.
 pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan, Error> {
-    let look = PruneState::load(archive, request, PartsByBase::new())?;
-    let mut reasons = retain(&look.bases, &request.policy, &look.retention, request.now);
-    for (base, reason) in look.bases.iter().zip(&mut reasons) {
+    let state = PruneState::load(archive, request, PartsByBase::new())?;
+    let mut reasons = retain(&state.bases, &request.policy, &state.retention, request.now);
+    for (base, reason) in state.bases.iter().zip(&mut reasons) {
         if let RetentionReason::Duplicate { base: other } = &reason
             && !(is_settled(archive, other, request.now, request.grace_ms)?
                 && restores_same_data(
                     archive,
                     base,
-                    look.bases.iter().find(|base| base.name == *other),
+                    state.bases.iter().find(|base| base.name == *other),
                 )?)
         {
             *reason = RetentionReason::Replaced;
         }
     }
-    let mut left = request.max_deletions;
-    let mut postponed = 0;
-    for reason in reasons.iter_mut().filter(|reason| !reason.is_kept()) {
-        match left.checked_sub(1) {
-            Some(fewer) => left = fewer,
-            None => {
-                *reason = RetentionReason::Postponed;
-                postponed += 1;
-            }
-        }
-    }
-    let bases: Vec<_> = look.bases.iter().cloned().zip(reasons).collect();
+    let postponed = postpone_excess(&mut reasons, request.max_deletions);
+    let bases: Vec<_> = state.bases.iter().cloned().zip(reasons).collect();
     let stays = |name: &String| bases.iter().any(|(base, it)| base.name == *name && it.is_kept());
-    let needed_later = look.needed(stays);
-    let before = look.needed(|_| true);
+    let needed_later = state.needed(stays);
+    let before = state.needed(|_| true);
     // The plan uses this host's clock only. The store's clock is checked on execution.
     let is_expired = |mark: &DeletionMark| age(request.now, mark.marked_at.0) >= request.grace_ms;
-    let (ripe, marked) = look.marked(&before, is_expired);
+    let (ripe, marked) = state.marked(&before, is_expired);
     let unneeded = |found: &&ListedObject| !needed_later.contains(&found.name);
     let marks =
         |found: &&ListedObject| !marked.contains(&found.name) && !ripe.contains(&found.name);
-    let unneeded: Vec<_> = look.data.iter().filter(unneeded).collect();
+    let unneeded: Vec<_> = state.data.iter().filter(unneeded).collect();
     let marked = unneeded.iter().filter(|it| marks(it)).map(|it| (*it).clone()).collect();
     let ripe = unneeded.iter().filter(|it| ripe.contains(&it.name));
     let collected = ripe.map(|it| (*it).clone()).collect();
-    let void = look.marks.iter().filter(|mark| !mark.objects.is_disjoint(&before));
+    let void = state.marks.iter().filter(|mark| !mark.objects.is_disjoint(&before));
     let void = void.cloned().collect();
     let staged = staged(archive, request)?.len();
     let files = archive.store().list(names::HOSTS)?;
     let kept = bases.iter().filter(|(_, reason)| reason.is_kept());
     let files =
         host_files::prunable(&files, kept.map(|(base, _)| base.header.facts.state_at).min());
-    let log = look.lost_revisions(&needed_later, &stays, restorable_revisions);
-    let undated = look.lost_revisions(&needed_later, &stays, |log, bases| {
+    let log = state.lost_revisions(&needed_later, &stays, restorable_revisions);
+    let undated = state.lost_revisions(&needed_later, &stays, |log, bases| {
         restorable_log(log, &bases.iter().map(|(_, last)| *last).collect())
     });
     let is_gone = |it: &LogRange| {
@@ -156,7 +160,7 @@ pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan
         })
     };
     let undated = undated.into_iter().filter(|it| it.first < it.last && !is_gone(it)).collect();
-    let (parts, request) = (look.parts, request.clone());
+    let (parts, request) = (state.parts, request.clone());
     Ok(PrunePlan {
         bases,
         postponed,
@@ -171,6 +175,22 @@ pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan
         parts,
         request,
     })
+}
+
+/// Postpones all deletions after the first `max_deletions`, and returns their number.
+fn postpone_excess(reasons: &mut [RetentionReason], max_deletions: usize) -> usize {
+    let mut left = max_deletions;
+    let mut postponed = 0;
+    for reason in reasons.iter_mut().filter(|reason| !reason.is_kept()) {
+        match left.checked_sub(1) {
+            Some(fewer) => left = fewer,
+            None => {
+                *reason = RetentionReason::Postponed;
+                postponed += 1;
+            }
+        }
+    }
+    postponed
 }
 
 impl PrunePlan {
@@ -198,12 +218,12 @@ impl PrunePlan {
     pub fn execute(self, archive: &Archive) -> Result<PruneSummary, Error> {
         let mut done = PruneSummary::default();
         // Read the store's time before listing, so that a slow listing does not age the marks.
-        let told = store_time(archive.store(), self.request.now);
+        let probed = store_time(archive.store(), self.request.now);
         let is_full =
-            matches!(&told, Err(Error::Store(error)) if error.kind == StoreErrorKind::Full);
-        let store_now = match told {
+            matches!(&probed, Err(Error::Store(error)) if error.kind == StoreErrorKind::Full);
+        let store_now = match probed {
             Err(full) if is_full => self.full_store_time(archive, full)?,
-            told => told?,
+            probed => probed?,
         };
         // Remove void marks first: once the base backups are deleted, nothing shows that these
         // marks were premature.
@@ -230,30 +250,24 @@ impl PrunePlan {
             archive.remove_verified(&going)?;
         }
         for found in &self.files {
-            match remove(archive, &found.name)? {
-                None => {
-                    done.collected += 1;
-                    done.collected_bytes += found.bytes;
-                }
-                Some(reason) => done.undeletable.push((found.name.clone(), reason)),
-            }
+            done.collect(archive, found)?;
         }
         let Self { parts, request, needed_before: before, .. } = self;
-        let look = PruneState::load(archive, &request, parts)?;
-        let needed = look.needed(|_| true);
+        let state = PruneState::load(archive, &request, parts)?;
+        let needed = state.needed(|_| true);
         // A mark asserts that none of its objects was needed since. If one was, the grace period
         // restarts.
         let before: BTreeSet<_> = before.union(&needed).cloned().collect();
-        let (_, still) = look.marked(&before, |_| false);
+        let (_, still) = state.marked(&before, |_| false);
         let is_new = |it: &&ListedObject| !needed.contains(&it.name) && !still.contains(&it.name);
-        let fresh: Vec<_> = look.data.iter().filter(is_new).map(|it| it.name.clone()).collect();
-        look.remove_expired(
+        let fresh: Vec<_> = state.data.iter().filter(is_new).map(|it| it.name.clone()).collect();
+        state.remove_expired(
             archive,
             &before,
             (request.now, store_now, request.grace_ms),
             &mut done,
         )?;
-        look.remove_marks(archive, &before)?;
+        state.remove_marks(archive, &before)?;
         // The deletions have freed space by now.
         if is_full {
             archive.remove_verified(&going)?;

@@ -86,14 +86,11 @@ impl PruneState {
         let not_lost = |base: &&BaseEntry| !lost.contains(&base.name);
         // Verification results are unsigned, so also keep the backups that would be kept without
         // them.
-        let mut whole =
-            newest_complete_bases(archive, &listing.bases, &current, (&inventory, |_| true))?;
-        whole.extend(newest_complete_bases(
-            archive,
-            &listing.bases,
-            &current,
-            (&inventory, not_lost),
-        )?);
+        let complete = |is_good: &dyn Fn(&&BaseEntry) -> bool| {
+            newest_complete_bases(archive, &listing.bases, &current, (&inventory, is_good))
+        };
+        let mut whole = complete(&|_| true)?;
+        whole.extend(complete(&not_lost)?);
         let mut tails = tails(&listing.bases, &whole, &current, &inventory);
         let is_erased =
             |name: &str| marks.iter().any(|mark| mark.erased && mark.objects.contains(name));
@@ -135,7 +132,7 @@ impl PruneState {
     }
 
     /// The revisions that are restorable now, but not once only the `needed` objects and the kept
-    /// base backups remain. `brought_back` defines which revisions count as restorable.
+    /// base backups remain. `restorable_fn` defines which revisions count as restorable.
     pub(super) fn lost_revisions(
         &self,
         needed: &BTreeSet<String>,
@@ -190,13 +187,7 @@ impl PruneState {
             age(now, own).min(age(store_now, stores)).max(0) >= grace
         });
         for found in self.data.iter().filter(|it| ripe.contains(&it.name)) {
-            match remove(archive, &found.name)? {
-                None => {
-                    done.collected += 1;
-                    done.collected_bytes += found.bytes;
-                }
-                Some(reason) => done.undeletable.push((found.name.clone(), reason)),
-            }
+            done.collect(archive, found)?;
         }
         Ok(())
     }

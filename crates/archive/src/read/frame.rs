@@ -102,7 +102,7 @@ impl Frame {
     /// Encodes the frame as a bbolt file.
     ///
     /// # Errors
-    /// [`Error::Source`] if bbolt does not support the page size or cannot store a pair.
+    /// [`Error::InvalidSnapshot`] if bbolt does not support the page size or cannot store a pair.
     pub(crate) fn to_file(&self, page_size: usize) -> Result<Vec<u8>, Error> {
         let layout = Layout::new(page_size, page_size).ok_or(rekindle_etcd::Error::NotEtcd)?;
         let mut writer = BulkWriter::new(Vec::new(), layout)?;
@@ -154,7 +154,7 @@ impl Visit for FrameVisitor {
 /// tolerated.
 ///
 /// # Errors
-/// [`Error::Source`] if the contents are corrupt.
+/// [`Error::InvalidSnapshot`] if the contents are corrupt.
 pub(crate) fn reject_corruption(part: Part, damage: &Damage) -> Result<(), Error> {
     match part {
         Part::Bookkeeping => Ok(()),

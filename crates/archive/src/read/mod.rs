@@ -28,13 +28,14 @@ use crate::plan::entry::BaseEntry;
 use crate::store::ListedObject;
 use fallback::{EpochScope, open_substitutes};
 use log_tail::{ErasedObjects, Tail, TailSlice};
+use parking_lot::Mutex;
 use rekindle_bolt::Pair;
 use rekindle_etcd::restore::{Records, RecordsFault};
 use rekindle_etcd::{Backend, RecordKey, Revision};
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use zstd::bulk::Decompressor;
 
 /// Maximum size of a base backup object, in bytes. Allows for its parts, its dead sets and an
@@ -51,7 +52,7 @@ const QUEUE_CAPACITY: usize = 1;
 /// Reads and validates the body of a listed base backup.
 ///
 /// # Errors
-/// [`Error::Store`], [`Error::CorruptSegments`].
+/// [`Error::Store`], [`Error::Corrupt`].
 pub fn read_base(archive: &Archive, entry: &BaseEntry) -> Result<Base, Error> {
     let name = archive.store().full_name(&entry.name);
     let bytes = archive.store().read(&entry.name, entry.bytes.min(MAX_BASE_BYTES))?;
@@ -276,12 +277,7 @@ impl BaseRecords {
     /// The name and error of each corrupt segment so far that was replaced by other segments.
     #[must_use]
     pub fn substituted_segments(&self) -> Vec<(String, String)> {
-        self.corrupt_segments
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-            .into_iter()
-            .collect()
+        self.corrupt_segments.lock().clone().into_iter().collect()
     }
 
     /// Advances to the next block. Returns false at the end.
@@ -502,7 +498,7 @@ impl Opener {
             let object = self.open(&source, None)?;
             Ok((Arc::new(source), object))
         })?;
-        self.corrupt_segments.lock().unwrap_or_else(PoisonError::into_inner).insert(name, why);
+        self.corrupt_segments.lock().insert(name, why);
         Ok(opened)
     }
 

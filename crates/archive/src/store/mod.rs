@@ -46,12 +46,13 @@ use object_store::path::Path;
 use object_store::{
     GetResult, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
 };
+use parking_lot::Mutex;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use tokio::runtime::Runtime;
 
 /// Maximum number of concurrent requests in a batch.
@@ -74,7 +75,7 @@ pub struct Store {
 /// when the last store is dropped.
 fn shared_runtime() -> io::Result<Arc<Runtime>> {
     static SHARED: Mutex<Weak<Runtime>> = Mutex::new(Weak::new());
-    let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut shared = SHARED.lock();
     if let Some(runtime) = shared.upgrade() {
         return Ok(runtime);
     }

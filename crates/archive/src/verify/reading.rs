@@ -10,8 +10,9 @@ use crate::read::object_matches_part;
 use crate::store::PendingRequest;
 use crate::{keys, names};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::num::NonZero;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// The maximum number of verifying threads. Each holds two objects in memory.
 const MAX_THREADS: usize = 4;
@@ -139,7 +140,7 @@ pub(crate) fn read_all(
     std::thread::scope(|scope| {
         let work = || -> Result<Outcomes, Error> {
             let take = || {
-                let next = next.lock().unwrap_or_else(PoisonError::into_inner).next();
+                let next = next.lock().next();
                 next.map(|(name, reading)| (*name, *reading, reading.fetch(archive, name)))
             };
             let mut outcomes = Vec::new();

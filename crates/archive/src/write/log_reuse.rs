@@ -303,7 +303,7 @@ pub(super) fn read_facts(
     Ok(facts)
 }
 
-/// Whether a segment was written from this journal's cuts. Captures on two hosts, or of two
+/// Whether a segment was written from this journal's entries. Captures on two hosts, or of two
 /// histories, never have the same timestamps to the millisecond.
 pub(super) fn is_from_journal(
     log: &JournalView,

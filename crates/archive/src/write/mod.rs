@@ -37,13 +37,14 @@ use last_base::{LastBase, find_last_base, table_path, with_log};
 use log_reuse::{LogComparison, TailState};
 pub(crate) use pack::PACK_TARGET_BYTES;
 use pack::{PackContext, PackOutput, Packer};
+use parking_lot::Mutex;
 use rekindle_bolt::ReadAt;
 use rekindle_etcd::{Backend, ClusterId, MemberId, Revision, Status};
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
-use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 use timeline::TimelineChoice;
 use walk::{SnapshotWalker, WalkResult, WalkTotals};
@@ -93,7 +94,7 @@ pub struct BaseRequest<'a> {
     pub origin: &'a SnapshotOrigin,
     /// The directory of this host's digest tables. If `None`, every base backup is written in full.
     pub table_dir: Option<&'a Path>,
-    /// The journal cuts that `capture` has written to the archive's log and still holds.
+    /// The journal entries that `capture` has written to the archive's log and still holds.
     pub journal: Option<&'a JournalView>,
     /// A timeline that the cluster is known to have left. The base backup never continues it.
     pub abandoned: Option<TimelineId>,
@@ -225,30 +226,21 @@ pub fn prepare_base<'a, S: ReadAt>(
 ) -> Result<PreparedBase<'a>, Error> {
     let began = (request.now)();
     let etcd = backend.facts()?;
-    request.archive.check_location()?;
-    request.archive.check_recipients_current()?;
-    let mut listing = request.archive.list()?;
-    let unreadable = std::mem::take(&mut listing.unreadable);
-    let unreadable = unreadable.into_iter().map(tolerate_corrupt_base);
-    let mut unreadable = unreadable.collect::<Result<Vec<_>, _>>()?;
+    let (listing, mut unreadable) = check_and_list(request.archive)?;
     let mut choice = timeline::choose(request.archive, &listing, request.origin, &etcd)?;
     if let (true, TimelineChoice::Continue(timeline)) = (request.expects_first, &choice) {
         return Err(superseded_error(request.archive, *timeline)?);
     }
     let (mut last, mut comparison) = find_last_base(request, &listing, &choice, etcd.revision())?;
     let (mut tail, mut is_apart) = (TailState::Empty, false);
-    let mut followed = request.is_continuous;
+    let followed = is_followed(request, &choice)?;
     if let TimelineChoice::Continue(timeline) = choice {
-        let log = request.journal.filter(|_| request.abandoned != Some(timeline));
-        let log = log.filter(|log| !followed && log.timeline == timeline);
-        followed =
-            followed || log.map_or(Ok(false), |log| request.archive.has_observed_log_end(log))?;
         let from = last.as_ref().map(|last| last.revision);
         let of = (timeline, &listing, from);
         match relate_to_timeline(request, backend, of, followed, &mut unreadable)? {
             TimelineRelation::Continues(found) => tail = found,
             TimelineRelation::Unconfirmed(found) => {
-                (tail, choice) = (found, TimelineChoice::abandon(timeline))
+                (tail, choice) = (found, TimelineChoice::abandon(timeline));
             }
             TimelineRelation::Contradicts(older, contradiction, fork) if request.allows_fork => {
                 (last, choice) = (None, fork);
@@ -297,6 +289,28 @@ pub fn prepare_base<'a, S: ReadAt>(
             }
         }
     }
+}
+
+/// Checks the archive's location and recipients, and lists its base backups. Returns the errors of
+/// corrupt ones separately.
+fn check_and_list(archive: &Archive) -> Result<(Listing, Vec<Error>), Error> {
+    archive.check_location()?;
+    archive.check_recipients_current()?;
+    let mut listing = archive.list()?;
+    let unreadable = std::mem::take(&mut listing.unreadable).into_iter();
+    Ok((listing, unreadable.map(tolerate_corrupt_base).collect::<Result<_, _>>()?))
+}
+
+/// Whether this host has captured the cluster continuously, or its journal has observed the end of
+/// the chosen timeline's log.
+fn is_followed(request: &BaseRequest<'_>, choice: &TimelineChoice) -> Result<bool, Error> {
+    if request.is_continuous {
+        return Ok(true);
+    }
+    let TimelineChoice::Continue(timeline) = *choice else { return Ok(false) };
+    let log = request.journal.filter(|_| request.abandoned != Some(timeline));
+    let log = log.filter(|log| log.timeline == timeline);
+    log.map_or(Ok(false), |log| request.archive.has_observed_log_end(log))
 }
 
 /// The error for a timeline that another host started first.
@@ -700,7 +714,7 @@ impl Drop for PreparedBase<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Store;
+    use crate::store::{Store, StoreErrorKind};
     use rekindle_bolt::{BulkWriter, Layout};
     use rekindle_etcd::{RecordKey, schema};
 

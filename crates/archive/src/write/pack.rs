@@ -15,12 +15,12 @@ use crate::log::digest_row::{DigestRow, ValueHasher};
 use crate::names::{self, Epoch, SegmentName};
 use crate::plan::reuse::RouteTarget;
 use crate::store::PendingRequest;
+use parking_lot::Mutex;
 use rekindle_etcd::RecordKey;
 use roaring::RoaringBitmap;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
-use std::sync::{Mutex, PoisonError};
 
 /// The size in bytes at which a pack or segment is closed. Small enough to read in memory, and
 /// large enough that a restore needs few requests.
@@ -59,7 +59,7 @@ pub(super) fn run_worker(
 ) {
     let (digests, mut press) = (ValueDigester::default(), None);
     loop {
-        let next = filled.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let next = filled.lock().recv();
         let Ok(BlockJob { number, route, target: to, block }) = next else { return };
         let rows = block.records().map(|(key, name, value)| {
             let row = DigestRow { key, index: 0, key_hash: name, value_hash: hasher.hash(value) };

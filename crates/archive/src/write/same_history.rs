@@ -79,7 +79,7 @@ fn idle_until(
         .filter(|until| went_on.is_none_or(|at| until.0.saturating_sub(at.0) <= SIMULTANEOUS_MS)))
 }
 
-/// Whether journal cuts match a segment in cluster ID, time and record count, judging by its
+/// Whether journal entries match a segment in cluster ID, time and record count, judging by its
 /// header.
 fn matches_segment(
     pieces: &[JournalEntry],
@@ -88,7 +88,7 @@ fn matches_segment(
 ) -> Result<bool, Error> {
     let Some(last) = pieces.last() else { return Ok(false) };
     let Some(at) = last.received_at(segment.last)? else { return Ok(false) };
-    // The terms may differ: one host may have cut before an election, and the other after.
+    // The terms may differ: one host may have flushed before an election, and the other after.
     let is_of_it = last.source.cluster == facts.cluster;
     if !is_of_it || (at.0 - facts.state_at.0).abs() > SIMULTANEOUS_MS {
         return Ok(false);

@@ -31,14 +31,14 @@ pub(super) fn has_same_size<S: ReadAt>(
             records.push((key, pair.value.to_vec()));
         }
     }
-    let mut cutter = SegmentBuilder::new(segment.first);
+    let mut builder = SegmentBuilder::new(segment.first);
     for revision in records.chunk_by(|(one, _), (next, _)| one.revision == next.revision) {
         let changes = revision.iter().filter_map(|(key, value)| {
             let kv = rekindle_etcd::KeyValue::parse(value).ok()?;
             Some(Change { kv, is_delete: key.tombstone })
         });
-        cutter.add(&changes.collect::<Vec<_>>(), segment.state_at)?;
+        builder.add(&changes.collect::<Vec<_>>(), segment.state_at)?;
     }
-    let cut = cutter.take_segment(SourceMember::default(), segment.state_at)?;
-    Ok((cut.records, cut.logical_bytes) == (segment.records, segment.logical_bytes))
+    let pending = builder.take_segment(SourceMember::default(), segment.state_at)?;
+    Ok((pending.records, pending.logical_bytes) == (segment.records, segment.logical_bytes))
 }

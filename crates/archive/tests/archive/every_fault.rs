@@ -1,9 +1,9 @@
-//! Every operation of a store fails, one after the other, in every way, once and from then on: what
-//! was listed before stays and restores, what was interrupted is absent or whole, and the next one
-//! goes on.
+//! Fails each store operation in turn, in every way, both once and permanently. Existing backups
+//! must stay restorable, an interrupted backup must be absent or complete, and the next run must
+//! succeed.
 //!
-//! A process that is killed at an operation is one of which that and all that follow fail, those of
-//! its cleaning up, too: whoever comes next opens the archive anew, in a store that is whole.
+//! A killed process is modelled by failing one operation and all later ones, including its cleanup.
+//! The next process then reopens the archive in a working store.
 
 use crate::keyspaces::{
     HOST, Keyspace, Pairs, a_spool, all_of, cut, forget, forget_in, now, now_is, prepare,
@@ -46,7 +46,7 @@ struct World {
     /// What is saved next.
     keyspace: Keyspace,
     owners: Vec<Identity>,
-    /// The bases that there are, and what each brings back.
+    /// The expected records of each base backup, by name.
     points: BTreeMap<String, Pairs>,
     /// Of them those that a prune keeps.
     kept: usize,
@@ -54,7 +54,7 @@ struct World {
     marks: Vec<String>,
     /// Keys that may be gone from them.
     forgotten: Option<&'static str>,
-    /// What the log brings back behind the newest base, if it was followed.
+    /// The expected records at the end of the log after the newest base backup, if it was captured.
     tail: Option<Pairs>,
 }
 
@@ -100,7 +100,7 @@ impl World {
         Protection { encryption: EncryptionMode::Recipients(owners), signers: Vec::new() }
     }
 
-    /// So many bases are saved, with compactions, and the keyspace goes on behind the last.
+    /// Saves `bases` base backups, with compactions, and writes more revisions after the last one.
     fn with_bases(mut self, bases: usize) -> Self {
         for _ in 0..bases {
             self.save(&self.archive()).unwrap();
@@ -115,7 +115,7 @@ impl World {
         self
     }
 
-    /// With what came behind the last base in the log.
+    /// Adds the revisions after the last base backup to the log.
     fn followed(mut self) -> Self {
         let archive = self.archive();
         let newest = archive.list().unwrap().bases.pop().unwrap();
@@ -225,7 +225,7 @@ impl World {
         *hasher.finalize().as_bytes()
     }
 
-    /// Opened by somebody new, in the store that is whole.
+    /// Opens the archive as a new process would, in a store without faults.
     fn archive(&self) -> Archive {
         self.open(&store_of(&self.objects)).unwrap()
     }
@@ -269,7 +269,8 @@ impl World {
         self.check_tail();
     }
 
-    /// The next base is made, and once the grace is over nothing is left that nobody needs.
+    /// Checks that the next base backup succeeds, and that no unneeded object outlasts the grace
+    /// period.
     fn check_goes_on(&self) {
         let archive = self.archive();
         self.save(&archive).unwrap();
@@ -302,7 +303,7 @@ struct Scenario {
 
 /// Lets every operation of a scenario fail in every way that it can.
 fn every_fault(scenario: &Scenario) {
-    // The threads of stores end with the last one: they would be begun anew for each fault.
+    // Keep the shared runtime alive, or its threads would be restarted for each fault.
     let _keeps_them = Store::memory().unwrap();
     let (log, outcome) = interrupted(scenario, &scenario.given.fork(), Fault::Error, When::Once(0));
     outcome.unwrap();
@@ -330,7 +331,7 @@ fn every_fault(scenario: &Scenario) {
     }
 }
 
-/// Runs a scenario in a store that fails. Tells what was asked of it, and what came of it.
+/// Runs a scenario in a failing store. Returns the store operations and the outcome.
 fn interrupted(
     scenario: &Scenario,
     world: &World,
@@ -506,7 +507,7 @@ fn table(world: &World) -> std::path::PathBuf {
     std::fs::read_dir(world.spool.path()).unwrap().next().unwrap().unwrap().path()
 }
 
-/// What has come over restores, and the next copy brings the rest.
+/// Checks that the copied backups are restorable, and that the next copy transfers the rest.
 fn copy_goes_on(world: &World) {
     if Archive::open(store_of(&world.other)).is_ok() {
         let copied = World { objects: world.other.clone(), kept: 0, ..world.fork() };
@@ -535,7 +536,8 @@ fn faults_in_copy_source() {
     every_fault(&Scenario { name, given, act, fails_elsewhere: false, then: copy_goes_on });
 }
 
-/// Nothing of what is damaged goes without a good one in its place, and the next repair mends all.
+/// Checks that no damaged object was deleted without a replacement, and that the next repair
+/// completes.
 fn repair_goes_on(world: &World) {
     let names = |objects| all_objects(objects).into_iter().map(|it| it.0).collect::<Vec<_>>();
     let (there, whole) = (names(&world.objects), names(&world.other));
@@ -567,7 +569,7 @@ fn faults_during_repair() {
     every_fault(&Scenario { name, given, act: repair, fails_elsewhere: false, then });
 }
 
-/// Whoever may read then reads all; nobody loses what he could read.
+/// Checks that every current recipient can read everything, and that no recipient lost access.
 fn rekey_goes_on(world: &World) {
     world.check_sound();
     // The first owner stays, whatever became of it.

@@ -1,7 +1,7 @@
-//! Archives of version 1 of the format, made once and read for ever.
+//! Archives in format version 1 must stay readable.
 //!
-//! `tests/golden/v1` was written by the example `golden` and is never written again: what reads it
-//! today must read it in ten years. `records.txt` says what each base brings back, record by record.
+//! The example `golden` wrote `tests/golden/v1`, which must never be regenerated. `records.txt`
+//! lists the records that each base backup restores.
 
 use crate::keyspaces::{told, told_followed, verdict};
 use rekindle_archive::format::base::PartKind;
@@ -53,7 +53,7 @@ fn check_proven(verdict: &Verdict) {
     );
 }
 
-/// Some keys were forgotten; what they lay in before is there still.
+/// Some keys were erased, and the objects that held them have not been pruned yet.
 #[test]
 fn version_1_erased() {
     let archive = open("erased", &[]);
@@ -72,7 +72,7 @@ fn version_1_erased() {
     assert!(erased.min() > Some(0));
 }
 
-/// A cluster that was followed, whose log was written anew without what was erased; and files of a host.
+/// A captured cluster whose log was rewritten without erased records, and a backup of host files.
 #[test]
 fn version_1_captured() {
     let archive = open("followed", &owner());

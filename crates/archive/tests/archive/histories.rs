@@ -86,7 +86,8 @@ fn clean_histories_pass_verification() {
     seeds(200).for_each(check_history);
 }
 
-/// A pack that was to be written anew had nothing but garbage: it was written, and no base named it.
+/// If a pack to be rewritten holds only garbage, no new pack is written: no base backup would refer
+/// to it.
 #[test]
 fn garbage_alone_makes_no_pack() {
     check_history(617);
@@ -98,7 +99,7 @@ fn check_history(seed: u64) {
     for step in 0..4 {
         (0..=history.chance.below(12)).for_each(|_| history.write());
         if history.chance.below(2) == 0 {
-            // What a member compacts at once lies in a gap that nobody has seen.
+            // An immediate compaction removes revisions that were never captured.
             history.compact();
         }
         let member = history.member();

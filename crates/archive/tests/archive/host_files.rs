@@ -112,7 +112,7 @@ fn host_files_are_verified_and_copied() {
         std::fs::read(place.path("copy").join(&name)).ok(),
         std::fs::read(place.path("archive").join(&name)).ok()
     );
-    // Each byte that is changed is found; and what lies under another host's name is not his.
+    // Every changed byte is detected, and a backup stored under another host's name is rejected.
     let path = place.path("archive").join(&name);
     let good = std::fs::read(&path).unwrap();
     for at in [0, 10, 100, 300, good.len() - 1] {

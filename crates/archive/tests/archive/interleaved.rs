@@ -7,6 +7,7 @@ use crate::keyspaces::{
     read_up_to, revision, seeds, verdict,
 };
 use object_store::memory::InMemory;
+use parking_lot::Mutex;
 use rekindle_archive::format::ObjectId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
@@ -18,17 +19,17 @@ use rekindle_etcd::KeyValue;
 use rekindle_testkit::fault_store::Op;
 use rekindle_testkit::turns::{Pace, Turns};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
 use tempfile::TempDir;
 
 const HOUR: i64 = 3_600_000;
 
-/// Nobody waits for a store for longer than what lies between half of the grace and the grace.
+/// No store request takes longer than the second half of the grace period.
 const SLOW: Pace =
     Pace { begins: 1_790_000_000_000, step: 1000, jump_max: 6 * HOUR, wait_max: 8 * HOUR };
 
-/// Whoever follows a cluster may be frozen for days, and goes on as if nothing had been.
+/// A capture may be frozen for days, and then continues unaware of the pause.
 const FROZEN: Pace = Pace { wait_max: i64::MAX, ..SLOW };
 
 /// An archive with some bases, as it was before anything began.
@@ -144,7 +145,8 @@ impl Round {
         bases.map(|it| (it.name.clone(), read_back(&archive, &it).unwrap())).collect()
     }
 
-    /// What nobody needs goes when everybody has finished and the grace is over.
+    /// Checks that unneeded objects are deleted once all actors have finished and the grace period
+    /// has ended.
     fn check_collects(&self) {
         let archive = self.after();
         for _ in 0..2 {
@@ -433,7 +435,7 @@ fn verification_during_prune() {
     });
 }
 
-/// What comes over is whole; what does not is told.
+/// Each base backup is either copied completely or reported as skipped.
 #[test]
 fn copy_during_source_prune() {
     let given = Given::new(4);
@@ -460,7 +462,8 @@ fn copy_during_source_prune() {
     });
 }
 
-/// What has come over may be pruned there before the bases that need it come: then these do not stay.
+/// The destination may prune copied objects before the base backups that need them arrive. Those
+/// backups are then withdrawn.
 #[test]
 fn copy_during_destination_prune() {
     let given = Given::new(3);
@@ -492,9 +495,10 @@ fn copy(from: &Archive, to: &Store, now: Moment) -> Result<TransferSummary, Erro
 /// A turn to write the log, as its writer saw it.
 struct LogTurn {
     actor: usize,
-    /// Up to where he found the log after his claim, once he had looked.
+    /// The last revision of the log that the writer found after its claim. `None` until it has
+    /// listed the log.
     found: Option<i64>,
-    /// First and last revision of each segment of which he was told that it is written.
+    /// The first and last revision of each segment that was acknowledged to the writer.
     told: Vec<(i64, i64)>,
 }
 
@@ -523,12 +527,12 @@ impl Round {
         let id = ObjectId([actor as u8; 16]);
         let mut writer = archive.claim(timeline, id, "a host", self.now())?;
         let number = {
-            let mut turns = turns.lock().unwrap();
+            let mut turns = turns.lock();
             turns.push(LogTurn { actor, found: None, told: Vec::new() });
             turns.len() - 1
         };
         let found = archive.log_end(CLUSTER)?.unwrap().last.get();
-        turns.lock().unwrap()[number].found = Some(found);
+        turns.lock()[number].found = Some(found);
         let mut merging = MergeScheduler::default();
         merging.load_unmerged(&writer.merger(), &journal.view(timeline, revision(found)))?;
         for first in (found + 1..=keyspace.revision).step_by(2) {
@@ -536,7 +540,7 @@ impl Round {
             journal.add(&cut_at(keyspace, first, last, |_| self.now()))?;
             let kept = journal.newest().unwrap().clone();
             let written = writer.append(&kept.read()?, self.now())?;
-            turns.lock().unwrap()[number].told.push((first, last));
+            turns.lock()[number].told.push((first, last));
             merging.record_segment(kept, written);
             while let Some(merge) = merging.next_due(self.now()) {
                 let merged = writer.merger().merge(&merge, || self.now());
@@ -571,7 +575,7 @@ fn two_captures_during_prune() {
             scope.spawn(|| round.act(2, || round.prune_often(2, GRACE_PERIOD_MS)));
             round.act(0, || round.follow(0, seen[0], &turns));
         });
-        let turns = turns.into_inner().unwrap();
+        let turns = turns.into_inner();
         check_told_before(&turns);
         let archive = round.after();
         let entry = archive.list().unwrap().bases.pop().unwrap();
@@ -596,7 +600,7 @@ fn two_captures_during_prune() {
     });
 }
 
-/// Whoever has a later turn has found all that those before him were told to have written.
+/// Checks that each writer found all segments that were acknowledged to earlier writers.
 fn check_told_before(turns: &[LogTurn]) {
     for (number, turn) in turns.iter().enumerate() {
         let Some((_, told)) = turn.told.last() else { continue };

@@ -1,4 +1,4 @@
-//! Pruning: what nobody needs goes, late, and nothing else ever.
+//! Pruning deletes unneeded objects after the grace period, and never anything else.
 
 use crate::keyspaces::{Keyspace, Saving, advance, now_is, read_back, unwatched};
 use rekindle_archive::format::header::Moment;
@@ -100,7 +100,7 @@ fn unneeded_objects_are_marked_then_deleted() {
     check_sound(&saving);
 }
 
-/// A store that took nothing any more could not be made room in: a prune began with writing down what nobody needs.
+/// A prune must free space in a full store, so it cannot start by writing a deletion mark.
 #[test]
 fn a_store_that_is_full_is_pruned() {
     let faulty = FaultStore::in_memory();
@@ -116,7 +116,7 @@ fn a_store_that_is_full_is_pruned() {
         assert!(!plan.collected.is_empty());
         plan.execute(&saving.archive)
     };
-    // It has still no room for the list of what nobody needs now.
+    // The store still has no space for the new deletion mark.
     let Err(Error::Store(fault)) = carry_out() else { panic!("all was done") };
     assert_eq!(fault.kind, StoreErrorKind::Full);
     assert!(count(&saving, ".pack") < packs);
@@ -439,7 +439,7 @@ fn verify(saving: &Saving, only: &[&BaseEntry], level: VerificationLevel) {
     saving.archive.save_verdict(&verdict, now_is()).unwrap();
 }
 
-/// Of the newest base nobody knows yet whether it can be brought back.
+/// The newest base backup is not known to be restorable until it is verified.
 #[test]
 fn last_hash_verified_base_is_kept() {
     let saving = Saving::new();
@@ -469,7 +469,8 @@ fn last_hash_verified_base_is_kept() {
     verdict.points.push(PointResult { entry: bases[3].clone(), level: None });
     saving.archive.save_verdict(&verdict, now_is()).unwrap();
     assert_eq!(kept(), [name(3)]);
-    // That it is lost does, and a file that is damaged keeps nobody from it.
+    // A finding that the backup is lost takes effect, even if another verification record is
+    // corrupt.
     saving.archive.store().create("verified/x.json", b"{".to_vec()).unwrap();
     let (word, object, takes) = (FindingKind::Lost, name(3), vec![name(3)]);
     let reason = "it is gone".to_owned();
@@ -492,7 +493,7 @@ fn last_hash_verified_base_is_kept() {
     assert_eq!(saving.archive.verified().unwrap().into_keys().collect::<Vec<_>>(), [name(7)]);
 }
 
-/// A base that somebody had removed was no restore point any more, and nobody missed it.
+/// A base backup that was deleted other than by a prune is reported as missing.
 #[test]
 fn missing_base_is_reported_unless_pruned() {
     let saving = Saving::new();
@@ -546,7 +547,7 @@ fn newest_base_not_known_corrupt_is_kept() {
     assert_eq!(left, [&bases[1..2], &bases[3..]].concat());
 }
 
-/// By the clock of whoever pruned all were older than the limit, and by no other.
+/// Only the pruning host's clock makes all base backups look older than the limit.
 #[test]
 fn a_prune_whose_clock_is_ahead_removes_nothing() {
     let saving = Saving::new();
@@ -663,8 +664,8 @@ fn unfinished_files_are_deleted_after_grace() {
     check_sound(&saving);
 }
 
-/// By the clock of whoever prunes the grace is over, and by the store's it has not begun; or the other
-/// way round: nothing goes.
+/// Nothing is deleted if the grace period has ended by only one of the two clocks: the pruning
+/// host's or the store's.
 #[test]
 fn grace_must_expire_by_both_clocks() {
     let directory = tempfile::tempdir().unwrap();
@@ -687,7 +688,7 @@ fn grace_must_expire_by_both_clocks() {
     check_sound(&saving);
 }
 
-/// A mark of somebody else takes nothing away but data of this archive.
+/// A forged mark can delete only data objects of this archive.
 #[test]
 fn mark_may_list_only_data_objects() {
     let saving = Saving::new();

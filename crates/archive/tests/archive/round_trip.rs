@@ -13,14 +13,14 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
-/// A clock that goes on by a second whenever it is looked at.
+/// A clock that advances by one second each time that it is read.
 static NOW: AtomicI64 = AtomicI64::new(0);
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 type Content = BTreeMap<Vec<u8>, Pairs>;
 
-/// A keyspace of so many records with values of so many bytes, some of them deletes, and the
-/// buckets around it.
+/// A keyspace of `records` records with values of `len` bytes, including deletes, and the other
+/// buckets.
 fn content(records: i64, len: usize) -> Content {
     let mut pairs = Pairs::new();
     for number in 2..2 + records {
@@ -82,7 +82,7 @@ fn save(archive: &Archive, content: &Content) -> Result<(), Error> {
     prepare_base(&request, &backend)?.publish(now()).map(drop)
 }
 
-/// Everything that a base brings back.
+/// All content restored from a base backup.
 fn read(archive: &Archive, entry: &BaseEntry) -> Result<Content, Box<dyn std::error::Error>> {
     let base = read_base(archive, entry)?;
     let mut records = BaseRecords::new(archive, entry, &base)?;

@@ -1,5 +1,4 @@
-//! What is sealed and signed is opened by its owners, and by nobody else; what is not the archive's own
-//! is refused.
+//! Only recipients can decrypt an encrypted and signed archive, and foreign objects are rejected.
 
 use rekindle_archive::format::header::{self, FLAG_ENCRYPTED, FLAG_SIGNED, Moment, at};
 use rekindle_archive::format::{DigestDomain, Generation, Header, ObjectId};
@@ -18,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use tempfile::TempDir;
 
-/// A clock that goes on by a second whenever it is looked at.
+/// A clock that advances by one second each time that it is read.
 static NOW: AtomicI64 = AtomicI64::new(0);
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
@@ -334,8 +333,8 @@ fn rejects_and_names_unprotected_objects() {
     assert!(told.contains("belong to an encrypted archive"), "{told}");
 }
 
-/// An object that somebody has sealed to the archive's public key, which everybody knows, is read as
-/// its own where no signature is demanded, and refused where one is.
+/// Anyone can encrypt an object to the archive's public key. Such an object is accepted unless the
+/// archive requires signatures.
 #[test]
 fn only_signatures_authenticate_the_writer() {
     for place in [Place::sealed(), Place::sealed_and_signed()] {
@@ -374,7 +373,8 @@ fn added_recipient_reads_all_and_removed_only_old_data() {
     check_told(place.read_as(std::slice::from_ref(second)), want);
 }
 
-/// A capture has the keys that it began with, and once went on sealing to whoever had been removed.
+/// A running capture holds the keys that it started with, and must stop encrypting to a removed
+/// recipient.
 #[test]
 fn log_is_not_encrypted_to_removed_recipient() {
     let place = Place::sealed();
@@ -400,7 +400,8 @@ fn log_is_not_encrypted_to_removed_recipient() {
     assert_eq!(files(place.path()), names, "nothing was written");
 }
 
-/// Making a base takes minutes: one that had begun before a reader was removed was sealed to him, too.
+/// A base backup takes minutes. One that started before a recipient was removed must not be
+/// published encrypted to that recipient.
 #[test]
 fn running_base_is_not_encrypted_to_removed_recipient() {
     let place = Place::sealed();
@@ -451,7 +452,7 @@ fn rekey_plan_lists_access() {
     );
     assert_eq!(files(place.path()), names, "plans touch nothing");
 
-    // Of two who plan at the same time, one is told.
+    // Of two concurrently planned key changes, one fails.
     let (one, other) = (archive(), archive());
     let begin = RekeyRequest { add: vec![third.public()], remove: vec![first.public()], ..none() };
     let plans = (one.plan_rekey(&begin).unwrap(), other.plan_rekey(&begin).unwrap());
@@ -477,7 +478,7 @@ fn signers_change_with_a_generation() {
     assert_eq!(place.open().unwrap().list().unwrap().bases.len(), 2, "what was signed stays so");
 }
 
-/// Somebody who can write to the store puts his own keys there.
+/// An attacker with write access to the store replaces the archive's keys.
 #[test]
 fn an_attackers_own_keys_are_refused() {
     // A generation that a stranger's archive has.
@@ -505,8 +506,8 @@ fn an_attackers_own_keys_are_refused() {
     check_told(place.open().map_err(Failed::from), "fingerprint mismatch");
     std::fs::remove_file(&planted).unwrap();
 
-    // His public key in archive.json, everything computed anew: another fingerprint, and the owners see
-    // it as soon as they read.
+    // The attacker's public key is in archive.json, with all digests recomputed. The fingerprint
+    // changes, and the owners notice on their first read.
     let fingerprint = place.open().unwrap().fingerprint();
     let json = place.path().join("archive.json");
     let theirs = std::fs::read_to_string(attacker.path().join("archive.json")).unwrap();
@@ -518,7 +519,7 @@ fn an_attackers_own_keys_are_refused() {
     check_told(place.read_as(&place.owners), "belong to archive");
     std::fs::write(&json, own).unwrap();
 
-    // His key object: the owners' own archive has a name for it.
+    // The attacker's key file is stored under a name in the owners' archive.
     for path in attacker.files("age") {
         std::fs::copy(&path, below(&place, &path)).unwrap();
     }

@@ -83,7 +83,7 @@ fn compacted_records_are_dead() {
     let want = format!("{} known, 50 new, 0 garbage, 0 unverified", living - 50);
     let written = saving.check_agrees(&keyspace, &want);
     assert_eq!(written.objects, 1);
-    // The pack is mostly dead now: what lives of it is written anew.
+    // The pack is now mostly dead, so its live records are rewritten.
     keyspace.compact(keyspace.revision);
     let living = keyspace.records.len();
     let want = format!("{living} known, 0 new, 0 garbage, 0 unverified");
@@ -218,7 +218,7 @@ fn check_alarm(
         assert_ne!(written.facts.timeline, first.facts.timeline);
     }
     assert!(saving.read(&written) == after.pairs());
-    // What comes next goes on from there.
+    // The next base backup continues from this one.
     let BaseComparison::Agreed { .. } = saving.save(after).comparison else { panic!("{revision}") };
 }
 
@@ -333,7 +333,7 @@ fn a_member() -> SnapshotOrigin {
     }
 }
 
-/// A save that was interrupted once found its cluster guilty of what had not been looked at yet.
+/// An interrupted save must not report the records that it has not read yet as a contradiction.
 #[test]
 fn interrupted_walk_is_not_a_contradiction() {
     let saving = Saving::new();
@@ -372,7 +372,8 @@ fn first_save_from_a_host_detects_different_history() {
     assert_ne!(first.facts.timeline, other.facts.timeline);
 }
 
-/// Another disk may be mounted in an archive's place while a base is made: what went there is a restore point of nobody's.
+/// Another disk may be mounted at the archive's path during a save. The base backup written there
+/// is not a restore point of either archive.
 #[test]
 fn base_written_to_another_archive_is_not_published() {
     let (saving, other) = (Saving::new(), Saving::new());
@@ -419,7 +420,8 @@ fn publish_requires_shared_objects_and_time_limit() {
     assert_eq!(bases(), 1, "it is withdrawn");
 }
 
-/// Older bases that are damaged keep nobody from saving, and what they lack is not built upon.
+/// Corrupt base backups do not prevent a save, and the new backup does not depend on their missing
+/// objects.
 #[test]
 fn corrupt_archive_gets_complete_bases() {
     let saving = Saving::new();

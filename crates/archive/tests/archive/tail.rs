@@ -1,4 +1,4 @@
-//! Revisions between bases: what the log has behind one is brought back as it was.
+//! Restores revisions between base backups from a base backup and the log after it.
 
 use crate::keyspaces::{
     Keyspace, Pairs, Saving, advance, all_of, forget, now, now_is, read_back, seeds, verdict,
@@ -32,7 +32,7 @@ fn records(archive: &Archive, entry: &BaseEntry, base: &Base, tail: &Tail) -> Pa
     pairs
 }
 
-/// The archive brings back what the keyspace was, with its revision and its HashKV.
+/// Checks that the archive restores the keyspace with the same records, revision and HashKV.
 fn check(archive: &Archive, entry: &BaseEntry, want: &Keyspace) {
     let (base, tail) = up_to(archive, entry, want.revision).unwrap();
     assert!(records(archive, entry, &base, &tail) == want.pairs(), "revision {}", want.revision);
@@ -163,8 +163,8 @@ fn gap_is_reported() {
     assert!(matches!(refused, Error::LogMissing { .. }), "that is the base itself");
 }
 
-/// Between two bases nobody saw when a revision came: one that was reckoned for a time was once taken for it, and may
-/// have been from after the mistake.
+/// Revisions between two base backups have no observed timestamp. An estimate must not be used for
+/// them, because it could select a revision after the user's mistake.
 #[test]
 fn times_resolve_to_revisions() {
     let mut history = History::new(2);
@@ -224,8 +224,8 @@ fn later_base_resolves_times() {
     assert_eq!(seen(&later, middle).0, None, "of then it has not everything any more");
 }
 
-/// Bases alone know users, roles and passwords: a revision before a base has those of the one before it. Leases of both
-/// come along, for keys may hang on them.
+/// Only base backups hold users, roles and passwords, so a revision before a base backup gets those
+/// of the previous one. It gets the leases of both, because keys may be attached to them.
 #[test]
 fn truncated_base_has_earlier_users_and_leases_of_both() {
     let mut history = History::new(2);
@@ -318,7 +318,7 @@ fn corrupt_deletion_mark_does_not_affect_bases() {
     read_back(archive, second).unwrap();
 }
 
-/// The log has it until a prune comes; nothing is brought back from there.
+/// The log holds erased records until the next prune, but they are never restored.
 #[test]
 fn erased_records_stay_erased() {
     let mut history = History::new(4);
@@ -339,8 +339,8 @@ fn erased_records_stay_erased() {
     assert!(left.iter().all(|(_, value)| !value.windows(7).any(|it| it == b"/secret")));
 }
 
-/// Of a revision between that at which a base was compacted and its own the base has everything: where no log
-/// leads there, nothing was brought back.
+/// A base backup holds every revision between its compact revision and its own, so those are
+/// restorable without a log.
 #[test]
 fn restores_uncompacted_revisions_before_base() {
     for seed in seeds(4) {

@@ -33,7 +33,8 @@ pub fn witness() -> SourceMember {
     SourceMember { cluster: CLUSTER, member: MemberId(2), term: RaftTerm(5) }
 }
 
-/// What came of a keyspace from one revision to another, as it was told.
+/// A pending segment with the keyspace's revisions from `first` to `last`, as a watch delivers
+/// them.
 pub fn cut(keyspace: &Keyspace, first: i64, last: i64) -> PendingSegment {
     cut_at(keyspace, first, last, |_| now())
 }
@@ -69,7 +70,7 @@ thread_local! {
     static NOW: Cell<i64> = const { Cell::new(1_790_000_000_000) };
 }
 
-/// The clock, which goes on by a second whenever it is looked at.
+/// Reads the test's clock, which advances by one second on each call.
 pub fn now() -> Moment {
     advance(1000);
     now_is()
@@ -80,7 +81,7 @@ pub fn now_is() -> Moment {
     Moment(NOW.get())
 }
 
-/// Lets so many milliseconds pass.
+/// Advances the test's clock by `ms` milliseconds.
 pub fn advance(ms: i64) {
     NOW.set(NOW.get() + ms);
 }
@@ -200,7 +201,7 @@ impl Keyspace {
     }
 }
 
-/// Prepares a base by this clock, and does with it what is wanted.
+/// Prepares a base backup with the test's clock, and passes it to a closure.
 pub fn prepare<T>(
     archive: &Archive,
     keyspace: &Keyspace,
@@ -221,13 +222,13 @@ pub fn prepare<T>(
     then(prepare_base(&request, &keyspace.backend())?)
 }
 
-/// The records that a base brings back.
+/// The records restored from a base backup.
 pub fn read_back(archive: &Archive, entry: &BaseEntry) -> Result<Pairs, Error> {
     let base = read_base(archive, entry)?;
     all_pairs(BaseRecords::new(archive, entry, &base)?)
 }
 
-/// The records that a base brings back with what the log has behind it, up to a revision.
+/// The records restored from a base backup and the log after it, up to revision `last`.
 pub fn read_up_to(archive: &Archive, entry: &BaseEntry, last: i64) -> Result<Pairs, Error> {
     let following = archive.log_after(entry)?;
     let (base, tail) = following.plan_restore(read_base(archive, entry)?, revision(last))?;
@@ -245,8 +246,8 @@ fn all_pairs(mut records: BaseRecords) -> Result<Pairs, Error> {
     }
 }
 
-/// What all bases bring back, as the golden archives have it written down: a line a base with its
-/// HashKV, and a line a record with its place and a digest.
+/// Describes all base backups in the format of the golden files: one line for each backup with its
+/// HashKV, and one for each record with its position and digest.
 pub fn told(archive: &Archive) -> Result<String, Error> {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let mut told = Vec::new();
@@ -261,8 +262,8 @@ pub fn told(archive: &Archive) -> Result<String, Error> {
     Ok(told.join("\n") + "\n")
 }
 
-/// What an archive of a cluster that was followed brings back behind its last base: a line a revision with its time and
-/// HashKV; and a line for each file of a host.
+/// Describes the log after the last base backup: one line for each revision with its time and
+/// HashKV, and one for each host file.
 pub fn told_followed(archive: &Archive) -> Result<String, Error> {
     let entry = archive.list()?.bases.pop().expect("a base");
     let following = archive.log_after(&entry)?;
@@ -282,7 +283,7 @@ pub fn told_followed(archive: &Archive) -> Result<String, Error> {
     Ok(told.join("\n") + "\n")
 }
 
-/// For what nobody watches or stops.
+/// Progress for an operation that is neither observed nor stopped.
 pub fn unwatched() -> VerifyProgress<'static> {
     static DONE: AtomicU64 = AtomicU64::new(0);
     static STOP: AtomicBool = AtomicBool::new(false);
@@ -398,7 +399,7 @@ impl Saving {
         written
     }
 
-    /// The records that the base of that name brings back.
+    /// The records restored from a published base backup.
     pub fn read(&self, written: &PublishedBase) -> Pairs {
         let listing = self.archive.list().unwrap();
         let entry = listing.bases.iter().find(|entry| entry.name == written.name).unwrap();

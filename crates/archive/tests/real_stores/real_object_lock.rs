@@ -36,7 +36,8 @@ impl S3 {
         Self { runtime, client, bucket }
     }
 
-    /// Status and headers of the answer to a request for what lies below the endpoint.
+    /// Sends a request for a path below the endpoint, and returns the response's status and
+    /// headers.
     fn ask(&self, method: Method, path: &str, header: Option<(&str, &str)>) -> (u16, HeaderMap) {
         let mut request =
             Request::builder().method(method).uri(format!("{}/{path}", self.bucket.endpoint_url));
@@ -133,7 +134,8 @@ fn save_locks_new_and_shared_objects() {
     days.sort_unstable();
     assert_eq!(days, [("base", 1), ("base", 10), ("json", 10), ("pack", 10), ("seg", 10)]);
 
-    // A prune hides a base; it is there still, and nobody can remove it. Marks go.
+    // A prune only hides a base backup: the locked version remains and cannot be deleted. Marks are
+    // deleted.
     let old = second.iter().find(|it| it.0.ends_with(".base") && it.2 == 1).unwrap();
     let path = format!("locked/backups/{}", old.0);
     let (_, headers) = s3.ask(Method::HEAD, &path, None);

@@ -1,4 +1,4 @@
-//! What every store must do, whoever keeps it.
+//! The checks that every storage backend must pass.
 
 use rekindle_archive::{Probe, Store, StoreErrorKind};
 

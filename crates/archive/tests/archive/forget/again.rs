@@ -1,5 +1,5 @@
-//! Several who forget, one after the other or at once, and one who was cut off: no restore point is lost,
-//! and nothing goes that was not to go.
+//! Sequential, concurrent and interrupted erasures lose no restore point, and delete only the
+//! selected records.
 
 use super::{CANARY, HOUR, check_sound, is_anywhere, names, plan_points, prune, some_history};
 use crate::keyspaces::{
@@ -13,7 +13,8 @@ use rekindle_archive::{
 use rekindle_etcd::Revision;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// One who is killed when he has created the new base: the old one is there still. Their names.
+/// Simulates an erasure that is killed after creating the new base backup, so that the old one
+/// remains. Returns both names.
 fn cut_off(archive: &Archive, what: &KeySelector) -> (String, String) {
     let old = names(archive, ".base").remove(0);
     let bytes = archive.store().read(&old, 1 << 20).unwrap();
@@ -62,7 +63,7 @@ fn prune_after(archive: &Archive, grace: i64) -> PruneSummary {
     plan_prune(archive, &request).unwrap().execute(archive).unwrap()
 }
 
-/// What one who was cut off had made once took the place of the base: more was gone than was to go.
+/// The leftover of an interrupted erasure must not replace a base backup: it lacks other records.
 #[test]
 fn deletes_no_more_than_planned() {
     let key = |key: &str, to| KeySelector { key: key.into(), is_prefix: false, max_revision: to };
@@ -116,8 +117,8 @@ fn incomplete_base_is_not_a_replacement() {
     assert_eq!(points.iter().filter(|point| point.level.is_some()).count(), 1);
 }
 
-/// Whoever was slow may take his base away again as long as the grace is not over: until then no prune
-/// takes the other one that is the same.
+/// A slow erasure may withdraw its base backup until the grace period ends. Until then, no prune
+/// deletes the duplicate.
 #[test]
 fn duplicate_base_is_pruned_later() {
     let saving = saved(3);
@@ -150,8 +151,8 @@ fn base_with_equal_header_but_other_data_is_kept() {
     assert_eq!(records(&saving.archive), [2, 2]);
 }
 
-/// A save that was slow needs one object of a mark. Once that mark was written anew without what made it
-/// one of erased data, and the kept log kept these.
+/// A slow save needs one object of an erasure's mark. The rewritten mark must keep the erased flag,
+/// or log retention would keep the other objects.
 #[test]
 fn erasure_marks_keep_their_flag() {
     let saving = Saving::new();

@@ -70,7 +70,7 @@ fn check_points(archive: &Archive, points: &BTreeMap<i64, Pairs>, forgotten: &st
     assert!(verdict.points.iter().all(|point| proven(&point.level)), "{:?}", verdict.points);
 }
 
-/// Lets everything go that nobody needs.
+/// Deletes all unneeded objects.
 fn prune(archive: &Archive) {
     let policy = RetentionPolicy { last: 1000, ..RetentionPolicy::default() };
     let request = PruneRequest { policy, max_deletions: 1000, grace_ms: 0, now: now_is() };
@@ -147,7 +147,7 @@ fn revision_bump_record_is_kept() {
     check_points(&saving.archive, &points, CANARY);
 }
 
-/// One thing after another, and what is left of the first is not brought back by the second.
+/// A second erasure does not reintroduce records that the first one erased.
 #[test]
 fn repeated_erasure() {
     let saving = Saving::new();
@@ -266,7 +266,7 @@ fn recipients_can_erase_from_encrypted_archive() {
     check_points(&archive, &BTreeMap::from([(2, keyspace.pairs())]), "/secret/");
 }
 
-/// A copy that comes every night does not bring back what was erased in the place of the copy.
+/// A nightly copy does not reintroduce records that were erased at its destination.
 #[test]
 fn copy_does_not_reintroduce_erased_records() {
     let saving = Saving::new();
@@ -385,7 +385,7 @@ fn erases_from_range_of_several_segments() {
     assert_eq!(names(&saving.archive, ".seg"), Vec::<String>::new());
 }
 
-/// Whoever came too late needs what was marked; it waits for its whole grace again.
+/// A late writer needs a marked object, so the object's grace period restarts.
 #[test]
 fn grace_period_restarts_when_marked_object_was_reused() {
     let saving = Saving::new();
@@ -521,7 +521,8 @@ fn prune_keeps_replacement_base() {
             };
             plan_prune(archive, &request).unwrap().execute(archive).unwrap().bases
         };
-        // Nor may it remove the old one: then whoever erases takes the new one away again.
+        // The prune must also keep the old base backup, because the erasure may still withdraw the
+        // new one.
         assert_eq!(prune(&saving.archive), 0);
         assert_eq!(names(&saving.archive, ".base").len(), 2);
         forget(&saving.archive, &all_of(prefix), &now).unwrap();

@@ -93,9 +93,9 @@ fn log_that_differs_from_snapshot_is_a_contradiction() {
     }
 }
 
-/// A machine whose disk went back has written other revisions under the same numbers into the journal than
-/// the archive's log has. Once a base was made of the journal that named the archive's: it could not be
-/// brought back.
+/// After a disk rollback, the journal holds different changes than the archive's log under the same
+/// revisions. A base backup that was compared with the journal but refers to that log would not be
+/// restorable.
 #[test]
 fn base_does_not_refer_to_foreign_log() {
     let owner = Identity::generate();
@@ -195,8 +195,8 @@ fn save_after_rollback_starts_new_timeline() {
     }
 }
 
-/// Whoever takes over on another host has no digests of the last base. What he can read shows whether the
-/// cluster is the same; otherwise a history begins.
+/// A writer that takes over on another host has no digest table. It compares the snapshot with the
+/// data that it can read, and otherwise starts a new timeline.
 #[test]
 fn new_writer_compares_the_log() {
     let owner = Identity::generate();
@@ -342,13 +342,13 @@ fn corrupt_log_does_not_fail_base_backup() {
         let back = crate::keyspaces::read_back(&archive, &entry.unwrap());
         match view {
             None => assert!(back.unwrap() == following.keyspace.pairs()),
-            // Nobody has looked at what the journal was fed to.
+            // The log that the journal is linked to was not inspected.
             Some(_) => _ = back,
         }
     }
 }
 
-/// The clock of whoever began the newest history may be behind: it is the newest nevertheless.
+/// The newest timeline stays current even if the host that started it had a slow clock.
 #[test]
 fn clock_set_back_does_not_revive_old_timeline() {
     let following = Following::new();
@@ -374,8 +374,9 @@ fn sealed_for(owner: &Identity) -> Following {
     Following::into(saving)
 }
 
-/// Whoever takes over a sealed log cannot read it. Where his journal has the same revisions, told of at the same moments, he
-/// goes on in it; once each take-over began a history and wrote everything anew.
+/// A host that takes over an encrypted log cannot read it. If its journal has the same revisions
+/// with the same timestamps, it continues the timeline instead of starting one and rewriting all
+/// records.
 #[test]
 fn host_with_same_observations_continues_timeline() {
     let check = |case: &str,
@@ -398,7 +399,7 @@ fn host_with_same_observations_continues_timeline() {
         let elsewhere = a_spool();
         let mut journal =
             Journal::open(&elsewhere.path().join("journal"), 1 << 30, now_is()).unwrap();
-        // Theirs is cut elsewhere, and begins later.
+        // The other host's journal has different segment boundaries, and begins later.
         for (number, (from, to)) in
             [(first + 1, first + 2), (first + 3, first + 7)].iter().enumerate()
         {

@@ -24,7 +24,8 @@ fn write(following: &mut Following, changes: &[(&str, i64)]) -> i64 {
     following.end
 }
 
-/// Keys that came, went, or were only written behind it; those that came and went are nobody's loss.
+/// Counts the keys created, deleted or updated after a revision. A key that was created and then
+/// deleted is no loss to a restore.
 #[test]
 fn summarizes_changes_after_a_revision() {
     let mut following = Following::new();

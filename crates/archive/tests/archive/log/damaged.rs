@@ -25,7 +25,7 @@ fn planned(
     archive.log_after(entry)?.plan_restore(read_base(archive, entry)?, revision(number))
 }
 
-/// What a base and the log bring back at a revision.
+/// The records restored from a base backup and the log at a revision.
 fn at(archive: &Archive, entry: &BaseEntry, number: i64) -> Result<Pairs, Error> {
     let (base, tail) = planned(archive, entry, number)?;
     read(archive, entry, &base, &tail)
@@ -59,8 +59,8 @@ fn a_secret_that_was_deleted() -> (Following, BaseEntry, i64) {
     (following, entry, to)
 }
 
-/// A restore is planned, somebody is asked, and meanwhile something is erased: it was once read of the base from
-/// before and of the log from after that, in which the secret is not deleted.
+/// Records are erased between the planning of a restore and its confirmation. The restore must not
+/// combine the old base backup with the rewritten log, which lacks the deletion of the secret.
 #[test]
 fn tail_planned_before_erasure_is_not_read() {
     let (following, entry, to) = a_secret_that_was_deleted();
@@ -127,7 +127,8 @@ fn inputs_of_corrupt_merged_segment_are_rewritten() {
     assert!(at(&archive, &entry, following.end).unwrap() == want);
 }
 
-/// A gap within the kept log: the base behind it once went, and the log from there on could not be brought back.
+/// If the retained log has a gap, the base backup after the gap is kept: the later log cannot be
+/// restored without it.
 #[test]
 fn base_after_gap_is_kept_with_retained_log() {
     let mut following = Following::new();
@@ -136,7 +137,7 @@ fn base_after_gap_is_kept_with_retained_log() {
     following.write(5);
     following.follow();
     advance(HOUR);
-    // Nobody followed, and all of it was compacted.
+    // These revisions are compacted without being captured.
     following.write(20);
     following.keyspace.compact(following.keyspace.revision - 1);
     save(&archive, &following.keyspace, a_spool().path(), None).unwrap();
@@ -194,7 +195,8 @@ fn log_between_base_and_retained_log_is_kept() {
     }
 }
 
-/// A later base has all of it, and no plan said that nobody would find a second between both any more.
+/// A later base backup can still restore the revisions, but the plan must report that they can no
+/// longer be selected by time.
 #[test]
 fn prune_reports_revisions_that_lose_timestamps() {
     let mut following = Following::new();
@@ -385,8 +387,8 @@ fn verdict_at(archive: &Archive, level: VerificationLevel) -> Verdict {
     verification.run(VerifyProgress { done: &done, stop: &stop }).unwrap()
 }
 
-/// A destination was away, or lost some of its log; a copy has it. What a prune has taken away, or somebody has erased, does
-/// not come back with it.
+/// A destination was unreachable or lost part of its log, and is repaired from a copy. Pruned and
+/// erased data is not reintroduced.
 #[test]
 fn a_log_that_lacks_what_a_copy_has_is_repaired() {
     let mut following = Following::new();

@@ -1,4 +1,4 @@
-//! A cluster that is followed into an archive, without a cluster.
+//! Simulates the capture of a cluster into an archive, without a server.
 
 use crate::keyspaces::{
     CLUSTER, HOST, Keyspace, Saving, a_spool, advance, cut, now, now_is, revision,
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// A cluster that is followed into an archive.
+/// A simulated cluster that is captured into an archive.
 pub struct Following {
     pub saving: Saving,
     pub keyspace: Keyspace,
@@ -54,7 +54,7 @@ impl Following {
         }
     }
 
-    /// Writes what has come into the log.
+    /// Appends the new revisions to the log.
     pub fn follow(&mut self) -> WrittenSegment {
         let cut = cut(&self.keyspace, self.end + 1, self.keyspace.revision);
         self.end = self.keyspace.revision;
@@ -62,7 +62,7 @@ impl Following {
         self.writer.append(&cut, now()).unwrap()
     }
 
-    /// Begins anew, as a host that was started again.
+    /// Restarts the capture, as after a reboot of the host.
     pub fn restart(self) -> Self {
         let Self { saving, keyspace, journal, writer, end } = self;
         let timeline = writer.timeline();
@@ -95,7 +95,7 @@ pub fn save(
     save_as(archive, keyspace, tables, (log, true))
 }
 
-/// By somebody who knows of no base, and follows nothing into the archive yet.
+/// Saves as a capture that knows of no base backup and does not write the log yet.
 pub fn save_first(
     archive: &Archive,
     keyspace: &Keyspace,
@@ -104,7 +104,8 @@ pub fn save_first(
     save_knowing(archive, keyspace, tables, (None, false, true), &[])
 }
 
-/// By `rekindle save`, which follows nothing and looked at the log before it asked the cluster for anything.
+/// Saves as `rekindle save` does: without capturing, and after listing the log before its first
+/// request to the cluster.
 pub fn save_plainly(
     archive: &Archive,
     keyspace: &Keyspace,

@@ -1,4 +1,4 @@
-//! Erasing from the log of a cluster that is followed.
+//! Erases records from the log of a cluster that is being captured.
 
 use super::following::{Following, merge_due, segments};
 use crate::keyspaces::{Keyspace, Pairs, advance, all_of, forget, forget_in, now, now_is, verdict};
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 const HOUR: i64 = 3_600_000;
 const SECRET: &str = "/secret";
 
-/// What an archive brings back at a revision, of its first base and the log.
+/// The records restored from the first base backup and the log at a revision.
 fn at(archive: &Archive, number: i64) -> Pairs {
     let entry = archive.list().unwrap().bases.remove(0);
     let behind = archive.log_after(&entry).unwrap();
@@ -200,7 +200,7 @@ fn copy_does_not_reintroduce_erased_log() {
     let left = carry_out(Transfer::copy(archive, copy.store(), &request()).unwrap());
     assert!(!left.is_empty() && left.iter().all(|left| left.is_expected), "{left:?}");
     assert_eq!(segments(&copy), before);
-    // What has come since comes over.
+    // Later changes are copied.
     forget(archive, &all_of("/secret"), &now).unwrap();
     assert_eq!(carry_out(Transfer::copy(archive, copy.store(), &request()).unwrap()), []);
     check_deleted(&copy, following.end);

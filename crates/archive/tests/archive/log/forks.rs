@@ -76,7 +76,8 @@ fn fork_is_reported_and_not_restored() {
     check("a delete", &[("/key/2", true)], 300);
 }
 
-/// `versions` took what it had read first, and did not say that somebody else had written something else.
+/// A key's history must report that another writer stored different changes, instead of using the
+/// first segment that it reads.
 #[test]
 fn key_history_reports_fork() {
     let check = |third: &[(&str, bool)], bytes: usize, parted: bool| {

@@ -1,4 +1,4 @@
-//! What a host keeps of what came.
+//! Tests of the journal, a host's local buffer of captured changes.
 
 use super::following::Following;
 use crate::keyspaces::{Keyspace, a_spool, advance, now_is};
@@ -60,7 +60,8 @@ fn journal_persists_entries() {
     assert_eq!((journal.first(), journal.last()), (Some(revision(12)), Some(revision(21))));
     assert_eq!(journal.linked_timeline(archive), None);
 
-    // What cannot be put aside stays as it was: some of it once lay there still when the next history had begun.
+    // If the journal cannot be moved, it must stay intact, so that no partial contents carry over
+    // into the next timeline.
     let in_the_way = directory.path().join("file");
     std::fs::write(&in_the_way, "").unwrap();
     journal.rotate_to(&in_the_way, now_is()).unwrap_err();
@@ -158,7 +159,8 @@ fn corrupt_journal_is_discarded() {
     ));
 }
 
-/// Nobody can say any more what was erased meanwhile.
+/// A stale journal is cleared, because the records erased in the meantime can no longer be
+/// determined.
 #[test]
 fn stale_journal_is_cleared() {
     let mut following = Following::new();

@@ -75,7 +75,8 @@ impl Day {
         store.create(&self.name, bytes).unwrap();
     }
 
-    /// So many revisions behind the first base come back as they were, unless reading fails.
+    /// Checks that the state `behind` revisions after the first base backup is restored exactly.
+    /// Returns read errors.
     fn check(&self, behind: i64) -> Result<(), Error> {
         let (entry, last) = (self.archive().list()?.bases.remove(0), self.base + behind);
         let got = read_up_to(self.archive(), &entry, last)?;

@@ -1,4 +1,4 @@
-//! What takes the log away, or brings back what was erased from it: verifying tells.
+//! Verification reports a lost log, and erased records that have reappeared in it.
 
 use super::following::{Following, segments};
 use crate::keyspaces::{all_of, forget, now, now_is, revision, verdict, witness};
@@ -24,7 +24,7 @@ fn missing_segment_after_last_base_is_reported() {
     archive.store().remove(&middle).unwrap();
     let found = lost(&archive);
     assert!(found.len() == 1 && found[0].ends_with("/log"), "{found:?}");
-    // What came behind it is in a base again.
+    // A new base backup covers the later revisions.
     following.try_save(&following.keyspace, None).unwrap();
     assert_eq!(lost(&archive), [""; 0]);
 }

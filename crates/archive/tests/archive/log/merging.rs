@@ -16,8 +16,8 @@ use rekindle_etcd::Records as _;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// The newest of all that can be brought back once went, for no base needed it: what was followed behind
-/// the last base, before the disaster.
+/// The log after the last base backup holds the newest data, and is kept although no base backup
+/// refers to it.
 #[test]
 fn log_after_last_base_is_not_pruned() {
     let mut following = Following::new();
@@ -46,7 +46,7 @@ fn log_after_last_base_is_not_pruned() {
     assert!(!plan_prune(&archive, &request).unwrap().marked.is_empty());
 }
 
-/// Brings back some of all revisions, and compares them with what the cluster was then.
+/// Restores a sample of the revisions, and compares each with the cluster's state at that revision.
 fn compare(following: &Following, came: &BTreeMap<i64, Moment>) {
     let archive = &following.saving.archive;
     let entry = archive.list().unwrap().bases.remove(0);
@@ -109,7 +109,8 @@ fn a_log_is_merged() {
     }
 }
 
-/// Whoever began anew once knew of nothing that was written before: some ninety segments stayed for ever, each time.
+/// A restarted writer merges the segments that it wrote earlier. Otherwise each restart would leave
+/// about ninety segments unmerged.
 #[test]
 fn segments_from_before_restart_are_merged() {
     let (mut following, mut came) = (Following::new(), BTreeMap::new());
@@ -140,7 +141,7 @@ fn segments_from_before_restart_are_merged() {
     compare(&following, &came);
 }
 
-/// Another host's journal has the same revisions, cut at the same places: they may be of another history.
+/// Another host's journal has the same revisions and boundaries, but possibly another history.
 #[test]
 fn segments_of_another_host_are_not_merged() {
     let mut following = Following::new();
@@ -179,8 +180,8 @@ fn segments_missing_from_journal_are_not_merged() {
     assert_eq!(archive.log_end(CLUSTER).unwrap().unwrap().last.get(), following.end);
 }
 
-/// What was erased from a log comes back by none of: a merge of what the journal has, the next base, whoever
-/// begins to write anew.
+/// Erased records are not reintroduced by a merge from the journal, by the next base backup, or by
+/// a restarted writer.
 #[test]
 fn merge_does_not_reintroduce_erased_records() {
     let mut following = Following::new();
@@ -235,7 +236,7 @@ fn merge_does_not_reintroduce_erased_records() {
     assert_eq!(gone.len(), 1, "what has the secret goes: {gone:?}");
 }
 
-/// Whoever erases does not see a merged segment that is only on its way.
+/// An erasure does not see a merged segment that is still being uploaded.
 #[test]
 fn records_erased_during_merge_stay_erased() {
     let mut following = Following::new();
@@ -339,7 +340,8 @@ fn prune_never_deletes_both_merge_and_inputs() {
         archive.store().create(&name.replace("/log/1/", "/log/2/"), bytes).unwrap();
     }
     let first = archive.list().unwrap().bases.remove(0);
-    // What comes now is in the kept log, and stands on the first base; a later one needs none of it.
+    // The next revisions are in the retained log and depend on the first base backup. A later base
+    // backup needs none of them.
     following.write(3);
     following.follow();
     let end = following.end;

@@ -1,5 +1,5 @@
-//! The log as it is followed: whose turn it is to write it, what the journal keeps of it, and bases that
-//! are compared with it.
+//! Tests of the captured log: the writer's claim, the journal, and base backups that are compared
+//! with the log.
 
 mod bases;
 mod changed;

@@ -4,6 +4,7 @@ use super::following::{Following, save_as, save_plainly};
 use crate::keyspaces::{
     CLUSTER, Keyspace, Saving, a_spool, cut, now, now_is, revision, verdict, witness,
 };
+use parking_lot::Mutex;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     Archive, BaseComparison, BaseRequest, ContinuityNotice, ContinuityOptions, EncryptionMode,
@@ -11,7 +12,6 @@ use rekindle_archive::{
     WriteProgress, prepare_base,
 };
 use std::path::Path;
-use std::sync::Mutex;
 use std::time::Duration;
 
 /// The revision of the first base backup, of the disk image, and of the end of the log.
@@ -188,7 +188,7 @@ fn a_running_capture_confirms_the_timeline_but_its_backlog_does_not() {
             if let ContinuityNotice::Waiting(_) = notice {
                 let heartbeat =
                     SegmentBuilder::new(revision(LOGGED + 1)).take_segment(witness(), at).unwrap();
-                writer.lock().unwrap().append(&heartbeat, at).unwrap();
+                writer.lock().append(&heartbeat, at).unwrap();
             }
         };
         let save = Save { notify: &notify, ..Save::without_key(&archive, elsewhere.path()) };

@@ -79,14 +79,14 @@ fn concurrent_first_writers_start_one_timeline() {
     save_first(&empty, &theirs, tables.path()).unwrap();
 }
 
-/// Once nobody could ever write that log again: each waited for whoever cannot be named.
+/// An unreadable claim must not block all future writers of the log.
 #[test]
 fn handles_unreadable_claim() {
     let following = Following::new();
     let (archive, timeline) = (&following.saving.archive, following.writer.timeline());
     let name = format!("timelines/{timeline}/writers/{:020}.json", 2);
     archive.store().create(&name, b"{}".to_vec()).unwrap();
-    // Whoever it is: somebody has the turn.
+    // The claim counts although its owner is unknown.
     let refused = following.writer.check_claim().unwrap_err();
     assert!(matches!(refused, Error::WriterSuperseded { .. }), "{refused}");
     let claim = archive.activity(timeline).unwrap().claim.unwrap();
@@ -95,7 +95,8 @@ fn handles_unreadable_claim() {
     writer.check_claim().unwrap();
 }
 
-/// What tells that nothing had come is kept as long as the log is, and is in nobody's way.
+/// Heartbeats, which record that nothing changed, are retained with the log and do not interfere
+/// with it.
 #[test]
 fn heartbeats() {
     let mut following = Following::new();
@@ -191,8 +192,8 @@ fn retried_append_does_not_duplicate_segment() {
     assert_eq!(listed.iter().filter(|it| it.name.ends_with(".seg")).count(), 1, "{listed:?}");
 }
 
-/// A segment went into a directory that had the name of the archive while that was away; when it was back,
-/// the segment was called written, for it had been created.
+/// A segment was written to another directory at the archive's path while the archive was
+/// unmounted. It must not count as written once the archive is mounted again.
 #[test]
 fn segment_written_to_other_storage_is_an_error() {
     let directory = a_spool();
@@ -255,7 +256,8 @@ fn base_written_to_other_storage_is_an_error() {
     following.try_save(&following.keyspace, None).unwrap();
 }
 
-/// Whoever has the turn and nothing to write is not taken for silent, and leaves nothing behind.
+/// An idle writer that holds the claim is not considered dead, and its liveness markers do not
+/// accumulate.
 #[test]
 fn liveness_markers() {
     let following = Following::new();

@@ -13,7 +13,7 @@ fn verdict_at(archive: &Archive, level: VerificationLevel) -> Verdict {
     Verification::begin(archive, &request).unwrap().run(unwatched()).unwrap()
 }
 
-/// A prune that keeps the newest base, and log of so many milliseconds.
+/// A prune that keeps the newest base backup and `log` milliseconds of the log.
 fn keeping_one(log: Option<i64>) -> PruneRequest {
     let policy = RetentionPolicy { pitr_window: log, last: 1, ..RetentionPolicy::default() };
     PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() }
@@ -67,8 +67,8 @@ fn forked_segment_is_not_a_substitute() {
     }
 }
 
-/// Once a stand-in was found for a segment, no other base that needed it was proven, and all were said to be. Then a prune
-/// kept one that could not be brought back in place of the one that could.
+/// After a segment is substituted, every other base backup that needs it must still be hashed.
+/// Otherwise a prune could keep an unrestorable backup instead of a restorable one.
 #[test]
 fn every_base_reported_hash_verified_was_hashed() {
     let (_directory, place, saving) = a_place();
@@ -103,7 +103,7 @@ fn every_base_reported_hash_verified_was_hashed() {
     assert!(left.iter().any(|base| read_back(&archive, base).is_ok()));
 }
 
-/// A copy had a restore point that could not be brought back, and reported success.
+/// A copy must not report success if a restore point is unrestorable at the destination.
 #[test]
 fn copy_reports_skipped_base_with_missing_log() {
     let (_directory, place, saving) = a_place();
@@ -134,7 +134,7 @@ fn corrupt_header_does_not_fail_prune() {
     plan_prune(&archive, &keeping_one(Some(7 * 24 * 3_600_000))).unwrap();
 }
 
-/// What a restore brought back could not be looked at.
+/// A key lookup can read everything that a restore can.
 #[test]
 fn key_lookup_uses_substitute_segments() {
     let (_directory, place, saving) = a_place();
@@ -164,7 +164,8 @@ fn key_lookup_uses_substitute_segments() {
     assert_eq!(look(), before);
 }
 
-/// Only what lay between two ranges of the log was listed as a gap, and the base behind it passed for a proof.
+/// A gap between the log and a later base backup is reported, like a gap between two ranges of the
+/// log.
 #[test]
 fn gap_between_log_and_base_is_reported() {
     let mut following = Following::new();

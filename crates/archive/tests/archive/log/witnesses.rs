@@ -64,7 +64,7 @@ fn witnesses() {
     assert_eq!((found.kind, &found.object), (FindingKind::HashMismatch, &name));
     assert_eq!(proven.matching_witnesses, 3, "the others agree still");
 
-    // It is not wrong by chance: each bit counts.
+    // A change to any bit is detected.
     let entry = archive.witnesses().unwrap().into_iter().find(|it| it.name == name).unwrap();
     let bytes = archive.store().read(&name, entry.bytes).unwrap().to_vec();
     for at in 0..bytes.len() {

@@ -34,7 +34,7 @@ fn objects(archive: &Archive) -> Vec<(String, Vec<u8>)> {
     listed.map(|found| read(found.name)).collect()
 }
 
-/// What would be brought back from another archive.
+/// Plans a repair from another archive.
 fn repair<'a>(fixture: &Fixture, from: &'a Archive) -> (Vec<TransferItem>, Transfer<'a>) {
     let verdict = fixture.verify(VerificationLevel::Read).unwrap();
     let transfer =
@@ -126,7 +126,8 @@ fn repair_restores_lost_objects() {
         let is_base = name.ends_with(".base");
         for (bytes, replaces) in [(Some(&changed[..]), true), (Some(cut), true), (None, false)] {
             if is_base && bytes.is_none() {
-                // Nobody misses it: that is for a copy the other way.
+                // A deleted base backup is not reported, so only a copy in the other direction
+                // restores it.
                 continue;
             }
             fixture.put(name, bytes);
@@ -158,7 +159,7 @@ fn repair_restores_lost_objects() {
     assert_eq!(fixture.read(&pack).len(), 300, "nothing was taken away");
 }
 
-/// Once the bases alone came back: what they need was looked at only by the next repair, and this one called itself done.
+/// One repair restores both the base backups and the objects that they need.
 #[test]
 fn one_repair_restores_bases_and_dependencies() {
     let fixture = Fixture::new();
@@ -179,7 +180,7 @@ fn one_repair_restores_bases_and_dependencies() {
         assert_eq!(run(transfer, false).unwrap().skipped, []);
         assert_eq!(objects(&fixture.archive), whole);
     }
-    // What the copy does not have either is told.
+    // An object that the copy also lacks is reported.
     let segment = fixture.object(".seg");
     fixture.put(&segment, None);
     to.store().remove(&segment).unwrap();

@@ -59,7 +59,7 @@ fn a_flipped_bit_of_one_version_does_not_stop_saves() {
     assert_eq!(Outcome::of(fixture.verify(VerificationLevel::Read)), Outcome::Remains(vec![9, 12]));
 }
 
-/// Of the JSON files, only what is told to people may be another.
+/// In the JSON files, only informational fields may change undetected.
 #[test]
 fn flipped_bit_in_significant_json_is_detected() {
     let fixture = Fixture::new();
@@ -105,7 +105,7 @@ fn listing_detects_truncated_extended_or_missing_objects() {
             let lost = matches!(&outcome, Outcome::Remains(remains) if remains.len() < 2);
             assert!(lost, "{name}, {} bytes: {outcome:?}", bytes.len());
         }
-        // A base that is gone is no restore point, and nobody misses it.
+        // A deleted base backup is not a restore point, so its absence is not reported.
         for level in LEVELS.into_iter().filter(|_| !name.ends_with(".base")) {
             let outcome = fixture.with(name, None, level);
             assert!(matches!(&outcome, Outcome::Remains(remains) if remains.len() < 2), "{name}");

@@ -76,7 +76,7 @@ impl Fixture {
         verify(&self.archive, VerifyRequest { level, only: None, now })
     }
 
-    /// The same by somebody who opens it first.
+    /// Reopens the archive and verifies it.
     pub fn open_and_verify(&self) -> Result<Verdict, Error> {
         let archive = Archive::open(self.archive.store().clone())?;
         verify(

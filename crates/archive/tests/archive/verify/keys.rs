@@ -1,4 +1,5 @@
-//! Sealed keys that are damaged or gone: what that takes away is told, all else is verified, and a copy has them still.
+//! For corrupt or missing key files, verification reports the affected data and checks the rest,
+//! and a copy can repair them.
 
 use super::copies::{request, run};
 use super::fixture::{Fixture, Outcome, verify};
@@ -37,7 +38,7 @@ impl Sealed {
         self.fixture.archive = self.opened_by(&self.owner).unwrap();
     }
 
-    /// As whoever comes now opens it.
+    /// Opens the archive as a new process with this identity would.
     fn opened_by(&self, identity: &Identity) -> Result<Archive, Error> {
         Archive::open(self.store().clone())?.with_identities(from_ref(identity))
     }
@@ -72,7 +73,7 @@ impl Sealed {
         to
     }
 
-    /// Brings back what a copy has, as `rekindle archive repair` does.
+    /// Repairs the archive from a copy, as `rekindle archive repair` does.
     fn repair(&self, copy: &Archive) -> Vec<String> {
         let (owner, own) = (from_ref(&self.owner), self.store());
         let archive = Archive::open(own.clone()).unwrap();
