@@ -6,5 +6,8 @@
 pub mod capture;
 pub mod diagnostics;
 pub mod exit;
+pub mod health;
 pub mod host_files;
+pub mod jobs;
+pub mod pause;
 pub mod unattended;

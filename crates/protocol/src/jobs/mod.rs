@@ -1,0 +1,21 @@
+//! The JSON output of the commands that the agent runs as jobs.
+//!
+//! Fields are declared in the order in which they are printed. Missing fields decode to their
+//! defaults, because job records outlive the version that wrote them.
+
+mod defragment;
+mod drill;
+mod prune;
+mod save;
+mod verify;
+
+pub use defragment::{DefragmentOutput, MemberSpace};
+pub use drill::{DrillOutput, ProbeResult};
+pub use prune::{
+    PruneOutput, PrunePlanOutput, PruneSnapshotsOutput, RestorePointDecision, SnapshotDecision,
+    UndeletedObject,
+};
+pub use save::{BaseOutput, CapturedBase, CapturedBasesOutput, HostFilesOutput, SnapshotOutput};
+pub use verify::{
+    LogDispute, LogGap, LogSpan, SkippedComparison, VerifiedPoint, VerifyFinding, VerifyOutput,
+};
