@@ -15,6 +15,7 @@
 
 pub mod http;
 pub mod jobs;
+pub mod log;
 pub mod monitor;
 pub mod state;
 pub mod supervisor;

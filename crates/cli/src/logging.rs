@@ -9,7 +9,7 @@ use crate::ops::error::Failure;
 use crate::{progress, redact_secrets};
 use clap::{Args as ClapArgs, ValueEnum};
 use jiff::Timestamp;
-use rekindle_agent::supervisor::{Level, LogLine};
+use rekindle_agent::log::{Level, LogLine};
 use rekindle_protocol::diagnostics::{
     self, Diagnostic, ERROR_PREFIX, LEVEL_VARIABLE, LogLevel, LogMessage, WARNING_PREFIX,
 };

@@ -1,5 +1,6 @@
 //! Parses a configuration, and reports each error with its key path and line.
 
+use crate::error::ConfigError;
 use crate::{Config, aliases, validate};
 use rekindle_archive::Location;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -22,31 +23,6 @@ const MESSAGE_REWRITES: [(&str, &str); 8] = [
     ("duplicate mapping key: ", "duplicate key: "),
     ("unclosed bracket ", "unclosed bracket: "),
 ];
-
-/// An error in a configuration file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConfigError {
-    /// Key path as spelled in the file, such as `clusters[0].archives[1].url`.
-    pub path: String,
-    /// Line number, starting at 1.
-    pub line: Option<u64>,
-    /// Description of the error.
-    pub message: String,
-}
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(line) = self.line {
-            write!(f, "line {line}: ")?;
-        }
-        if !matches!(&*self.path, "" | ".") {
-            write!(f, "{}: ", self.path)?;
-        }
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 impl Config {
     /// Rewrites each archive location in its canonical form, so that locations can be compared.

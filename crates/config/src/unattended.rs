@@ -1,6 +1,6 @@
 //! Settings for automatic recovery: the participating hosts and the timeouts.
 
-use crate::{Cluster, Period, main_name, seconds};
+use crate::{Cluster, Period, defaults};
 use rekindle_archive::Signer;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -16,7 +16,7 @@ use std::time::Duration;
 #[schemars(rename = "AutoRecovery")]
 pub struct Unattended {
     /// Name of the archive whose storage the hosts use to coordinate.
-    #[serde(default = "main_name")]
+    #[serde(default = "defaults::archive_name")]
     pub archive: String,
     /// Key file that signs this host's coordination messages. Create it with `rekindle unattended
     /// --generate-key FILE`.
@@ -25,13 +25,17 @@ pub struct Unattended {
     pub hosts: Vec<UnattendedHost>,
     /// How long the cluster must have no leader before recovery starts. Use at least ten times
     /// etcd's election timeout.
-    #[serde(rename = "leaderlessTimeout", alias = "after", default = "seconds::<30>")]
+    #[serde(rename = "leaderlessTimeout", alias = "after", default = "defaults::seconds::<30>")]
     pub after: Period,
     /// How long automatic recovery is blocked after this host boots.
-    #[serde(rename = "bootGracePeriod", alias = "afterBoot", default = "seconds::<600>")]
+    #[serde(rename = "bootGracePeriod", alias = "afterBoot", default = "defaults::seconds::<600>")]
     pub after_boot: Period,
     /// Maximum time that the hosts wait for each other.
-    #[serde(rename = "coordinationTimeout", alias = "within", default = "seconds::<600>")]
+    #[serde(
+        rename = "coordinationTimeout",
+        alias = "within",
+        default = "defaults::seconds::<600>"
+    )]
     pub within: Period,
     /// Path of an etcd binary with the same version as the cluster. Recovery runs this binary on a
     /// copy of the surviving data. This applies the committed WAL entries that are not in the

@@ -2,7 +2,7 @@
 //! settings.
 
 use crate::drill_probe::Probe;
-use crate::load::ConfigError;
+use crate::error::ConfigError;
 use crate::schedule::Schedule;
 use crate::units::is_dated;
 use crate::{

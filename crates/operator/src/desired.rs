@@ -7,6 +7,7 @@
 
 use crate::agent_config::{Archive, CONFIG_DIR, ClusterPlan, FieldError, STATE_DIR, Secrets};
 use crate::resources::EtcdBackupConfiguration;
+use crate::settings::{AGENT, CONTROL_PLANE, PORT, Settings};
 use crate::workloads::{self, Volumes};
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
@@ -14,18 +15,12 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Name of the DaemonSet and the Secret of the agents on control-plane nodes.
-pub const CONTROL_PLANE: &str = "rekindle-control-plane";
 /// Name prefix of the agents for external clusters. A number follows it.
 pub const FLEET_PREFIX: &str = "rekindle-fleet-";
 /// Maximum number of clusters per agent, chosen so that their files fit in its Secret.
 const CLUSTERS_PER_AGENT_MAX: usize = 20;
 /// Maximum total bytes of files in an agent's Secret. Kubernetes limits a Secret to 1 MiB.
 const FILE_BYTES_MAX: usize = 700_000;
-/// Host name in the agents' TLS certificate, which the operator uses in its requests.
-pub const AGENT: &str = "rekindle-agent";
-/// Port of the agents' HTTP API.
-pub const PORT: u16 = 8379;
 
 /// Key of the agent configuration in an agent's Secret.
 pub const CONFIG_KEY: &str = "config.json";
@@ -35,30 +30,6 @@ pub const ARCHIVES_KEY: &str = "archives.json";
 /// Credentials for the agents' API: the keys `tls.crt`, `tls.key` and `token` of a Secret that the
 /// operator creates once.
 pub type Access = BTreeMap<String, Vec<u8>>;
-
-/// Operator settings, which are fixed for the life of the process.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
-    /// Namespace of the operator, its agents and all configurations.
-    pub namespace: String,
-    /// Container image for the agents, normally the operator's own image.
-    pub image: String,
-    /// Whether the first operator in the namespace creates the default configuration,
-    /// [`first`](crate::resources::first).
-    pub creates_default: bool,
-    /// Volume for the state of each agent of external clusters. If `None`, the state is lost with
-    /// the pod.
-    pub volume: Option<Volume>,
-}
-
-/// Size and class of a persistent volume.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Volume {
-    /// Requested size as a Kubernetes quantity, such as `20Gi`.
-    pub size: String,
-    /// Storage class, or `None` for the cluster's default.
-    pub class: Option<String>,
-}
 
 /// The current state of the namespace: the input of [`desired`].
 #[derive(Clone, Debug, Default)]

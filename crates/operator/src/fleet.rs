@@ -6,8 +6,8 @@ use crate::desired::{DesiredState, Verdict};
 use crate::resources::{ConfigurationStatus, EtcdBackupConfiguration};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use rekindle_agent::monitor::alerts::{Alarm, AlertName, Severity};
 use rekindle_agent::monitor::overview::{ClusterView, Newest, Standing, sort_by_severity};
+use rekindle_agent::state::alert::{Alarm, AlertName, Severity};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -16,5 +16,6 @@ pub mod manifests;
 pub mod progress;
 pub mod report;
 pub mod resources;
+pub mod settings;
 pub mod url_policy;
 pub mod workloads;

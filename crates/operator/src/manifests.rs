@@ -4,8 +4,8 @@
 //! exec. Any user who can write configurations in that namespace can have backups written to
 //! control-plane nodes, so restrict it to administrators.
 
-use crate::desired::{AGENT, PORT, Settings, Volume};
 use crate::resources::{GROUP, definitions};
+use crate::settings::{AGENT, PORT, Settings, Volume};
 use crate::workloads::MANAGER;
 use serde_json::{Value, json};
 

@@ -9,8 +9,8 @@ use crate::resources::{
 };
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
-use rekindle_agent::monitor::alerts::{Alarm, Severity};
 use rekindle_agent::monitor::overview::How;
+use rekindle_agent::state::alert::{Alarm, Severity};
 use std::collections::BTreeMap;
 
 /// Maximum number of job runs in a status.

@@ -1,7 +1,7 @@
 //! The agents' DaemonSet and Deployments, with their volumes and security settings.
 
 use crate::agent_config::{NODE_FILES_DIR, STATE_DIR};
-use crate::desired::{AGENT, PORT, Settings, Volume};
+use crate::settings::{AGENT, PORT, Settings, Volume};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ pub fn control_plane_daemon_set(
     has_host_files: bool,
 ) -> Value {
     let mut volumes = vec![
-        secret_volume(crate::desired::CONTROL_PLANE),
+        secret_volume(crate::settings::CONTROL_PLANE),
         json!({"name": "state", "hostPath": {"path": STATE_DIR, "type": "DirectoryOrCreate"}}),
         json!({"name": "tmp", "emptyDir": {}}),
     ];
@@ -64,11 +64,11 @@ pub fn control_plane_daemon_set(
     let container = container(settings, mounts, &json!({"runAsUser": 0, "runAsGroup": 0}));
     json!({
         "apiVersion": "apps/v1", "kind": "DaemonSet",
-        "metadata": metadata(crate::desired::CONTROL_PLANE, settings),
+        "metadata": metadata(crate::settings::CONTROL_PLANE, settings),
         "spec": {
-            "selector": selector(crate::desired::CONTROL_PLANE),
+            "selector": selector(crate::settings::CONTROL_PLANE),
             "template": {
-                "metadata": {"labels": labels(crate::desired::CONTROL_PLANE)},
+                "metadata": {"labels": labels(crate::settings::CONTROL_PLANE)},
                 "spec": {
                     "automountServiceAccountToken": false,
                     "enableServiceLinks": false,

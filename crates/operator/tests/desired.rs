@@ -4,11 +4,10 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use rekindle_config::Config;
-use rekindle_operator::desired::{
-    Access, CONFIG_KEY, CurrentState, DesiredState, Settings, Volume, desired,
-};
+use rekindle_operator::desired::{Access, CONFIG_KEY, CurrentState, DesiredState, desired};
 use rekindle_operator::manifests::monitoring;
 use rekindle_operator::resources::{EtcdBackupConfiguration, FurtherStorage, HostFiles, S3};
+use rekindle_operator::settings::{Settings, Volume};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;

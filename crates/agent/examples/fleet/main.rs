@@ -6,21 +6,19 @@
 
 mod inside;
 
-use rekindle_os::child::ChildOutput;
-
 use jiff::{SignedDuration, Timestamp};
 use rekindle_agent::http::{ServerSettings, start};
 use rekindle_agent::jobs::records::{AgentIdentity, JobRun, Outcome, Record, put};
-use rekindle_agent::monitor::alerts::{Alarm, Severity};
+use rekindle_agent::state::alert::{Alarm, Severity};
 use rekindle_agent::state::health::{HealthReport, Member};
 use rekindle_agent::state::restore_points::{ArchivePoints, BasePoint, Span, Stored};
 use rekindle_agent::state::usage::DayUse;
 use rekindle_agent::state::{
-    AgentState, ArchiveListing, ArchiveState, CaptureState, ClusterState, JobState,
+    AgentState, ArchiveListing, ArchiveState, CaptureState, ClusterState, JobState, SharedState,
 };
-use rekindle_agent::supervisor::SharedState;
 use rekindle_archive::Store;
 use rekindle_config::Config;
+use rekindle_os::child::ChildOutput;
 use serde_json::json;
 use std::path::Path;
 use std::sync::Arc;

@@ -22,7 +22,8 @@ mod routes;
 #[cfg(test)]
 mod tests;
 
-use crate::supervisor::{Level, Log, LogLine, SharedState};
+use crate::log::{Level, Log, LogLine};
+use crate::state::SharedState;
 use auth::{AccessLevel, AccessRequest, AccessRules, Principal, Refusal, Sessions};
 use axum::Router;
 use axum::body::to_bytes;

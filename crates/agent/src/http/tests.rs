@@ -5,10 +5,10 @@ use super::auth::AccessLevel;
 use super::routes::{ROUTES, Route, Verb};
 use super::{ForwardError, ForwardFuture, RemoteAgents, ServerSettings, start};
 use crate::jobs::records::{AgentIdentity, JobRun, Outcome, Record, now, put};
+use crate::log::LogLine;
 use crate::monitor::overview::ClusterView;
 use crate::state::restore_points::{ArchivePoints, BasePoint};
-use crate::state::{AgentState, ArchiveListing, ClusterState, JobState};
-use crate::supervisor::{LogLine, SharedState};
+use crate::state::{AgentState, ArchiveListing, ClusterState, JobState, SharedState};
 use axum::body::Bytes;
 use axum::http::{Request, Response};
 use jiff::{SignedDuration, Timestamp};
@@ -352,9 +352,9 @@ fn live_updates_send_only_changed_parts() {
     assert!(lines.by_ref().any(|line| line.contains("text/event-stream")));
     let mut board = served.shared.lock();
     board.clusters.get_mut("prod").unwrap().paused = Some("upgrade".to_owned());
-    board.alerts = vec![crate::monitor::alerts::Alarm {
+    board.alerts = vec![crate::state::alert::Alarm {
         name: "Paused",
-        severity: crate::monitor::alerts::Severity::Warning,
+        severity: crate::state::alert::Severity::Warning,
         cluster: "prod".to_owned(),
         subject: String::new(),
         summary: "scheduled jobs are paused: upgrade".to_owned(),

@@ -1,7 +1,7 @@
 //! The agent's metrics, in the Prometheus text format.
 
-use super::alerts::Alarm;
 use crate::jobs::records::Outcome;
+use crate::state::alert::Alarm;
 use crate::state::health::Health;
 use crate::state::{AgentState, JobState};
 use jiff::Timestamp;
@@ -448,7 +448,7 @@ mod tests {
         board.clusters.insert("a".to_owned(), state);
         let alarm = Alarm {
             name: "Paused",
-            severity: crate::monitor::alerts::Severity::Warning,
+            severity: crate::state::alert::Severity::Warning,
             cluster: "a".to_owned(),
             subject: String::new(),
             summary: String::new(),

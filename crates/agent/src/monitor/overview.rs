@@ -1,8 +1,8 @@
 //! Summarizes each cluster: whether it can be restored, to which time, how long a restore takes,
 //! and how the backups were verified.
 
-use super::alerts::{Alarm, Severity};
 use crate::jobs::records::{Outcome, Record};
+use crate::state::alert::{Alarm, Severity};
 use crate::state::restore_points::ArchivePoints;
 use crate::state::{AgentState, ClusterState, JobState};
 use crate::text::group_digits;

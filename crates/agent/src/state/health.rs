@@ -5,9 +5,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The `--state` file of `rekindle check` in a cluster's state directory. It also holds the last member list.
-pub const STATE_FILE: &str = "health.json";
-
 /// Result of one health check: a subset of the JSON output of `rekindle check`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

@@ -1,13 +1,14 @@
 //! The agent's in-memory view of its clusters. Metrics, alerts and the dashboard are derived from
 //! it.
 
+pub mod alert;
 pub mod health;
 pub mod restore_points;
 pub mod usage;
 
 use crate::jobs::Job;
 use crate::jobs::records::{Outcome, Record};
-use crate::monitor::alerts::Alarm;
+use alert::Alarm;
 use health::Health;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::risks::SetupRisk;
@@ -19,7 +20,9 @@ use rekindle_protocol::host_files::Certificate;
 use rekindle_protocol::unattended::Standing;
 use restore_points::ArchivePoints;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::io::Write;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use usage::DailyUsage;
 
@@ -461,6 +464,32 @@ impl JobState {
             Some(_) => self.data_loss_since = None,
         }
         self.last_run = Some(record);
+    }
+}
+
+/// The status board, shared between threads.
+#[derive(Clone, Debug)]
+pub struct SharedState(Arc<Mutex<AgentState>>);
+
+impl SharedState {
+    /// Wraps a board for sharing.
+    #[must_use]
+    pub fn new(board: AgentState) -> Self {
+        Self(Arc::new(Mutex::new(board)))
+    }
+
+    /// Locks the board.
+    pub fn lock(&self) -> MutexGuard<'_, AgentState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs `look` on a cluster's state, which is created if it is missing.
+    pub(crate) fn with_cluster<T>(
+        &self,
+        cluster: &str,
+        access: impl FnOnce(&mut ClusterState) -> T,
+    ) -> T {
+        access(self.lock().clusters.entry(cluster.to_owned()).or_default())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Supervises the `capture` process of a cluster.
 
-use super::ClusterContext;
+use super::context::ClusterContext;
 use super::respawn::{self, SupervisedProcess};
 use rekindle_os::child::RunningChild;
 use rekindle_protocol::capture::CaptureLine;

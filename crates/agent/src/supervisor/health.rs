@@ -1,10 +1,13 @@
 //! Runs periodic health checks and, if configured, repairs the member on this host.
 
-use super::{ClusterContext, Level, record_sync};
+use super::context::ClusterContext;
+use super::record_sync;
 use crate::jobs::records::{self, JobRun, Outcome, Record, now};
-use crate::state::health::{HealthReport, HealthThresholds, Next, STATE_FILE};
+use crate::log::Level;
+use crate::state::health::{HealthReport, HealthThresholds, Next};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Store, StoreError};
+use rekindle_protocol::health::STATE_FILE;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

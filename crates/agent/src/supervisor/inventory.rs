@@ -1,7 +1,7 @@
 //! Periodically lists the restore points of each archive and caches them on the board, so that the
 //! dashboard never waits for storage.
 
-use super::ClusterContext;
+use super::context::ClusterContext;
 use crate::jobs::records::now;
 use crate::state::ArchiveListing;
 use crate::state::restore_points::{ArchivePoints, BasePoint, Span, Stored};

@@ -1,11 +1,12 @@
 //! Runs the jobs of one lane of a cluster, one at a time.
 
+use super::context::ClusterContext;
 use super::record_sync::{self, RecordSync};
 use super::requests::{JobRequest, RequestQueue};
-use super::{ClusterContext, Level};
 use crate::jobs::claims::{Attempt, Attempts, SlotAction, next_action};
 use crate::jobs::records::{self, JobRun, Outcome, Record, now};
 use crate::jobs::{Coordination, Job, JobWork, Lane};
+use crate::log::Level;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Archive, Store};
 use rekindle_os::priority::lower_priority;

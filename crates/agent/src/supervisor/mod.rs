@@ -2,27 +2,35 @@
 //! thread supervises them, handles signals and raises alerts.
 
 mod capture;
+mod context;
 mod health;
 mod inventory;
 mod job_worker;
 mod record_sync;
 mod requests;
 mod respawn;
+mod state_dir;
 mod unattended;
 
-pub use requests::{JobRequest, Pause, pause, resume};
+pub use requests::{JobRequest, pause, resume};
+pub use state_dir::saved_config_path;
 
 use crate::jobs::{Job, Lane, jobs_of, records};
-use crate::monitor::alerts::{Alarm, AlertKey, firing_alerts};
+use crate::log::{Level, Log, LogLine};
+use crate::monitor::alerts::firing_alerts;
 use crate::monitor::notify::Notifier;
+use crate::state::alert::{Alarm, AlertKey};
 use crate::state::health::Health;
-use crate::state::{AgentState, CaptureState, ClusterState, JobState};
+use crate::state::{AgentState, CaptureState, ClusterState, JobState, SharedState};
 use capture::CaptureControl;
+use context::ClusterContext;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Archive, Store};
 use rekindle_config::{Cluster, Config};
 use rekindle_os::child::{Program, StopSignal};
 use rekindle_protocol::diagnostics::{LogLevel, LogMessage};
+use rekindle_protocol::pause::Pause;
+use state_dir::{load_agent_id, lock, make_directory, save_config};
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -69,33 +77,6 @@ pub enum Error {
     Configuration(String),
 }
 
-/// One message of the agent log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogLine {
-    /// The message's severity.
-    pub level: Level,
-    /// The cluster that the message is about, if any.
-    pub cluster: Option<String>,
-    /// The job that the message is about, if any.
-    pub job: Option<String>,
-    /// The message text.
-    pub text: String,
-}
-
-/// Severity of a log message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Level {
-    /// Normal operation.
-    Info,
-    /// A problem that is retried or worked around.
-    Warning,
-    /// An alert started firing.
-    Alert,
-}
-
-/// Receives log messages.
-pub type Log = Arc<dyn Fn(LogLine) + Send + Sync>;
-
 /// Opens a configured archive, given the cluster's staging directory. Fails if the archive is
 /// missing, or if its keys differ from those that this host has pinned.
 pub type OpenArchive =
@@ -122,89 +103,6 @@ pub struct AgentSignals<'a> {
     pub stop: &'a AtomicBool,
     /// Requests a reload of the configuration.
     pub reload: &'a AtomicBool,
-}
-
-/// The status board, shared between threads.
-#[derive(Clone, Debug)]
-pub struct SharedState(Arc<Mutex<AgentState>>);
-
-impl SharedState {
-    /// Wraps a board for sharing.
-    #[must_use]
-    pub fn new(board: AgentState) -> Self {
-        Self(Arc::new(Mutex::new(board)))
-    }
-
-    /// Locks the board.
-    pub fn lock(&self) -> MutexGuard<'_, AgentState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Runs `look` on a cluster's state, which is created if it is missing.
-    fn with_cluster<T>(&self, cluster: &str, access: impl FnOnce(&mut ClusterState) -> T) -> T {
-        access(self.lock().clusters.entry(cluster.to_owned()).or_default())
-    }
-}
-
-/// The context that the threads of one cluster share.
-struct ClusterContext {
-    cluster: Cluster,
-    jobs: Vec<Job>,
-    program: Program,
-    agent: records::AgentIdentity,
-    /// Job runs of this agent, stored locally.
-    local_records: Store,
-    /// Local copies of other agents' job runs. Used only for display, never for scheduling.
-    remote_records: Store,
-    /// Job runs of this agent that are not in the archives yet.
-    pending_records: record_sync::PendingRecords,
-    unreachable: record_sync::UnreachableArchives,
-    history_retention: record_sync::HistoryRetention,
-    open_archive: OpenArchive,
-    spool: PathBuf,
-    /// The cluster's state directory on this host.
-    directory: PathBuf,
-    shared: SharedState,
-    stop: StopSignal,
-    log: Log,
-    capture: Arc<CaptureControl>,
-    requests: requests::RequestQueue,
-}
-
-impl ClusterContext {
-    fn log(&self, level: Level, job: Option<&str>, text: impl Into<String>) {
-        let (cluster, job) = (Some(self.cluster.name.clone()), job.map(str::to_owned));
-        (self.log)(LogLine { level, cluster, job, text: text.into() });
-    }
-
-    /// Logs a message of a child process. Errors become warnings, because only the agent raises
-    /// alerts.
-    fn relay(&self, job: Option<&str>, LogMessage { level, message }: LogMessage) {
-        let cluster = self.cluster.name.as_str();
-        match level {
-            LogLevel::Error | LogLevel::Warn => self.log(Level::Warning, job, message),
-            LogLevel::Info => self.log(Level::Info, job, message),
-            LogLevel::Debug => tracing::debug!(cluster, job, "{message}"),
-            LogLevel::Trace => tracing::trace!(cluster, job, "{message}"),
-        }
-    }
-
-    /// Opens an archive. After an attempt that hung, further attempts fail immediately for a while.
-    fn open_archive(&self, archive: &rekindle_config::Archive) -> Result<Archive, String> {
-        if let Some(why) = self.unreachable.skip_reason(&archive.place, Instant::now()) {
-            return Err(why);
-        }
-        let began = Instant::now();
-        let opened = (self.open_archive)(archive, &self.spool);
-        if let Err(why) = &opened {
-            self.unreachable.add(&archive.place, why, began.elapsed(), Instant::now());
-        }
-        opened
-    }
-
-    fn with_state<T>(&self, access: impl FnOnce(&mut ClusterState) -> T) -> T {
-        self.shared.with_cluster(&self.cluster.name, access)
-    }
 }
 
 /// A cluster and its running threads.
@@ -612,63 +510,4 @@ fn thread(
             }
         }
     })
-}
-
-fn state_error<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + 'a {
-    move |cause| Error::State { doing, path: path.display().to_string(), cause }
-}
-
-/// Path of the agent's copy of its active configuration. Child commands use the copy, so later
-/// changes to the original file do not affect them.
-#[must_use]
-pub fn saved_config_path(state: &Path) -> PathBuf {
-    state.join("config.yaml")
-}
-
-fn save_config(config: &Config, text: &str) -> Result<(), Error> {
-    let path = saved_config_path(&config.state);
-    // Skipping an identical write lets the agent start on a full disk.
-    if std::fs::read(&path).is_ok_and(|before| before == text.as_bytes()) {
-        return Ok(());
-    }
-    let part = path.with_extension("part");
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create(true).truncate(true).mode(0o600).open(&part);
-    let mut file = file.map_err(state_error("opening", &part))?;
-    file.write_all(text.as_bytes()).map_err(state_error("writing", &part))?;
-    std::fs::rename(&part, &path).map_err(state_error("writing", &path))
-}
-
-fn make_directory(path: &Path) -> Result<(), Error> {
-    let mut builder = DirBuilder::new();
-    builder.recursive(true).mode(0o700).create(path).map_err(state_error("creating", path))
-}
-
-fn lock(state: &Path) -> Result<File, Error> {
-    let path = state.join("agent.lock");
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
-    let file = file.map_err(state_error("opening", &path))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(_) => Err(Error::StateLocked { path: state.display().to_string() }),
-    }
-}
-
-/// Reads the agent ID from the state directory, or creates a new one.
-fn load_agent_id(state: &Path) -> Result<String, Error> {
-    let path = state.join("agent.id");
-    if let Ok(text) = std::fs::read_to_string(&path)
-        && text.trim().len() == 16
-        && text.trim().bytes().all(|byte| byte.is_ascii_hexdigit())
-    {
-        return Ok(text.trim().to_owned());
-    }
-    let mut bytes = [0; 8];
-    getrandom::fill(&mut bytes).map_err(|error| {
-        state_error("generating a random agent ID for", &path)(io::Error::other(error.to_string()))
-    })?;
-    let id = format!("{:016x}", u64::from_le_bytes(bytes));
-    std::fs::write(&path, format!("{id}\n")).map_err(state_error("writing", &path))?;
-    Ok(id)
 }

@@ -1,8 +1,9 @@
 //! Maintains the job history. A job run is saved on this host immediately, and in each archive as
 //! soon as the archive is reachable.
 
-use super::{ClusterContext, Level};
+use super::context::ClusterContext;
 use crate::jobs::records::{self, Record, now};
+use crate::log::Level;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::risks::{HostInfo, find_risks, other_recipients};
 use std::collections::BTreeMap;

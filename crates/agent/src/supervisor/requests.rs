@@ -2,46 +2,17 @@
 //! access to that directory is the authorization.
 
 use jiff::Timestamp;
+use rekindle_protocol::pause::{PAUSE_FILE, Pause};
 use serde::{Deserialize, Serialize};
 use std::fs::DirBuilder;
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
-use std::{fmt, io};
 
-const PAUSE_FILE: &str = "pause.json";
 const REQUESTS_DIR: &str = "requests";
 /// Age after which uncollected replies and incomplete files are deleted.
 const STALE_FILE_AGE: Duration = Duration::from_secs(24 * 3600);
-
-/// A pause of scheduled jobs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pause {
-    /// Reason that the user gave for the pause.
-    pub reason: String,
-    /// End of the pause. If `None`, the pause lasts until it is ended manually.
-    pub until: Option<Timestamp>,
-}
-
-impl fmt::Display for Pause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.reason)?;
-        match self.until {
-            Some(until) => write!(f, " (until {until})"),
-            None => Ok(()),
-        }
-    }
-}
-
-impl Pause {
-    /// Returns the pause in effect at `now`. An unreadable pause file counts as no pause.
-    #[must_use]
-    pub fn read(state: &Path, now: Timestamp) -> Option<Self> {
-        let bytes = std::fs::read(state.join(PAUSE_FILE)).ok()?;
-        let pause: Self = serde_json::from_slice(&bytes).ok()?;
-        pause.until.is_none_or(|until| now < until).then_some(pause)
-    }
-}
 
 /// Pauses the agent or the cluster that owns the state directory `state`.
 ///

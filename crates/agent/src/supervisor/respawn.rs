@@ -1,6 +1,7 @@
 //! Supervises a long-running child process, and restarts it with backoff.
 
-use super::{ClusterContext, Level};
+use super::context::ClusterContext;
+use crate::log::Level;
 use rekindle_os::child::{Program, RunningChild};
 use rekindle_protocol::diagnostics::CommandFailure;
 use std::io::{BufRead, BufReader};

@@ -1,6 +1,6 @@
 //! Supervises the `unattended` process, which takes part in automatic recovery.
 
-use super::ClusterContext;
+use super::context::ClusterContext;
 use super::respawn::{self, SupervisedProcess};
 use crate::jobs::records::now;
 use rekindle_os::child::Program;

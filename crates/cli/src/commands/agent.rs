@@ -12,15 +12,17 @@ use clap::{Args as ClapArgs, Subcommand};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_agent::http;
 use rekindle_agent::jobs::records::{Outcome, Record};
+use rekindle_agent::log::{Level, Log, LogLine};
+use rekindle_agent::state::SharedState;
 use rekindle_agent::supervisor::{
-    self, AgentOptions, AgentSignals, Error, JobRequest, Level, Log, LogLine, OpenArchive, Pause,
-    SharedState, Supervisor,
+    self, AgentOptions, AgentSignals, Error, JobRequest, OpenArchive, Supervisor,
 };
 use rekindle_archive::Archive;
 use rekindle_config::Config;
 use rekindle_os::child::{Program, StopSignal};
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::pause::Pause;
 use sd_notify::NotifyState;
 use signal_hook::consts::SIGHUP;
 use std::path::{Path, PathBuf};

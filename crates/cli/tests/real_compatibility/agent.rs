@@ -139,7 +139,7 @@ fn released_routes_and_metrics_are_served() {
 fn released_alerts_keep_their_names() {
     let recorded = golden::text("alerts.txt").lines().map(str::to_owned).collect();
     let current =
-        rekindle_agent::monitor::alerts::ALERTS.iter().map(|alarm| alarm.0.to_owned()).collect();
+        rekindle_agent::state::alert::ALERTS.iter().map(|alarm| alarm.0.to_owned()).collect();
     assert_eq!(golden::lost(&recorded, &current), [""; 0]);
 }
 

@@ -2,8 +2,9 @@
 //! the others.
 
 use crate::agent_status::{AgentStatus, AgentStatuses, ClusterReport, JobRecord};
-use crate::desired::{AGENT, Access, PORT};
+use crate::desired::Access;
 use crate::progress::JobTrigger;
+use crate::settings::{AGENT, PORT};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;

@@ -152,7 +152,7 @@ fn access_from_secret(secret: &Secret) -> Option<Access> {
 /// Generates a self-signed certificate and a random token.
 fn generate_access() -> Access {
     let (made, mut token) =
-        (rcgen::generate_simple_self_signed([crate::desired::AGENT.to_owned()]), [0; 32]);
+        (rcgen::generate_simple_self_signed([crate::settings::AGENT.to_owned()]), [0; 32]);
     // These fail only for an invalid host name or if the system has no source of randomness.
     let (Ok(made), Ok(())) = (made, getrandom::fill(&mut token)) else { return Access::new() };
     let token: String = token.iter().map(|byte| format!("{byte:02x}")).collect();

@@ -2,8 +2,9 @@
 //! in use.
 
 use crate::agent_config::Secrets;
-use crate::desired::{CONTROL_PLANE, FLEET_PREFIX};
+use crate::desired::FLEET_PREFIX;
 use crate::resources::{EtcdBackup, EtcdBackupConfiguration, EtcdDrill};
+use crate::settings::CONTROL_PLANE;
 use crate::workloads::MANAGER;
 use futures_util::StreamExt;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
@@ -13,7 +14,7 @@ use kube::runtime::WatchStreamExt;
 use kube::runtime::reflector::{self, Store};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
-use rekindle_agent::supervisor::{Level, Log, LogLine};
+use rekindle_agent::log::{Level, Log, LogLine};
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::pin::pin;

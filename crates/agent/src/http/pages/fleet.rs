@@ -5,8 +5,8 @@ use super::parts::{age, alert_list, capitalize, status_class, table};
 use super::{Page, Part};
 use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
-use crate::monitor::alerts::Alarm;
 use crate::monitor::overview::{ClusterView, How, Standing, headline};
+use crate::state::alert::Alarm;
 use maud::{Markup, html};
 
 /// Renders the list of clusters, or redirects to the cluster if there is only one.

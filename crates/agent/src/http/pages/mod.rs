@@ -204,7 +204,7 @@ pub(super) fn start_session(server: &Server, request: &ApiRequest) -> Result<Rep
     let secret =
         super::locked(&server.sessions).start(&name, now).ok_or_else(Reply::internal_error)?;
     let text = format!("user {name} at {} signed in", request.peer_ip);
-    server.log(crate::supervisor::Level::Info, None, text);
+    server.log(crate::log::Level::Info, None, text);
     Ok(Reply::redirect(next(request))
         .with_header(header::SET_COOKIE, cookie(&secret, request.has_tls)))
 }

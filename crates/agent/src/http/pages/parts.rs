@@ -1,7 +1,7 @@
 //! HTML components shared by several pages.
 
-use crate::monitor::alerts::{Alarm, Severity};
 use crate::monitor::overview::Standing;
+use crate::state::alert::{Alarm, Severity};
 use crate::text::{format_age, format_rfc3339, format_utc};
 use jiff::Timestamp;
 use maud::{Markup, html};

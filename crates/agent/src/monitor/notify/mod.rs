@@ -2,8 +2,8 @@
 
 mod outbox;
 
-use super::alerts::{Alarm, AlertKey, Severity};
-use crate::supervisor::{Level, Log, LogLine};
+use crate::log::{Level, Log, LogLine};
+use crate::state::alert::{Alarm, AlertKey, Severity};
 use jiff::{SignedDuration, Timestamp};
 use outbox::{DeliveryProblem, Notification, Outbox};
 use rekindle_config::{Config, Heartbeat, Webhook, WebhookFormat};

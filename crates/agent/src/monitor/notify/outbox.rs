@@ -2,7 +2,7 @@
 //!
 //! Each alert is retried on its own schedule, so a notification that the webhook never accepts delays no other.
 
-use crate::monitor::alerts::AlertKey;
+use crate::state::alert::AlertKey;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 

@@ -11,7 +11,7 @@ use crate::ops::access::archive::open_configured;
 use crate::ops::configured;
 use crate::ops::error::Failure;
 use clap::Args as ClapArgs;
-use rekindle_agent::supervisor::{Level, LogLine};
+use rekindle_agent::log::{Level, LogLine};
 use rekindle_operator::agent_config::{Archive, CONFIG_DIR, STATE_DIR};
 use rekindle_operator::desired::{ARCHIVES_KEY, CONFIG_KEY};
 use rekindle_operator::workloads::SECRET_MOUNT_PATH;

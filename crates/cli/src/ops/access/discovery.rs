@@ -3,9 +3,9 @@
 
 use crate::ops::configured;
 use crate::ops::error::Failure;
-use rekindle_agent::state::health::STATE_FILE;
 use rekindle_capture::snapshot::{foreign_endpoints, query_statuses_within};
 use rekindle_client::Client;
+use rekindle_protocol::health::STATE_FILE;
 use rekindle_recovery::health::{HealthHistory, Membership};
 use std::time::Duration;
 

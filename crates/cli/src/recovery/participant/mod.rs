@@ -39,10 +39,10 @@ use leader_probe::LeaderTracker;
 use ledger::Ledger;
 use local_state::DurableState;
 use messages::{LedgerContents, LedgerId, LedgerPoint, LivenessCall, Registration};
-use rekindle_agent::supervisor::Pause;
 use rekindle_archive::format::header::Moment;
 use rekindle_client::Client;
 use rekindle_config::{Cluster, Unattended};
+use rekindle_protocol::pause::Pause;
 use rekindle_protocol::unattended::Phase;
 pub(crate) use rekindle_recovery::plan::unattended::FENCE_PREFIX;
 use rekindle_recovery::plan::unattended::{

@@ -1,0 +1,189 @@
+//! The catalogue of alerts, and the representation of a firing alert.
+
+use jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize};
+
+/// Name, severity and condition of every alert.
+pub const ALERTS: &[(&str, &str, &str)] = &[
+    (
+        "NotFollowed",
+        "critical",
+        "Continuous backup has had no response from the cluster for a minute: the cluster is \
+         unreachable, or the capture process keeps exiting.",
+    ),
+    (
+        "ArchiveBehind",
+        "critical",
+        "An archive lags behind the cluster by `alerts.maxLag` or more. Does not fire while \
+         another host writes to the archive.",
+    ),
+    (
+        "MembersDiffer",
+        "critical",
+        "Members reported different HashKV values for the same revision. Resolves when they agree.",
+    ),
+    (
+        "BaseContradicts",
+        "critical",
+        "A snapshot of the cluster differs from the archive's data for the same revisions. \
+         Resolves when a later base backup matches the archive's data.",
+    ),
+    ("BaseFailed", "warning", "A base backup failed. Resolves when a base backup succeeds."),
+    (
+        "AnotherHistory",
+        "warning",
+        "The cluster was restored or replaced, so a new timeline started. Fires for one day.",
+    ),
+    (
+        "JobFailed",
+        "critical, warning",
+        "Critical: a job was refused, so a retry will not help. Warning: a scheduled run of a job \
+         failed three times. Resolves when the job succeeds.",
+    ),
+    (
+        "JobOverdue",
+        "critical",
+        "A job has not succeeded in its last `alerts.missedRuns` scheduled runs. Fires only after \
+         at least a minute without a success.",
+    ),
+    (
+        "CertificateExpires",
+        "critical, warning",
+        "A certificate in `hostFiles` expires within `alerts.certExpiryWarning`. The alert \
+         becomes critical in the last quarter of that time.",
+    ),
+    (
+        "ConfigurationBad",
+        "critical",
+        "The changed configuration is invalid, so the agent still uses the previous configuration.",
+    ),
+    (
+        "NotGuarded",
+        "critical",
+        "The agent cannot start continuous backup and jobs for a cluster. It retries every second.",
+    ),
+    (
+        "NoQuorum",
+        "critical",
+        "No member was available in `healthCheck.failureThreshold` consecutive checks. Resolves \
+         after `healthCheck.successThreshold` consecutive successful checks.",
+    ),
+    (
+        "MemberUnwell",
+        "critical, warning",
+        "A member had the same problem (such as Down, NotServing, NoSpace, Corrupt, Quota, Lags, \
+         Certificate or Clock) in `healthCheck.failureThreshold` consecutive checks. The severity \
+         depends on the problem.",
+    ),
+    (
+        "ClusterUnwell",
+        "critical, warning",
+        "The cluster had the same problem (such as NoLeader, Hashes, Elections or Versions) in \
+         `healthCheck.failureThreshold` consecutive checks. The severity depends on the problem.",
+    ),
+    (
+        "RecoveryWanted",
+        "critical",
+        "A member or the cluster needs a repair that the agent does not perform automatically. \
+         The alert gives the command to run.",
+    ),
+    (
+        "BroughtBack",
+        "critical, warning",
+        "Critical: automatic recovery is in progress or is waiting for an administrator. Warning: \
+         automatic recovery has been unavailable for 30 minutes.",
+    ),
+    ("NotChecked", "warning", "The agent cannot run the health check of the members."),
+    ("OneDestination", "warning", "All backups are stored in one location."),
+    (
+        "ArchiveInCluster",
+        "warning",
+        "An archive is stored inside the cluster that it backs up, or on a member's host.",
+    ),
+    (
+        "IdentitiesOnHost",
+        "warning",
+        "All private keys that decrypt an archive are stored on the host of an etcd member. If \
+         that host is lost, the archive cannot be decrypted.",
+    ),
+    (
+        "AtRestKeysUnsaved",
+        "warning",
+        "The Kubernetes encryption-at-rest keys are not backed up by any `hostFiles` setting.",
+    ),
+    (
+        "Paused",
+        "warning",
+        "Scheduled jobs are paused. During the pause, job alerts neither fire nor resolve.",
+    ),
+];
+
+/// An alert name from [`ALERTS`].
+pub type AlertName = &'static str;
+
+/// Deserializes an alert name from another agent. Names that only a newer version knows become
+/// `Unknown`.
+fn deserialize_name<'a, D: Deserializer<'a>>(deserializer: D) -> Result<AlertName, D::Error> {
+    let name = String::deserialize(deserializer)?;
+    Ok(ALERTS.iter().find(|(known, ..)| *known == name).map_or("Unknown", |(known, ..)| known))
+}
+
+/// An alert that is firing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Alarm {
+    /// Name of the alert, such as `JobFailed`.
+    #[serde(deserialize_with = "deserialize_name")]
+    pub name: AlertName,
+    /// Severity of the alert.
+    pub severity: Severity,
+    /// Name of the affected cluster. Empty if the alert is about the agent itself.
+    pub cluster: String,
+    /// The affected archive, job, member or file, if any.
+    pub subject: String,
+    /// Description of the problem.
+    pub summary: String,
+    /// Recommended action.
+    pub remedy: String,
+    /// Time when the problem started.
+    pub since: Timestamp,
+    /// Set for job alerts while the cluster is paused. A muted alert neither fires nor resolves.
+    #[serde(skip)]
+    pub muted: bool,
+}
+
+/// Severity of an alert.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "camelCase")]
+pub enum Severity {
+    /// Requires attention now.
+    Critical,
+    /// Requires attention, but not immediately.
+    Warning,
+}
+
+impl Severity {
+    /// The severity as used in JSON and in metric labels.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+        }
+    }
+}
+
+/// Identity of an alert: its name, cluster and subject. The summary may change while the alert
+/// fires.
+pub type AlertKey = (AlertName, String, String);
+
+impl Alarm {
+    /// The identity of this alert.
+    #[must_use]
+    pub fn key(&self) -> AlertKey {
+        (self.name, self.cluster.clone(), self.subject.clone())
+    }
+}

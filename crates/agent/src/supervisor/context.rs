@@ -1,0 +1,78 @@
+//! The resources that the threads of one cluster share.
+
+use crate::jobs::{Job, records};
+use crate::log::{Level, Log, LogLine};
+use crate::state::{ClusterState, SharedState};
+use crate::supervisor::capture::CaptureControl;
+use crate::supervisor::{OpenArchive, record_sync, requests};
+use rekindle_archive::{Archive, Store};
+use rekindle_config::Cluster;
+use rekindle_os::child::{Program, StopSignal};
+use rekindle_protocol::diagnostics::{LogLevel, LogMessage};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The context that the threads of one cluster share.
+pub(super) struct ClusterContext {
+    pub cluster: Cluster,
+    pub jobs: Vec<Job>,
+    pub program: Program,
+    pub agent: records::AgentIdentity,
+    /// Job runs of this agent, stored locally.
+    pub local_records: Store,
+    /// Local copies of other agents' job runs. Used only for display, never for scheduling.
+    pub remote_records: Store,
+    /// Job runs of this agent that are not in the archives yet.
+    pub pending_records: record_sync::PendingRecords,
+    pub unreachable: record_sync::UnreachableArchives,
+    pub history_retention: record_sync::HistoryRetention,
+    pub open_archive: OpenArchive,
+    pub spool: PathBuf,
+    /// The cluster's state directory on this host.
+    pub directory: PathBuf,
+    pub shared: SharedState,
+    pub stop: StopSignal,
+    pub log: Log,
+    pub capture: Arc<CaptureControl>,
+    pub requests: requests::RequestQueue,
+}
+
+impl ClusterContext {
+    pub(super) fn log(&self, level: Level, job: Option<&str>, text: impl Into<String>) {
+        let (cluster, job) = (Some(self.cluster.name.clone()), job.map(str::to_owned));
+        (self.log)(LogLine { level, cluster, job, text: text.into() });
+    }
+
+    /// Logs a message of a child process. Errors become warnings, because only the agent raises
+    /// alerts.
+    pub(super) fn relay(&self, job: Option<&str>, LogMessage { level, message }: LogMessage) {
+        let cluster = self.cluster.name.as_str();
+        match level {
+            LogLevel::Error | LogLevel::Warn => self.log(Level::Warning, job, message),
+            LogLevel::Info => self.log(Level::Info, job, message),
+            LogLevel::Debug => tracing::debug!(cluster, job, "{message}"),
+            LogLevel::Trace => tracing::trace!(cluster, job, "{message}"),
+        }
+    }
+
+    /// Opens an archive. After an attempt that hung, further attempts fail immediately for a while.
+    pub(super) fn open_archive(
+        &self,
+        archive: &rekindle_config::Archive,
+    ) -> Result<Archive, String> {
+        if let Some(why) = self.unreachable.skip_reason(&archive.place, Instant::now()) {
+            return Err(why);
+        }
+        let began = Instant::now();
+        let opened = (self.open_archive)(archive, &self.spool);
+        if let Err(why) = &opened {
+            self.unreachable.add(&archive.place, why, began.elapsed(), Instant::now());
+        }
+        opened
+    }
+
+    pub(super) fn with_state<T>(&self, access: impl FnOnce(&mut ClusterState) -> T) -> T {
+        self.shared.with_cluster(&self.cluster.name, access)
+    }
+}

@@ -1,0 +1,76 @@
+//! Alert thresholds, and the receivers of alerts and heartbeats.
+
+use crate::{Period, Secret, defaults};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+
+/// Thresholds for alerts.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "Alerts")]
+pub struct Alarms {
+    /// Alert if an archive lags behind the cluster by more than this duration.
+    #[serde(rename = "maxLag", alias = "behind", default = "defaults::seconds::<300>")]
+    pub behind: Period,
+    /// Alert if a job has not succeeded for this number of scheduled runs.
+    #[serde(default = "defaults::count::<2>")]
+    pub missed_runs: u32,
+    /// Alert if a certificate in the host files expires within this duration. The alert becomes
+    /// critical in the last quarter of that time.
+    #[serde(rename = "certExpiryWarning", alias = "expiry", default = "defaults::days::<28>")]
+    pub expiry: Period,
+    /// Interval between repeated notifications for an alert that is still firing.
+    #[serde(rename = "repeatInterval", alias = "repeat", default = "defaults::days::<1>")]
+    pub repeat: Period,
+}
+
+impl Default for Alarms {
+    fn default() -> Self {
+        Self {
+            behind: defaults::seconds::<300>(),
+            missed_runs: defaults::count::<2>(),
+            expiry: defaults::days::<28>(),
+            repeat: defaults::days::<1>(),
+        }
+    }
+}
+
+/// An HTTP endpoint that receives alert notifications.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Webhook {
+    /// URL that receives each notification as a POST request.
+    pub url: Secret,
+    /// Format of the request body.
+    #[serde(default)]
+    pub format: WebhookFormat,
+    /// Additional HTTP headers, such as `Authorization`.
+    #[serde(default)]
+    pub headers: BTreeMap<String, Secret>,
+}
+
+/// The body format of an alert notification.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum WebhookFormat {
+    /// One JSON object with the fields `status` (firing or resolved), `name`, `severity`,
+    /// `cluster`, `subject`, `summary`, `remedy` and `since`.
+    #[default]
+    Json,
+    /// A list of alerts for Alertmanager's `/api/v2/alerts`.
+    Alertmanager,
+    /// A JSON object with a one-line `text` field, for Slack, Mattermost and compatible services.
+    Text,
+}
+
+/// A regular request to an external monitor (dead man's switch).
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Heartbeat {
+    /// URL that the agent requests with GET while no critical alert is firing.
+    pub url: Secret,
+    /// Interval between heartbeat requests.
+    #[serde(rename = "interval", alias = "every", default = "defaults::seconds::<60>")]
+    pub every: Period,
+}

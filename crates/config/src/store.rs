@@ -1,0 +1,142 @@
+//! Settings for object storage, and the comparison of storage locations.
+
+use crate::{Bytes, Period, Secret};
+use rekindle_archive::{Location, Retention, RetentionMode, StoreOptions};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// Connection settings for object storage.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(rename = "Storage")]
+pub struct Store {
+    /// Endpoint URL, such as `https://minio:9000`. If omitted, the provider's public endpoint is
+    /// used.
+    pub endpoint_url: Option<String>,
+    /// Region of the bucket.
+    pub region: Option<String>,
+    /// Use virtual-hosted-style URLs (BUCKET.HOST) instead of path-style URLs (HOST/BUCKET).
+    #[serde(default)]
+    pub virtual_host_style: bool,
+    /// Additional CA bundle that verifies the storage server's certificate.
+    #[serde(rename = "cacert", alias = "ca")]
+    pub ca: Option<PathBuf>,
+    /// Do not verify the storage server's certificate. This is insecure: an attacker on the network
+    /// can read and intercept unencrypted snapshots. Set `cacert` instead.
+    #[serde(default)]
+    pub skip_tls_verify: bool,
+    /// Bandwidth limit for uploads and downloads, in bytes per second.
+    pub bandwidth: Option<Bytes>,
+    /// Object Lock period for new objects. A locked object cannot be deleted until the period ends.
+    pub object_lock: Option<Period>,
+    /// Object Lock mode, which decides whether privileged users can remove a lock.
+    #[serde(default)]
+    pub object_lock_mode: LockMode,
+    /// Environment variables for the storage provider, such as `AWS_ACCESS_KEY_ID` and
+    /// `AWS_SECRET_ACCESS_KEY`. If you set one variable of a provider here, set all that it needs:
+    /// the agent then ignores that provider's variables in its own environment.
+    #[serde(rename = "env", alias = "variables", default)]
+    pub variables: BTreeMap<String, Secret>,
+}
+
+impl Store {
+    /// Combines these settings with the process environment into options for opening the store.
+    ///
+    /// # Errors
+    /// A secret or the CA file cannot be read.
+    pub fn options(
+        &self,
+        mut environment: BTreeMap<String, String>,
+    ) -> Result<StoreOptions, String> {
+        let provider = |name: &str| name.split('_').next().unwrap_or_default().to_owned();
+        let own: Vec<_> = self.variables.keys().map(|name| provider(name)).collect();
+        let mut variables = BTreeMap::new();
+        for (name, secret) in &self.variables {
+            let value = secret.reveal(&|name| environment.get(name).cloned());
+            variables.insert(name.clone(), value.map_err(|fault| format!("{name}: {fault}"))?);
+        }
+        environment.retain(|name, _| !own.contains(&provider(name)));
+        environment.append(&mut variables);
+        let mode = match self.object_lock_mode {
+            LockMode::Governance => RetentionMode::Governance,
+            LockMode::Compliance => RetentionMode::Compliance,
+        };
+        Ok(StoreOptions {
+            endpoint_url: self.endpoint_url.clone(),
+            region: self.region.clone(),
+            virtual_host_style: self.virtual_host_style,
+            ca: self.ca.as_deref().map(read).transpose()?,
+            skip_tls_verify: self.skip_tls_verify,
+            bandwidth: self.bandwidth.map(|it| it.0),
+            retention: self.object_lock.map(|period| Retention { mode, period: period.0 }),
+            variables: environment,
+        })
+    }
+}
+
+/// The S3 Object Lock mode.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum LockMode {
+    /// Users with the required permission can remove a lock.
+    Governance,
+    /// No user can remove a lock.
+    #[default]
+    Compliance,
+}
+
+/// Whether two paths or URLs name the same location.
+#[must_use]
+pub fn is_same_location(one: &str, other: &str) -> bool {
+    let canonical = |text: &str| match Location::parse(text) {
+        // A directory that does not exist yet cannot be canonicalised.
+        Ok(Location::Directory(path)) => std::fs::canonicalize(&path)
+            .or_else(|_| std::path::absolute(&path))
+            .map_or(path, |canonical| canonical.components().collect()),
+        place => place.map_or_else(|_| text.to_owned(), |it| it.to_string()).into(),
+    };
+    one == other || canonical(one) == canonical(other)
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    std::fs::read(path).map_err(|error| format!("reading {}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Cluster, Config};
+
+    fn cluster(yaml: &str) -> Cluster {
+        let head = "clusters:\n- name: a\n  endpoints: [127.0.0.1:2379]\n";
+        Config::parse(&format!("{head}{yaml}")).unwrap().clusters.remove(0)
+    }
+
+    #[test]
+    fn store_credentials_override_environment() {
+        let cluster = cluster(
+            "  archives:
+  - place: s3://bucket/etcd
+    store: {endpointUrl: 'http://minio', variables: {AWS_ACCESS_KEY_ID: '${KEY}'}}
+  snapshots:
+  - {name: s, schedule: '@daily', to: ['s3://other/a/%Y.db'], store: {region: there}}
+",
+        );
+        let environment = [("KEY", "k"), ("AWS_SESSION_TOKEN", "of another"), ("AZURE_X", "x")];
+        let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let environment = BTreeMap::from(environment);
+        let store = cluster.store_of("s3://bucket/etcd").unwrap();
+        let options = store.options(environment.clone()).unwrap();
+        assert_eq!(options.endpoint_url.as_deref(), Some("http://minio"));
+        assert_eq!(options.variables["AWS_ACCESS_KEY_ID"], "k");
+        assert!(!options.variables.contains_key("AWS_SESSION_TOKEN"));
+        assert_eq!(options.variables["AZURE_X"], "x");
+        let missing = store.options(BTreeMap::new()).unwrap_err();
+        assert_eq!(missing, "AWS_ACCESS_KEY_ID: environment variable KEY is not set");
+        let of_snapshots = cluster.store_of("s3://other/a/2026.db").unwrap();
+        assert_eq!(of_snapshots.region.as_deref(), Some("there"));
+        assert!(cluster.store_of("s3://others/a").is_none());
+    }
+}
