@@ -1,17 +1,18 @@
-//! The Rekindle agent: continuous backup, scheduled jobs, health checks and alerts.
+//! The Rekindle agent: a daemon that schedules backups, supervises them and raises alerts.
 //!
-//! - [`capture`]: continuous backup of every revision of a cluster into its archives.
-//! - [`snapshot`]: choosing a member and downloading its snapshot.
-//! - [`mod@defragment`]: which members to defragment, and whether it is safe.
-//! - [`files`]: backup and restore of host files, such as certificates and manifests.
-//! - [`config`]: the configuration of clusters, destinations and schedules.
-//! - [`guard`]: the agent's main loop. It runs [`jobs`], which are ordinary `rekindle` commands, on
-//!   a [`schedule`]. It coordinates with other agents through [`turns`], and keeps the job history
-//!   in [`records`].
-//! - [`lock`]: the agent's current state, from which [`mod@alarms`] and [`metrics`] are derived.
-//!   [`notify`] delivers the alerts.
-//! - [`mod@overview`]: a summary per cluster of its newest restore point, estimated restore time
-//!   and verifications. [`http`] serves the summary from memory, as a dashboard and an API.
+//! The agent does no backup or recovery work itself. It runs `rekindle` commands as child
+//! processes, which isolates their crashes and memory use, and reads their JSON output through the
+//! types of `rekindle_protocol`.
+//!
+//! Each module uses only those listed before it:
+//!
+//! - [`text`] and [`mod@log`]: formatting for display, and log messages.
+//! - [`jobs`]: the jobs that a configuration implies, their coordination between agents, and the job
+//!   history.
+//! - [`state`]: the in-memory state of all clusters.
+//! - [`monitor`]: alerts, notifications, metrics and summaries, all derived from that state.
+//! - [`supervisor`]: the main loop and the threads that run the child processes.
+//! - [`http`]: the dashboard and the API.
 
 pub mod http;
 pub mod jobs;

@@ -1,6 +1,7 @@
 //! Formats times, sizes and commands for display.
 
 use jiff::{SignedDuration, Timestamp};
+use rekindle_os::exec::shell_quote;
 
 /// Formats a time relative to `now`, such as "5 min ago". Must match `ages` in `http/script.js`.
 #[must_use]
@@ -78,14 +79,6 @@ pub fn bytes(bytes: u64) -> String {
 #[must_use]
 pub fn command_line<T: AsRef<str>>(args: &[T]) -> String {
     args.iter().map(|word| shell_quote(word.as_ref())).collect::<Vec<_>>().join(" ")
-}
-
-fn shell_quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_./:@%+=,-".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

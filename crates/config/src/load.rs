@@ -43,7 +43,9 @@ impl Config {
             .find_map(|line| line.strip_prefix("stateDir:").or(line.strip_prefix("state:")));
         let named = named.map(|value| value.split(" #").next().unwrap_or(value).trim());
         let named = named.map(|value| value.trim_matches(['"', '\'']));
-        named.filter(|value| !value.is_empty()).map_or_else(crate::default_state, PathBuf::from)
+        named
+            .filter(|value| !value.is_empty())
+            .map_or_else(crate::defaults::state_dir, PathBuf::from)
     }
 
     /// Parses and validates a configuration. Secret files and variables are not read.

@@ -1,5 +1,8 @@
-//! The Kubernetes operator: the custom resources (`resources`), the desired state that follows from
-//! them (`desired`, pure), and the loop that applies it (`controller`).
+//! The Kubernetes operator, which deploys agents for backups that are declared as custom resources.
+//!
+//! [`resources`] defines the custom resources. [`mod@desired`] computes, without I/O, the objects that
+//! they imply: [`workloads`] that run with an [`agent_config`]. [`controller`] applies those objects,
+//! polls the agents, and writes the status that [`report`] and [`progress`] compute.
 //!
 //! Invariants:
 //! - The operator never deletes a backup.

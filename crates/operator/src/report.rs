@@ -11,6 +11,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use rekindle_agent::monitor::overview::How;
 use rekindle_agent::state::alert::{Alarm, Severity};
+use rekindle_protocol::jobs::JobOutput;
 use std::collections::BTreeMap;
 
 /// Maximum number of job runs in a status.
@@ -42,13 +43,11 @@ pub fn compute_status(
     let generation = configuration.metadata.generation;
     let judge = ConditionEvaluator { configuration, verdict, clusters: &clusters, statuses };
     let conditions = judge.conditions().into_iter().map(|(type_, state)| {
-        let old = before
-            .conditions
-            .iter()
-            .find(|it| it.type_ == type_ && it.status == state.compute_status);
+        let old =
+            before.conditions.iter().find(|it| it.type_ == type_ && it.status == state.status);
         Condition {
             type_: type_.to_owned(),
-            status: state.compute_status.to_owned(),
+            status: state.status.to_owned(),
             reason: state.reason.to_owned(),
             message: truncate_message(&state.message),
             last_transition_time: old.map_or(now, |old| old.last_transition_time),
@@ -138,9 +137,8 @@ fn records<'a>(
 /// Converts an agent's job record to an entry of the resource's status.
 #[must_use]
 pub fn to_run(node: &str, record: &JobRecord) -> Run {
-    let output = |name: &str| record.output.as_ref().and_then(|output| output.get(name));
-    let number = |name: &str| output(name).and_then(serde_json::Value::as_i64);
-    let file = output("file").and_then(|file| file.as_str());
+    let output = record.output.as_ref().and_then(JobOutput::decode);
+    let file = output.as_ref().and_then(JobOutput::file);
     let mut result = record.outcome.clone();
     if let Some(first) = result.get_mut(..1) {
         first.make_ascii_uppercase();
@@ -151,21 +149,21 @@ pub fn to_run(node: &str, record: &JobRecord) -> Run {
         result,
         reason: record.reason.as_deref().map(truncate_message),
         file_name: file.map(|file| file.rsplit('/').next().unwrap_or(file).to_owned()),
-        revision: number("revision"),
-        size: number("newBytes").or_else(|| number("fileSize")),
+        revision: output.as_ref().and_then(JobOutput::revision),
+        size: output.as_ref().and_then(|output| i64::try_from(output.bytes()?).ok()),
         node: node.to_owned(),
     }
 }
 
 /// Status, reason and message of a condition.
 struct ConditionState {
-    compute_status: &'static str,
+    status: &'static str,
     reason: &'static str,
     message: String,
 }
 
 fn state(status: &'static str, reason: &'static str, message: impl Into<String>) -> ConditionState {
-    ConditionState { compute_status: status, reason, message: message.into() }
+    ConditionState { status, reason, message: message.into() }
 }
 
 struct ConditionEvaluator<'a> {

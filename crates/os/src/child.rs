@@ -1,5 +1,7 @@
 //! Runs `rekindle` commands as child processes.
 
+use crate::exec::find_in_path;
+use parking_lot::{Condvar, Mutex};
 use rekindle_protocol::diagnostics::{
     CommandFailure, Decoder, LEVEL_VARIABLE, LogMessage, PARENT_VARIABLE,
 };
@@ -8,7 +10,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tracing::level_filters::LevelFilter;
@@ -27,21 +29,21 @@ pub struct StopSignal(Arc<(Mutex<bool>, Condvar)>);
 impl StopSignal {
     /// Requests all threads to stop.
     pub fn set(&self) {
-        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.0.0.lock() = true;
         self.0.1.notify_all();
     }
 
     /// Whether a stop was requested.
     #[must_use]
     pub fn is_set(&self) -> bool {
-        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.0.lock()
     }
 
     /// Waits for `time` or until a stop is requested. Returns whether a stop was requested.
     pub fn wait(&self, time: Duration) -> bool {
-        let is_set = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.0.1.wait_timeout_while(is_set, time, |is_set| !*is_set);
-        *waited.unwrap_or_else(PoisonError::into_inner).0
+        let mut is_set = self.0.0.lock();
+        self.0.1.wait_while_for(&mut is_set, |is_set| !*is_set, time);
+        *is_set
     }
 }
 
@@ -151,10 +153,7 @@ impl Program {
 /// `setpriv`, the command is an ordinary child.
 #[must_use]
 pub fn command_tied_to_parent(program: &Path) -> Command {
-    let has_setpriv = std::env::var_os("PATH").is_some_and(|path| {
-        std::env::split_paths(&path).any(|folder| folder.join("setpriv").is_file())
-    });
-    if !has_setpriv {
+    if find_in_path(Path::new("setpriv")).is_none() {
         return Command::new(program);
     }
     let mut command = Command::new("setpriv");

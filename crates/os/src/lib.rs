@@ -1,5 +1,5 @@
-//! Child processes, thread priority, panics, shell quoting, PATH lookup, atomic file writes and
-//! backoff.
+//! Operating system helpers that several crates share: child processes, thread priority, panics,
+//! shell quoting, PATH lookup, atomic file writes and backoff.
 
 pub mod backoff;
 pub mod child;

@@ -10,7 +10,6 @@ use jiff::{SignedDuration, Timestamp};
 use rekindle_agent::http::{ServerSettings, start};
 use rekindle_agent::jobs::records::{AgentIdentity, JobRun, Outcome, Record, put};
 use rekindle_agent::state::alert::{Alarm, Severity};
-use rekindle_agent::state::health::{HealthReport, Member};
 use rekindle_agent::state::restore_points::{ArchivePoints, BasePoint, Span, Stored};
 use rekindle_agent::state::usage::DayUse;
 use rekindle_agent::state::{
@@ -19,6 +18,7 @@ use rekindle_agent::state::{
 use rekindle_archive::Store;
 use rekindle_config::Config;
 use rekindle_os::child::ChildOutput;
+use rekindle_protocol::health::{HealthReport, MemberHealth};
 use serde_json::json;
 use std::path::Path;
 use std::sync::Arc;
@@ -133,9 +133,9 @@ fn cluster(name: &str, points: &Arc<ArchivePoints>) -> ClusterState {
     let outcome = |day| if day == 4 { Outcome::Failed } else { Outcome::Done };
     drill.recent_outcomes.extend((1..30).map(|day| (ago(190 + 1440 * day), outcome(day))));
     state.jobs.insert("drill-main".to_owned(), drill);
-    let read = json!({ "level": "read", "restorePointsGood": 43_200 });
+    let read = json!({ "verdict": "OK", "level": "read", "restorePointsGood": 43_200 });
     state.jobs.insert("verify-main".to_owned(), job(name, "verify-main", 2000, read));
-    let member = |number: u64| Member {
+    let member = |number: u64| MemberHealth {
         name: format!("m{number}"),
         version: Some("3.6.16".to_owned()),
         serves: true,
@@ -145,7 +145,7 @@ fn cluster(name: &str, points: &Arc<ArchivePoints>) -> ClusterState {
         applied_index: Some(6_000_000),
         db_size: Some(800 << 20),
         db_size_in_use: Some(410 << 20),
-        ..Member::default()
+        ..MemberHealth::default()
     };
     let members = (1..=3).map(member).collect();
     state.health.report =
@@ -154,7 +154,7 @@ fn cluster(name: &str, points: &Arc<ArchivePoints>) -> ClusterState {
     state
 }
 
-fn wrong(board: &mut AgentState, name: &str, kind: usize) {
+fn wrong(agent_state: &mut AgentState, name: &str, kind: usize) {
     let told = [
         (
             "ArchiveBehind",
@@ -176,7 +176,7 @@ fn wrong(board: &mut AgentState, name: &str, kind: usize) {
         ),
     ];
     let Some((alarm, severity, summary, remedy)) = told.get(kind) else { return };
-    board.alerts.push(Alarm {
+    agent_state.alerts.push(Alarm {
         name: alarm,
         severity: *severity,
         cluster: name.to_owned(),
@@ -193,8 +193,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let count: usize = args.next().as_deref().unwrap_or("200").parse()?;
     let listen = args.next().as_deref().unwrap_or("127.0.0.1:8379").parse()?;
     let points = Arc::new(points());
-    let mut board = AgentState::new(ago(MINUTES));
-    board.http = Arc::new(serde_saphyr::from_str(ACCESS)?);
+    let mut agent_state = AgentState::new(ago(MINUTES));
+    agent_state.http = Arc::new(serde_saphyr::from_str(ACCESS)?);
     let state = std::env::temp_dir().join(format!("rekindle-fleet-{}", std::process::id()));
     for number in 0..count {
         let name = format!("cluster-{number:03}");
@@ -211,9 +211,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             });
         }
         if number % 23 == 7 {
-            wrong(&mut board, &name, number % 3);
+            wrong(&mut agent_state, &name, number % 3);
         }
-        board.clusters.insert(name, made_up);
+        agent_state.clusters.insert(name, made_up);
     }
     let address = start(
         ServerSettings {
@@ -226,7 +226,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             run: Arc::new(inside::run),
             remote_agents: None,
         },
-        SharedState::new(board),
+        SharedState::new(agent_state),
     )?;
     println!("http://{address}/ {TOKEN}");
     loop {

@@ -1,13 +1,13 @@
 //! JSON API handlers. The dashboard pages are built from the same views.
 
 use super::Server;
+use super::member::Member;
 use super::request::ApiRequest;
 use super::response::Reply;
 use super::restore_commands::{Command, RestoreSource};
 use crate::jobs::records::{self, Outcome, Record};
 use crate::monitor::overview::{self, ClusterView, Standing};
 use crate::state::alert::Alarm;
-use crate::state::health::{Member, Next};
 use crate::state::restore_points::{ArchivePoints, Restorable, Span, Stored};
 use crate::state::usage::DailyUsage;
 use crate::state::{ClusterState, JobState};
@@ -15,6 +15,7 @@ use crate::supervisor::JobRequest;
 use crate::text::command_line;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Archive;
+use rekindle_protocol::health::Next;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -192,8 +193,8 @@ impl Server {
         access: impl FnOnce(&str, &ClusterState) -> T,
     ) -> Result<T, Reply> {
         let name = req.cluster.as_deref().unwrap_or_default();
-        let board = self.shared.lock();
-        board.clusters.get(name).map(|state| access(name, state)).ok_or_else(|| {
+        let agent_state = self.shared.lock();
+        agent_state.clusters.get(name).map(|state| access(name, state)).ok_or_else(|| {
             Reply::error(
                 404,
                 format!("cluster {name} not found"),
@@ -293,13 +294,13 @@ pub(super) fn status(server: &Server, req: &ApiRequest) -> ApiResult {
     for view in server.clusters(req) {
         *clusters.entry(view.standing).or_default() += 1;
     }
-    let board = server.shared.lock();
+    let agent_state = server.shared.lock();
     Ok(Reply::json(&Status {
         version: env!("CARGO_PKG_VERSION"),
         host: server.settings.host.clone(),
-        began: board.started_at,
+        began: agent_state.started_at,
         clusters,
-        alarms: board.alerts.clone(),
+        alarms: agent_state.alerts.clone(),
     }))
 }
 
@@ -310,10 +311,10 @@ pub(super) fn clusters(server: &Server, req: &ApiRequest) -> ApiResult {
 /// Returns the summary of the cluster in the request path.
 pub(super) fn cluster_view(server: &Server, req: &ApiRequest) -> Result<ClusterView, Reply> {
     server.with_cluster(req, |_, _| ())?;
-    let board = server.shared.lock();
+    let agent_state = server.shared.lock();
     let name = req.cluster.as_deref().unwrap_or_default();
-    let state = board.clusters.get(name).ok_or_else(Reply::internal_error)?;
-    Ok(overview::view(name, state, &board, req.now))
+    let state = agent_state.clusters.get(name).ok_or_else(Reply::internal_error)?;
+    Ok(overview::view(name, state, &agent_state, req.now))
 }
 
 pub(super) fn cluster(server: &Server, req: &ApiRequest) -> ApiResult {
@@ -391,7 +392,7 @@ pub(super) fn members_view(server: &Server, req: &ApiRequest) -> Result<MembersV
     server.with_cluster(req, |_, state| MembersView {
         at: state.health.checked_at,
         failure: state.health.failure.as_ref().map(|(_, why)| why.clone()),
-        members: state.health.report.members.clone(),
+        members: state.health.report.members.iter().map(Member::from).collect(),
         compared: state.capture.as_ref().and_then(|capture| capture.last_hash_check.clone()),
         next: state.health.needed_action.as_ref().map(|(_, next)| next.clone()),
     })
@@ -564,8 +565,8 @@ pub(super) fn storage(server: &Server, req: &ApiRequest) -> ApiResult {
 
 pub(super) fn metrics(server: &Server, req: &ApiRequest) -> ApiResult {
     let page = {
-        let board = server.shared.lock();
-        crate::monitor::metrics::render(&board, &board.alerts, req.now)
+        let agent_state = server.shared.lock();
+        crate::monitor::metrics::render(&agent_state, &agent_state.alerts, req.now)
     };
     // Content type of the Prometheus text format.
     Ok(Reply::bytes("text/plain; version=0.0.4; charset=utf-8", page))

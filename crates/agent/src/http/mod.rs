@@ -11,6 +11,7 @@ mod auth;
 mod browse;
 mod listener;
 mod live;
+mod member;
 mod openapi;
 mod pages;
 mod proxy;
@@ -32,6 +33,7 @@ use axum::http::{HeaderMap, Method, header};
 use axum::response::Response;
 pub use browse::CommandRunner;
 use listener::{HttpListener, Peer};
+use parking_lot::Mutex;
 pub use proxy::{ForwardError, ForwardFuture, RemoteAgents};
 use rate_limit::RateLimiter;
 use rekindle_config::{Http, Role, ServerTls};
@@ -42,7 +44,7 @@ use routes::{Handler, Route};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::Semaphore;
 
@@ -133,10 +135,6 @@ pub fn start(settings: ServerSettings, shared: SharedState) -> io::Result<Socket
     Ok(own)
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 async fn serve(
     State(server): State<Arc<Server>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -150,7 +148,7 @@ async fn serve(
 
 async fn handle(server: &Arc<Server>, peer: &Peer, request: Request) -> Reply {
     let now = Instant::now();
-    if let Err(wait) = locked(&server.request_limiter).take(peer.address, now) {
+    if let Err(wait) = server.request_limiter.lock().take(peer.address, now) {
         return Reply::too_many_requests(wait);
     }
     let (head, body) = request.into_parts();
@@ -227,7 +225,7 @@ impl Server {
     /// Returns the access rules, rebuilding them if the configuration was reloaded.
     fn rules(&self) -> Arc<AccessRules> {
         let http = Arc::clone(&self.shared.lock().http);
-        let mut known = locked(&self.rules);
+        let mut known = self.rules.lock();
         if !Arc::ptr_eq(&known.0, &http) {
             let (rules, faults) =
                 AccessRules::new(&http, self.local_address, &|name| std::env::var(name).ok());
@@ -266,7 +264,7 @@ impl Server {
             cookie: header_text(headers, "cookie"),
             is_mutating: method != Method::GET && method != Method::HEAD,
         };
-        let decided = self.rules().authorize(&asking, needs, &locked(&self.sessions), now);
+        let decided = self.rules().authorize(&asking, needs, &self.sessions.lock(), now);
         decided.map_err(|refusal| {
             if refusal == Refusal::Unauthenticated && authorization.is_some() {
                 self.log_bad_token(peer.address, now);
@@ -288,7 +286,7 @@ impl Server {
     /// Logs an invalid token. The client is not locked out, because tokens are too long to guess
     /// and other clients may share its address.
     fn log_bad_token(&self, from: IpAddr, now: Instant) {
-        if locked(&self.bad_token_limiter).take(from, now).is_ok() {
+        if self.bad_token_limiter.lock().take(from, now).is_ok() {
             self.log(
                 Level::Warning,
                 None,

@@ -12,18 +12,19 @@ use crate::state::{AgentState, ArchiveListing, ClusterState, JobState, SharedSta
 use axum::body::Bytes;
 use axum::http::{Request, Response};
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
 use rekindle_archive::Store;
 use rekindle_config::{Config, Http, Role, ServerTls};
 use rekindle_os::child::ChildOutput;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 #[path = "../../examples/fleet/inside.rs"]
 mod inside;
 mod tls;
 
-/// A running test server, with its board and captured log lines.
+/// A running test server, with its state and captured log lines.
 struct TestServer {
     address: SocketAddr,
     log_lines: Arc<Mutex<Vec<LogLine>>>,
@@ -96,10 +97,10 @@ fn serve_with_tls(
     let mut record = Record::new(&run, &agent, minutes_ago(5), minutes_ago(4), Outcome::Failed);
     record.reason = Some("<script>alert(1)</script>, \"quoted\"".to_owned());
     put(&Store::directory(&own).unwrap(), &record).unwrap();
-    let mut board = AgentState::new(minutes_ago(200));
-    board.clusters.insert("prod".to_owned(), cluster());
-    board.http = Arc::new(serde_saphyr::from_str::<Http>(access).unwrap());
-    let (shared, said) = (SharedState::new(board), Arc::<Mutex<Vec<_>>>::default());
+    let mut agent_state = AgentState::new(minutes_ago(200));
+    agent_state.clusters.insert("prod".to_owned(), cluster());
+    agent_state.http = Arc::new(serde_saphyr::from_str::<Http>(access).unwrap());
+    let (shared, said) = (SharedState::new(agent_state), Arc::<Mutex<Vec<_>>>::default());
     let heard = Arc::clone(&said);
     let settings = ServerSettings {
         listen: "127.0.0.1:0".parse().unwrap(),
@@ -107,7 +108,7 @@ fn serve_with_tls(
         config: "/etc/rekindle/config.yaml".into(),
         state: state.path().to_owned(),
         host: "node-1".to_owned(),
-        log: Arc::new(move |line| heard.lock().unwrap().push(line)),
+        log: Arc::new(move |line| heard.lock().push(line)),
         run: Arc::new(inside::run),
         remote_agents: others,
     };
@@ -269,7 +270,7 @@ fn secrets_require_role_and_explicit_request() {
         assert_eq!([status(&sees, object), status(&sees, &shown(object))], [200, 200], "{page}");
         assert_eq!([status(&sees, other), status(&sees, &shown(other))], [403, 200], "{page}");
     }
-    let said = served.log_lines.lock().unwrap();
+    let said = served.log_lines.lock();
     let audit = format!("used role {}: \"/app/password\"", Role::SeeSecrets.name());
     let told = said.iter().filter(|line| line.text.contains(&audit));
     assert_eq!(told.count(), 2, "{said:?}");
@@ -294,7 +295,7 @@ fn a_browser_signs_in_and_out() {
     assert!(status == 200 && page.contains("Sign out operate"), "{page}");
     assert_eq!(send_request(&served, "POST", "/sign-out", &[&cookie], "").0, 303);
     assert_eq!(send_request(&served, "GET", "/clusters/prod", &[&cookie], "").0, 401);
-    let said = served.log_lines.lock().unwrap();
+    let said = served.log_lines.lock();
     assert!(said.iter().any(|line| line.text.contains("operate at 127.0.0.1 signed in")));
     assert!(!said.iter().any(|line| line.text.contains("0123456789")), "{said:?}");
 }
@@ -322,7 +323,7 @@ fn run_now_queues_only_non_destructive_jobs() {
     assert_eq!(request["job"], "drill-main");
     assert_eq!([run("prune-main").0, run("other").0, run("").0], [404; 3]);
     assert_eq!(std::fs::read_dir(&requests).unwrap().count(), 1);
-    let said = served.log_lines.lock().unwrap();
+    let said = served.log_lines.lock();
     let audit = "user operate at 127.0.0.1 used role operate: POST /api/v1/clusters/prod/runs";
     assert!(said.iter().any(|line| line.text == audit), "{said:?}");
 }
@@ -350,9 +351,9 @@ fn live_updates_send_only_changed_parts() {
     write!(stream, "GET {live} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
     let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
     assert!(lines.by_ref().any(|line| line.contains("text/event-stream")));
-    let mut board = served.shared.lock();
-    board.clusters.get_mut("prod").unwrap().paused = Some("upgrade".to_owned());
-    board.alerts = vec![crate::state::alert::Alarm {
+    let mut agent_state = served.shared.lock();
+    agent_state.clusters.get_mut("prod").unwrap().paused = Some("upgrade".to_owned());
+    agent_state.alerts = vec![crate::state::alert::Alarm {
         name: "Paused",
         severity: crate::state::alert::Severity::Warning,
         cluster: "prod".to_owned(),
@@ -362,7 +363,7 @@ fn live_updates_send_only_changed_parts() {
         since: now(),
         muted: false,
     }];
-    drop(board);
+    drop(agent_state);
     let changed =
         [("verdict", "1 warning"), ("alarms", "Scheduled jobs are paused"), ("jobs", "paused")];
     for (part, what) in changed {

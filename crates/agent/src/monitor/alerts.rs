@@ -8,8 +8,6 @@ use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Config;
 use rekindle_protocol::diagnostics::split_remedy;
 use rekindle_protocol::unattended::{Phase, Standing};
-use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -38,11 +36,11 @@ pub fn reference() -> String {
 
 /// Computes all alerts that are firing at `now`.
 #[must_use]
-pub fn firing_alerts(board: &AgentState, config: &Config, now: Timestamp) -> Vec<Alarm> {
+pub fn firing_alerts(agent_state: &AgentState, config: &Config, now: Timestamp) -> Vec<Alarm> {
     let (cluster, alarms) = (String::new(), Vec::new());
     let mut judge =
         AlertEvaluator { config, now, check_cluster: cluster, is_muted: false, alerts: alarms };
-    if let Some((since, fault)) = &board.config_error {
+    if let Some((since, fault)) = &agent_state.config_error {
         judge.raise(
             ("ConfigurationBad", Severity::Critical),
             "",
@@ -55,9 +53,9 @@ pub fn firing_alerts(board: &AgentState, config: &Config, now: Timestamp) -> Vec
             *since,
         );
     }
-    for (name, state) in &board.clusters {
+    for (name, state) in &agent_state.clusters {
         name.clone_into(&mut judge.check_cluster);
-        judge.check_cluster(state, board.started_at);
+        judge.check_cluster(state, agent_state.started_at);
     }
     judge.alerts
 }
@@ -358,7 +356,7 @@ mod tests {
 
     #[track_caller]
     fn check(change: impl FnOnce(&mut ClusterState), now: i64, want: &[&str]) {
-        let mut board = AgentState::new(at(0));
+        let mut agent_state = AgentState::new(at(0));
         let mut state = ClusterState {
             capture: Some(CaptureState {
                 is_running: true,
@@ -370,8 +368,8 @@ mod tests {
         let complete = ArchiveState { complete_at: Some(at(now)), ..ArchiveState::default() };
         state.archives.insert("/a".to_owned(), complete);
         change(&mut state);
-        board.clusters.insert("a".to_owned(), state);
-        let found = firing_alerts(&board, &config(), at(now));
+        agent_state.clusters.insert("a".to_owned(), state);
+        let found = firing_alerts(&agent_state, &config(), at(now));
         let names: Vec<_> = found.iter().map(|alarm| alarm.name).collect();
         assert_eq!(names, want);
         let is_paused = names.contains(&"Paused");
@@ -457,7 +455,8 @@ mod tests {
                 let (what, remedy) = (String::new(), None);
                 state.auto_recovery = Some(Standing { phase, what, remedy, since: at(since) });
                 let (decision, command) = ("ask".to_owned(), Some("rekindle recover".to_owned()));
-                let next = crate::state::health::Next { decision, command, ..Default::default() };
+                let next =
+                    rekindle_protocol::health::Next { decision, command, ..Default::default() };
                 state.health.needed_action = Some((at(0), next));
             }
         };
@@ -495,13 +494,13 @@ mod tests {
             }
         };
         let severity = |day| {
-            let (mut board, mut state) = (AgentState::new(at(0)), ClusterState::default());
+            let (mut agent_state, mut state) = (AgentState::new(at(0)), ClusterState::default());
             expires(day)(&mut state);
             // A longer-lived certificate in the same file must not hide the expiring one.
             let certificates = &mut state.jobs.get_mut("files-main").unwrap().certificates;
             certificates[0].not_after = at(now + 20 * 86_400);
-            board.clusters.insert("a".to_owned(), state);
-            firing_alerts(&board, &config(), at(now))[0].severity
+            agent_state.clusters.insert("a".to_owned(), state);
+            firing_alerts(&agent_state, &config(), at(now))[0].severity
         };
         assert_eq!((severity(8), severity(7)), (Severity::Warning, Severity::Critical));
         check(expires(29), now, &[]);
@@ -547,9 +546,9 @@ mod tests {
 
     #[test]
     fn agent_problems_raise_alerts() {
-        let mut board = AgentState::new(at(0));
-        board.config_error = Some((at(1), "line 3".to_owned()));
-        let found = firing_alerts(&board, &config(), at(2));
+        let mut agent_state = AgentState::new(at(0));
+        agent_state.config_error = Some((at(1), "line 3".to_owned()));
+        let found = firing_alerts(&agent_state, &config(), at(2));
         assert_eq!((found.len(), found[0].name), (1, "ConfigurationBad"));
         assert_eq!(found[0].key(), ("ConfigurationBad", String::new(), String::new()));
     }

@@ -1,6 +1,7 @@
 //! The agent's metrics, in the Prometheus text format.
 
 use crate::jobs::records::Outcome;
+use crate::jobs::records::Record;
 use crate::state::alert::Alarm;
 use crate::state::health::Health;
 use crate::state::{AgentState, JobState};
@@ -186,10 +187,10 @@ pub const METRICS: &[(&str, &str, &str)] = &[
 
 /// Renders all metrics for the `/metrics` endpoint.
 #[must_use]
-pub fn render(board: &AgentState, alarms: &[Alarm], now: Timestamp) -> String {
+pub fn render(agent_state: &AgentState, alarms: &[Alarm], now: Timestamp) -> String {
     let mut samples = Samples::default();
-    samples.add("rekindle_agent_start_time_seconds", &[], seconds(board.started_at));
-    samples.add("rekindle_config_good", &[], flag(board.config_error.is_none()));
+    samples.add("rekindle_agent_start_time_seconds", &[], seconds(agent_state.started_at));
+    samples.add("rekindle_config_good", &[], flag(agent_state.config_error.is_none()));
     for alarm in alarms {
         let labels = [
             ("name", alarm.name),
@@ -199,7 +200,7 @@ pub fn render(board: &AgentState, alarms: &[Alarm], now: Timestamp) -> String {
         ];
         samples.add("rekindle_alarm", &labels, 1.0);
     }
-    for (name, state) in &board.clusters {
+    for (name, state) in &agent_state.clusters {
         let cluster = ("cluster", &**name);
         samples.add("rekindle_cluster_paused", &[cluster], flag(state.paused.is_some()));
         if let Some(capture) = &state.capture {
@@ -245,9 +246,9 @@ fn add_health_samples(samples: &mut Samples, cluster: (&str, &str), health: &Hea
     let Some(at) = health.checked_at else { return };
     let report = &health.report;
     samples.add("rekindle_check_time_seconds", &[cluster], seconds(at));
-    samples.add("rekindle_voting_members", &[cluster], f64::from(report.voters));
-    samples.add("rekindle_serving_members", &[cluster], f64::from(report.serving));
-    samples.add("rekindle_quorum_members", &[cluster], f64::from(report.quorum));
+    samples.add("rekindle_voting_members", &[cluster], report.voters as f64);
+    samples.add("rekindle_serving_members", &[cluster], report.serving as f64);
+    samples.add("rekindle_quorum_members", &[cluster], report.quorum as f64);
     for member in report.members.iter().filter(|it| !it.name.is_empty() && !it.unchecked) {
         let two = [cluster, ("member", &*member.name)];
         let bytes = |bytes: Option<u64>| bytes.map(|bytes| bytes as f64);
@@ -282,13 +283,12 @@ fn add_job_samples(samples: &mut Samples, two: [(&str, &str); 2], state: &JobSta
     let last = state.last_run.as_ref();
     let took = last.map(|it| it.ended.duration_since(it.began).as_secs_f64());
     samples.add_if("rekindle_job_duration_seconds", &two, took);
-    let bytes = last.and_then(crate::jobs::records::Record::bytes).map(|it| it as f64);
+    let bytes = last.and_then(Record::bytes).map(|it| it as f64);
     samples.add_if("rekindle_job_bytes", &two, bytes);
-    let output = last.and_then(|it| it.output.as_ref());
-    let drilled = output.and_then(|it| it.get("seconds")).and_then(serde_json::Value::as_f64);
+    let drilled = last.and_then(|record| record.drills().next()).map(|drill| drill.seconds);
     samples.add_if("rekindle_restore_seconds", &two, drilled);
-    let findings = output.and_then(|it| it.get("findings")).and_then(serde_json::Value::as_array);
-    let forks = findings.map(|all| all.iter().filter(|it| it["found"] == "FORKED").count() as f64);
+    let findings = last.and_then(Record::verification).map(|verification| verification.findings);
+    let forks = findings.map(|all| all.iter().filter(|it| it.found == "FORKED").count() as f64);
     samples.add_if("rekindle_archive_forks", &two, forks);
     let mut expiry = BTreeMap::<_, Timestamp>::new();
     for Certificate { path, not_after, .. } in &state.certificates {
@@ -364,9 +364,10 @@ mod tests {
     use super::*;
     use crate::state::{ArchiveState, CaptureState, ClusterState};
     use rekindle_protocol::capture::ArchiveLine;
+    use rekindle_protocol::health::{HealthReport, MemberHealth};
 
     fn health(at: Timestamp) -> Health {
-        let member = crate::state::health::Member {
+        let member = MemberHealth {
             name: "m1".to_owned(),
             version: None,
             serves: true,
@@ -380,9 +381,9 @@ mod tests {
             db_size_quota: Some(6),
             certificate_expires: Some(at),
             clock_ahead_seconds: Some(0.25),
+            ..MemberHealth::default()
         };
-        let report =
-            crate::state::health::HealthReport { members: vec![member], ..Default::default() };
+        let report = HealthReport { members: vec![member], ..Default::default() };
         Health { report, checked_at: Some(at), ..Health::default() }
     }
 
@@ -397,16 +398,16 @@ mod tests {
                 at,
             );
         }
-        let mut board = AgentState::new(at);
-        board.clusters.insert("a".to_owned(), state);
-        let page = render(&board, &[], at);
+        let mut agent_state = AgentState::new(at);
+        agent_state.clusters.insert("a".to_owned(), state);
+        let page = render(&agent_state, &[], at);
         assert!(page.contains("gap_revisions_total{cluster=\"a\",archive=\"/a\"} 4\n"), "{page}");
     }
 
     #[test]
     fn every_metric_is_shown_with_its_help() {
         let at = |second| Timestamp::from_second(second).unwrap();
-        let mut board = AgentState::new(at(5));
+        let mut agent_state = AgentState::new(at(5));
         let capture =
             CaptureState { head: Some(7), last_contact: Some(at(9)), ..CaptureState::new(at(5)) };
         let mut state = ClusterState { capture: Some(capture), ..ClusterState::default() };
@@ -428,24 +429,29 @@ mod tests {
         };
         let agent =
             crate::jobs::records::AgentIdentity { id: "1".to_owned(), host: "h".to_owned() };
-        let mut record =
-            crate::jobs::records::Record::new(&run, &agent, at(6), at(8), Outcome::Done);
-        record.output = Some(serde_json::json!({
-            "fileSize": 12, "seconds": 1.5,
+        let job_with = |output| {
+            let record = Record::new(&run, &agent, at(6), at(8), Outcome::Done);
+            let mut job = JobState { next_run: Some(at(60)), ..JobState::default() };
+            job.apply_record(Record { output: Some(output), ..record }, true);
+            job
+        };
+        let snapshot = job_with(serde_json::json!({ "file": "/a.db", "fileSize": 12 }));
+        let drill = job_with(serde_json::json!({ "booted": true, "seconds": 1.5 }));
+        let mut job = job_with(serde_json::json!({
+            "verdict": "FORKED",
             "findings": [{ "found": "FORKED" }, { "found": "ORPHAN" }, { "found": "FORKED" }],
         }));
-        let mut job = JobState { next_run: Some(at(60)), ..JobState::default() };
-        job.apply_record(record, true);
         let (path, subject) = ("/etc/a".to_owned(), "CN=a".to_owned());
         job.certificates = vec![Certificate { path, subject, not_after: at(70) }];
         let health = health(at(9));
         let state = ClusterState {
             health,
             archives: [("/a \"b\"".to_owned(), archive)].into(),
-            jobs: [("j".to_owned(), job)].into(),
+            jobs: [("j".to_owned(), job), ("s".to_owned(), snapshot), ("d".to_owned(), drill)]
+                .into(),
             ..state
         };
-        board.clusters.insert("a".to_owned(), state);
+        agent_state.clusters.insert("a".to_owned(), state);
         let alarm = Alarm {
             name: "Paused",
             severity: crate::state::alert::Severity::Warning,
@@ -456,7 +462,7 @@ mod tests {
             since: at(5),
             muted: false,
         };
-        let page = render(&board, &[alarm], at(10));
+        let page = render(&agent_state, &[alarm], at(10));
         for (name, kind, help) in METRICS {
             assert!(
                 page.contains(&format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name}")),

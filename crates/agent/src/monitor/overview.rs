@@ -7,9 +7,9 @@ use crate::state::restore_points::ArchivePoints;
 use crate::state::{AgentState, ClusterState, JobState};
 use crate::text::group_digits;
 use jiff::{SignedDuration, Timestamp};
+use rekindle_protocol::jobs::JobOutput;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::cmp::Reverse;
 
 /// Time after startup during which a cluster without a known backup is shown as Unknown.
@@ -154,9 +154,12 @@ pub struct Voters {
 
 /// Returns the summaries of all clusters, most critical first.
 #[must_use]
-pub fn overview(board: &AgentState, now: Timestamp) -> Vec<ClusterView> {
-    let mut views: Vec<_> =
-        board.clusters.iter().map(|(name, state)| view(name, state, board, now)).collect();
+pub fn overview(agent_state: &AgentState, now: Timestamp) -> Vec<ClusterView> {
+    let mut views: Vec<_> = agent_state
+        .clusters
+        .iter()
+        .map(|(name, state)| view(name, state, agent_state, now))
+        .collect();
     sort_by_severity(&mut views);
     views
 }
@@ -193,20 +196,25 @@ pub fn headline(standings: &[Standing]) -> String {
 
 /// Builds the summary of one cluster.
 #[must_use]
-pub fn view(name: &str, state: &ClusterState, board: &AgentState, now: Timestamp) -> ClusterView {
+pub fn view(
+    name: &str,
+    state: &ClusterState,
+    agent_state: &AgentState,
+    now: Timestamp,
+) -> ClusterView {
     let mut alarms: Vec<_> =
-        board.alerts.iter().filter(|alarm| alarm.cluster == name).cloned().collect();
+        agent_state.alerts.iter().filter(|alarm| alarm.cluster == name).cloned().collect();
     alarms.sort_by_key(|alarm| (alarm.severity, alarm.since));
     let destinations = destinations(state);
     let newest = destinations.iter().filter_map(|it| it.newest.clone()).max_by_key(|it| it.at);
     let health = &state.health;
     let members = health.checked_at.map(|_| Voters {
-        serving: health.report.serving,
-        voters: health.report.voters,
-        quorum: health.report.quorum,
+        serving: u32::try_from(health.report.serving).unwrap_or(u32::MAX),
+        voters: u32::try_from(health.report.voters).unwrap_or(u32::MAX),
+        quorum: u32::try_from(health.report.quorum).unwrap_or(u32::MAX),
     });
     let has_failed = destinations.iter().any(|it| it.failure.is_some());
-    let begins = now.duration_since(board.started_at) < STARTUP_GRACE_PERIOD && !has_failed;
+    let begins = now.duration_since(agent_state.started_at) < STARTUP_GRACE_PERIOD && !has_failed;
     let standing = match (&newest, alarms.first().map(|alarm| alarm.severity)) {
         (None, _) if begins => Standing::Begins,
         (None, _) => Standing::Lost,
@@ -223,7 +231,7 @@ pub fn view(name: &str, state: &ClusterState, board: &AgentState, now: Timestamp
         verdict: verdict(standing, &alarms, has_failed),
         newest,
         proofs: proofs(state),
-        restore_seconds: drilled.and_then(|record| output(record, "seconds")?.as_f64()),
+        restore_seconds: drilled.and_then(|record| Some(record.drills().next()?.seconds)),
         destinations,
         members,
         paused: state.paused.clone(),
@@ -285,8 +293,9 @@ fn destinations(state: &ClusterState) -> Vec<Destination> {
             };
             let job = state.jobs.get(&name);
             let last = job.and_then(successful_run);
-            let revision = last.and_then(|last| output(last, "revision")?.as_i64());
-            let file = last.and_then(|last| output(last, "file")?.as_str()).unwrap_or(to);
+            let output = last.and_then(Record::decoded_output);
+            let revision = output.as_ref().and_then(JobOutput::revision);
+            let file = output.as_ref().and_then(JobOutput::file).unwrap_or(to);
             let at = last.map(|last| last.began).or_else(|| job?.last_success);
             let failing = job.and_then(|job| job.failing.as_ref());
             Destination {
@@ -312,10 +321,6 @@ fn successful_run(job: &JobState) -> Option<&Record> {
     job.last_run.as_ref().filter(|record| record.outcome == Outcome::Done)
 }
 
-fn output<'a>(record: &'a Record, field: &str) -> Option<&'a Value> {
-    record.output.as_ref()?.get(field)
-}
-
 fn proofs(state: &ClusterState) -> Vec<Proof> {
     let Some(cluster) = &state.cluster else { return Vec::new() };
     let mut proofs = Vec::new();
@@ -327,8 +332,9 @@ fn proofs(state: &ClusterState) -> Vec<Proof> {
         if let Some((at, last)) =
             job("drill").and_then(|job| Some((job.last_success?, successful_run(job))))
         {
-            let booted = last.and_then(|last| output(last, "booted")?.as_bool());
-            let revision = last.and_then(|last| output(last, "revision")?.as_i64());
+            let drill = last.and_then(|last| last.drills().next());
+            let booted = drill.as_ref().map(|drill| drill.booted);
+            let revision = drill.map(|drill| drill.revision);
             let of = revision
                 .map_or(" a backup".to_owned(), |it| format!(" revision {}", group_digits(it)));
             match booted {
@@ -347,12 +353,13 @@ fn proofs(state: &ClusterState) -> Vec<Proof> {
         if let Some((at, last)) =
             job("verify").and_then(|job| Some((job.last_success?, successful_run(job))))
         {
-            let (how, what) = match last.and_then(|last| output(last, "level")?.as_str()) {
+            let verification = last.and_then(Record::verification);
+            let (how, what) = match verification.as_ref().map(|it| &*it.level) {
                 Some("proven") => (How::Proven, "rebuilt and had the expected HashKV"),
                 Some("listed") => (How::Listed, "checked for missing objects"),
                 _ => (How::Read, "read in full"),
             };
-            let good = last.and_then(|last| output(last, "restorePointsGood")?.as_i64());
+            let good = verification.and_then(|it| i64::try_from(it.restore_points_good).ok());
             let points = good.map_or("all restore points".to_owned(), |good| {
                 format!("{} restore points", group_digits(good))
             });
@@ -380,7 +387,7 @@ mod tests {
     use crate::jobs::records::{AgentIdentity, JobRun};
     use crate::state::{ArchiveState, CaptureState};
     use rekindle_config::Config;
-    use serde_json::json;
+    use serde_json::{Value, json};
     use std::sync::Arc;
 
     fn at(second: i64) -> Timestamp {
@@ -420,8 +427,8 @@ mod tests {
 
     #[track_caller]
     fn check(state: &ClusterState, alarms: &[Alarm], now: i64, want: (Standing, &str)) {
-        let board = AgentState { alerts: alarms.to_vec(), ..AgentState::new(at(0)) };
-        let view = view("a", state, &board, at(now));
+        let agent_state = AgentState { alerts: alarms.to_vec(), ..AgentState::new(at(0)) };
+        let view = view("a", state, &agent_state, at(now));
         assert_eq!((view.standing, &*view.verdict), want);
     }
 
@@ -452,13 +459,14 @@ mod tests {
 
     #[test]
     fn sorts_most_severe_first() {
-        let mut board = AgentState::new(at(0));
+        let mut agent_state = AgentState::new(at(0));
         for (name, state) in [("b", written()), ("a", written()), ("c", state())] {
-            board.clusters.insert(name.to_owned(), state);
+            agent_state.clusters.insert(name.to_owned(), state);
         }
-        board.alerts =
+        agent_state.alerts =
             vec![Alarm { cluster: "b".to_owned(), ..alarm("ArchiveBehind", Severity::Critical) }];
-        let names: Vec<_> = overview(&board, at(100)).into_iter().map(|view| view.name).collect();
+        let names: Vec<_> =
+            overview(&agent_state, at(100)).into_iter().map(|view| view.name).collect();
         assert_eq!(names, ["c", "b", "a"]);
     }
 
@@ -473,7 +481,7 @@ mod tests {
             let record = Record { output: Some(output), ..record };
             state.jobs.entry(job.to_owned()).or_default().apply_record(record, true);
         };
-        add("verify-main", 80, json!({ "level": "read", "restorePointsGood": 3 }));
+        add("verify-main", 80, json!({ "verdict": "OK", "level": "read", "restorePointsGood": 3 }));
         add("drill-main", 50, json!({ "booted": true, "revision": 5, "seconds": 4.5 }));
         let view = view("a", &state, &AgentState::new(at(0)), at(100));
         assert_eq!(view.restore_seconds, Some(4.5));

@@ -1,103 +1,8 @@
 //! Tracks the health of a cluster's members across repeated runs of `rekindle check`.
 
 use jiff::Timestamp;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use rekindle_protocol::health::{Finding, HealthReport, Next};
 use std::collections::BTreeMap;
-
-/// Result of one health check: a subset of the JSON output of `rekindle check`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct HealthReport {
-    /// Number of voting members.
-    pub voters: u32,
-    /// Number of voting members that answered a linearizable read.
-    pub serving: u32,
-    /// Number of voting members required for a quorum.
-    pub quorum: u32,
-    /// Health of every member in the member list.
-    pub members: Vec<Member>,
-    /// Problems that the check found.
-    pub findings: Vec<Finding>,
-    /// The recommended action.
-    pub next: Next,
-}
-
-/// Health of one etcd member.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
-pub struct Member {
-    /// Name of the member. Empty if the member has never started.
-    pub name: String,
-    /// etcd version of the member.
-    pub version: Option<String>,
-    /// Whether the member answered a linearizable read.
-    pub serves: bool,
-    /// Whether the member's health is unknown because the agent's host has no endpoint for the
-    /// member.
-    pub unchecked: bool,
-    /// Duration of the linearizable read, in seconds.
-    pub read_seconds: Option<f64>,
-    /// Current revision of the member.
-    pub revision: Option<i64>,
-    /// Index of the last entry in the member's raft log.
-    pub raft_index: Option<u64>,
-    /// Index of the last raft entry that the member applied to its database.
-    pub applied_index: Option<u64>,
-    /// Size of the member's database file, in bytes.
-    pub db_size: Option<u64>,
-    /// Bytes in use in the member's database file.
-    pub db_size_in_use: Option<u64>,
-    /// Database quota of the member, in bytes.
-    pub db_size_quota: Option<u64>,
-    /// Expiry time of the member's server certificate.
-    pub certificate_expires: Option<Timestamp>,
-    /// Seconds by which the member's clock is ahead of the agent's clock.
-    pub clock_ahead_seconds: Option<f64>,
-}
-
-/// A problem found by a health check.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub struct Finding {
-    /// Name of the problem, such as `Down` or `NoSpace`.
-    pub name: String,
-    /// Severity of the problem: `urgent` or `warning`.
-    pub severity: String,
-    /// Name of the affected member. `None` if the problem affects the whole cluster.
-    pub member: Option<String>,
-    /// Description of the problem.
-    pub what: String,
-    /// Recommended action for the problem.
-    pub remedy: String,
-}
-
-/// The next action that the health check recommends.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub struct Next {
-    /// Type of recommendation: `nothing` (no action is needed), `wait` (check again first), `ask`
-    /// (an administrator must decide) or `do` (the action is safe).
-    pub decision: String,
-    /// Reason why the action cannot be taken automatically yet.
-    pub why: Option<String>,
-    /// The action: `restart`, `replace`, `remove` or `recover`.
-    pub step: Option<String>,
-    /// Name of the member that the action applies to.
-    pub member: Option<String>,
-    /// Whether the affected member runs on the agent's host.
-    pub here: bool,
-    /// Command that performs the action.
-    pub command: Option<String>,
-}
-
-impl Next {
-    /// Whether an action is needed, by either the agent or an administrator.
-    #[must_use]
-    pub fn needs_action(&self) -> bool {
-        ["do", "ask"].contains(&&*self.decision)
-    }
-}
 
 /// Thresholds that keep brief changes in health from raising or resolving alerts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,7 +88,8 @@ impl Health {
             }
         }
         let since = self.needed_action.as_ref().map_or(now, |(since, _)| *since);
-        self.needed_action = report.next.needs_action().then(|| (since, report.next.clone()));
+        self.needed_action =
+            report.next.clone().filter(Next::needs_action).map(|next| (since, next));
         if self.needed_action.is_none() {
             self.repair_blocker = None;
         }
@@ -205,10 +111,11 @@ mod tests {
         let at = |second| Timestamp::from_second(second).unwrap();
         let finding = Finding { name: "Down".to_owned(), ..Finding::default() };
         let next = Next { decision: "do".to_owned(), ..Next::default() };
-        let bad = HealthReport { findings: vec![finding], next, ..HealthReport::default() };
+        let bad =
+            HealthReport { findings: vec![finding], next: Some(next), ..HealthReport::default() };
         let thresholds = HealthThresholds { failure: 3, success: 2 };
         let mut health = Health::default();
-        let mut hear = |report: &HealthReport, second| {
+        let mut apply = |report: &HealthReport, second| {
             health.apply_report(report.clone(), at(second), thresholds);
             let wanted = health.needed_action.as_ref().map(|(since, _)| since.as_second());
             (
@@ -221,16 +128,16 @@ mod tests {
             )
         };
         let good = HealthReport::default();
-        assert_eq!(hear(&bad, 1), (Some((1, false)), Some(1)));
-        assert_eq!(hear(&bad, 2), (Some((1, false)), Some(1)));
-        assert_eq!(hear(&good, 3), (None, None));
+        assert_eq!(apply(&bad, 1), (Some((1, false)), Some(1)));
+        assert_eq!(apply(&bad, 2), (Some((1, false)), Some(1)));
+        assert_eq!(apply(&good, 3), (None, None));
         for second in 4..6 {
-            assert_eq!(hear(&bad, second), (Some((4, false)), Some(4)));
+            assert_eq!(apply(&bad, second), (Some((4, false)), Some(4)));
         }
-        assert_eq!(hear(&bad, 6), (Some((4, true)), Some(4)));
-        assert_eq!(hear(&good, 7), (Some((4, true)), None));
-        assert_eq!(hear(&bad, 8), (Some((4, true)), Some(8)));
-        assert_eq!(hear(&good, 9), (Some((4, true)), None));
-        assert_eq!(hear(&good, 10), (None, None));
+        assert_eq!(apply(&bad, 6), (Some((4, true)), Some(4)));
+        assert_eq!(apply(&good, 7), (Some((4, true)), None));
+        assert_eq!(apply(&bad, 8), (Some((4, true)), Some(8)));
+        assert_eq!(apply(&good, 9), (Some((4, true)), None));
+        assert_eq!(apply(&good, 10), (None, None));
     }
 }

@@ -11,6 +11,7 @@ use crate::jobs::records::{Outcome, Record};
 use alert::Alarm;
 use health::Health;
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use rekindle_config::risks::SetupRisk;
 use rekindle_config::schedule::Schedule;
 use rekindle_config::{Archive, Cluster, Http};
@@ -20,9 +21,7 @@ use rekindle_protocol::host_files::Certificate;
 use rekindle_protocol::unattended::Standing;
 use restore_points::ArchivePoints;
 use std::collections::{BTreeMap, VecDeque};
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use usage::DailyUsage;
 
@@ -207,7 +206,7 @@ pub struct JobState {
 const RECENT_OUTCOMES_MAX: usize = 512;
 
 impl AgentState {
-    /// Creates an empty board for an agent that started at `began`.
+    /// Creates an empty state for an agent that started at `began`.
     #[must_use]
     pub fn new(began: Timestamp) -> Self {
         Self {
@@ -457,7 +456,7 @@ impl JobState {
             }
             Outcome::Interrupted => {}
         }
-        match record.verdict() {
+        match record.verification().as_ref().map(|verification| &*verification.verdict) {
             Some("LOST") => self.data_loss_since = self.data_loss_since.or(Some(record.ended)),
             // Objects that the storage backend did not return may still be lost.
             Some("DELAYED") | None => {}
@@ -467,23 +466,23 @@ impl JobState {
     }
 }
 
-/// The status board, shared between threads.
+/// The agent's state, shared between threads.
 #[derive(Clone, Debug)]
 pub struct SharedState(Arc<Mutex<AgentState>>);
 
 impl SharedState {
-    /// Wraps a board for sharing.
+    /// Wraps the state for sharing.
     #[must_use]
-    pub fn new(board: AgentState) -> Self {
-        Self(Arc::new(Mutex::new(board)))
+    pub fn new(agent_state: AgentState) -> Self {
+        Self(Arc::new(Mutex::new(agent_state)))
     }
 
-    /// Locks the board.
+    /// Locks the state.
     pub fn lock(&self) -> MutexGuard<'_, AgentState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
-    /// Runs `look` on a cluster's state, which is created if it is missing.
+    /// Runs `access` on a cluster's state, which is created if it is missing.
     pub(crate) fn with_cluster<T>(
         &self,
         cluster: &str,

@@ -1,12 +1,12 @@
 //! Daily storage usage of archives. Storage backends do not report past usage, so the agent records
 //! it locally.
 
+use rekindle_os::fs::{Durability, write_atomic};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 
 /// Maximum number of days kept per archive.
 const DAYS_MAX: usize = 400;
@@ -60,17 +60,8 @@ impl UsageHistory {
         while days.len() > DAYS_MAX {
             days.pop_first();
         }
-        write_atomic(&self.path, &serde_json::to_vec(&self.archives)?)
+        write_atomic(&self.path, serde_json::to_vec(&self.archives)?, 0o666, Durability::Synced)
     }
-}
-
-/// Replaces the file atomically, so that readers never see a partial write.
-fn write_atomic(path: &Path, text: &[u8]) -> io::Result<()> {
-    let part = path.with_extension("part");
-    let mut file = File::create(&part)?;
-    file.write_all(text)?;
-    file.sync_all()?;
-    std::fs::rename(&part, path)
 }
 
 #[cfg(test)]

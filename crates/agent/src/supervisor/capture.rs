@@ -2,13 +2,14 @@
 
 use super::context::ClusterContext;
 use super::respawn::{self, SupervisedProcess};
+use parking_lot::Mutex;
 use rekindle_os::child::RunningChild;
 use rekindle_protocol::capture::CaptureLine;
 use rekindle_protocol::diagnostics::CommandFailure;
 use rustix::process::Signal;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// Requests from job threads to the `capture` process.
@@ -24,13 +25,13 @@ impl CaptureControl {
     /// Requests a base backup. The returned channel receives the result for each archive.
     pub(super) fn request_base(&self) -> Receiver<CaptureLine> {
         let (tell, told) = channel();
-        self.subscribers.lock().unwrap_or_else(PoisonError::into_inner).push(tell);
+        self.subscribers.lock().push(tell);
         self.base_requested.store(true, Ordering::Release);
         told
     }
 
     fn broadcast(&self, line: &CaptureLine) {
-        let mut waiting = self.subscribers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.subscribers.lock();
         waiting.retain(|tell| tell.send(line.clone()).is_ok());
     }
 }

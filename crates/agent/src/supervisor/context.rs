@@ -4,14 +4,14 @@ use crate::jobs::{Job, records};
 use crate::log::{Level, Log, LogLine};
 use crate::state::{ClusterState, SharedState};
 use crate::supervisor::capture::CaptureControl;
-use crate::supervisor::{OpenArchive, record_sync, requests};
-use rekindle_archive::{Archive, Store};
+use crate::supervisor::opener::ArchiveOpener;
+use crate::supervisor::record_sync::RecordStore;
+use crate::supervisor::requests;
 use rekindle_config::Cluster;
 use rekindle_os::child::{Program, StopSignal};
 use rekindle_protocol::diagnostics::{LogLevel, LogMessage};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
 
 /// The context that the threads of one cluster share.
 pub(super) struct ClusterContext {
@@ -19,16 +19,8 @@ pub(super) struct ClusterContext {
     pub jobs: Vec<Job>,
     pub program: Program,
     pub agent: records::AgentIdentity,
-    /// Job runs of this agent, stored locally.
-    pub local_records: Store,
-    /// Local copies of other agents' job runs. Used only for display, never for scheduling.
-    pub remote_records: Store,
-    /// Job runs of this agent that are not in the archives yet.
-    pub pending_records: record_sync::PendingRecords,
-    pub unreachable: record_sync::UnreachableArchives,
-    pub history_retention: record_sync::HistoryRetention,
-    pub open_archive: OpenArchive,
-    pub spool: PathBuf,
+    pub records: RecordStore,
+    pub archives: ArchiveOpener,
     /// The cluster's state directory on this host.
     pub directory: PathBuf,
     pub shared: SharedState,
@@ -54,22 +46,6 @@ impl ClusterContext {
             LogLevel::Debug => tracing::debug!(cluster, job, "{message}"),
             LogLevel::Trace => tracing::trace!(cluster, job, "{message}"),
         }
-    }
-
-    /// Opens an archive. After an attempt that hung, further attempts fail immediately for a while.
-    pub(super) fn open_archive(
-        &self,
-        archive: &rekindle_config::Archive,
-    ) -> Result<Archive, String> {
-        if let Some(why) = self.unreachable.skip_reason(&archive.place, Instant::now()) {
-            return Err(why);
-        }
-        let began = Instant::now();
-        let opened = (self.open_archive)(archive, &self.spool);
-        if let Err(why) = &opened {
-            self.unreachable.add(&archive.place, why, began.elapsed(), Instant::now());
-        }
-        opened
     }
 
     pub(super) fn with_state<T>(&self, access: impl FnOnce(&mut ClusterState) -> T) -> T {

@@ -4,10 +4,10 @@ use super::context::ClusterContext;
 use super::record_sync;
 use crate::jobs::records::{self, JobRun, Outcome, Record, now};
 use crate::log::Level;
-use crate::state::health::{HealthReport, HealthThresholds, Next};
+use crate::state::health::HealthThresholds;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Store, StoreError};
-use rekindle_protocol::health::STATE_FILE;
+use rekindle_protocol::health::{HealthReport, Next, STATE_FILE};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -55,10 +55,10 @@ fn run_check(context: &ClusterContext) -> Option<Next> {
     let message = match ended {
         Ok(ended) => match serde_json::from_str::<HealthReport>(ended.stdout.trim()) {
             Ok(report) => {
-                let times =
+                let thresholds =
                     HealthThresholds { failure: check.fails_after, success: check.well_after };
-                let next = report.next.clone();
-                context.with_state(|state| state.health.apply_report(report, now(), times));
+                let next = report.next.clone().unwrap_or_default();
+                context.with_state(|state| state.health.apply_report(report, now(), thresholds));
                 return Some(next);
             }
             Err(_) if ended.timed_out => "`rekindle check` timed out".to_owned(),
@@ -115,7 +115,7 @@ impl Repairer<'_> {
                     .to_owned(),
             );
         };
-        let claimed = self.context.open_archive(archive).and_then(|archive| {
+        let claimed = self.context.archives.open(archive).and_then(|archive| {
             self.claim(archive.store(), now()).map_err(|message| message.to_string())
         });
         match claimed {
@@ -171,8 +171,8 @@ impl Repairer<'_> {
         let args: Vec<_> = args.iter().map(|word| (*word).to_owned()).collect();
         let program = context.program.without_output_flag();
         let log_context = Arc::clone(context);
-        let hear = move |message| log_context.relay(Some(JOB), message);
-        let ended = program.run(&args, &context.stop, REPAIR_TIMEOUT, hear);
+        let on_message = move |message| log_context.relay(Some(JOB), message);
+        let ended = program.run(&args, &context.stop, REPAIR_TIMEOUT, on_message);
         let (outcome, why) = match ended {
             Ok(ended) if ended.code == Some(0) => (Outcome::Done, None),
             Ok(_) if context.stop.is_set() => (Outcome::Interrupted, None),

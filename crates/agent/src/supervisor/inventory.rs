@@ -1,4 +1,4 @@
-//! Periodically lists the restore points of each archive and caches them on the board, so that the
+//! Periodically lists the restore points of each archive and caches them in memory, so that the
 //! dashboard never waits for storage.
 
 use super::context::ClusterContext;
@@ -87,7 +87,7 @@ fn refresh_listing(
     looked: &mut ListingCache,
     usage: &mut UsageHistory,
 ) {
-    let opened = context.open_archive(archive);
+    let opened = context.archives.open(archive);
     let found = opened.as_ref().map_err(Clone::clone).and_then(|opened| {
         list_restore_points(opened, looked).map_err(|error| error.to_string().replace('\n', "; "))
     });

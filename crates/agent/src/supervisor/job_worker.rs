@@ -11,7 +11,8 @@ use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Archive, Store};
 use rekindle_os::priority::lower_priority;
 use rekindle_protocol::capture::CaptureLine;
-use serde_json::{Value, json};
+use rekindle_protocol::jobs::{CapturedBase, CapturedBasesOutput, append_output};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::mpsc::RecvTimeoutError;
@@ -271,11 +272,11 @@ impl<'a> JobWorker<'a> {
             Coordination::Archive(place) => archives.iter().find(|archive| archive.place == *place),
             Coordination::Cluster => archives.first(),
         };
-        archive.map(|archive| self.context.open_archive(archive))
+        archive.map(|archive| self.context.archives.open(archive))
     }
 
     fn attempts(&self, run: &JobRun, archive: Option<&Archive>) -> Attempts {
-        let mut attempts = records::attempts(&self.context.local_records, run).unwrap_or_default();
+        let mut attempts = records::attempts(&self.context.records.local, run).unwrap_or_default();
         let theirs = archive.map(|archive| records::attempts(archive.store(), run));
         for (number, theirs) in theirs.and_then(Result::ok).into_iter().flatten() {
             let own = attempts.entry(number).or_insert_with(|| theirs.clone());
@@ -292,7 +293,7 @@ impl<'a> JobWorker<'a> {
         let now = now();
         let unasked = !job.is_exclusive;
         let claim = |store: &Store| run.claim(store, &self.context.agent, now).unwrap_or(unasked);
-        archive.is_none_or(|archive| claim(archive.store())) && claim(&self.context.local_records)
+        archive.is_none_or(|archive| claim(archive.store())) && claim(&self.context.records.local)
     }
 
     fn import_remote_records(&self, run: &JobRun, archive: Option<&Archive>) {
@@ -339,9 +340,9 @@ impl<'a> JobWorker<'a> {
             let Some(at) = self.context.with_state(|state| state.data_loss_since(archive)) else {
                 continue;
             };
-            let Ok(opened) = self.context.open_archive(archive) else { continue };
+            let Ok(opened) = self.context.archives.open(archive) else { continue };
             let place = &archive.place;
-            match opened.remove_digest_tables(&self.context.spool, at.into()) {
+            match opened.remove_digest_tables(&self.context.archives.spool, at.into()) {
                 Ok(false) => {}
                 Ok(true) => {
                     let text = format!(
@@ -401,16 +402,20 @@ impl<'a> JobWorker<'a> {
         for words in commands {
             ran = typed(words);
             let (context, name) = (Arc::clone(self.context), job.name.clone());
-            let hear = move |message| context.relay(Some(&name), message);
-            let ended = match self.context.program.run(words, &self.context.stop, JOB_TIMEOUT, hear)
-            {
+            let on_message = move |message| context.relay(Some(&name), message);
+            let ended = match self.context.program.run(
+                words,
+                &self.context.stop,
+                JOB_TIMEOUT,
+                on_message,
+            ) {
                 Ok(ended) => ended,
                 Err(error) => {
                     let reason = Some(format!("cannot start the job's command: {error}"));
                     return Record { command: ran, reason, output, ..new(Outcome::Failed) };
                 }
             };
-            add_output(&mut output, serde_json::from_str(ended.stdout.trim()).ok());
+            append_output(&mut output, serde_json::from_str(ended.stdout.trim()).ok());
             let outcome = match (self.context.stop.is_set(), ended.timed_out) {
                 (_, true) => Outcome::Failed,
                 (true, _) if ended.code != Some(0) => Outcome::Interrupted,
@@ -475,9 +480,7 @@ impl<'a> JobWorker<'a> {
                 Ok(CaptureLine::Base { archive, revision, new_bytes, text, .. }) => {
                     missing.retain(|place| *place != archive);
                     match revision {
-                        Some(revision) => made.push(json!({
-                            "archive": archive, "revision": revision, "newBytes": new_bytes,
-                        })),
+                        Some(revision) => made.push(CapturedBase { archive, revision, new_bytes }),
                         None => faults.push(text),
                     }
                 }
@@ -514,12 +517,13 @@ impl<'a> JobWorker<'a> {
             (false, true) => Outcome::Done,
             (false, false) => Outcome::Away,
         };
-        let revision = made.iter().filter_map(|it| it["revision"].as_i64()).max();
-        let bytes: u64 = made.iter().filter_map(|it| it["newBytes"].as_u64()).sum();
-        let output = json!({ "revision": revision, "newBytes": bytes, "bases": made });
+        let revision = made.iter().map(|it| it.revision).max();
+        let new_bytes = made.iter().map(|it| it.new_bytes).sum();
+        let output =
+            serde_json::to_value(CapturedBasesOutput { revision, new_bytes, bases: made }).ok();
         let record = Record::new(run, &self.context.agent, started_at, now(), outcome);
         let reason = (!faults.is_empty()).then(|| faults.join("; "));
-        Some(Record { reason, output: Some(output), ..record })
+        Some(Record { reason, output, ..record })
     }
 
     /// Runs a job that was requested on demand, regardless of the schedule.
@@ -565,20 +569,6 @@ impl<'a> JobWorker<'a> {
             }));
         }
         RequestQueue::reply(&path, &done);
-    }
-}
-
-/// Merges the JSON output of a job's commands. The output of later commands goes into the `also`
-/// array of the first.
-fn add_output(output: &mut Option<Value>, printed: Option<Value>) {
-    match (output, printed) {
-        (output @ None, printed) => *output = printed,
-        (Some(Value::Object(first)), Some(printed)) => {
-            if let Value::Array(also) = first.entry("also").or_insert_with(|| json!([])) {
-                also.push(printed);
-            }
-        }
-        _ => {}
     }
 }
 

@@ -6,40 +6,40 @@ mod context;
 mod health;
 mod inventory;
 mod job_worker;
+mod opener;
 mod record_sync;
 mod requests;
 mod respawn;
 mod state_dir;
 mod unattended;
 
+pub use opener::OpenArchive;
 pub use requests::{JobRequest, pause, resume};
 pub use state_dir::saved_config_path;
 
-use crate::jobs::{Job, Lane, jobs_of, records};
+use crate::jobs::{Lane, jobs_of, records};
 use crate::log::{Level, Log, LogLine};
 use crate::monitor::alerts::firing_alerts;
 use crate::monitor::notify::Notifier;
 use crate::state::alert::{Alarm, AlertKey};
 use crate::state::health::Health;
 use crate::state::{AgentState, CaptureState, ClusterState, JobState, SharedState};
-use capture::CaptureControl;
 use context::ClusterContext;
 use jiff::{SignedDuration, Timestamp};
-use rekindle_archive::{Archive, Store};
+use opener::ArchiveOpener;
+use record_sync::RecordStore;
 use rekindle_config::{Cluster, Config};
 use rekindle_os::child::{Program, StopSignal};
-use rekindle_protocol::diagnostics::{LogLevel, LogMessage};
 use rekindle_protocol::pause::Pause;
 use state_dir::{load_agent_id, lock, make_directory, save_config};
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Interval of the main loop.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -76,11 +76,6 @@ pub enum Error {
     #[error("{0}")]
     Configuration(String),
 }
-
-/// Opens a configured archive, given the cluster's staging directory. Fails if the archive is
-/// missing, or if its keys differ from those that this host has pinned.
-pub type OpenArchive =
-    Arc<dyn Fn(&rekindle_config::Archive, &Path) -> Result<Archive, String> + Send + Sync>;
 
 /// The dependencies with which an agent is started.
 pub struct AgentOptions {
@@ -139,34 +134,34 @@ impl Supervisor {
     /// # Errors
     /// See [`Error`]. Failures of a cluster or its storage are not returned: they are logged and
     /// retried.
-    pub fn start(agent: AgentOptions) -> Result<Self, Error> {
-        let (config, text) = (agent.load_config)().map_err(Error::Configuration)?;
+    pub fn start(options: AgentOptions) -> Result<Self, Error> {
+        let (config, text) = (options.load_config)().map_err(Error::Configuration)?;
         make_directory(&config.state)?;
         let lock = lock(&config.state)?;
         save_config(&config, &text)?;
         let id = load_agent_id(&config.state)?;
-        let who = records::AgentIdentity { id, host: agent.host.clone() };
+        let identity = records::AgentIdentity { id, host: options.host.clone() };
         let shared = SharedState::new(AgentState::new(records::now()));
         shared.lock().http = Arc::new(config.http.clone());
-        let notifier = Notifier::start(&config, Arc::clone(&agent.log))?;
-        let keep_records = record_sync::HistoryRetention::new(config.keep_records.0);
-        let mut guard = Self {
-            options: agent,
+        let notifier = Notifier::start(&config, Arc::clone(&options.log))?;
+        let history_retention = record_sync::HistoryRetention::new(config.keep_records.0);
+        let mut supervisor = Self {
+            options,
             config,
-            identity: who,
+            identity,
             shared,
             clusters: Vec::new(),
             stopping: Vec::new(),
             notifier,
-            history_retention: keep_records,
+            history_retention,
             firing: BTreeMap::new(),
             _lock: lock,
         };
-        guard.start_missing_clusters();
-        Ok(guard)
+        supervisor.start_missing_clusters();
+        Ok(supervisor)
     }
 
-    /// The agent's status board.
+    /// The agent's shared state.
     #[must_use]
     pub fn shared(&self) -> SharedState {
         self.shared.clone()
@@ -185,9 +180,9 @@ impl Supervisor {
             self.start_missing_clusters();
             self.refresh_pauses();
             let now = records::now();
-            // A removed cluster may have written to the board while it was stopping.
-            let is_guarded = |name: &String| self.config.cluster(Some(name)).is_some();
-            self.shared.lock().clusters.retain(|name, _| is_guarded(name));
+            // A removed cluster may have written to the shared state while it was stopping.
+            let is_configured = |name: &String| self.config.cluster(Some(name)).is_some();
+            self.shared.lock().clusters.retain(|name, _| is_configured(name));
             let mut found = firing_alerts(&self.shared.lock(), &self.config, now);
             found.retain(|alarm| !alarm.muted || self.firing.contains_key(&alarm.key()));
             self.report_alerts(&found, now);
@@ -205,8 +200,8 @@ impl Supervisor {
     /// Starts each configured cluster that is neither running nor still stopping.
     fn start_missing_clusters(&mut self) {
         for cluster in &self.config.clusters {
-            let is_it = |it: &SupervisedCluster| it.cluster.name == cluster.name;
-            if self.clusters.iter().any(is_it) || self.stopping.iter().any(is_it) {
+            let has_same_name = |it: &SupervisedCluster| it.cluster.name == cluster.name;
+            if self.clusters.iter().any(has_same_name) || self.stopping.iter().any(has_same_name) {
                 continue;
             }
             let (cluster, stop, threads) = (cluster.clone(), StopSignal::default(), Vec::new());
@@ -231,14 +226,13 @@ impl Supervisor {
         let SupervisedCluster { cluster, stop, threads } = supervised;
         let directory = self.config.state_dir_of(cluster);
         make_directory(&directory)?;
-        let heard = directory.join(records::REMOTE_RECORDS_DIR);
-        make_directory(&heard)?;
+        make_directory(&directory.join(records::REMOTE_RECORDS_DIR))?;
         let mut jobs = jobs_of(cluster).map_err(Error::Configuration)?;
         for job in &mut jobs {
             // Spreads the start times of hosts that have the same configuration.
             job.jitter_seed = format!("{}/{}", self.identity.id, job.jitter_seed);
         }
-        let also = [
+        let extra_args = [
             "--config".to_owned(),
             saved_config_path(&self.config.state).display().to_string(),
             "--config-cluster".to_owned(),
@@ -247,15 +241,13 @@ impl Supervisor {
         ];
         let context = ClusterContext {
             jobs,
-            program: Program { path: self.options.program.clone(), extra_args: also.into() },
+            program: Program { path: self.options.program.clone(), extra_args: extra_args.into() },
             agent: self.identity.clone(),
-            local_records: Store::directory(&directory)?,
-            remote_records: Store::directory(&heard)?,
-            pending_records: record_sync::PendingRecords::default(),
-            unreachable: record_sync::UnreachableArchives::default(),
-            history_retention: self.history_retention.clone(),
-            open_archive: Arc::clone(&self.options.open_archive),
-            spool: self.config.spool_dir_of(cluster),
+            records: RecordStore::open(&directory, self.history_retention.clone())?,
+            archives: ArchiveOpener::new(
+                Arc::clone(&self.options.open_archive),
+                self.config.spool_dir_of(cluster),
+            ),
             shared: self.shared.clone(),
             stop: stop.clone(),
             log: Arc::clone(&self.options.log),
@@ -265,8 +257,8 @@ impl Supervisor {
             cluster: cluster.clone(),
         };
         let paused = self.pause_reason(cluster, records::now());
-        let begun = ClusterState { paused, ..initial_state(&context) };
-        context.with_state(|state| *state = begun.carry_over_from(state));
+        let initial = ClusterState { paused, ..initial_state(&context) };
+        context.with_state(|state| *state = initial.carry_over_from(state));
         let context = Arc::new(context);
         if cluster.has_capture() {
             threads.push(thread("capture", &context, capture::run)?);
@@ -360,11 +352,11 @@ impl Supervisor {
 
     /// The reason why a cluster is paused, or `None` if it is not paused.
     fn pause_reason(&self, cluster: &Cluster, now: Timestamp) -> Option<String> {
-        let told = || {
+        let from_file = || {
             let own = Pause::read(&self.config.state_dir_of(cluster), now);
             own.or_else(|| Pause::read(&self.config.state, now)).map(|pause| pause.to_string())
         };
-        cluster.paused.clone().or_else(told)
+        cluster.paused.clone().or_else(from_file)
     }
 
     fn refresh_pauses(&self) {
@@ -423,7 +415,7 @@ fn initial_state(context: &ClusterContext) -> ClusterState {
     let cluster = &context.cluster;
     // No time limit: each job's last run is kept beyond the retention period.
     let records =
-        records::latest_per_job(&context.local_records, &cluster.name, Timestamp::UNIX_EPOCH);
+        records::latest_per_job(&context.records.local, &cluster.name, Timestamp::UNIX_EPOCH);
     let records = records.unwrap_or_default();
     let mut jobs: BTreeMap<_, _> = context
         .jobs

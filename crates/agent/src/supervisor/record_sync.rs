@@ -5,13 +5,15 @@ use super::context::ClusterContext;
 use crate::jobs::records::{self, Record, now};
 use crate::log::Level;
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
+use rekindle_archive::{Store, StoreError};
 use rekindle_config::risks::{HostInfo, find_risks, other_recipients};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 /// Interval between retries of job runs that an archive has not received.
 const DELIVERY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
@@ -21,20 +23,41 @@ const SYNC_INTERVAL: SignedDuration = SignedDuration::from_hours(6);
 const SYNC_LOOKBACK: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Tolerated clock skew. Job runs of other hosts that are dated further in the future are ignored.
 const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_hours(1);
-/// Maximum time for which an unresponsive archive is skipped.
-const SKIP_DURATION_MAX: Duration = Duration::from_secs(600);
+
+/// One cluster's job history on this host.
+pub(super) struct RecordStore {
+    /// Job runs of this agent.
+    pub local: Store,
+    /// Copies of other agents' job runs. Used only for display, never for scheduling.
+    remote: Store,
+    /// Job runs of this agent that are not in the archives yet.
+    pending: PendingRecords,
+    retention: HistoryRetention,
+}
+
+impl RecordStore {
+    /// Opens the job history in a cluster's state directory.
+    pub(super) fn open(directory: &Path, retention: HistoryRetention) -> Result<Self, StoreError> {
+        Ok(Self {
+            local: Store::directory(directory)?,
+            remote: Store::directory(&directory.join(records::REMOTE_RECORDS_DIR))?,
+            pending: PendingRecords::default(),
+            retention,
+        })
+    }
+}
 
 /// For each archive URL, the earliest slot whose job runs the archive may not have.
 #[derive(Debug, Default)]
-pub(super) struct PendingRecords(Mutex<BTreeMap<String, Timestamp>>);
+struct PendingRecords(Mutex<BTreeMap<String, Timestamp>>);
 
 impl PendingRecords {
     fn all(&self) -> BTreeMap<String, Timestamp> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     fn add(&self, place: &str, slot: Timestamp) {
-        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.0.lock();
         let first = pending.entry(place.to_owned()).or_insert(slot);
         *first = slot.min(*first);
     }
@@ -42,44 +65,25 @@ impl PendingRecords {
     /// Marks the job runs from `slot` onwards as delivered, unless an earlier slot was added in the
     /// meantime.
     fn remove(&self, place: &str, slot: Timestamp) {
-        let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.0.lock();
         if pending.get(place) == Some(&slot) {
             pending.remove(place);
         }
     }
 }
 
-/// Archives that failed to open, each with the error and the time until which it is skipped. The
-/// delay is five times the duration of the failed attempt, up to [`SKIP_DURATION_MAX`].
-#[derive(Debug, Default)]
-pub(super) struct UnreachableArchives(Mutex<BTreeMap<String, (String, Instant)>>);
-
-impl UnreachableArchives {
-    pub(super) fn skip_reason(&self, place: &str, now: Instant) -> Option<String> {
-        let mut unreachable = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        unreachable.retain(|_, (_, until)| *until > now);
-        unreachable.get(place).map(|(why, _)| why.clone())
-    }
-
-    pub(super) fn add(&self, place: &str, why: &str, took: Duration, now: Instant) {
-        let until = now + took.saturating_mul(5).min(SKIP_DURATION_MAX);
-        let mut unreachable = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        unreachable.insert(place.to_owned(), (why.to_owned(), until));
-    }
-}
-
 /// Saves a job run on this host and in each archive. An archive that fails now is retried later.
 pub(super) fn save_record(context: &ClusterContext, record: &Record) {
-    if let Err(fault) = records::put(&context.local_records, record) {
+    if let Err(fault) = records::put(&context.records.local, record) {
         let text = format!("cannot save the job run in the local job history: {fault}");
         context.log(Level::Warning, Some(&record.job), text);
     }
     for archive in &context.cluster.archives {
-        let kept = context.open_archive(archive).and_then(|archive| {
+        let kept = context.archives.open(archive).and_then(|archive| {
             records::put(archive.store(), record).map_err(|fault| fault.to_string())
         });
         if let Err(fault) = kept {
-            context.pending_records.add(&archive.place, record.slot);
+            context.records.pending.add(&archive.place, record.slot);
             let text = format!(
                 "cannot save the job run in archive {} (will retry): {fault}",
                 archive.place
@@ -131,7 +135,7 @@ impl RecordSync {
             self.last_delivery = Some(now);
             deliver_pending(context);
         }
-        let keep = context.history_retention.get();
+        let keep = context.records.retention.get();
         let tidied = self.last_cleanup.filter(|(_, kept)| *kept == keep);
         if is_due(tidied.map(|(at, _)| at), SYNC_INTERVAL) {
             self.last_cleanup = Some((now, keep));
@@ -143,16 +147,16 @@ impl RecordSync {
 
 /// Copies undelivered job runs to archives that are reachable again.
 fn deliver_pending(context: &ClusterContext) {
-    for (place, slot) in context.pending_records.all() {
+    for (place, slot) in context.records.pending.all() {
         let archive = context.cluster.archives.iter().find(|archive| archive.place == place);
-        let Some(Ok(archive)) = archive.map(|archive| context.open_archive(archive)) else {
+        let Some(Ok(archive)) = archive.map(|archive| context.archives.open(archive)) else {
             continue;
         };
         let cluster = &context.cluster.name;
         if let Ok(copied) =
-            records::copy_missing(&context.local_records, archive.store(), cluster, slot)
+            records::copy_missing(&context.records.local, archive.store(), cluster, slot)
         {
-            context.pending_records.remove(&place, slot);
+            context.records.pending.remove(&place, slot);
             if copied > 0 {
                 context.log(
                     Level::Info,
@@ -170,11 +174,11 @@ fn sync_and_expire(context: &ClusterContext, now: Timestamp, keep: SignedDuratio
     let cluster = &context.cluster.name;
     let back = |time| now.checked_sub(time).unwrap_or(Timestamp::UNIX_EPOCH);
     let (from, before) = (back(SYNC_LOOKBACK), back(keep));
-    let own = &context.local_records;
+    let own = &context.records.local;
     let mut tidied = records::remove_before(own, cluster, before).map(drop);
-    tidied = tidied.and(records::remove_before(&context.remote_records, cluster, before).map(drop));
+    tidied = tidied.and(records::remove_before(&context.records.remote, cluster, before).map(drop));
     for archive in &context.cluster.archives {
-        let Ok(archive) = context.open_archive(archive) else { continue };
+        let Ok(archive) = context.archives.open(archive) else { continue };
         let copied = records::copy_missing(own, archive.store(), cluster, from);
         tidied = tidied.and(copied.map(drop));
         tidied = tidied.and(records::remove_before(archive.store(), cluster, before).map(drop));
@@ -223,14 +227,14 @@ pub(super) fn import_record(context: &ClusterContext, record: Record) {
         None => false,
     });
     if is_known {
-        let _ = records::put_missing(&context.remote_records, &record);
+        let _ = records::put_missing(&context.records.remote, &record);
     }
 }
 
 fn assess_risks(context: &ClusterContext) {
     let at_rest = rekindle_config::risks::at_rest_config();
     let other_recipients =
-        |archive: &_| other_recipients(archive, || context.open_archive(archive).ok());
+        |archive: &_| other_recipients(archive, || context.archives.open(archive).ok());
     let host_info = HostInfo {
         at_rest: at_rest.as_deref(),
         other_recipients: &other_recipients,
@@ -251,17 +255,6 @@ mod tests {
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
-    }
-
-    #[test]
-    fn hung_archive_is_skipped_temporarily() {
-        let (unreachable, now) = (UnreachableArchives::default(), Instant::now());
-        let second = Duration::from_secs(1);
-        unreachable.add("/hangs", "why", 120 * second, now);
-        unreachable.add("/gone", "why", Duration::ZERO, now);
-        assert_eq!(unreachable.skip_reason("/gone", now), None);
-        assert_eq!(unreachable.skip_reason("/hangs", now + 599 * second).as_deref(), Some("why"));
-        assert_eq!(unreachable.skip_reason("/hangs", now + 600 * second), None);
     }
 
     #[test]

@@ -72,7 +72,7 @@ impl RequestQueue {
         Self { directory: state.join(REQUESTS_DIR) }
     }
 
-    /// Returns the oldest unanswered request that matches `such`.
+    /// Returns the oldest unanswered request that matches `predicate`.
     pub(super) fn oldest_matching(
         &self,
         predicate: impl Fn(&JobRequest) -> bool,

@@ -2,6 +2,7 @@
 
 use super::context::ClusterContext;
 use crate::log::Level;
+use rekindle_os::backoff::Backoff;
 use rekindle_os::child::{Program, RunningChild};
 use rekindle_protocol::diagnostics::CommandFailure;
 use std::io::{BufRead, BufReader};
@@ -11,7 +12,7 @@ use std::time::{Duration, Instant};
 
 /// Interval for polling whether the process is running.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Initial and maximum delay before a restart.
+/// Minimum and maximum delay before a restart.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// A process that ran for this long resets the restart delay.
@@ -42,7 +43,9 @@ pub(super) trait SupervisedProcess {
 
 /// Keeps the command running until the agent stops.
 pub(super) fn run(context: &Arc<ClusterContext>, command: &impl SupervisedProcess) {
-    let mut retry = RETRY_MIN;
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+    // The shortest delay is only for a process that has run for `STABLE_UPTIME`.
+    backoff.next_delay();
     while !context.stop.is_set() {
         let began = Instant::now();
         if let Err(error) = run_once(context, command) {
@@ -53,9 +56,10 @@ pub(super) fn run(context: &Arc<ClusterContext>, command: &impl SupervisedProces
             );
             command.on_state_change(false, Some(error));
         }
-        retry =
-            if began.elapsed() >= STABLE_UPTIME { RETRY_MIN } else { (retry * 2).min(RETRY_MAX) };
-        if context.stop.wait(retry) {
+        if began.elapsed() >= STABLE_UPTIME {
+            backoff.reset();
+        }
+        if context.stop.wait(backoff.next_delay()) {
             return;
         }
     }
@@ -67,11 +71,11 @@ fn run_once(
     command: &impl SupervisedProcess,
 ) -> Result<(), CommandFailure> {
     let log = Arc::clone(context);
-    let hear = move |message| log.relay(None, message);
+    let on_message = move |message| log.relay(None, message);
     let failed =
         |error: std::io::Error| CommandFailure::new(format!("cannot start the process: {error}"));
     let mut running =
-        command.program(&context.program).start(&command.args(), hear).map_err(failed)?;
+        command.program(&context.program).start(&command.args(), on_message).map_err(failed)?;
     command.on_state_change(true, None);
     let (lines, output) = channel();
     let stdout = running.stdout.take();

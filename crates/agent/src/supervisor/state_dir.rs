@@ -2,8 +2,9 @@
 
 use crate::supervisor::Error;
 use rekindle_config::Config;
+use rekindle_os::fs::{Durability, write_atomic};
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -24,12 +25,7 @@ pub(super) fn save_config(config: &Config, text: &str) -> Result<(), Error> {
     if std::fs::read(&path).is_ok_and(|before| before == text.as_bytes()) {
         return Ok(());
     }
-    let part = path.with_extension("part");
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create(true).truncate(true).mode(0o600).open(&part);
-    let mut file = file.map_err(state_error("opening", &part))?;
-    file.write_all(text.as_bytes()).map_err(state_error("writing", &part))?;
-    std::fs::rename(&part, &path).map_err(state_error("writing", &path))
+    write_atomic(&path, text, 0o600, Durability::Cached).map_err(state_error("writing", &path))
 }
 
 pub(super) fn make_directory(path: &Path) -> Result<(), Error> {

@@ -8,6 +8,7 @@ use crate::settings::{AGENT, PORT};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
+use parking_lot::Mutex;
 use rekindle_agent::monitor::overview::ClusterView;
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, Method, RequestBuilder};
@@ -15,7 +16,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
@@ -67,7 +68,7 @@ impl Agents {
 
     /// Returns each agent's status as of its last poll.
     pub(super) fn statuses(&self) -> AgentStatuses {
-        lock(&self.statuses).clone()
+        self.statuses.lock().clone()
     }
 
     /// Returns the client of each agent, keyed by node or pod name.
@@ -87,7 +88,7 @@ impl Agents {
             let is_it = |(address, _): &(IpAddr, String)| *address == followed.client.address;
             running.get(name).is_some_and(is_it) && followed.access == *access
         });
-        lock(&self.statuses).retain(|name, _| running.contains_key(name));
+        self.statuses.lock().retain(|name, _| running.contains_key(name));
         for (name, (address, group)) in running {
             if self.pollers.contains_key(&name) {
                 continue;
@@ -95,7 +96,7 @@ impl Agents {
             let Some(door) = AgentClient::new(address, access) else { continue };
             // Register the agent before its first response, so that on-demand requests wait for it.
             let begins = AgentStatus { workload: group.clone(), ..AgentStatus::default() };
-            lock(&self.statuses).entry(name.clone()).or_insert(begins);
+            self.statuses.lock().entry(name.clone()).or_insert(begins);
             let (statuses, changed) = (Arc::clone(&self.statuses), Arc::clone(&self.changed));
             let asking = poll_agent(name.clone(), group, door.clone(), statuses, changed);
             let task = tokio::spawn(asking).abort_handle();
@@ -117,10 +118,6 @@ impl Agents {
             _ => Err(response_error(answer).await),
         }
     }
-}
-
-fn lock(statuses: &Mutex<AgentStatuses>) -> MutexGuard<'_, AgentStatuses> {
-    statuses.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns an agent's display name: the node name on the control plane, otherwise the pod name.
@@ -154,7 +151,7 @@ async fn poll_agent(
         let silent = silent.filter(|_| fails >= FAILURE_THRESHOLD);
         let agent =
             AgentStatus { workload: group.clone(), poll_error: silent, clusters: clusters.clone() };
-        let before = lock(&statuses).insert(name.clone(), agent.clone());
+        let before = statuses.lock().insert(name.clone(), agent.clone());
         if before.as_ref() != Some(&agent) {
             changed.notify_one();
         }

@@ -11,6 +11,7 @@ use axum::body::{Body, Bytes};
 use axum::http::{Request, Response, header};
 use futures_util::future::join_all;
 use k8s_openapi::jiff::Timestamp;
+use parking_lot::Mutex;
 use rekindle_agent::http::{ForwardError, ForwardFuture, RemoteAgents, ServerSettings, start};
 use rekindle_agent::log::Log;
 use rekindle_agent::monitor::overview::ClusterView;
@@ -21,7 +22,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for fetching an agent's metrics. Prometheus' default scrape timeout is 10 seconds.
@@ -81,12 +82,12 @@ impl Dashboard {
             board.http = Arc::new(http);
         }
         drop(board);
-        *lock_state(&self.view_state) = DashboardState { fleet, clients };
+        *self.view_state.lock() = DashboardState { fleet, clients };
     }
 
     /// Clears the displayed data after this operator has lost the Lease.
     pub fn clear(&self) {
-        *lock_state(&self.view_state) = DashboardState::default();
+        *self.view_state.lock() = DashboardState::default();
     }
 }
 
@@ -97,20 +98,16 @@ fn access_list(access: &Access) -> Http {
     serde_json::from_value(json!({"access": [operator]})).unwrap_or_default()
 }
 
-fn lock_state(shown: &Mutex<DashboardState>) -> MutexGuard<'_, DashboardState> {
-    shown.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Routes the dashboard's requests to the agents.
 struct AgentRouter(Arc<Mutex<DashboardState>>);
 
 impl RemoteAgents for AgentRouter {
     fn clusters(&self) -> Vec<ClusterView> {
-        lock_state(&self.0).fleet.clusters.clone()
+        self.0.lock().fleet.clusters.clone()
     }
 
     fn forward(&self, cluster: Option<&str>, request: Request<Bytes>) -> ForwardFuture {
-        let shown = lock_state(&self.0);
+        let shown = self.0.lock();
         let Some(cluster) = cluster else {
             let clients = shown.clients.clone();
             return Box::pin(async move { Ok(merged_metrics(clients).await) });

@@ -30,6 +30,7 @@ use kube::api::{Patch, PatchParams};
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Api, Client, Resource, ResourceExt};
 use rekindle_agent::log::{Level, Log, LogLine};
+use rekindle_os::backoff::Backoff;
 use runs::OnDemandRequests;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -72,21 +73,21 @@ pub async fn run_controller(
         dashboard,
         log,
     };
-    let mut again = BACKOFF_INITIAL;
+    let mut backoff = Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX);
     loop {
         let wait = match controller.reconcile().await {
             Ok(()) => {
-                again = BACKOFF_INITIAL;
+                backoff.reset();
                 RESYNC_INTERVAL
             }
             Err(error) => {
+                let delay = backoff.next_delay();
                 controller.log_line(
                     Level::Warning,
                     None,
-                    format!("reconciliation failed: {error}; retrying in {again:?}"),
+                    format!("reconciliation failed: {error}; retrying in {delay:?}"),
                 );
-                let later = (again * 2).min(BACKOFF_MAX);
-                std::mem::replace(&mut again, later)
+                delay
             }
         };
         // Reconcile after either a change or the timeout.

@@ -11,6 +11,7 @@ pub struct DrillOutput {
     /// How thoroughly the restored data was checked.
     pub level: String,
     /// Whether etcd was started on the restored data.
+    #[serde(default = "booted_by_default")]
     pub booted: bool,
     /// The backup that was restored.
     pub source: String,
@@ -36,6 +37,11 @@ pub struct DrillOutput {
     pub writable: Option<bool>,
     /// Result of each probe.
     pub probes: Vec<ProbeResult>,
+}
+
+/// Records without `booted` are from versions whose drills always started etcd.
+fn booted_by_default() -> bool {
+    true
 }
 
 /// Number of restored keys under one prefix.

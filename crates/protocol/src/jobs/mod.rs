@@ -5,12 +5,14 @@
 
 mod defragment;
 mod drill;
+mod output;
 mod prune;
 mod save;
 mod verify;
 
 pub use defragment::{DefragmentOutput, MemberSpace};
 pub use drill::{DrillOutput, ProbeResult};
+pub use output::{JobOutput, append_output, take_certificates};
 pub use prune::{
     PruneOutput, PrunePlanOutput, PruneSnapshotsOutput, RestorePointDecision, SnapshotDecision,
     UndeletedObject,

@@ -3,11 +3,11 @@
 use super::super::{Server, api};
 use super::parts::{absolute_time, age, alert_list, command, status_class, table};
 use super::{Page, Part};
+use crate::http::member::Member;
 use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
 use crate::jobs::records::Outcome;
 use crate::monitor::overview::{ClusterView, Destination, Proof};
-use crate::state::health::Member;
 use crate::text::{bytes, group_digits};
 use jiff::Timestamp;
 use maud::{Markup, html};

@@ -201,8 +201,7 @@ pub(super) fn start_session(server: &Server, request: &ApiRequest) -> Result<Rep
         server.log_bad_token(request.peer_ip, now);
         return Ok(Reply::html(sign_in(next(request), true)).with_status(401));
     };
-    let secret =
-        super::locked(&server.sessions).start(&name, now).ok_or_else(Reply::internal_error)?;
+    let secret = server.sessions.lock().start(&name, now).ok_or_else(Reply::internal_error)?;
     let text = format!("user {name} at {} signed in", request.peer_ip);
     server.log(crate::log::Level::Info, None, text);
     Ok(Reply::redirect(next(request))
@@ -210,7 +209,7 @@ pub(super) fn start_session(server: &Server, request: &ApiRequest) -> Result<Rep
 }
 
 pub(super) fn end_session(server: &Server, request: &ApiRequest) -> Result<Reply, Reply> {
-    super::locked(&server.sessions).end(request.cookie.as_deref().unwrap_or_default());
+    server.sessions.lock().end(request.cookie.as_deref().unwrap_or_default());
     let gone = format!("{}; Max-Age=0", cookie("", request.has_tls));
     Ok(Reply::redirect("/").with_header(header::SET_COOKIE, gone))
 }

@@ -8,7 +8,7 @@ use crate::http::response::Reply;
 use crate::jobs::records::{Outcome, Record};
 use crate::text::{bytes, command_line as typed, format_elapsed, format_rfc3339};
 use maud::{Markup, html};
-use serde_json::Value;
+use rekindle_protocol::jobs::DrillOutput;
 
 /// Default number of job runs per page.
 const PAGE_SIZE: usize = 100;
@@ -134,35 +134,29 @@ pub(in super::super) fn drills(server: &Server, request: &ApiRequest) -> Result<
 }
 
 fn drill(record: &Record) -> Markup {
-    let also = record.output.as_ref().and_then(|it| it.get("also")).and_then(Value::as_array);
-    let reports: Vec<_> = record.output.iter().chain(also.into_iter().flatten()).collect();
     html! {
         article .drill {
             h2 { (absolute_time(record.began)) " " (outcome(record.outcome)) }
             @if let Some(why) = &record.reason { p .wrong { (why) } }
-            @for report in reports { (drill_report(report)) }
+            @for report in record.drills() { (drill_report(&report)) }
             details { summary { "Command" } (command(&typed(&record.command))) }
         }
     }
 }
 
-fn drill_report(report: &Value) -> Markup {
-    let text = |name: &str| report.get(name).and_then(Value::as_str).unwrap_or("–");
-    let number = |name: &str| report.get(name).and_then(Value::as_i64);
-    let seconds =
-        |name: &str| report.get(name).and_then(Value::as_f64).map(|it| format!("{it:.1} s"));
-    let probes = report.get("probes").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+fn drill_report(report: &DrillOutput) -> Markup {
+    let seconds = |seconds: f64| format!("{seconds:.1} s");
     html! {
         dl .facts {
-            div { dt { "Revision" } dd { (number("revision").map_or("–".to_owned(), crate::text::group_digits)) } }
-            div { dt { "Result" } dd { (text("verdict")) " (level: " (text("level")) ")" } }
-            div { dt { "HashKV" } dd { (number("hash").map_or("–".to_owned(), |it| it.to_string())) } }
-            div { dt { "Restore time" } dd { (seconds("restoreSeconds").unwrap_or_default()) } }
-            div { dt { "Total duration" } dd { (seconds("seconds").unwrap_or_default()) } }
-            @for probe in probes {
+            div { dt { "Revision" } dd { (crate::text::group_digits(report.revision)) } }
+            div { dt { "Result" } dd { (report.verdict) " (level: " (report.level) ")" } }
+            div { dt { "HashKV" } dd { (report.hash) } }
+            div { dt { "Restore time" } dd { (seconds(report.restore_seconds)) } }
+            div { dt { "Total duration" } dd { (seconds(report.seconds)) } }
+            @for probe in &report.probes {
                 div {
-                    dt { code { (probe.get("prefix").and_then(Value::as_str).unwrap_or_default()) } }
-                    dd { (probe.get("keys").and_then(Value::as_i64).unwrap_or_default()) " keys" }
+                    dt { code { (probe.prefix) } }
+                    dd { (probe.keys) " keys" }
                 }
             }
         }

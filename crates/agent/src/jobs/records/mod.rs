@@ -145,7 +145,7 @@ pub struct ClaimWindow {
 }
 
 /// Finds another agent's attempt at a different slot of the same job that has no record yet, and so
-/// may still be running. Days between `claimed.first` and `claimed.since` are not searched, because
+/// may still be running. Days between `claimed.first_slot` and `claimed.since` are not searched, because
 /// no such attempt can have a slot there.
 ///
 /// # Errors
@@ -487,7 +487,6 @@ fn day_of(name: &str) -> Option<&str> {
 mod tests {
     use super::*;
     use rekindle_testkit::fault_store::{Fault, FaultStore, When};
-    use serde_json::json;
 
     fn at(text: &str) -> Timestamp {
         text.parse().unwrap()

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use rekindle_protocol::host_files::Certificate;
+use rekindle_protocol::jobs::{self, DrillOutput, JobOutput, VerifyOutput};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -100,8 +101,7 @@ impl Record {
     /// Removes the list of certificates from the output and returns it, so that details of host
     /// files are not stored in the job history.
     pub(crate) fn take_certificates(&mut self) -> Option<Vec<Certificate>> {
-        let seen = self.output.as_mut()?.as_object_mut()?.remove("certificates")?;
-        serde_json::from_value(seen).ok()
+        jobs::take_certificates(self.output.as_mut()?)
     }
 
     /// Creates a record in the current format, without a command, reason or output.
@@ -138,46 +138,63 @@ impl Record {
         self
     }
 
+    /// The output of the run's first command, if it is recognised.
+    pub(crate) fn decoded_output(&self) -> Option<JobOutput> {
+        JobOutput::decode(self.output.as_ref()?)
+    }
+
+    /// The results of a drill job: the newest restore point first, then a random older one.
+    pub(crate) fn drills(&self) -> impl Iterator<Item = DrillOutput> {
+        self.output.iter().flat_map(JobOutput::decode_all).filter_map(|output| match output {
+            JobOutput::Drill(drill) => Some(drill),
+            _ => None,
+        })
+    }
+
+    /// The result of a verification job.
+    pub(crate) fn verification(&self) -> Option<VerifyOutput> {
+        match self.decoded_output()? {
+            JobOutput::Verify(verification) => Some(verification),
+            _ => None,
+        }
+    }
+
     /// Summarizes the run's output: the file, the revision, the verification result or the number
     /// of removed items.
     #[must_use]
     pub fn summary(&self) -> Option<String> {
-        let output = self.output.as_ref()?;
-        let text = |name: &str| output.get(name).and_then(Value::as_str).map(str::to_owned);
-        let number = |name: &str| output.get(name).and_then(Value::as_i64);
-        // Always mention if a drill did not start etcd, because such a drill verifies less.
-        let booted = output.get("booted").and_then(Value::as_bool);
-        let unbooted = if booted == Some(false) { " (etcd was not started)" } else { "" };
-        let revision =
-            || number("revision").map(|revision| format!("revision {revision}{unbooted}"));
-        let verdict = || {
-            let (verdict, level) = text("verdict").zip(text("level"))?;
-            let (good, all) = (number("restorePointsGood")?, number("restorePointsVerified")?);
-            Some(format!(
-                "{verdict}: {good} of {all} restore points passed verification (level: {level})"
-            ))
-        };
-        let removed = || number("removed").map(|removed| format!("removed: {removed}"));
-        text("file").or_else(revision).or_else(verdict).or_else(removed)
+        Some(match self.decoded_output()? {
+            JobOutput::Snapshot(snapshot) => snapshot.file,
+            JobOutput::HostFiles(files) => files.file,
+            JobOutput::Base(base) => format!("revision {}", base.revision),
+            JobOutput::CapturedBases(bases) => format!("revision {}", bases.revision?),
+            JobOutput::Drill(drill) if drill.booted => format!("revision {}", drill.revision),
+            JobOutput::Drill(drill) => {
+                format!("revision {} (etcd was not started)", drill.revision)
+            }
+            JobOutput::Verify(verify) => format!(
+                "{}: {} of {} restore points passed verification (level: {})",
+                verify.verdict,
+                verify.restore_points_good,
+                verify.restore_points_verified,
+                verify.level
+            ),
+            JobOutput::Prune(prune) => format!("removed: {}", prune.removed),
+            JobOutput::PruneSnapshots(prune) => format!("removed: {}", prune.removed),
+            JobOutput::Defragment(_) => return None,
+        })
     }
 
     /// Whether the snapshot showed that the cluster was rolled back or replaced since the previous
     /// snapshot.
     pub(crate) fn shows_rollback(&self) -> bool {
-        self.output.as_ref().is_some_and(|output| output.get("previousKept").is_some())
-    }
-
-    /// Returns the verdict of a verification: its most severe finding, or `OK`.
-    pub(crate) fn verdict(&self) -> Option<&str> {
-        self.output.as_ref()?.get("verdict")?.as_str()
+        matches!(self.decoded_output(), Some(JobOutput::Snapshot(it)) if it.previous_kept.is_some())
     }
 
     /// Returns the bytes that the run added to an archive, or the size of its snapshot file.
     #[must_use]
     pub fn bytes(&self) -> Option<u64> {
-        let output = self.output.as_ref()?;
-        let number = |name: &str| output.get(name).and_then(Value::as_u64);
-        number("newBytes").or_else(|| number("fileSize"))
+        self.decoded_output()?.bytes()
     }
 }
 
