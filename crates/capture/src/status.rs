@@ -1,10 +1,11 @@
 //! The messages and status that capture reports to its caller.
 
-use crate::{Disagreement, Notice};
 use rekindle_archive::PublishedBase;
+use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_client::Endpoint;
 use rekindle_etcd::{ClusterId, MemberId, Revision};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A message from a running capture.
@@ -174,6 +175,70 @@ pub struct ArchiveStatus {
     /// Revision of this capture's last base backup, if it verified that the archive equals the
     /// cluster.
     pub verified: Option<Revision>,
+}
+
+/// An occurrence that the state machine reports to the user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// A watch has started.
+    WatchStarted {
+        /// First revision that the watch will capture.
+        from: Revision,
+    },
+    /// The latest base backup started a new timeline.
+    NewTimeline {
+        /// Index of the archive.
+        archive: usize,
+        /// ID of the new timeline.
+        timeline: TimelineId,
+    },
+    /// The watched member stopped responding, so capture switches to another member.
+    MemberUnresponsive {
+        /// ID of the unresponsive member.
+        member: MemberId,
+    },
+    /// The watch fell too far behind and was abandoned. A snapshot provides the missing revisions.
+    WatchLagging {
+        /// The lag in revisions.
+        revisions: i64,
+    },
+    /// The watched member has not reached a revision that the cluster committed some time ago, so
+    /// capture switches to another member.
+    MemberLagging {
+        /// The committed revision that the member has not reached.
+        cluster: Revision,
+    },
+    /// The watch skipped revisions, or reported progress beyond the events that it delivered.
+    RevisionsSkipped {
+        /// First missing revision.
+        first: Revision,
+    },
+    /// The cluster's data differs from what was recorded: the cluster was restored or replaced.
+    Diverged {
+        /// The revision at which the difference was found.
+        at: Revision,
+    },
+    /// A range of revisions cannot be restored from an archive. They were compacted before the
+    /// archive received them, or the journal no longer has them.
+    Gap {
+        /// Index of the archive.
+        archive: usize,
+        /// First revision of the gap.
+        first: Revision,
+        /// Last revision of the gap.
+        last: Revision,
+    },
+}
+
+/// Members whose keyspaces differ at the same revision.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Disagreement {
+    /// The revision that was hashed.
+    pub revision: Revision,
+    /// Each member's hash.
+    pub hashes: Vec<(MemberId, u32)>,
+    /// Members whose hash differs from the majority. Empty if there is no majority.
+    pub suspects: BTreeSet<MemberId>,
 }
 
 #[cfg(test)]

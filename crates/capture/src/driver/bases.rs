@@ -1,11 +1,12 @@
 //! Takes snapshots and writes base backups from them.
 
 use super::members::MemberTracker;
+use super::shared::{ReportSender, WorkerReport};
 use crate::machine::events::Event;
 use crate::snapshot::{
     NoMemberError, ReceivedSnapshot, Sinks, next_batch, pick, query_statuses, receive,
 };
-use crate::{CaptureEvent, ReportSender, WorkerReport};
+use crate::status::CaptureEvent;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{

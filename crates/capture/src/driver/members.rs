@@ -1,9 +1,10 @@
 //! Tracks the cluster's current members, which can be replaced during a capture.
 
 use super::cluster_choice::{ClusterSelector, EndpointIdentity};
+use super::shared::{ReportSender, WorkerReport};
 use super::witness::HashVerdict;
 use crate::snapshot::{Candidate, query_statuses};
-use crate::{CaptureEvent, ReportSender, WorkerReport};
+use crate::status::CaptureEvent;
 use rekindle_archive::format::header::Moment;
 use rekindle_client::{Client, Endpoint, Header};
 use rekindle_etcd::{ClusterId, MemberId};

@@ -3,29 +3,32 @@
 //! The loop never waits for the network. The tasks and threads from `start` do that, and `reports`
 //! turns their results into events.
 
-pub(crate) mod bases;
+pub(crate) mod api;
+mod bases;
 mod cluster_choice;
 mod compactions;
 mod members;
 mod old_journals;
 mod reports;
+mod shared;
 mod start;
 mod watcher;
-pub(crate) mod witness;
+mod witness;
 mod writer;
 
 pub use old_journals::archive_journals;
 
-use crate::{
-    Action, ArchiveStatus, CaptureEvent, CaptureOutcome, CaptureSignals, CaptureStatus, Error,
-    Event, EventTime, Machine, PriorTimelines, ReportSender, SharedClusterId, WorkerReport,
-};
+use crate::machine::Machine;
+use crate::machine::events::{Action, Event, EventTime};
+use crate::status::{ArchiveStatus, CaptureEvent, CaptureStatus};
+use api::{CaptureOutcome, CaptureSignals, Error};
 use bases::{BaseSpawner, PriorArchiveState, SnapshotThread, SpooledSnapshot};
 use old_journals::RetiredJournal;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, Journal, LogEnd, MemberHash};
 use rekindle_etcd::Revision;
+use shared::{PriorTimelines, ReportSender, SharedClusterId, WorkerReport};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;

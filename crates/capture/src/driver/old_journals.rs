@@ -1,13 +1,13 @@
 //! Journals of ended timelines. They hold the only copy of changes that an unreachable archive has
 //! not received.
 
+use super::api::{CaptureSignals, Error};
+use super::shared::{PriorTimeline, PriorTimelines, SharedOpener};
 use super::start::{CaptureContext, DriverTarget, read_tail, runtime};
 use super::writer::WriterCommand;
 use super::{Driver, TICK_INTERVAL};
-use crate::{
-    CaptureEvent, CaptureSignals, Error, Machine, Notice, PriorTimeline, PriorTimelines,
-    SharedOpener,
-};
+use crate::machine::Machine;
+use crate::status::{CaptureEvent, Notice};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::{ArchiveId, TimelineId};
 use rekindle_archive::{Archive, Journal, JournalEntry};

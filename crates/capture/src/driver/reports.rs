@@ -1,9 +1,12 @@
 //! Turns the reports of threads and tasks into events for the state machine.
 
+use super::api::Error;
 use super::bases::SpooledSnapshot;
+use super::shared::WorkerReport;
 use super::writer::WriterCommand;
 use super::{ArchiveHandle, Driver, witness};
-use crate::{CaptureEvent, Error, Event, Notice, WatchUpdate, WorkerReport};
+use crate::machine::events::{Event, WatchUpdate};
+use crate::status::{CaptureEvent, Notice};
 use rekindle_archive::{Archive, LogEnd, PublishedBase};
 use rekindle_etcd::Revision;
 

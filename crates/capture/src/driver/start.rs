@@ -1,16 +1,18 @@
 //! Startup of a capture: identifies the cluster, opens its journal and starts the threads.
 
+use super::api::{Capture, CaptureOutcome, CaptureSignals, Error};
 use super::bases::{self, BaseSpawner, SnapshotThread};
 use super::members::MemberTracker;
 use super::old_journals::{self, RetiredJournal, prior_timelines_of};
+use super::shared::{PriorTimelines, SharedClusterId, SharedOpener};
 use super::watcher::Watcher;
 use super::writer::WriterThread;
 use super::{ArchiveHandle, Channels, Driver, TICK_INTERVAL};
+use crate::machine::Machine;
+use crate::machine::continuity::{RecentDigests, Tail};
+use crate::machine::events::CaptureSettings;
 use crate::snapshot::{Candidate, foreign_endpoints, query_statuses_within};
-use crate::{
-    Capture, CaptureEvent, CaptureOutcome, CaptureSettings, CaptureSignals, Error, Machine,
-    PriorTimelines, RecentDigests, SharedClusterId, SharedOpener, Tail,
-};
+use crate::status::CaptureEvent;
 use rekindle_archive::Journal;
 use rekindle_archive::format::header::Moment;
 use rekindle_client::Client;

@@ -1,10 +1,11 @@
 //! Runs the watch and the other queries that capture sends to the cluster.
 
 use super::members::MemberTracker;
+use super::shared::{ReportSender, WorkerReport};
 use super::{compactions, witness};
 use crate::machine::continuity::REPLAY_REVISIONS_MAX;
 use crate::machine::events::{Event, WatchStart, WatchUpdate};
-use crate::{CaptureEvent, ReportSender, WorkerReport};
+use crate::status::CaptureEvent;
 use rekindle_archive::SourceMember;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::segment::AuthState;

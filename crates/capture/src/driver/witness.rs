@@ -2,6 +2,7 @@
 
 use super::members::MemberTracker;
 use crate::snapshot::query_statuses;
+use crate::status::Disagreement;
 use rekindle_archive::MemberHash;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::witness::WitnessBody;
@@ -115,17 +116,6 @@ async fn hash(member: &Member, revision: i64) -> Result<Option<rekindle_client::
             answer => return answer.map(Some),
         }
     }
-}
-
-/// Members whose keyspaces differ at the same revision.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Disagreement {
-    /// The revision that was hashed.
-    pub revision: Revision,
-    /// Each member's hash.
-    pub hashes: Vec<(MemberId, u32)>,
-    /// Members whose hash differs from the majority. Empty if there is no majority.
-    pub suspects: BTreeSet<MemberId>,
 }
 
 /// The members that disagree with the majority, and those that agree with it.

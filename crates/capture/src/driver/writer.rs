@@ -1,10 +1,10 @@
 //! The thread that writes the change log of one archive.
 
-use crate::machine::events::Event;
-use crate::{
-    CaptureEvent, PriorTimelines, ReportSender, SharedClusterId, SharedOpener, WorkerReport,
-    WriterId,
+use super::shared::{
+    PriorTimelines, ReportSender, SharedClusterId, SharedOpener, WorkerReport, WriterId,
 };
+use crate::machine::events::Event;
+use crate::status::CaptureEvent;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{

@@ -1,12 +1,38 @@
 //! Schedules snapshots and base backups, and updates each archive's state from the result.
 
 use super::Machine;
-use super::events::{Action, EventTime, Notice};
-use super::state::{Destination, RunningBase, SnapshotJob, WatchState, gap_between};
+use super::destination::{Destination, RunningBase};
+use super::events::{Action, EventTime};
 use super::timeouts::LOG_CATCH_UP_TIMEOUT;
+use super::watch::WatchState;
+use crate::status::Notice;
 use rekindle_archive::format::segment::AuthState;
 use rekindle_etcd::Revision;
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A snapshot that archives are waiting for. The job ends when each of them has started its base
+/// backup.
+#[derive(Debug)]
+pub(super) struct SnapshotJob {
+    /// Revision of the snapshot, once it has been received.
+    pub revision: Option<Revision>,
+    /// Indexes of the archives that wait for the snapshot.
+    pub waiting: BTreeSet<usize>,
+    /// Compact revision of the snapshot.
+    pub compact: Option<Revision>,
+    /// Number of progress responses still needed to show that the watch outlived the snapshot. Both
+    /// then belong to one timeline, because no watch survives a restore.
+    pub responses_needed: u32,
+    /// Time of the last progress request for this job.
+    pub last_request: Duration,
+    /// Time at which the snapshot was requested, and later the time at which it arrived.
+    pub since: Duration,
+    /// Whether the snapshot predates the current watch, and may belong to another timeline.
+    pub is_stale: bool,
+    /// Whether another base backup was requested after the snapshot was started.
+    pub predates_request: bool,
+}
 
 impl Machine {
     pub(super) fn on_auth(&mut self, auth: AuthState, wants_base: bool, now: EventTime) {
@@ -181,4 +207,16 @@ impl Machine {
         it.is_open &= !is_new_timeline;
         (it.has_hole, it.is_old_timeline) = (false, false);
     }
+}
+
+/// Returns the revisions after `end` that were lost to compaction. The base backup at `base` and
+/// the compact revision are themselves restore points.
+fn gap_between(
+    end: Option<Revision>,
+    compact: Revision,
+    base: Revision,
+) -> Option<(Revision, Revision)> {
+    let last = Revision::new(compact.min(base).get().checked_sub(1)?)?;
+    let first = end?.later(1)?;
+    (first <= last).then_some((first, last))
 }

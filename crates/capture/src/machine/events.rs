@@ -1,6 +1,6 @@
 //! The settings, input events and output actions of the capture state machine.
 
-use rekindle_archive::format::TimelineId;
+use crate::status::Notice;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::segment::{AuthState, Compaction};
 use rekindle_archive::{PendingSegment, SourceMember};
@@ -337,57 +337,4 @@ pub enum Action {
     Notify(Notice),
     /// Exit, because everything that could be written has been written.
     Exit,
-}
-
-/// An occurrence that the state machine reports to the user.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Notice {
-    /// A watch has started.
-    WatchStarted {
-        /// First revision that the watch will capture.
-        from: Revision,
-    },
-    /// The latest base backup started a new timeline.
-    NewTimeline {
-        /// Index of the archive.
-        archive: usize,
-        /// ID of the new timeline.
-        timeline: TimelineId,
-    },
-    /// The watched member stopped responding, so capture switches to another member.
-    MemberUnresponsive {
-        /// ID of the unresponsive member.
-        member: MemberId,
-    },
-    /// The watch fell too far behind and was abandoned. A snapshot provides the missing revisions.
-    WatchLagging {
-        /// The lag in revisions.
-        revisions: i64,
-    },
-    /// The watched member has not reached a revision that the cluster committed some time ago, so
-    /// capture switches to another member.
-    MemberLagging {
-        /// The committed revision that the member has not reached.
-        cluster: Revision,
-    },
-    /// The watch skipped revisions, or reported progress beyond the events that it delivered.
-    RevisionsSkipped {
-        /// First missing revision.
-        first: Revision,
-    },
-    /// The cluster's data differs from what was recorded: the cluster was restored or replaced.
-    Diverged {
-        /// The revision at which the difference was found.
-        at: Revision,
-    },
-    /// A range of revisions cannot be restored from an archive. They were compacted before the
-    /// archive received them, or the journal no longer has them.
-    Gap {
-        /// Index of the archive.
-        archive: usize,
-        /// First revision of the gap.
-        first: Revision,
-        /// Last revision of the gap.
-        last: Revision,
-    },
 }

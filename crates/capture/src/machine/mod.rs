@@ -14,35 +14,33 @@
 //! Invariants: a revision is never skipped silently. A lagging watch is never left open, because
 //! etcd would repeatedly scan its history for it and delay other clients.
 
+mod archives;
 mod bases;
 mod change;
 pub(crate) mod continuity;
 mod destination;
 pub(crate) mod events;
-mod state;
+mod shutdown;
+mod timeline;
 mod timeouts;
+mod watch;
+mod watching;
 mod witnesses;
 
-use change::{change_of, revision_of};
-use continuity::{RecentDigests, Tail, TailMatch};
-use events::{
-    Action, CaptureSettings, Event, EventTime, Notice, SNAPSHOT_RETRY, WatchStart, WatchUpdate,
-};
+use bases::SnapshotJob;
+use continuity::{RecentDigests, Tail};
+use destination::Destination;
+use events::{Action, CaptureSettings, Event, EventTime};
 use rekindle_archive::format::segment::{AuthState, Compaction, LeaseGrant};
 use rekindle_archive::{Error, SegmentBuilder, SourceMember};
-use rekindle_client::Event as WatchEvent;
 use rekindle_etcd::Revision;
-use state::{Destination, HashCheck, SnapshotJob, WatchState};
-use std::cmp::Ordering;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 use timeouts::{
-    BURST_LAG_FACTOR, DRAIN_TIMEOUT, FINAL_ATTEMPT_TIMEOUT, FIRST_PROGRESS_DELAY,
-    FIRST_WITNESS_DELAY, IDLE_PROGRESS_INTERVAL, LEASE_LOOKUP_WAIT, LEASES_MAX, MEMBER_LAG_MAX,
-    PROGRESS_EXPIRY, PROGRESS_TIMEOUT, RETRY_MAX, RETRY_MIN, SHUTDOWN_PROGRESS_INTERVAL,
-    SHUTDOWN_TIMEOUT, SILENCE_THRESHOLD, SNAPSHOT_PROGRESS_INTERVAL, STALL_THRESHOLD,
-    WITNESS_RETRY,
+    FIRST_WITNESS_DELAY, LEASE_LOOKUP_WAIT, RETRY_MIN, SILENCE_THRESHOLD, WITNESS_RETRY,
 };
+use watch::WatchState;
+use witnesses::HashCheck;
 
 /// The capture state machine: [`step`](Self::step) takes an event and returns the actions to
 /// execute.
@@ -303,14 +301,6 @@ impl Machine {
         Ok(std::mem::take(&mut self.actions))
     }
 
-    /// Detects a stall of this host or the member, after which arrival times are not write times.
-    fn detect_stall(&mut self, now: EventTime) {
-        if matches!(self.watch, WatchState::Open { last_message: heard, .. } if now.elapsed >= heard + STALL_THRESHOLD)
-        {
-            self.delayed_until = now.elapsed + STALL_THRESHOLD;
-        }
-    }
-
     fn on_event(&mut self, event: Event, now: EventTime) -> Result<(), Error> {
         match event {
             Event::Tick => {}
@@ -389,34 +379,6 @@ impl Machine {
         Ok(())
     }
 
-    /// Starts the shutdown. Unreachable archives get one more attempt.
-    fn on_stop(&mut self, now: EventTime) {
-        if self.stop_requested_at.is_none() {
-            self.archives.iter_mut().for_each(|it| it.is_final_attempt = it.is_unreachable);
-        }
-        self.stop_requested_at =
-            self.stop_requested_at.filter(|_| !std::mem::take(&mut self.is_upload_only));
-        self.stop_requested_at.get_or_insert(now.elapsed);
-        self.request_final_progress(now);
-    }
-
-    /// Sends the final progress request. All changes made before it arrive before its response.
-    fn request_final_progress(&mut self, now: EventTime) {
-        if self.stop_requested_at.is_some()
-            && self.final_responses.is_none()
-            && matches!(self.watch, WatchState::Open { .. })
-        {
-            self.final_responses = Some(self.pending_responses(now) + 1);
-            self.request_progress(now);
-        }
-    }
-
-    /// Whether `revision` is part of the current gapless run, so that later changes continue from
-    /// it.
-    fn is_in_run(&self, revision: Revision) -> bool {
-        self.run_start.is_some_and(|run| run <= revision) && Some(revision) <= self.head()
-    }
-
     fn update_archive(&mut self, archive: usize, change: impl FnOnce(&mut Destination)) {
         if let Some(archive) = self.archives.get_mut(archive) {
             change(archive);
@@ -440,432 +402,6 @@ impl Machine {
         }
     }
 
-    fn on_watch(&mut self, message: WatchUpdate, now: EventTime) -> Result<(), Error> {
-        if let WatchState::Open { last_message: heard, last_request: asked } = &mut self.watch {
-            (*heard, *asked) = (now.elapsed, None);
-        }
-        if !self.is_verifying_tail
-            && matches!(message, WatchUpdate::Changes { .. } | WatchUpdate::Progress { .. })
-        {
-            // Reset the backoff only now, because etcd replays the known revisions for every watch,
-            // even one that fails at once.
-            self.watch_backoff = RETRY_MIN;
-        }
-        self.last_contact =
-            Some(now.elapsed).filter(|_| !message.has_ended()).or(self.last_contact);
-        match message {
-            WatchUpdate::Started { from, witness, newest } => {
-                self.watch = WatchState::Open { last_message: now.elapsed, last_request: None };
-                self.progress_requests.clear();
-                self.mark_snapshot_stale();
-                self.watch_failed = false;
-                self.on_watch_started(from, witness, newest, now)?;
-                self.request_final_progress(now);
-                Ok(())
-            }
-            WatchUpdate::Changes { events, witness, newest } => {
-                self.witness = witness;
-                self.on_changes(&events, now)?;
-                self.observe_revision(newest, now);
-                Ok(())
-            }
-            WatchUpdate::Progress { revision } => self.on_progress(revision, now),
-            WatchUpdate::Ended { compacted } => {
-                self.watch_id += 1;
-                self.final_responses = self.final_responses.filter(|answers| *answers == 0);
-                self.watch = WatchState::Due { at: self.watch_started_at + self.watch_backoff };
-                (self.watch_backoff, self.watch_failed) =
-                    ((self.watch_backoff * 2).min(RETRY_MAX), true);
-                let last = self.tail.as_ref().map(Tail::revision);
-                let began = self.recent.first().or(last);
-                match compacted {
-                    // The last known revision may still exist, so retry from there.
-                    true if began < last && !self.tail.as_ref().is_some_and(Tail::has_mismatch) => {
-                        self.recent = RecentDigests::default();
-                    }
-                    true => self.restart_from_newest(),
-                    false => {}
-                }
-                Ok(())
-            }
-        }
-    }
-
-    fn on_watch_started(
-        &mut self,
-        from: Revision,
-        witness: SourceMember,
-        newest: Revision,
-        now: EventTime,
-    ) -> Result<(), Error> {
-        (self.is_verifying_tail, self.watch_started_at) = (self.tail.is_some(), now.elapsed);
-        self.live_after = Some(newest);
-        if let Some(tail) = &self.tail
-            && (tail.contradicts(witness) || newest < tail.revision())
-        {
-            let at = tail.revision().min(newest);
-            return self.leave_timeline(at, now);
-        }
-        self.witness = witness;
-        if self.builder.is_none() {
-            // If etcd was compacted at the watch's start revision, that revision's deletes may be
-            // missing.
-            let next = self.tail.as_ref().map_or(from, Tail::revision).later(1);
-            let first =
-                self.initial_journal.filter(|_| self.tail.is_some()).map(|(first, _)| first);
-            (self.builder, self.run_start) = (next.map(SegmentBuilder::new), first.or(next));
-        }
-        if let Some(last) = self.tail.as_ref().map(Tail::revision) {
-            self.distrust_beyond(last);
-        }
-        self.is_cold_start = self.tail.is_none();
-        if self.tail.is_none() {
-            // There is no evidence that this watch continues any archive or the journal.
-            let until = self.journal_end;
-            if until > Some(from) {
-                self.actions.push_back(Action::ClearJournal);
-                self.journal_end = None;
-            }
-            self.distrust(until);
-            self.last_journaled = None;
-        }
-        let from = self.builder.as_ref().map_or(from, SegmentBuilder::next);
-        self.actions.push_back(Action::Notify(Notice::WatchStarted { from }));
-        self.member_revision = None;
-        self.observe_revision(newest, now);
-        // This limit applies only at the start. A busy cluster briefly exceeds it later, when the
-        // time limit applies first.
-        if self.tail.is_some() && self.lag_revisions() > self.settings.max_lag_revisions {
-            self.abandon_watch();
-        }
-        Ok(())
-    }
-
-    /// Processes watch events, one revision at a time.
-    fn on_changes(&mut self, events: &[WatchEvent], now: EventTime) -> Result<(), Error> {
-        for changes in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
-            let revision = changes.first().map(revision_of).unwrap_or_default();
-            match self.compare_replayed(changes, revision) {
-                TailMatch::Same | TailMatch::Before => {}
-                TailMatch::Mismatch => return self.on_mismatch(revision, now),
-                TailMatch::Compacted => {
-                    // There is no evidence that this is the same timeline, so restart without a
-                    // known revision.
-                    self.end_watch(Duration::ZERO);
-                    self.restart_from_newest();
-                    return Ok(());
-                }
-            }
-            self.is_cold_start = false;
-            let Some(builder) = &mut self.builder else { return Ok(()) };
-            if revision < builder.next() {
-                // This revision is a replay.
-                continue;
-            }
-            if revision > builder.next() {
-                let first = builder.next();
-                self.on_skipped_revisions(first);
-                return Ok(());
-            }
-            let records: Vec<_> = changes.iter().filter_map(change_of).collect();
-            builder.add(&records, now.wall)?;
-            // A member whose disk stalls still answers, with its old revision.
-            let is_late = self
-                .committed
-                .is_some_and(|(it, at)| revision <= it && now.elapsed >= at + STALL_THRESHOLD);
-            if Some(revision) <= self.live_after || now.elapsed < self.delayed_until || is_late {
-                builder.mark_last_unobserved();
-            }
-            self.buffered_since.get_or_insert(now.elapsed);
-            let tail = Tail::from_changes(revision, self.witness, &records);
-            self.recent.add(revision, tail.records());
-            self.tail = Some(tail);
-            self.look_up_leases(changes);
-        }
-        Ok(())
-    }
-
-    /// Requests a progress notification, unless the watch has only just started. Callers that need
-    /// a response ask again.
-    fn request_progress(&mut self, now: EventTime) {
-        if (self.is_verifying_tail || self.is_cold_start)
-            && now.elapsed < self.watch_started_at + FIRST_PROGRESS_DELAY
-        {
-            return;
-        }
-        let WatchState::Open { last_request: asked, .. } = &mut self.watch else { return };
-        asked.get_or_insert(now.elapsed);
-        self.progress_requests.push_back(now.elapsed);
-        self.actions.push_back(Action::RequestProgress);
-    }
-
-    /// Returns the number of progress responses that may still arrive.
-    fn pending_responses(&mut self, now: EventTime) -> u32 {
-        self.progress_requests.retain(|asked| now.elapsed < *asked + PROGRESS_EXPIRY);
-        u32::try_from(self.progress_requests.len()).unwrap_or(u32::MAX - 1)
-    }
-
-    /// Compares a replayed revision with its record while a new watch is being checked.
-    fn compare_replayed(&mut self, changes: &[WatchEvent], revision: Revision) -> TailMatch {
-        let Some(tail) = self.tail.as_mut().filter(|_| self.is_verifying_tail) else {
-            return TailMatch::Same;
-        };
-        let records: Vec<_> = changes.iter().filter_map(change_of).collect();
-        if self.recent.contradicts(revision, &records) {
-            return TailMatch::Mismatch;
-        }
-        let found = tail.compare(revision, &records);
-        if found == TailMatch::Same {
-            tail.confirm();
-        }
-        self.is_verifying_tail = matches!(found, TailMatch::Before | TailMatch::Mismatch);
-        found
-    }
-
-    fn look_up_leases(&mut self, changes: &[WatchEvent]) {
-        for lease in changes.iter().filter_map(|event| Some(event.kv.as_ref()?.lease)) {
-            if lease != 0 && self.known_leases.insert(lease) {
-                self.pending_leases.insert(lease);
-                self.actions.push_back(Action::LookUpLease { lease });
-            }
-        }
-        if self.known_leases.len() > LEASES_MAX {
-            self.known_leases.clear();
-        }
-    }
-
-    fn on_progress(&mut self, revision: Revision, now: EventTime) -> Result<(), Error> {
-        self.progress_requests.pop_front();
-        self.final_responses = self.final_responses.map(|answers| answers.saturating_sub(1));
-        if let Some(job) =
-            self.snapshot_job.as_mut().filter(|it| it.revision.is_some() && !self.is_verifying_tail)
-        {
-            job.responses_needed = job.responses_needed.saturating_sub(1);
-        }
-        if let Some(members) = self.hash_check.as_mut().filter(|it| it.revision.is_some()) {
-            members.responses_needed = members.responses_needed.saturating_sub(1);
-        }
-        self.is_cold_start = false;
-        let head = self.head().unwrap_or_default();
-        if self.is_verifying_tail {
-            // The last known revision should have been replayed before this notification.
-            let is_due = |tail: &&Tail| !tail.may_be_compacted() && revision >= tail.revision();
-            if let Some(at) = self.tail.as_ref().filter(is_due).map(Tail::revision) {
-                return self.on_mismatch(at, now);
-            }
-            // The revision may have been compacted, or the notification may have overtaken it. The
-            // next event decides, or a base backup if no event arrives.
-            let is_all = |tail: &&mut Tail| tail.may_be_compacted() && revision == tail.revision();
-            if self.tail.as_mut().filter(is_all).is_some_and(Tail::record_mismatch) {
-                self.is_verifying_tail = false;
-                self.distrust(self.journal_end);
-            }
-        }
-        match revision.cmp(&head) {
-            Ordering::Greater => self.on_skipped_revisions(head.later(1).unwrap_or(head)),
-            Ordering::Equal => (self.caught_up_at, self.member_revision) = (Some(now), None),
-            Ordering::Less => {}
-        }
-        Ok(())
-    }
-
-    /// Records that a member is at revision `newest`, and abandons the watch if it lags too far.
-    fn observe_revision(&mut self, newest: Revision, now: EventTime) {
-        let head = self.head().unwrap_or_default();
-        if self.member_revision.is_none_or(|(ahead, _)| ahead <= head) {
-            self.member_revision = (newest > head).then_some((newest, now.elapsed));
-        }
-        if newest <= head {
-            self.caught_up_at = Some(now);
-        }
-        if self.lag_revisions() > self.settings.max_lag_revisions.saturating_mul(BURST_LAG_FACTOR) {
-            self.abandon_watch();
-        }
-    }
-
-    /// Abandons a watch that is too far behind. A snapshot provides the missing revisions.
-    fn abandon_watch(&mut self) {
-        let revisions = self.lag_revisions();
-        self.actions.push_back(Action::Notify(Notice::WatchLagging { revisions }));
-        self.end_watch(Duration::ZERO);
-        self.restart_from_newest();
-    }
-
-    /// Restarts the watch because it skipped revisions, starting with `first`.
-    fn on_skipped_revisions(&mut self, first: Revision) {
-        self.actions.push_back(Action::Notify(Notice::RevisionsSkipped { first }));
-        self.end_watch(self.watch_started_at + self.watch_backoff);
-        (self.watch_backoff, self.watch_failed) = ((self.watch_backoff * 2).min(RETRY_MAX), true);
-    }
-
-    /// Handles a member whose data differs from the record. Its disk may be faulty, so a second
-    /// member must confirm the difference.
-    fn on_mismatch(&mut self, at: Revision, now: EventTime) -> Result<(), Error> {
-        if self.tail.as_mut().is_none_or(Tail::record_mismatch) {
-            return self.leave_timeline(at, now);
-        }
-        self.switch_member(now);
-        Ok(())
-    }
-
-    /// Ends the current timeline and discards all state about it.
-    fn leave_timeline(&mut self, at: Revision, now: EventTime) -> Result<(), Error> {
-        // Changes already received are still valid restore points.
-        self.cut(now)?;
-        let until = self.journal_end;
-        self.actions.push_back(Action::Notify(Notice::Diverged { at }));
-        self.end_watch(Duration::ZERO);
-        self.actions.push_back(Action::ClearJournal);
-        // The new timeline cannot be restored until it has a base backup.
-        self.next_snapshot = self.next_snapshot.min(now.elapsed + SNAPSHOT_RETRY);
-        (self.last_journaled, self.journal_end, self.builder, self.buffered_since) =
-            (None, None, None, None);
-        // These belong to the timeline that ended.
-        self.auth = None;
-        self.compactions.clear();
-        self.snapshot_job.iter_mut().for_each(|job| job.waiting.clear());
-        self.distrust(until);
-        self.archives.iter_mut().for_each(|it| it.is_old_timeline = true);
-        self.restart_from_newest();
-        Ok(())
-    }
-
-    /// Marks a snapshot as stale if the watch ended while it was in progress, because it may belong
-    /// to another timeline. Its base backup is still written, and another must follow. For a
-    /// cluster whose watches never last, these are the only backups.
-    fn mark_snapshot_stale(&mut self) {
-        if let Some(job) =
-            self.snapshot_job.as_mut().filter(|job| job.responses_needed > 0 && !job.is_stale)
-        {
-            job.is_stale = true;
-        }
-    }
-
-    /// Requires a new base backup in every archive, because its timeline may not be the watched
-    /// one. Journal pieces up to `until` still belong to the archives' timelines.
-    fn distrust(&mut self, until: Option<Revision>) {
-        self.initial_journal = None;
-        self.actions.push_back(Action::UnmarkAll);
-        for archive in &mut self.archives {
-            let is_fed = archive.is_trusted && !archive.has_hole && archive.end.is_some();
-            let backlog = if is_fed { until } else { archive.backlog };
-            archive.backlog = backlog.filter(|until| archive.end < Some(*until));
-            (archive.needs_base, archive.is_trusted, archive.base) = (true, false, None);
-            // A base backup in progress is finished, but confirms nothing.
-            archive.running_base.iter_mut().for_each(|making| making.is_stale = true);
-        }
-        self.snapshot_job.iter_mut().for_each(|job| job.is_stale = true);
-    }
-
-    /// Distrusts archives and snapshots that are ahead of `last`, where a new watch resumes. There
-    /// is no evidence that the watch continues them.
-    fn distrust_beyond(&mut self, last: Revision) {
-        for (number, archive) in self.archives.iter_mut().enumerate() {
-            if archive.is_trusted && archive.end.max(archive.base) > Some(last) {
-                (archive.needs_base, archive.is_trusted, archive.base) = (true, false, None);
-                self.actions.push_back(Action::Unmark { archive: number });
-            }
-            let making = archive.running_base.iter_mut().filter(|making| making.revision > last);
-            making.for_each(|making| making.is_stale = true);
-        }
-        let job = self.snapshot_job.iter_mut().filter(|job| job.revision > Some(last));
-        job.for_each(|job| job.is_stale = true);
-    }
-
-    /// Makes the next watch start at the cluster's newest revision instead of the last known one.
-    fn restart_from_newest(&mut self) {
-        (self.tail, self.is_verifying_tail, self.member_revision, self.caught_up_at) =
-            (None, false, None, None);
-        (self.recent, self.committed) = (RecentDigests::default(), None);
-    }
-
-    fn poll_watch(&mut self, now: EventTime) -> Result<(), Error> {
-        if self.is_watch_finished(now) {
-            return Ok(());
-        }
-        let flush = self.settings.flush_interval;
-        match &mut self.watch {
-            WatchState::Due { at } if *at <= now.elapsed => {
-                if self.tail.is_none() {
-                    // The next watch does not continue the buffered changes.
-                    self.cut(now)?;
-                    self.builder = None;
-                }
-                let tail = self.tail.as_ref().map(Tail::revision);
-                let tail =
-                    tail.map(|tail| WatchStart::Revision(self.recent.first().unwrap_or(tail)));
-                let (watch, from) = (self.watch_id, tail.unwrap_or(WatchStart::Newest));
-                self.actions.push_back(Action::Watch {
-                    watch,
-                    from,
-                    switch_member: self.watch_failed,
-                });
-                (self.watch, self.watch_started_at) =
-                    (WatchState::Opening { since: now.elapsed }, now.elapsed);
-            }
-            WatchState::Opening { since } if now.elapsed >= *since + PROGRESS_TIMEOUT * 3 => {
-                self.switch_member(now)
-            }
-            WatchState::Open { last_request: Some(asked), .. }
-                if now.elapsed >= *asked + PROGRESS_TIMEOUT =>
-            {
-                self.actions.push_back(Action::Notify(Notice::MemberUnresponsive {
-                    member: self.witness.member,
-                }));
-                self.switch_member(now);
-            }
-            WatchState::Open { last_message: heard, last_request: asked } => {
-                let is_last = self.stop_requested_at.is_some()
-                    && self
-                        .progress_requests
-                        .back()
-                        .is_none_or(|last| now.elapsed >= *last + SHUTDOWN_PROGRESS_INTERVAL);
-                let is_quiet =
-                    asked.is_none() && now.elapsed >= *heard + IDLE_PROGRESS_INTERVAL.min(flush);
-                // A busy watch gets no other progress requests.
-                let job = self
-                    .snapshot_job
-                    .as_mut()
-                    .filter(|job| job.revision.is_some() && job.responses_needed > 0);
-                let job = job.filter(|job| {
-                    now.elapsed >= job.last_request + flush.min(SNAPSHOT_PROGRESS_INTERVAL)
-                });
-                if is_quiet || is_last || job.is_some() {
-                    if let Some(job) = job {
-                        job.last_request = now.elapsed;
-                    }
-                    self.request_progress(now);
-                }
-            }
-            _ => {}
-        }
-        let late =
-            self.member_revision.filter(|(_, at)| now.elapsed >= *at + self.settings.max_lag_time);
-        let late = late.filter(|_| !self.is_cold_start);
-        if let (Some(_), WatchState::Open { .. }) = (late, &self.watch) {
-            self.abandon_watch();
-        }
-        // The member does not know that it lags, or it would have reported a newer revision.
-        let head = self.head();
-        let missing =
-            self.committed.filter(|(agreed, _)| Some(*agreed) > head && !self.is_cold_start);
-        if let (Some((cluster, at)), WatchState::Open { .. }) = (missing, &self.watch)
-            && now.elapsed >= at + MEMBER_LAG_MAX
-        {
-            self.actions.push_back(Action::Notify(Notice::MemberLagging { cluster }));
-            self.committed = None;
-            self.switch_member(now);
-        }
-        Ok(())
-    }
-
-    /// Switches the watch to another member, because this one is unresponsive or disagrees with the
-    /// others.
-    fn switch_member(&mut self, now: EventTime) {
-        self.end_watch(now.elapsed);
-        self.watch_failed = true;
-    }
-
     fn cut_if_due(&mut self, now: EventTime) -> Result<(), Error> {
         let Some(builder) = &self.builder else { return Ok(()) };
         // Wait briefly for pending lease lookups, so that the leases are stored with their keys.
@@ -877,36 +413,6 @@ impl Machine {
             true => self.cut(now),
             false => Ok(()),
         }
-    }
-
-    /// Cuts the received changes at shutdown. A snapshot in progress keeps the watch open.
-    /// Otherwise the watch is closed, or the archives would never catch up with a busy cluster.
-    fn drain(&mut self, now: EventTime) -> Result<(), Error> {
-        if !self.is_watch_finished(now) {
-            return Ok(());
-        }
-        if self.snapshot_job.is_none() && !matches!(self.watch, WatchState::Due { .. }) {
-            self.end_watch(Duration::MAX);
-        }
-        let is_first = !std::mem::replace(&mut self.is_drained, true);
-        match is_first || self.snapshot_job.is_none() {
-            true => self.cut(now),
-            false => Ok(()),
-        }
-    }
-
-    /// Closes the watch, ignores its remaining messages, and schedules the next watch for `at`.
-    fn end_watch(&mut self, at: Duration) {
-        self.actions.push_back(Action::EndWatch);
-        self.watch_id += 1;
-        self.watch = WatchState::Due { at };
-    }
-
-    /// Whether shutdown was requested and all earlier changes have arrived, or the wait for them
-    /// has timed out.
-    fn is_watch_finished(&self, now: EventTime) -> bool {
-        let is_late = |at| now.elapsed >= at + DRAIN_TIMEOUT;
-        self.stop_requested_at.is_some_and(|at| self.is_complete() || is_late(at))
     }
 
     /// Moves the buffered changes into the journal.
@@ -922,89 +428,5 @@ impl Machine {
         (self.last_journaled, self.journal_end) = (Some(cut.last), Some(cut.last));
         self.actions.push_back(Action::AppendJournal(cut));
         Ok(())
-    }
-
-    /// Sends each idle archive its next journal piece, a heartbeat or a liveness marker.
-    fn feed_archives(&mut self, now: EventTime) -> Result<(), Error> {
-        for (number, archive) in self.archives.iter_mut().enumerate() {
-            let Some(end) = archive.end.filter(|_| archive.is_open && !archive.is_writing) else {
-                continue;
-            };
-            if archive.needs_base {
-                if let Some(from) = end.later(1).filter(|from| Some(*from) <= archive.backlog) {
-                    (archive.is_writing, archive.is_appending) = (true, true);
-                    self.actions.push_back(Action::Write { archive: number, from });
-                    continue;
-                }
-                archive.backlog = None;
-                // Keep standby hosts from taking over while this host waits for a base backup.
-                let is_fresh =
-                    self.caught_up_at.is_some_and(|fresh| fresh.elapsed > archive.last_write);
-                if is_fresh && now.elapsed >= archive.last_write + self.settings.flush_interval {
-                    (archive.is_writing, archive.is_appending) = (true, false);
-                    self.actions.push_back(Action::WriteLiveness { archive: number });
-                }
-                continue;
-            }
-            if let Some(from) = end.later(1).filter(|_| self.last_journaled > Some(end)) {
-                (archive.is_writing, archive.is_appending) = (true, true);
-                self.actions.push_back(Action::Write { archive: number, from });
-                continue;
-            }
-            let Some(fresh) = self.caught_up_at.filter(|fresh| fresh.elapsed > archive.last_write)
-            else {
-                continue;
-            };
-            let is_due = now.elapsed >= archive.last_write + self.settings.flush_interval;
-            let is_all = self
-                .builder
-                .as_ref()
-                .is_some_and(|builder| builder.is_empty() && Some(builder.next()) == end.later(1));
-            if is_due && is_all && self.stop_requested_at.is_none() {
-                (archive.is_writing, archive.is_appending) = (true, false);
-                let next = end.later(1).unwrap_or(end);
-                let mut builder = SegmentBuilder::new(next);
-                builder.with_auth(self.auth).with_compactions(&self.compactions);
-                let cut = builder.take_segment(self.witness, fresh.wall)?;
-                self.actions.push_back(Action::WriteHeartbeat { archive: number, cut });
-            } else if now.elapsed >= archive.last_write + self.settings.flush_interval * 3 / 2 {
-                // Changes that arrived just before a heartbeat was due wait for their own flush. A
-                // standby must not mistake that delay for a failure.
-                (archive.is_writing, archive.is_appending) = (true, false);
-                self.actions.push_back(Action::WriteLiveness { archive: number });
-            }
-        }
-        Ok(())
-    }
-
-    fn exit_if_done(&mut self, now: EventTime) {
-        let Some(stopping) =
-            self.stop_requested_at.filter(|_| !self.has_exited && self.is_watch_finished(now))
-        else {
-            return;
-        };
-        let has_all = |archive: &Destination| {
-            if self.is_upload_only
-                && (!archive.is_open || archive.needs_base && !archive.is_compared)
-            {
-                // The pending comparison may still show that the journal continues this archive.
-                return false;
-            }
-            if archive.is_final_attempt && now.elapsed < stopping + FINAL_ATTEMPT_TIMEOUT {
-                return false;
-            }
-            let waits = archive.is_open && archive.end.is_some() && !archive.needs_base;
-            let has_backlog = archive.is_open && archive.backlog.is_some();
-            let has_come = !waits || archive.end >= self.last_journaled;
-            !archive.is_writing && archive.running_base.is_none() && !has_backlog && has_come
-        };
-        let is_whole = self.snapshot_job.is_none()
-            && self.buffered_since.is_none()
-            && self.archives.iter().all(has_all);
-        if is_whole || now.elapsed >= stopping + SHUTDOWN_TIMEOUT {
-            self.has_exited = true;
-            self.actions.push_back(Action::EndWatch);
-            self.actions.push_back(Action::Exit);
-        }
     }
 }

@@ -2,11 +2,26 @@
 
 use super::Machine;
 use super::events::{Action, EventTime};
-use super::state::{HashCheck, WatchState};
 use super::timeouts::{LOG_CATCH_UP_TIMEOUT, WITNESS_PAUSE_RATIO};
+use super::watch::WatchState;
 use rekindle_etcd::Revision;
 use std::collections::BTreeSet;
 use std::time::Duration;
+
+/// A HashKV check in progress.
+#[derive(Debug)]
+pub(super) struct HashCheck {
+    /// Sequence number of the watch that was open when the check started.
+    pub watch: u64,
+    /// The hashed revision, once the hashes have arrived.
+    pub revision: Option<Revision>,
+    /// Number of progress responses still needed, as in a snapshot job.
+    pub responses_needed: u32,
+    /// Time at which the hashes were requested, and later the time at which they arrived.
+    pub since: Duration,
+    /// Indexes of the archives that must still store the hashes.
+    pub waiting: BTreeSet<usize>,
+}
 
 impl Machine {
     pub(super) fn on_hashed(&mut self, revision: Revision, took: Duration, now: EventTime) {

@@ -1,6 +1,6 @@
 //! A cluster: its revisions, and a watch of them that may lie.
 
-use crate::chance::Chance;
+use super::chance::Chance;
 use rekindle_archive::SourceMember;
 use rekindle_capture::{WatchStart, WatchUpdate};
 use rekindle_client::{Event, EventType, KeyValue};

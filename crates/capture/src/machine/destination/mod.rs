@@ -1,25 +1,8 @@
-//! The state machine's state for the watch, each archive and pending requests.
+//! The state machine's view of one archive.
 
 use super::events::CaptureSettings;
 use rekindle_etcd::Revision;
-use std::collections::BTreeSet;
 use std::time::Duration;
-
-/// State of the watch.
-#[derive(Debug)]
-pub(super) enum WatchState {
-    /// The watch is closed, and will be opened at `at`.
-    Due { at: Duration },
-    /// The watch was requested at `since` and has not started yet.
-    Opening { since: Duration },
-    /// The watch is running.
-    Open {
-        /// Time of the watch's last message.
-        last_message: Duration,
-        /// Time of the oldest progress request since the last message, if any.
-        last_request: Option<Duration>,
-    },
-}
 
 /// The state machine's view of one archive.
 #[derive(Debug, Default)]
@@ -92,54 +75,4 @@ pub(super) struct RunningBase {
     pub is_stale: bool,
     /// Whether another base backup was requested after the snapshot was started.
     pub predates_request: bool,
-}
-
-/// A snapshot that archives are waiting for. The job ends when each of them has started its base
-/// backup.
-#[derive(Debug)]
-pub(super) struct SnapshotJob {
-    /// Revision of the snapshot, once it has been received.
-    pub revision: Option<Revision>,
-    /// Indexes of the archives that wait for the snapshot.
-    pub waiting: BTreeSet<usize>,
-    /// Compact revision of the snapshot.
-    pub compact: Option<Revision>,
-    /// Number of progress responses still needed to show that the watch outlived the snapshot. Both
-    /// then belong to one timeline, because no watch survives a restore.
-    pub responses_needed: u32,
-    /// Time of the last progress request for this job.
-    pub last_request: Duration,
-    /// Time at which the snapshot was requested, and later the time at which it arrived.
-    pub since: Duration,
-    /// Whether the snapshot predates the current watch, and may belong to another timeline.
-    pub is_stale: bool,
-    /// Whether another base backup was requested after the snapshot was started.
-    pub predates_request: bool,
-}
-
-/// A HashKV check in progress.
-#[derive(Debug)]
-pub(super) struct HashCheck {
-    /// Sequence number of the watch that was open when the check started.
-    pub watch: u64,
-    /// The hashed revision, once the hashes have arrived.
-    pub revision: Option<Revision>,
-    /// Number of progress responses still needed, as in [`SnapshotJob`].
-    pub responses_needed: u32,
-    /// Time at which the hashes were requested, and later the time at which they arrived.
-    pub since: Duration,
-    /// Indexes of the archives that must still store the hashes.
-    pub waiting: BTreeSet<usize>,
-}
-
-/// Returns the revisions after `end` that were lost to compaction. The base backup at `base` and
-/// the compact revision are themselves restore points.
-pub(super) fn gap_between(
-    end: Option<Revision>,
-    compact: Revision,
-    base: Revision,
-) -> Option<(Revision, Revision)> {
-    let last = Revision::new(compact.min(base).get().checked_sub(1)?)?;
-    let first = end?.later(1)?;
-    (first <= last).then_some((first, last))
 }

@@ -1,7 +1,7 @@
 //! The world around the machine: what the driver does, done by chance.
 
-use crate::chance::Chance;
-use crate::cluster::{Cluster, Content, revision};
+use super::chance::Chance;
+use super::cluster::{Cluster, Content, revision};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::{run, segment};
 use rekindle_archive::{PendingSegment, SourceMember};

@@ -1,0 +1,85 @@
+//! The state and messages that the driver shares with its threads and tasks.
+
+use super::api::ArchiveOpener;
+use super::bases::SpooledSnapshot;
+use super::witness::HashCheckResult;
+use crate::machine::events::Event;
+use crate::status::CaptureEvent;
+use rekindle_archive::format::segment::AuthState;
+use rekindle_archive::format::{ArchiveId, ObjectId, TimelineId};
+use rekindle_archive::{Archive, LogEnd, PublishedBase};
+use rekindle_etcd::{ClusterId, Revision};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use tokio::sync::mpsc;
+
+/// Shared ID of the captured cluster. A restore can change it.
+#[derive(Clone, Debug)]
+pub(super) struct SharedClusterId(Arc<AtomicU64>);
+
+impl SharedClusterId {
+    pub(super) fn new(cluster: ClusterId) -> Self {
+        Self(Arc::new(AtomicU64::new(cluster.0)))
+    }
+
+    pub(super) fn get(&self) -> ClusterId {
+        ClusterId(self.0.load(Ordering::SeqCst))
+    }
+
+    pub(super) fn set(&self, cluster: ClusterId) {
+        self.0.store(cluster.0, Ordering::SeqCst);
+    }
+}
+
+/// A message from a thread or task to the driver.
+pub(super) enum WorkerReport {
+    /// An event to pass to the state machine.
+    Event(Event),
+    /// An archive was reached. `current` is the cluster's timeline in it.
+    Reached { archive: usize, handle: Archive, current: Option<TimelineId> },
+    /// An archive is ready for writing. `log` is `None` if it needs a base backup first.
+    Opened { archive: usize, log: Option<LogEnd> },
+    /// Result of checking whether the journal continues an archive's change log, which another host
+    /// may have written.
+    LogCompared { archive: usize, is_continued: bool },
+    /// A segment was durably stored in an archive.
+    Stored {
+        archive: usize,
+        /// Bytes before compression.
+        records: u64,
+        /// Bytes written to storage.
+        bytes: u64,
+    },
+    /// A snapshot was received.
+    Snapshot(Arc<SpooledSnapshot>),
+    /// A base backup finished or failed.
+    Base { archive: usize, result: Result<Box<PublishedBase>, rekindle_archive::Error> },
+    /// The member hashes, or the reason why there are none.
+    Hashed(Result<HashCheckResult, String>),
+    /// The cluster's authentication status was polled.
+    Auth(AuthState),
+    /// A message to pass to the caller.
+    Emit(CaptureEvent),
+}
+
+pub(super) type ReportSender = mpsc::UnboundedSender<WorkerReport>;
+
+/// For each archive, an earlier timeline that must be completed before the current timeline is
+/// written.
+pub(super) type PriorTimelines = Arc<Mutex<BTreeMap<ArchiveId, PriorTimeline>>>;
+
+/// An earlier timeline that an archive must complete first.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PriorTimeline {
+    pub timeline: TimelineId,
+    /// Last revision to write to the timeline. If `None`, the driver decides when the timeline is
+    /// complete.
+    pub until: Option<Revision>,
+}
+
+/// An archive opener that is shared between threads.
+pub(super) type SharedOpener = Arc<Mutex<ArchiveOpener>>;
+
+/// ID with which this host's capture claims a timeline.
+pub(super) type WriterId = ObjectId;
