@@ -50,7 +50,7 @@ pub(super) struct SnapshotWorker {
 /// A snapshot in the spool, which exists as long as this value does. One archive may read it for
 /// hours while others use a later snapshot. The file is already unlinked, so a killed process
 /// leaves nothing behind.
-pub(crate) struct SpooledSnapshot {
+pub(super) struct SpooledSnapshot {
     file: FileSource,
     /// Path of the file before it was unlinked, for error messages.
     path: PathBuf,

@@ -5,11 +5,12 @@ use super::shared::{ReportSender, WorkerReport};
 use super::witness::HashVerdict;
 use crate::snapshot::{Candidate, query_statuses};
 use crate::status::CaptureEvent;
+use parking_lot::{Mutex, MutexGuard};
 use rekindle_archive::format::header::Moment;
 use rekindle_client::{Client, Endpoint, Header};
 use rekindle_etcd::{ClusterId, MemberId};
 use std::collections::{BTreeSet, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for a discovered endpoint to prove its identity. One that is slower is tried again with the next listing.
@@ -107,22 +108,22 @@ impl MemberTracker {
     }
 
     fn discovered(&self) -> MutexGuard<'_, KnownEndpoints> {
-        self.discovered.lock().unwrap_or_else(PoisonError::into_inner)
+        self.discovered.lock()
     }
 
     /// Updates the suspect members. A member stays suspect until a majority agrees with it.
     pub(super) fn update_suspects(&self, judgement: &HashVerdict) {
-        let mut suspects = self.suspects.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut suspects = self.suspects.lock();
         suspects.retain(|member| !judgement.cleared.contains(member));
         suspects.extend(&judgement.suspects);
     }
 
     pub(super) fn is_suspect(&self, member: MemberId) -> bool {
-        self.suspects.lock().unwrap_or_else(PoisonError::into_inner).contains(&member)
+        self.suspects.lock().contains(&member)
     }
 
     pub(super) fn conflicts(&self) -> MutexGuard<'_, SnapshotConflicts> {
-        self.conflicts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.conflicts.lock()
     }
 
     /// Refreshes the member list. On failure, the previous list is kept.

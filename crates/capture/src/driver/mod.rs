@@ -210,8 +210,8 @@ impl Driver {
 
     fn execute(&mut self, action: Action, emit: &mut dyn FnMut(CaptureEvent)) -> Result<(), Error> {
         match action {
-            Action::Watch { watch, from, switch_member: elsewhere } => {
-                self.watcher.watch(&self.runtime, watch, from, elsewhere);
+            Action::Watch { watch, from, switch_member } => {
+                self.watcher.watch(&self.runtime, watch, from, switch_member);
             }
             Action::EndWatch => self.watcher.end(),
             Action::RequestProgress => self.watcher.request_progress(),
@@ -240,31 +240,8 @@ impl Driver {
                     self.journal.unlink(archive)?;
                 }
             }
-            Action::Mark { archive } => {
-                let based = self
-                    .destinations
-                    .get(archive)
-                    .and_then(|destination| destination.base_timeline);
-                if let Some((archive, timeline)) = self.archive(archive).zip(based) {
-                    let archive = archive.id();
-                    self.journal.link(archive, timeline)?;
-                }
-                if let Some(auth) = self.auth.filter(|_| !self.machine.has_pending_bases()) {
-                    self.journal.set_auth(auth)?;
-                }
-            }
-            Action::Write { archive, from } => {
-                let left =
-                    self.retired_journal_for(archive).filter(|_| self.machine.has_backlog(archive));
-                let journal = left.map_or(&self.journal, |(aside, _)| &aside.journal);
-                match journal.entry_containing(from).cloned() {
-                    Some(kept) => {
-                        let file = kept.open_file();
-                        self.send_command(archive, WriterCommand::Write(kept, file));
-                    }
-                    None => self.report(Event::PieceMissing { archive }),
-                }
-            }
+            Action::Mark { archive } => self.link_journal(archive)?,
+            Action::Write { archive, from } => self.write_piece(archive, from),
             Action::WriteLiveness { archive } => {
                 self.send_command(archive, WriterCommand::WriteLiveness)
             }
@@ -272,8 +249,8 @@ impl Driver {
                 self.send_command(archive, WriterCommand::WriteHeartbeat(cut))
             }
             Action::TakeSnapshot => self.snapshots.request_snapshot(),
-            Action::WriteBase { archive, end, is_same_timeline: followed } => {
-                self.start_base(archive, end, followed)?;
+            Action::WriteBase { archive, end, is_same_timeline } => {
+                self.start_base(archive, end, is_same_timeline)?;
             }
             Action::DropSnapshot => self.snapshot = None,
             Action::RequestHashes => self.watcher.request_hashes(&self.runtime, self.now),
@@ -286,11 +263,38 @@ impl Driver {
         Ok(())
     }
 
+    /// Records that the journal continues an archive's timeline.
+    fn link_journal(&mut self, archive: usize) -> Result<(), Error> {
+        let based =
+            self.destinations.get(archive).and_then(|destination| destination.base_timeline);
+        if let Some((archive, timeline)) = self.archive(archive).zip(based) {
+            let archive = archive.id();
+            self.journal.link(archive, timeline)?;
+        }
+        if let Some(auth) = self.auth.filter(|_| !self.machine.has_pending_bases()) {
+            self.journal.set_auth(auth)?;
+        }
+        Ok(())
+    }
+
+    /// Sends the journal piece that contains `from` to an archive's writer thread.
+    fn write_piece(&self, archive: usize, from: Revision) {
+        let left = self.retired_journal_for(archive).filter(|_| self.machine.has_backlog(archive));
+        let journal = left.map_or(&self.journal, |(retired, _)| &retired.journal);
+        match journal.entry_containing(from).cloned() {
+            Some(kept) => {
+                let file = kept.open_file();
+                self.send_command(archive, WriterCommand::Write(kept, file));
+            }
+            None => self.report(Event::PieceMissing { archive }),
+        }
+    }
+
     fn start_base(
         &mut self,
         number: usize,
         end: Option<Revision>,
-        followed: bool,
+        is_same_timeline: bool,
     ) -> Result<(), Error> {
         let destination = self.destinations.get(number);
         let archive = self.archive(number);
@@ -306,7 +310,7 @@ impl Driver {
         let before = PriorArchiveState {
             log,
             left_timeline: leaves,
-            is_same_timeline: followed,
+            is_same_timeline,
             is_first_base: end.is_none(),
         };
         self.bases.spawn(number, archive, snapshot, before, self.reports.clone())?;

@@ -12,10 +12,11 @@ use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::{ArchiveId, TimelineId};
 use rekindle_archive::{Archive, Journal, JournalEntry};
 use rekindle_etcd::{ClusterId, Revision};
+use rekindle_os::backoff::Backoff;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Prefix of a journal's directory name. The cluster ID follows it.
@@ -122,7 +123,7 @@ impl Driver {
     /// Moves an archive to the current timeline once its previous timeline has everything that the
     /// journal held at startup.
     pub(super) fn finish_prior_timelines(&mut self) {
-        let mut histories = self.prior_timelines.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut histories = self.prior_timelines.lock();
         if self.retired.is_some() || histories.is_empty() {
             return;
         }
@@ -166,7 +167,7 @@ impl Driver {
             }
         }
         if self.retired.is_none() {
-            self.prior_timelines.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            self.prior_timelines.lock().clear();
         }
         // Changes of the new timeline must not be mistaken for another archive's backlog.
         let served =
@@ -191,7 +192,7 @@ impl Driver {
         for (_, place) in all.filter(|(number, _)| !waiting.contains(number)) {
             place.archive.as_ref().and_then(|archive| first.remove(&archive.id()));
         }
-        *self.prior_timelines.lock().unwrap_or_else(PoisonError::into_inner) = first;
+        *self.prior_timelines.lock() = first;
         self.retired = Some(RetiredJournal { journal, waiting, last });
         Ok(())
     }
@@ -221,7 +222,7 @@ impl Driver {
     ) -> Option<(&RetiredJournal, TimelineId)> {
         let retired = self.retired.as_ref().filter(|retired| retired.waiting.contains(&archive))?;
         let id = self.destinations.get(archive)?.archive.as_ref()?.id();
-        let histories = self.prior_timelines.lock().unwrap_or_else(PoisonError::into_inner);
+        let histories = self.prior_timelines.lock();
         Some((retired, histories.get(&id)?.timeline))
     }
 
@@ -233,7 +234,7 @@ impl Driver {
         for archive in done.collect::<Vec<_>>() {
             let Some(place) = self.destinations.get(archive) else { continue };
             let Some(id) = place.archive.as_ref().map(Archive::id) else { continue };
-            let mut histories = self.prior_timelines.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut histories = self.prior_timelines.lock();
             if histories.remove(&id).is_none() {
                 continue;
             }
@@ -251,7 +252,7 @@ impl Driver {
         if retired.waiting.is_empty() || is_old {
             retired.waiting.iter().for_each(|archive| self.machine.discard_backlog(*archive));
             let directory = retired.journal.directory().to_owned();
-            self.prior_timelines.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            self.prior_timelines.lock().clear();
             self.retired = None;
             let _ = std::fs::remove_dir_all(directory);
         }
@@ -267,7 +268,7 @@ impl CaptureContext {
         openers: &[SharedOpener],
         over: &AtomicBool,
     ) {
-        let (mut done, mut pause) = (BTreeSet::new(), RETRY_MIN);
+        let (mut done, mut backoff) = (BTreeSet::new(), Backoff::new(RETRY_MIN, RETRY_MAX));
         while !over.load(Ordering::Relaxed) {
             let retired = own.with_extension(RETIRED_EXTENSION);
             let mut left = journal_directories(&self.spool);
@@ -280,8 +281,11 @@ impl CaptureContext {
                     Ok(false) | Err(_) => is_lacking = true,
                 }
             }
-            pause = if is_lacking { (pause * 2).min(RETRY_MAX) } else { RETRY_MIN };
-            let until = Instant::now() + pause;
+            match is_lacking {
+                true => _ = backoff.next_delay(),
+                false => backoff.reset(),
+            }
+            let until = Instant::now() + backoff.delay();
             while Instant::now() < until && !over.load(Ordering::Relaxed) {
                 std::thread::sleep(TICK_INTERVAL);
             }
@@ -300,7 +304,7 @@ impl CaptureContext {
             if over.load(Ordering::Relaxed) {
                 return Ok(false);
             }
-            match reach.lock().unwrap_or_else(PoisonError::into_inner)() {
+            match reach.lock()() {
                 Ok(archive) if Journal::belongs_to(directory, archive.id()) => {
                     fed.push(Arc::clone(reach));
                 }

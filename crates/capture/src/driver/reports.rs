@@ -31,28 +31,11 @@ impl Driver {
                 let is_known = bases_cover_auth(now, before, self.journal.auth(), follows);
                 Ok(Some(Event::Auth { auth, wants_base: !is_known && before != Some(now) }))
             }
-            WorkerReport::Emit(told) => {
-                if let CaptureEvent::StandingBy { archive, .. } = told
-                    && let Some(destination) = self.destinations.get_mut(archive)
-                {
-                    destination.status.is_standby = true;
-                    let there = destination
-                        .archive
-                        .as_ref()
-                        .map(Archive::id)
-                        .zip(destination.current_timeline);
-                    // The other host may not have noticed yet that the cluster has left this
-                    // timeline.
-                    if let Some((archive, timeline)) = there
-                        && self.journal.abandoned_timeline(archive) != Some(timeline)
-                    {
-                        self.journal.link_as_standby(archive, timeline)?;
-                        if self.journal.linked_timeline(archive) != Some(timeline) {
-                            self.journal.limit_link(archive)?;
-                        }
-                    }
+            WorkerReport::Emit(event) => {
+                if let CaptureEvent::StandingBy { archive, .. } = event {
+                    self.on_standby(archive)?;
                 }
-                emit(told);
+                emit(event);
                 Ok(None)
             }
             WorkerReport::Hashed(Err(cause)) => {
@@ -67,17 +50,19 @@ impl Driver {
                 }
                 Ok(None)
             }
-            WorkerReport::Reached { archive, handle: is, current } => {
+            WorkerReport::Reached { archive, handle, current } => {
                 if let Some(destination) = self.destinations.get_mut(archive) {
-                    (destination.archive, destination.current_timeline) = (Some(is), current);
+                    (destination.archive, destination.current_timeline) = (Some(handle), current);
                 }
                 Ok(None)
             }
-            WorkerReport::LogCompared { archive, is_continued: goes_on } => {
-                if let Some(destination) = self.destinations.get_mut(archive).filter(|_| goes_on) {
+            WorkerReport::LogCompared { archive, is_continued } => {
+                if let Some(destination) =
+                    self.destinations.get_mut(archive).filter(|_| is_continued)
+                {
                     destination.base_timeline = destination.timeline;
                 }
-                Ok(Some(Event::LogCompared { archive, is_continued: goes_on }))
+                Ok(Some(Event::LogCompared { archive, is_continued }))
             }
             WorkerReport::Opened { archive, log } => Ok(self.on_opened(archive, log)),
             WorkerReport::Snapshot(taken) => {
@@ -89,6 +74,24 @@ impl Driver {
         }
     }
 
+    /// Records that another host writes to an archive.
+    fn on_standby(&mut self, archive: usize) -> Result<(), Error> {
+        let Some(destination) = self.destinations.get_mut(archive) else { return Ok(()) };
+        destination.status.is_standby = true;
+        let there = destination.archive.as_ref().map(Archive::id).zip(destination.current_timeline);
+        // The other host may not have noticed yet that the cluster has left this
+        // timeline.
+        if let Some((archive, timeline)) = there
+            && self.journal.abandoned_timeline(archive) != Some(timeline)
+        {
+            self.journal.link_as_standby(archive, timeline)?;
+            if self.journal.linked_timeline(archive) != Some(timeline) {
+                self.journal.limit_link(archive)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Compares a newly opened archive with the journal, and builds its `Opened` event.
     fn on_opened(&mut self, archive: usize, log: Option<LogEnd>) -> Option<Event> {
         let destination = self.destinations.get_mut(archive)?;
@@ -96,12 +99,12 @@ impl Driver {
         let base_age = destination.on_opened(log, (self.now)());
         let id = destination.archive.as_ref().map(Archive::id);
         let left = self.retired_journal_for(archive);
-        let journal = left.map_or(&self.journal, |(aside, _)| &aside.journal);
-        let ours =
+        let journal = left.map_or(&self.journal, |(retired, _)| &retired.journal);
+        let is_marked =
             timeline.is_some() && id.and_then(|id| self.journal.linked_timeline(id)) == timeline;
         if let Some((timeline, last)) = timeline.zip(journal.last()) {
             let view = journal.view(timeline, last);
-            if !ours && left.is_none() {
+            if !is_marked && left.is_none() {
                 self.send_command(archive, WriterCommand::Compare(view.clone()));
             }
             self.send_command(archive, WriterCommand::ResumeMerging(view));
@@ -114,10 +117,10 @@ impl Driver {
         let followed =
             log.and_then(|log| log.last_captured).filter(|end| !has_hole && has_next(end));
         let end = followed.or(log.map(|log| log.last));
-        let before = left.map(|(aside, timeline)| (timeline, aside.last));
+        let before = left.map(|(retired, timeline)| (timeline, retired.last));
         let fed = before.or_else(|| self.journal.link_limit(id?));
         let backlog = fed.filter(|(fed, _)| Some(*fed) == timeline).map(|(_, until)| until);
-        Some(Event::Opened { archive, end, has_hole, is_marked: ours, backlog, base_age })
+        Some(Event::Opened { archive, end, has_hole, is_marked, backlog, base_age })
     }
 
     /// Compares the member hashes, reports any disagreement, and marks suspect members.

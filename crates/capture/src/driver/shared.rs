@@ -5,13 +5,14 @@ use super::bases::SpooledSnapshot;
 use super::witness::HashCheckResult;
 use crate::machine::events::Event;
 use crate::status::CaptureEvent;
+use parking_lot::Mutex;
 use rekindle_archive::format::segment::AuthState;
 use rekindle_archive::format::{ArchiveId, ObjectId, TimelineId};
 use rekindle_archive::{Archive, LogEnd, PublishedBase};
 use rekindle_etcd::{ClusterId, Revision};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use tokio::sync::mpsc;
 
 /// Shared ID of the captured cluster. A restore can change it.

@@ -23,7 +23,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of one HashKV check.
-pub(crate) struct HashCheckResult {
+pub(super) struct HashCheckResult {
     /// The revision that was hashed.
     pub revision: Revision,
     pub hashes: Vec<MemberHash>,

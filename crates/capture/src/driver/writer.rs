@@ -5,17 +5,19 @@ use super::shared::{
 };
 use crate::machine::events::Event;
 use crate::status::CaptureEvent;
+use parking_lot::Mutex;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     Archive, Error, JournalEntry, JournalView, LivenessWriter, LogEnd, LogWriter, MemberHash,
     MergeJob, MergeScheduler, PendingSegment, StoreErrorKind, WrittenSegment,
 };
+use rekindle_os::backoff::Backoff;
 use rekindle_os::priority::lower_priority;
 use std::fs::File;
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -68,21 +70,14 @@ pub(super) struct WriterThread {
 struct Shutdown;
 
 /// State of a series of failures. Only the first is reported, and the backoff grows with each.
-struct WriteBackoff {
+struct FailureStreak {
     is_reported: bool,
-    delay: Duration,
+    backoff: Backoff,
 }
 
-impl WriteBackoff {
+impl FailureStreak {
     fn new() -> Self {
-        Self { is_reported: false, delay: RETRY_MIN }
-    }
-
-    /// Returns the next delay and doubles the backoff.
-    fn next_delay(&mut self) -> Duration {
-        let retry = self.delay;
-        self.delay = (retry * 2).min(RETRY_MAX);
-        retry
+        Self { is_reported: false, backoff: Backoff::new(RETRY_MIN, RETRY_MAX) }
     }
 }
 
@@ -98,14 +93,14 @@ enum LoopExit {
 impl WriterThread {
     /// Starts the writer thread. It exits when the returned sender is dropped.
     pub(super) fn start(self, opener: SharedOpener) -> io::Result<Sender<WriterCommand>> {
-        let (commands, ordered) = channel();
+        let (commands, receiver) = channel();
         let name = format!("archive {}", self.index);
         std::thread::Builder::new().name(name).spawn(move || {
             // This state outlives a reopen, for an archive that can be opened but not written to.
-            let mut backoff = WriteBackoff::new();
+            let mut failures = FailureStreak::new();
             loop {
-                let turn = || match self.open(&opener, &ordered) {
-                    Ok((archive, writer)) => self.serve(&archive, writer, &ordered, &mut backoff),
+                let turn = || match self.open(&opener, &receiver) {
+                    Ok((archive, writer)) => self.serve(&archive, writer, &receiver, &mut failures),
                     // The driver has gone.
                     Err(Shutdown) => LoopExit::Shutdown,
                 };
@@ -113,8 +108,8 @@ impl WriterThread {
                     Ok(LoopExit::Shutdown) => return,
                     Ok(LoopExit::Reopen { overtaken }) => overtaken,
                     Err(_) => {
-                        self.report_failure(Error::Panicked.to_string(), &mut WriteBackoff::new());
-                        if self.wait(&ordered, RETRY_MAX).is_err() {
+                        self.report_failure(Error::Panicked.to_string(), &mut FailureStreak::new());
+                        if self.wait(&receiver, RETRY_MAX).is_err() {
                             return;
                         }
                         true
@@ -140,9 +135,9 @@ impl WriterThread {
         opener: &SharedOpener,
         commands: &Receiver<WriterCommand>,
     ) -> Result<(Archive, Option<Box<LogWriter>>), Shutdown> {
-        let (archive, mut backoff) = (self.index, WriteBackoff::new());
+        let (archive, mut failures) = (self.index, FailureStreak::new());
         loop {
-            let reached = opener.lock().unwrap_or_else(PoisonError::into_inner)();
+            let reached = opener.lock()();
             let opened = reached.and_then(|is| {
                 match self.try_open(&is, commands) {
                     // Another host claimed the archive first, so stand by.
@@ -156,7 +151,7 @@ impl WriterThread {
             match opened {
                 Ok(None) => {}
                 Ok(Some((is, OpenOutcome::Ready { writer, end }))) => {
-                    if backoff.is_reported {
+                    if failures.is_reported {
                         self.emit(CaptureEvent::ArchiveRecovered { archive });
                     }
                     if writer.is_some() {
@@ -167,16 +162,16 @@ impl WriterThread {
                 }
                 Ok(Some((_, OpenOutcome::Shutdown))) => return Err(Shutdown),
                 Err(cause) => {
-                    self.report_failure(cause, &mut backoff);
+                    self.report_failure(cause, &mut failures);
                     self.report(Event::Unreachable { archive });
-                    self.wait(commands, backoff.next_delay())?;
+                    self.wait(commands, failures.backoff.next_delay())?;
                 }
             }
         }
     }
 
-    fn report_failure(&self, cause: String, backoff: &mut WriteBackoff) {
-        if !std::mem::replace(&mut backoff.is_reported, true) {
+    fn report_failure(&self, cause: String, failures: &mut FailureStreak) {
+        if !std::mem::replace(&mut failures.is_reported, true) {
             self.emit(CaptureEvent::ArchiveFailed { archive: self.index, cause });
         }
     }
@@ -237,9 +232,7 @@ impl WriterThread {
     /// Returns the end of the change log to write next, and the cluster's current timeline in the
     /// archive.
     fn log_end(&self, archive: &Archive) -> Result<(Option<LogEnd>, Option<TimelineId>), Error> {
-        let histories = self.prior_timelines.lock().unwrap_or_else(PoisonError::into_inner);
-        let first = histories.get(&archive.id()).copied();
-        drop(histories);
+        let first = self.prior_timelines.lock().get(&archive.id()).copied();
         let newest = archive.log_end(self.cluster.get())?;
         let current = newest.map(|end| end.timeline);
         let first = first.filter(|first| Some(first.timeline) != current);
@@ -284,23 +277,23 @@ impl WriterThread {
         archive: &Archive,
         mut writer: Option<Box<LogWriter>>,
         commands: &Receiver<WriterCommand>,
-        backoff: &mut WriteBackoff,
+        failures: &mut FailureStreak,
     ) -> LoopExit {
         let mut merging = BackgroundMerger::new(self.now);
-        let mut signs = writer.as_ref().map(|writer| writer.liveness_writer());
+        let mut markers = writer.as_ref().map(|writer| writer.liveness_writer());
         let liveness = writer.as_ref().and_then(|it| {
             LivenessThread::start(it.liveness_writer(), self.flush_interval / 2).ok()
         });
         loop {
             let Ok(command) = commands.recv() else { return LoopExit::Shutdown };
-            let Some((writer, signs)) = writer.as_mut().zip(signs.as_mut()) else {
+            let Some((writer, markers)) = writer.as_mut().zip(markers.as_mut()) else {
                 match command {
                     WriterCommand::Reopen => return LoopExit::Reopen { overtaken: false },
                     // Other commands do not apply before the first base backup.
                     _ => continue,
                 }
             };
-            let (cut, kept) = match command {
+            let (cut, entry) = match command {
                 WriterCommand::Reopen => return LoopExit::Reopen { overtaken: false },
                 WriterCommand::RetryNow => continue,
                 WriterCommand::ResumeMerging(log) => {
@@ -308,17 +301,12 @@ impl WriterThread {
                     continue;
                 }
                 WriterCommand::Compare(log) => {
-                    // If the check fails, a base backup decides.
-                    let goes_on = archive.has_observed_log_end(&log).unwrap_or_default();
-                    let _ = self.reports.send(WorkerReport::LogCompared {
-                        archive: self.index,
-                        is_continued: goes_on,
-                    });
+                    self.compare_log(archive, &log);
                     continue;
                 }
                 WriterCommand::WriteLiveness => {
                     // Any other failure is reported by the segment write.
-                    if let Err(Error::WriterSuperseded { host, .. }) = signs.write_marker() {
+                    if let Err(Error::WriterSuperseded { host, .. }) = markers.write_marker() {
                         self.emit(CaptureEvent::StandingBy { archive: self.index, host });
                         return LoopExit::Reopen { overtaken: true };
                     }
@@ -330,36 +318,51 @@ impl WriterThread {
                     continue;
                 }
                 WriterCommand::WriteHeartbeat(cut) => (cut, None),
-                WriterCommand::Write(kept, file) => match kept.read_from(file) {
-                    Ok(cut) => {
-                        // This host cannot decrypt the archive, so the journal is the only evidence
-                        // that the archive belongs to this cluster.
-                        if archive.is_encrypted() {
-                            kept.sync();
-                        }
-                        (cut, Some(kept))
-                    }
-                    Err(_) => {
-                        self.report(Event::PieceMissing { archive: self.index });
-                        continue;
-                    }
+                WriterCommand::Write(entry, file) => match self.read_piece(archive, &entry, file) {
+                    Some(cut) => (cut, Some(entry)),
+                    None => continue,
                 },
             };
-            match self.append((writer, liveness.as_ref()), &cut, commands, backoff) {
-                Ok(written) => {
-                    self.report(Event::Written { archive: self.index, last: cut.last });
-                    let (archive, records) = (self.index, cut.logical_bytes);
-                    let _ = self.reports.send(WorkerReport::Stored {
-                        archive,
-                        records,
-                        bytes: written.bytes,
-                    });
-                    merging.on_written(kept, written);
-                }
-                Err(left) => return left,
-            }
+            let written = match self.append((writer, liveness.as_ref()), &cut, commands, failures) {
+                Ok(written) => written,
+                Err(exit) => return exit,
+            };
+            self.report_written(&cut, &written);
+            merging.on_written(entry, written);
             merging.poll(writer, cut.state_at);
         }
+    }
+
+    /// Reports whether the journal continues the archive's change log.
+    fn compare_log(&self, archive: &Archive, log: &JournalView) {
+        // If the check fails, a base backup decides.
+        let is_continued = archive.has_observed_log_end(log).unwrap_or_default();
+        let _ = self.reports.send(WorkerReport::LogCompared { archive: self.index, is_continued });
+    }
+
+    /// Reads a piece of the journal, or reports that it is missing.
+    fn read_piece(
+        &self,
+        archive: &Archive,
+        entry: &JournalEntry,
+        file: Option<File>,
+    ) -> Option<PendingSegment> {
+        let Ok(cut) = entry.read_from(file) else {
+            self.report(Event::PieceMissing { archive: self.index });
+            return None;
+        };
+        // This host cannot decrypt the archive, so the journal is the only evidence that the archive
+        // belongs to this cluster.
+        if archive.is_encrypted() {
+            entry.sync();
+        }
+        Some(cut)
+    }
+
+    fn report_written(&self, cut: &PendingSegment, written: &WrittenSegment) {
+        let (archive, records, bytes) = (self.index, cut.logical_bytes, written.bytes);
+        self.report(Event::Written { archive, last: cut.last });
+        let _ = self.reports.send(WorkerReport::Stored { archive, records, bytes });
     }
 
     fn store_hashes(&self, archive: &Archive, timeline: TimelineId, hashes: &[MemberHash]) {
@@ -377,20 +380,20 @@ impl WriterThread {
         (writer, liveness): (&mut LogWriter, Option<&LivenessThread>),
         cut: &PendingSegment,
         commands: &Receiver<WriterCommand>,
-        backoff: &mut WriteBackoff,
+        failures: &mut FailureStreak,
     ) -> Result<WrittenSegment, LoopExit> {
         let archive = self.index;
         loop {
             let mut append = || writer.append(cut, (self.now)());
             // After repeated failures, stop writing liveness markers so that a standby can take
             // over.
-            let appended = match liveness.filter(|_| backoff.delay <= RETRY_MIN * 2) {
+            let appended = match liveness.filter(|_| failures.backoff.delay() <= RETRY_MIN * 2) {
                 Some(liveness) => liveness.during(append),
                 None => append(),
             };
             match appended {
                 Ok(written) => {
-                    if std::mem::replace(backoff, WriteBackoff::new()).is_reported {
+                    if std::mem::replace(failures, FailureStreak::new()).is_reported {
                         self.emit(CaptureEvent::ArchiveRecovered { archive });
                     }
                     return Ok(written);
@@ -401,15 +404,15 @@ impl WriterThread {
                 }
                 Err(error) if requires_reopen(&error) => {
                     // The archive must be reopened.
-                    self.report_failure(error.to_string(), backoff);
-                    return match self.wait(commands, backoff.next_delay()) {
+                    self.report_failure(error.to_string(), failures);
+                    return match self.wait(commands, failures.backoff.next_delay()) {
                         Ok(()) => Err(LoopExit::Reopen { overtaken: false }),
                         Err(Shutdown) => Err(LoopExit::Shutdown),
                     };
                 }
                 Err(error) => {
-                    self.report_failure(error.to_string(), backoff);
-                    match commands.recv_timeout(backoff.next_delay()) {
+                    self.report_failure(error.to_string(), failures);
+                    match commands.recv_timeout(failures.backoff.next_delay()) {
                         Ok(WriterCommand::Reopen) => {
                             return Err(LoopExit::Reopen { overtaken: false });
                         }
@@ -444,7 +447,7 @@ fn requires_reopen(error: &Error) -> bool {
 struct LivenessThread(Sender<bool>);
 
 impl LivenessThread {
-    fn start(mut signs: LivenessWriter, interval: Duration) -> io::Result<Self> {
+    fn start(mut markers: LivenessWriter, interval: Duration) -> io::Result<Self> {
         let (sender, receiver) = channel();
         let thread = std::thread::Builder::new().name("life".to_owned());
         thread.spawn(move || {
@@ -457,7 +460,7 @@ impl LivenessThread {
                 match waited {
                     Ok(sender) => is_busy = sender,
                     // Any other failure is reported by the segment write.
-                    Err(RecvTimeoutError::Timeout) => drop(signs.write_marker()),
+                    Err(RecvTimeoutError::Timeout) => drop(markers.write_marker()),
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
             }
@@ -488,9 +491,9 @@ impl BackgroundMerger {
         Self { merging: MergeScheduler::default(), initial_journal: None, running: None, now }
     }
 
-    fn on_written(&mut self, kept: Option<JournalEntry>, written: WrittenSegment) {
-        if let Some(kept) = kept {
-            self.merging.record_segment(kept, written);
+    fn on_written(&mut self, entry: Option<JournalEntry>, written: WrittenSegment) {
+        if let Some(entry) = entry {
+            self.merging.record_segment(entry, written);
         }
     }
 
@@ -514,24 +517,11 @@ impl BackgroundMerger {
             let thread = std::thread::Builder::new().name("merge".to_owned());
             let thread = thread.spawn(move || {
                 lower_priority();
-                let _alone = theirs.is_large().then(|| lock_within(&LARGE_MERGE, LARGE_MERGE_WAIT));
+                let _alone = theirs.is_large().then(|| LARGE_MERGE.try_lock_for(LARGE_MERGE_WAIT));
                 rekindle_os::panics::catch(|| merger.merge(&theirs, now))
                     .unwrap_or(Err(Error::Panicked))
             });
             self.running = thread.ok().map(|thread| (merge, thread));
-        }
-    }
-}
-
-/// Locks `mutex`, or returns `None` after waiting for `time`.
-fn lock_within(mutex: &Mutex<()>, time: Duration) -> Option<MutexGuard<'_, ()>> {
-    let until = Instant::now() + time;
-    loop {
-        match mutex.try_lock() {
-            Ok(guard) => return Some(guard),
-            Err(TryLockError::Poisoned(poisoned)) => return Some(poisoned.into_inner()),
-            Err(TryLockError::WouldBlock) if Instant::now() >= until => return None,
-            Err(TryLockError::WouldBlock) => std::thread::sleep(RETRY_MIN),
         }
     }
 }
@@ -577,26 +567,16 @@ mod tests {
         let writer =
             archive.claim(TimelineId([1; 16]), ObjectId([2; 16]), "here", START_TIME).unwrap();
         objects.hold(".seg", ".alive");
-        let (commands, ordered) = channel();
+        let (commands, receiver) = channel();
         let beat = SegmentBuilder::new(Revision::new(2).unwrap())
             .take_segment(SourceMember::default(), START_TIME)
             .unwrap();
         commands.send(WriterCommand::WriteHeartbeat(beat)).unwrap();
         drop(commands);
         let writing = writer_thread(Duration::from_millis(1));
-        writing.serve(&archive, Some(Box::new(writer)), &ordered, &mut WriteBackoff::new());
+        writing.serve(&archive, Some(Box::new(writer)), &receiver, &mut FailureStreak::new());
         let listed = archive.store().list("timelines").unwrap();
         assert!(listed.iter().any(|it| it.name.ends_with(".seg")), "it waited for a sign in vain");
-    }
-
-    /// An archive whose mount hangs during a large merge must not block the merges of other
-    /// archives.
-    #[test]
-    fn wait_for_hung_merge_times_out() {
-        let large = Mutex::new(());
-        let hanging = lock_within(&large, Duration::ZERO);
-        assert!(hanging.is_some());
-        assert!(lock_within(&large, Duration::from_millis(1)).is_none());
     }
 
     /// Segments written before an archive was reopened must still be merged.
@@ -607,22 +587,22 @@ mod tests {
         let claim = || archive.claim(timeline, ObjectId([2; 16]), "here", START_TIME).unwrap();
         let (mut journal, mut before) =
             (Journal::open(spool.path(), 1 << 20, START_TIME).unwrap(), claim());
-        let mut cutter = SegmentBuilder::new(Revision::new(2).unwrap());
+        let mut builder = SegmentBuilder::new(Revision::new(2).unwrap());
         for _ in 0..10 {
             let kv = KeyValue { key: b"key", ..KeyValue::default() };
-            cutter.add(&[Change { kv, is_delete: false }], START_TIME).unwrap();
-            let cut = cutter.take_segment(SourceMember::default(), START_TIME).unwrap();
+            builder.add(&[Change { kv, is_delete: false }], START_TIME).unwrap();
+            let cut = builder.take_segment(SourceMember::default(), START_TIME).unwrap();
             journal.add(&cut).unwrap();
             before.append(&cut, START_TIME).unwrap();
         }
         let writing = writer_thread(Duration::from_secs(1));
-        let (commands, ordered) = channel();
+        let (commands, receiver) = channel();
         let log = journal.view(timeline, journal.last().unwrap());
-        let beat = cutter.take_segment(SourceMember::default(), (writing.now)()).unwrap();
+        let beat = builder.take_segment(SourceMember::default(), (writing.now)()).unwrap();
         commands.send(WriterCommand::ResumeMerging(log)).unwrap();
         commands.send(WriterCommand::WriteHeartbeat(beat)).unwrap();
         drop(commands);
-        writing.serve(&archive, Some(Box::new(claim())), &ordered, &mut WriteBackoff::new());
+        writing.serve(&archive, Some(Box::new(claim())), &receiver, &mut FailureStreak::new());
         let merged = || {
             let listed = archive.store().list("timelines").unwrap();
             listed.iter().any(|it| it.name.contains("/log/1/"))

@@ -3,7 +3,7 @@
 use super::Machine;
 use super::destination::Destination;
 use super::events::{Action, EventTime};
-use rekindle_archive::{Error, SegmentBuilder};
+use rekindle_archive::Error;
 use rekindle_etcd::Revision;
 use std::time::Duration;
 
@@ -17,41 +17,57 @@ impl Machine {
         now: EventTime,
     ) {
         let is_in_run = end.is_some_and(|end| self.is_in_run(end));
-        let is_old =
-            is_marked && end.is_some() && end <= self.initial_journal.map(|(_, last)| last);
+        let is_in_journal = is_marked
+            && end.is_some()
+            && end <= self.continuity.initial_journal.map(|(_, last)| last);
         let mut trusted = false;
         self.update_archive(archive, |it| {
-            (it.is_unreachable, it.is_final_attempt) = (false, false);
+            (it.link.is_unreachable, it.link.is_final_attempt) = (false, false);
             // Trust applies only to the timeline that this host was writing to.
-            trusted = is_marked && (it.is_trusted && (is_in_run || it.end == end) || is_old);
-            it.needs_base |= !trusted | has_hole;
-            (it.is_open, it.is_writing, it.end, it.last_write) = (true, false, end, now.elapsed);
-            (it.is_trusted, it.has_hole, it.is_compared) = (trusted, has_hole, is_marked);
-            it.base_due = if it.base_requested { it.base_due } else { base_due };
+            trusted = is_marked
+                && (it.log.is_trusted && (is_in_run || it.log.end == end) || is_in_journal);
+            it.base.is_needed |= !trusted | has_hole;
+            (it.link.is_open, it.link.is_writing, it.link.last_write) = (true, false, now.elapsed);
+            it.log.end = end;
+            (it.log.is_trusted, it.log.has_hole, it.log.is_compared) =
+                (trusted, has_hole, is_marked);
+            it.base.due_at = if it.base.is_requested { it.base.due_at } else { base_due };
         });
         if is_marked && !trusted {
             self.actions.push_back(Action::Unmark { archive });
         }
     }
 
+    pub(super) fn on_closed(&mut self, archive: usize, overtaken: bool) {
+        self.update_archive(archive, |it| {
+            (it.link.is_open, it.link.is_writing) = (false, false);
+            it.log.is_trusted &= !overtaken;
+        });
+        if overtaken {
+            // When the archive is reopened, it may contain another host's data.
+            self.actions.push_back(Action::Unmark { archive });
+        }
+    }
+
     /// Trusts an archive without a new base backup if the journal continues its change log.
     pub(super) fn on_log_compared(&mut self, archive: usize, is_continued: bool) {
-        self.update_archive(archive, |it| it.is_compared = true);
-        let end = self.archives.get(archive).and_then(|it| it.end);
+        self.update_archive(archive, |it| it.log.is_compared = true);
+        let end = self.archives.get(archive).and_then(|it| it.log.end);
         let is_in_run = end.is_some_and(|end| self.is_in_run(end));
-        let lies_there = self
+        let is_in_journal = self
+            .continuity
             .initial_journal
             .is_some_and(|(first, last)| end.is_some_and(|end| first <= end && end <= last));
-        let is_new = |it: &&mut Destination| {
-            it.is_open
-                && !it.is_trusted
-                && !it.has_hole
-                && !it.is_old_timeline
-                && it.running_base.is_none()
+        let is_candidate = |it: &&mut Destination| {
+            it.link.is_open
+                && !it.log.is_trusted
+                && !it.log.has_hole
+                && !it.log.is_old_timeline
+                && it.base.running.is_none()
         };
-        let found = self.archives.get_mut(archive).filter(is_new);
-        if let Some(it) = found.filter(|_| is_continued && (is_in_run || lies_there)) {
-            (it.is_trusted, it.needs_base) = (true, false);
+        let found = self.archives.get_mut(archive).filter(is_candidate);
+        if let Some(it) = found.filter(|_| is_continued && (is_in_run || is_in_journal)) {
+            (it.log.is_trusted, it.base.is_needed) = (true, false);
             self.actions.push_back(Action::Mark { archive });
         }
     }
@@ -60,10 +76,10 @@ impl Machine {
     /// backup, or requests one. Any gap is reported when the base backup is written.
     pub(super) fn on_piece_missing(&mut self, archive: usize) {
         self.update_archive(archive, |it| {
-            (it.is_writing, it.backlog) = (false, None);
-            match it.base > it.end {
-                true => it.end = it.base,
-                false => it.needs_base = true,
+            (it.link.is_writing, it.log.backlog) = (false, None);
+            match it.base.newest > it.log.end {
+                true => it.log.end = it.base.newest,
+                false => it.base.is_needed = true,
             }
         });
     }
@@ -71,50 +87,50 @@ impl Machine {
     /// Sends each idle archive its next journal piece, a heartbeat or a liveness marker.
     pub(super) fn feed_archives(&mut self, now: EventTime) -> Result<(), Error> {
         for (number, archive) in self.archives.iter_mut().enumerate() {
-            let Some(end) = archive.end.filter(|_| archive.is_open && !archive.is_writing) else {
+            let Some(end) =
+                archive.log.end.filter(|_| archive.link.is_open && !archive.link.is_writing)
+            else {
                 continue;
             };
-            if archive.needs_base {
-                if let Some(from) = end.later(1).filter(|from| Some(*from) <= archive.backlog) {
-                    (archive.is_writing, archive.is_appending) = (true, true);
+            if archive.base.is_needed {
+                if let Some(from) = end.later(1).filter(|from| Some(*from) <= archive.log.backlog) {
+                    archive.link.start_append();
                     self.actions.push_back(Action::Write { archive: number, from });
                     continue;
                 }
-                archive.backlog = None;
+                archive.log.backlog = None;
                 // Keep standby hosts from taking over while this host waits for a base backup.
-                let is_fresh =
-                    self.caught_up_at.is_some_and(|fresh| fresh.elapsed > archive.last_write);
-                if is_fresh && now.elapsed >= archive.last_write + self.settings.flush_interval {
-                    (archive.is_writing, archive.is_appending) = (true, false);
+                let is_fresh = self
+                    .lag
+                    .caught_up_at
+                    .is_some_and(|fresh| fresh.elapsed > archive.link.last_write);
+                if is_fresh && now.elapsed >= archive.link.last_write + self.settings.flush_interval
+                {
+                    archive.link.start_keepalive();
                     self.actions.push_back(Action::WriteLiveness { archive: number });
                 }
                 continue;
             }
-            if let Some(from) = end.later(1).filter(|_| self.last_journaled > Some(end)) {
-                (archive.is_writing, archive.is_appending) = (true, true);
+            if let Some(from) = end.later(1).filter(|_| self.buffer.last_journaled > Some(end)) {
+                archive.link.start_append();
                 self.actions.push_back(Action::Write { archive: number, from });
                 continue;
             }
-            let Some(fresh) = self.caught_up_at.filter(|fresh| fresh.elapsed > archive.last_write)
+            let Some(fresh) =
+                self.lag.caught_up_at.filter(|fresh| fresh.elapsed > archive.link.last_write)
             else {
                 continue;
             };
-            let is_due = now.elapsed >= archive.last_write + self.settings.flush_interval;
-            let is_all = self
-                .builder
-                .as_ref()
-                .is_some_and(|builder| builder.is_empty() && Some(builder.next()) == end.later(1));
-            if is_due && is_all && self.stop_requested_at.is_none() {
-                (archive.is_writing, archive.is_appending) = (true, false);
-                let next = end.later(1).unwrap_or(end);
-                let mut builder = SegmentBuilder::new(next);
-                builder.with_auth(self.auth).with_compactions(&self.compactions);
-                let cut = builder.take_segment(self.witness, fresh.wall)?;
+            let is_due = now.elapsed >= archive.link.last_write + self.settings.flush_interval;
+            if is_due && self.buffer.is_empty_after(end) && !self.shutdown.is_requested() {
+                archive.link.start_keepalive();
+                let cut = self.buffer.heartbeat(end, fresh.wall)?;
                 self.actions.push_back(Action::WriteHeartbeat { archive: number, cut });
-            } else if now.elapsed >= archive.last_write + self.settings.flush_interval * 3 / 2 {
+            } else if now.elapsed >= archive.link.last_write + self.settings.flush_interval * 3 / 2
+            {
                 // Changes that arrived just before a heartbeat was due wait for their own flush. A
                 // standby must not mistake that delay for a failure.
-                (archive.is_writing, archive.is_appending) = (true, false);
+                archive.link.start_keepalive();
                 self.actions.push_back(Action::WriteLiveness { archive: number });
             }
         }

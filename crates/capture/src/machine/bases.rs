@@ -1,10 +1,10 @@
 //! Schedules snapshots and base backups, and updates each archive's state from the result.
 
 use super::Machine;
-use super::destination::{Destination, RunningBase};
-use super::events::{Action, EventTime};
-use super::timeouts::LOG_CATCH_UP_TIMEOUT;
-use super::watch::WatchState;
+use super::destination::Destination;
+use super::destination::base::RunningBase;
+use super::events::{Action, CaptureSettings, EventTime};
+use super::timeouts::{LOG_CATCH_UP_TIMEOUT, SNAPSHOT_PROGRESS_INTERVAL};
 use crate::status::Notice;
 use rekindle_archive::format::segment::AuthState;
 use rekindle_etcd::Revision;
@@ -34,24 +34,82 @@ pub(super) struct SnapshotJob {
     pub predates_request: bool,
 }
 
+/// The schedule of the snapshots from which base backups are written.
+#[derive(Debug, Default)]
+pub(super) struct BaseSchedule {
+    /// The snapshot in progress.
+    pub job: Option<SnapshotJob>,
+    /// Earliest time for the next snapshot.
+    pub next_snapshot: Duration,
+    /// Number of consecutive failed snapshots.
+    failures: u32,
+}
+
+impl BaseSchedule {
+    pub(super) fn on_snapshot_failed(
+        &mut self,
+        settings: &CaptureSettings,
+        is_log_blocked: bool,
+        now: EventTime,
+    ) {
+        self.job = None;
+        self.next_snapshot = now.elapsed + settings.retry_delay(self.failures, is_log_blocked);
+        self.failures += 1;
+    }
+
+    /// Counts a progress response towards the confirmation of the received snapshot.
+    pub(super) fn record_progress_response(&mut self) {
+        if let Some(job) = self.job.as_mut().filter(|job| job.revision.is_some()) {
+            job.responses_needed = job.responses_needed.saturating_sub(1);
+        }
+    }
+
+    /// Whether an unconfirmed snapshot is due another progress request. If so, the request counts
+    /// as sent.
+    pub(super) fn take_due_progress_request(
+        &mut self,
+        flush_interval: Duration,
+        now: EventTime,
+    ) -> bool {
+        let Some(job) = &mut self.job else { return false };
+        let is_due = job.revision.is_some()
+            && job.responses_needed > 0
+            && now.elapsed >= job.last_request + flush_interval.min(SNAPSHOT_PROGRESS_INTERVAL);
+        if is_due {
+            job.last_request = now.elapsed;
+        }
+        is_due
+    }
+
+    /// Marks a snapshot as stale if the watch ended while it was in progress, because it may belong
+    /// to another timeline. Its base backup is still written, and another must follow. For a
+    /// cluster whose watches never last, these are the only backups.
+    pub(super) fn mark_unconfirmed_stale(&mut self) {
+        if let Some(job) = self.job.as_mut().filter(|job| job.responses_needed > 0 && !job.is_stale)
+        {
+            job.is_stale = true;
+        }
+    }
+}
+
 impl Machine {
     pub(super) fn on_auth(&mut self, auth: AuthState, wants_base: bool, now: EventTime) {
-        self.auth = Some(auth);
+        self.buffer.auth = Some(auth);
         if wants_base {
             self.request_bases(now);
         }
     }
 
     pub(super) fn request_bases(&mut self, now: EventTime) {
-        self.snapshot_job.iter_mut().for_each(|job| job.predates_request = true);
-        self.archives.iter_mut().for_each(|it| it.request_base(now.elapsed));
+        self.bases.job.iter_mut().for_each(|job| job.predates_request = true);
+        self.archives.iter_mut().for_each(|it| it.base.request(now.elapsed));
     }
 
     pub(super) fn poll_bases(&mut self, now: EventTime) {
-        if self.stop_requested_at.is_none() {
+        if !self.shutdown.is_requested() {
             self.snapshot_if_due(now);
         }
-        let Some(job) = &mut self.snapshot_job else { return };
+        let Some(job) = &mut self.bases.job else { return };
         let Some(revision) = job.revision.filter(|_| job.responses_needed == 0 || job.is_stale)
         else {
             return;
@@ -61,43 +119,39 @@ impl Machine {
             // and etcd does not serve a useless snapshot every minute.
             for number in std::mem::take(&mut job.waiting) {
                 let archive = self.archives.get_mut(number);
-                archive.into_iter().for_each(|it| it.back_off_base(&self.settings, now.elapsed));
+                archive.into_iter().for_each(|it| it.base.back_off(&self.settings, now.elapsed));
             }
         }
-        let before_run = self.run_start.and_then(|run| Revision::new(run.get() - 1));
+        let before_run = self.continuity.before_run();
         job.waiting.retain(|number| {
-            let archive = self.archives.get_mut(*number).filter(|archive| archive.is_open);
+            let archive = self.archives.get_mut(*number).filter(|archive| archive.link.is_open);
             let Some(archive) = archive else { return false };
-            let has_reached = archive.end >= Some(revision);
-            if !archive.needs_base && archive.end.is_some() && !has_reached {
+            let has_reached = archive.log.end >= Some(revision);
+            if !archive.base.is_needed && archive.log.end.is_some() && !has_reached {
                 // Write the change log first, so that the base backup can be compared with it.
                 return true;
             }
-            if archive.backlog.is_some() {
+            if archive.log.backlog.is_some() {
                 // The backlog would be lost if the base backup were written first.
                 return true;
             }
-            let followed = archive.is_trusted && !job.is_stale;
-            if archive.is_writing && archive.is_appending && !followed {
+            let is_same_timeline = archive.log.is_trusted && !job.is_stale;
+            if archive.link.is_writing && archive.link.is_appending && !is_same_timeline {
                 // The write in progress may belong to another timeline than the snapshot, and would
                 // appear to continue its base backup.
                 return true;
             }
-            let end = archive.end;
+            let end = archive.log.end;
             // On a new timeline, the changes before the first base backup are not in the archive's
             // change log.
-            let known = if archive.is_old_timeline { before_run } else { end };
+            let known = if archive.log.is_old_timeline { before_run } else { end };
             let gap = job.compact.and_then(|compact| gap_between(known, compact, revision));
             if let Some((first, last)) = gap {
                 let gap = Notice::Gap { archive: *number, first, last };
                 self.actions.push_back(Action::Notify(gap));
             }
-            self.actions.push_back(Action::WriteBase {
-                archive: *number,
-                end,
-                is_same_timeline: followed,
-            });
-            archive.running_base = Some(RunningBase {
+            self.actions.push_back(Action::WriteBase { archive: *number, end, is_same_timeline });
+            archive.base.running = Some(RunningBase {
                 revision,
                 is_stale: job.is_stale,
                 predates_request: job.predates_request,
@@ -105,7 +159,7 @@ impl Machine {
             false
         });
         if job.waiting.is_empty() {
-            self.snapshot_job = None;
+            self.bases.job = None;
             self.actions.push_back(Action::DropSnapshot);
         }
     }
@@ -114,16 +168,17 @@ impl Machine {
     /// become due meanwhile.
     fn snapshot_if_due(&mut self, now: EventTime) {
         let is_free = |it: &Destination| {
-            it.is_open
-                && it.running_base.is_none()
-                && it.backlog.is_none()
-                && now.elapsed >= it.base_retry
+            it.link.is_open
+                && it.base.running.is_none()
+                && it.log.backlog.is_none()
+                && now.elapsed >= it.base.retry_at
         };
-        let is_due =
-            |it: &Destination| it.needs_base || it.end.is_none() || now.elapsed >= it.base_due;
+        let is_due = |it: &Destination| {
+            it.base.is_needed || it.log.end.is_none() || now.elapsed >= it.base.due_at
+        };
         let archives = self.archives.iter().enumerate();
         let due = archives.filter(|(_, it)| is_free(it) && is_due(it)).map(|(number, _)| number);
-        if let Some(job) = &mut self.snapshot_job {
+        if let Some(job) = &mut self.bases.job {
             if job.revision.is_none() && !job.is_stale {
                 job.waiting.extend(due);
             }
@@ -132,11 +187,10 @@ impl Machine {
         let waiting: BTreeSet<_> = due.collect();
         // Running base backups keep their own snapshots, so the spool holds at most one snapshot
         // per archive.
-        let may = now.elapsed >= self.next_snapshot;
-        let is_open = matches!(self.watch, WatchState::Open { .. }) && !self.is_verifying_tail;
-        if is_open && may && !waiting.is_empty() {
-            self.next_snapshot = now.elapsed + self.settings.snapshot_interval;
-            self.snapshot_job = Some(SnapshotJob {
+        let is_allowed = now.elapsed >= self.bases.next_snapshot;
+        if self.is_watch_verified() && is_allowed && !waiting.is_empty() {
+            self.bases.next_snapshot = now.elapsed + self.settings.snapshot_interval;
+            self.bases.job = Some(SnapshotJob {
                 revision: None,
                 waiting,
                 compact: None,
@@ -156,11 +210,11 @@ impl Machine {
         compact: Option<Revision>,
         now: EventTime,
     ) {
-        self.snapshot_failures = 0;
-        let before = self.pending_responses(now);
-        let Some(job) = &mut self.snapshot_job else { return };
+        self.bases.failures = 0;
+        let before = self.watch.pending_responses(now);
+        let Some(job) = &mut self.bases.job else { return };
         let pause = self.settings.snapshot_pause(now.elapsed.saturating_sub(job.since));
-        self.next_snapshot = self.next_snapshot.min(now.elapsed + pause);
+        self.bases.next_snapshot = self.bases.next_snapshot.min(now.elapsed + pause);
         job.revision = Some(revision);
         // Responses to earlier progress requests do not confirm this snapshot. Repeat those
         // requests, in case etcd dropped their responses and the count would never reach zero.
@@ -178,34 +232,34 @@ impl Machine {
     ) {
         let Some(it) = self.archives.get_mut(archive) else { return };
         let (stale, early) =
-            it.running_base.take().map_or((false, false), |it| (it.is_stale, it.predates_request));
+            it.base.running.take().map_or((false, false), |it| (it.is_stale, it.predates_request));
         let Some(revision) = revision else {
-            return it.back_off_base(&self.settings, now.elapsed);
+            return it.base.back_off(&self.settings, now.elapsed);
         };
-        it.base_failures = 0;
+        it.base.failures = 0;
         if !stale {
             self.actions.push_back(Action::Mark { archive });
             if !early {
-                (it.base_due, it.base_requested) =
+                (it.base.due_at, it.base.is_requested) =
                     (now.elapsed + self.settings.base_interval, false);
             }
-            (it.needs_base, it.is_trusted) = (false, true);
+            (it.base.is_needed, it.log.is_trusted) = (false, true);
         }
-        it.base = Some(revision);
-        if stale && it.end < Some(revision) && !is_new_timeline {
+        it.base.newest = Some(revision);
+        if stale && it.log.end < Some(revision) && !is_new_timeline {
             // The archive now continues from a snapshot that may belong to another timeline than
             // the watch and the journal.
-            (it.is_trusted, it.needs_base) = (false, true);
+            (it.log.is_trusted, it.base.is_needed) = (false, true);
             self.actions.push_back(Action::Unmark { archive });
         }
         // Earlier revisions of this run are in the journal with their times, and are restore points
         // too.
-        let before = self.run_start.and_then(|run| Revision::new(run.get() - 1));
-        let before = before.filter(|_| !stale && !it.has_hole);
+        let before = self.continuity.before_run();
+        let before = before.filter(|_| !stale && !it.log.has_hole);
         let end = before.map_or(revision, |before| before.min(revision));
-        it.end = if is_new_timeline { Some(revision) } else { it.end.max(Some(end)) };
-        it.is_open &= !is_new_timeline;
-        (it.has_hole, it.is_old_timeline) = (false, false);
+        it.log.end = if is_new_timeline { Some(revision) } else { it.log.end.max(Some(end)) };
+        it.link.is_open &= !is_new_timeline;
+        (it.log.has_hole, it.log.is_old_timeline) = (false, false);
     }
 }
 

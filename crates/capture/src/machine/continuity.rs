@@ -1,9 +1,103 @@
 //! The last known revisions, which are used to recognise the timeline when a watch restarts.
 
+use super::change::change_of;
+use super::events::WatchStart;
 use rekindle_archive::{Change, SourceMember};
+use rekindle_client::Event as WatchEvent;
 use rekindle_etcd::{RaftTerm, RecordKey, Revision};
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hasher};
+
+/// The evidence that a watch continues the revisions received before it.
+#[derive(Debug, Default)]
+pub(super) struct Continuity {
+    /// The last known revision, at which the next watch starts.
+    pub tail: Option<Tail>,
+    /// Digests of the last revisions, which the next watch replays.
+    pub recent: RecentDigests,
+    /// Whether the watch must still confirm that it continues from `tail`.
+    pub is_verifying: bool,
+    /// First revision of the current gapless run.
+    pub run_start: Option<Revision>,
+    /// First and last revision of the journal at startup. Cleared once the watch is no longer known
+    /// to continue them.
+    pub initial_journal: Option<(Revision, Revision)>,
+}
+
+impl Continuity {
+    /// Creates the state that resumes from `tail`, the journal's last revision.
+    pub(super) fn new(tail: Option<Tail>) -> Self {
+        Self { initial_journal: tail.as_ref().map(Tail::journal_range), tail, ..Self::default() }
+    }
+
+    /// Returns the last known revision.
+    pub(super) fn last_revision(&self) -> Option<Revision> {
+        self.tail.as_ref().map(Tail::revision)
+    }
+
+    /// Returns the revision before the current gapless run.
+    pub(super) fn before_run(&self) -> Option<Revision> {
+        self.run_start.and_then(|run| Revision::new(run.get() - 1))
+    }
+
+    /// Returns the start of the next watch, which replays the known revisions.
+    pub(super) fn watch_start(&self) -> WatchStart {
+        match self.last_revision() {
+            Some(last) => WatchStart::Revision(self.recent.first().unwrap_or(last)),
+            None => WatchStart::Newest,
+        }
+    }
+
+    /// Makes `revision` the last known revision.
+    pub(super) fn advance(
+        &mut self,
+        revision: Revision,
+        witness: SourceMember,
+        changes: &[Change<'_>],
+    ) {
+        let tail = Tail::from_changes(revision, witness, changes);
+        self.recent.add(revision, tail.records());
+        self.tail = Some(tail);
+    }
+
+    /// Compares a replayed revision with its record while a new watch is being checked.
+    pub(super) fn compare_replayed(
+        &mut self,
+        changes: &[WatchEvent],
+        revision: Revision,
+    ) -> TailMatch {
+        let Some(tail) = self.tail.as_mut().filter(|_| self.is_verifying) else {
+            return TailMatch::Same;
+        };
+        let records: Vec<_> = changes.iter().filter_map(change_of).collect();
+        if self.recent.contradicts(revision, &records) {
+            return TailMatch::Mismatch;
+        }
+        let found = tail.compare(revision, &records);
+        if found == TailMatch::Same {
+            tail.confirm();
+        }
+        self.is_verifying = matches!(found, TailMatch::Before | TailMatch::Mismatch);
+        found
+    }
+
+    /// Limits the next replay to the last known revision, which may still exist after the earlier
+    /// ones were compacted. Returns `false` if that revision has been tried already.
+    pub(super) fn fall_back_to_tail(&mut self) -> bool {
+        let last = self.last_revision();
+        let can_retry = self.recent.first().or(last) < last
+            && !self.tail.as_ref().is_some_and(Tail::has_mismatch);
+        if can_retry {
+            self.recent = RecentDigests::default();
+        }
+        can_retry
+    }
+
+    /// Discards the known revisions, so that the next watch starts at the cluster's newest.
+    pub(super) fn discard_tail(&mut self) {
+        (self.tail, self.recent, self.is_verifying) = (None, RecentDigests::default(), false);
+    }
+}
 
 /// The last known revision and its changes.
 #[derive(Clone, Debug, PartialEq, Eq)]

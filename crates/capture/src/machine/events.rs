@@ -47,7 +47,7 @@ impl Default for CaptureSettings {
 /// Delay after a failed snapshot, and the minimum delay after a fast one.
 pub(super) const SNAPSHOT_RETRY: Duration = Duration::from_secs(10);
 /// Ratio of the pause to a snapshot's duration. It limits the load on a member if snapshots are
-/// more frequent than `snapshots_every`.
+/// more frequent than `snapshot_interval`.
 const SNAPSHOT_PAUSE_RATIO: u32 = 20;
 /// Maximum retry delay while an archive's change log is blocked on a base backup.
 const BLOCKED_LOG_RETRY_MAX: Duration = Duration::from_secs(5 * 60);

@@ -13,13 +13,18 @@
 //!
 //! Invariants: a revision is never skipped silently. A lagging watch is never left open, because
 //! etcd would repeatedly scan its history for it and delay other clients.
+//!
+//! [`Machine`] consists of parts that each have a module and do not know each other. The logic that
+//! spans several parts is in `impl Machine` blocks, grouped by topic.
 
 mod archives;
 mod bases;
+mod buffer;
 mod change;
 pub(crate) mod continuity;
 mod destination;
 pub(crate) mod events;
+mod lag;
 mod shutdown;
 mod timeline;
 mod timeouts;
@@ -27,98 +32,35 @@ mod watch;
 mod watching;
 mod witnesses;
 
-use bases::SnapshotJob;
-use continuity::{RecentDigests, Tail};
+use bases::BaseSchedule;
+use buffer::SegmentBuffer;
+use continuity::{Continuity, RecentDigests, Tail};
 use destination::Destination;
 use events::{Action, CaptureSettings, Event, EventTime};
-use rekindle_archive::format::segment::{AuthState, Compaction, LeaseGrant};
-use rekindle_archive::{Error, SegmentBuilder, SourceMember};
+use lag::Lag;
+use rekindle_archive::{Error, SegmentBuilder};
 use rekindle_etcd::Revision;
-use std::collections::{BTreeSet, VecDeque};
+use shutdown::Shutdown;
+use std::collections::VecDeque;
 use std::time::Duration;
-use timeouts::{
-    FIRST_WITNESS_DELAY, LEASE_LOOKUP_WAIT, RETRY_MIN, SILENCE_THRESHOLD, WITNESS_RETRY,
-};
-use watch::WatchState;
-use witnesses::HashCheck;
+use timeouts::SILENCE_THRESHOLD;
+use watch::WatchSession;
+use witnesses::WitnessSchedule;
 
 /// The capture state machine: [`step`](Self::step) takes an event and returns the actions to
 /// execute.
 #[derive(Debug)]
 pub struct Machine {
     settings: CaptureSettings,
-    watch: WatchState,
-    watch_id: u64,
-    /// Backoff to apply after the next watch failure.
-    watch_backoff: Duration,
-    watch_failed: bool,
-    /// Time of the last message from the cluster.
-    last_contact: Option<Duration>,
-    /// Times of the unanswered progress requests. Some etcd versions drop a response, for example
-    /// on a watch that has just started.
-    progress_requests: VecDeque<Duration>,
-    /// The last known revision, at which the next watch starts.
-    tail: Option<Tail>,
-    /// Digests of the last revisions, which the next watch replays.
-    recent: RecentDigests,
-    /// Whether the watch must still confirm that it continues from `tail`.
-    is_verifying_tail: bool,
-    /// Time at which the watch started or was requested.
-    watch_started_at: Duration,
-    /// Whether the watch started without a known revision and has delivered nothing yet.
-    is_cold_start: bool,
-    builder: Option<SegmentBuilder>,
-    /// First revision of the current gapless run.
-    run_start: Option<Revision>,
-    /// The cluster's revision when the watch started. Revisions up to it were not observed live.
-    live_after: Option<Revision>,
-    /// Events received before this time may have been delayed by a stall, so their arrival time is
-    /// not their write time.
-    delayed_until: Duration,
-    /// Arrival time of the oldest change in the cutter.
-    buffered_since: Option<Duration>,
-    /// The last revision in the journal.
-    last_journaled: Option<Revision>,
-    /// The last revision stored in the journal, including those from before the watch restarted
-    /// without a known revision.
-    journal_end: Option<Revision>,
-    /// First and last revision of the journal at startup. Cleared once the watch is no longer known
-    /// to continue them.
-    initial_journal: Option<(Revision, Revision)>,
-    /// A revision that a member has reported but the watch has not delivered yet, and when it was
-    /// seen.
-    member_revision: Option<(Revision, Duration)>,
-    /// A committed revision from a linearizable read, and the time of the read. It is kept until
-    /// the watch reaches it.
-    committed: Option<(Revision, Duration)>,
-    /// The last time at which the watch was known to be up to date.
-    caught_up_at: Option<EventTime>,
-    witness: SourceMember,
-    auth: Option<AuthState>,
-    /// Compactions for the next cut, ascending: the newest one up to the last cut, and all later ones.
-    compactions: Vec<Compaction>,
-    /// Leases that have been looked up. `looking_up` holds those whose result is pending.
-    known_leases: BTreeSet<i64>,
-    pending_leases: BTreeSet<i64>,
+    watch: WatchSession,
+    continuity: Continuity,
+    lag: Lag,
+    buffer: SegmentBuffer,
     archives: Vec<Destination>,
-    snapshot_job: Option<SnapshotJob>,
-    /// Earliest time for the next snapshot.
-    next_snapshot: Duration,
-    /// Number of consecutive failed snapshots.
-    snapshot_failures: u32,
-    hash_check: Option<HashCheck>,
-    /// Earliest time for the next HashKV check.
-    next_witness: Duration,
-    /// Time at which shutdown was requested.
-    stop_requested_at: Option<Duration>,
-    /// Number of progress responses that shutdown still waits for. `None` until the final request
-    /// is sent.
-    final_responses: Option<u32>,
-    /// Whether the changes received before shutdown have been cut into the journal.
-    is_drained: bool,
-    /// Whether the machine only uploads an existing journal, without watching a cluster.
-    is_upload_only: bool,
-    has_exited: bool,
+    bases: BaseSchedule,
+    witnesses: WitnessSchedule,
+    shutdown: Shutdown,
+    /// The actions that the current step has produced so far.
     actions: VecDeque<Action>,
 }
 
@@ -127,54 +69,26 @@ impl Machine {
     /// revision.
     #[must_use]
     pub fn new(settings: CaptureSettings, archives: usize, tail: Option<Tail>) -> Self {
+        let continuity = Continuity::new(tail);
         Self {
             settings,
-            watch: WatchState::Due { at: Duration::ZERO },
-            watch_id: 0,
-            watch_backoff: RETRY_MIN,
-            watch_failed: false,
-            progress_requests: VecDeque::new(),
-            last_journaled: tail.as_ref().map(Tail::revision),
-            journal_end: tail.as_ref().map(Tail::revision),
-            initial_journal: tail.as_ref().map(Tail::journal_range),
-            tail,
-            recent: RecentDigests::default(),
-            is_verifying_tail: false,
-            watch_started_at: Duration::ZERO,
-            is_cold_start: false,
-            builder: None,
-            run_start: None,
-            live_after: None,
-            delayed_until: Duration::ZERO,
-            buffered_since: None,
-            member_revision: None,
-            committed: None,
-            caught_up_at: None,
-            witness: SourceMember::default(),
-            auth: None,
-            compactions: Vec::new(),
-            known_leases: BTreeSet::new(),
-            pending_leases: BTreeSet::new(),
+            watch: WatchSession::new(),
+            buffer: SegmentBuffer::new(continuity.last_revision()),
+            continuity,
+            lag: Lag::default(),
             archives: (0..archives).map(|_| Destination::default()).collect(),
-            snapshot_job: None,
-            next_snapshot: Duration::ZERO,
-            snapshot_failures: 0,
-            last_contact: None,
-            hash_check: None,
-            next_witness: settings.witness_interval.unwrap_or_default().min(FIRST_WITNESS_DELAY),
-            stop_requested_at: None,
-            final_responses: None,
-            is_drained: false,
-            is_upload_only: false,
-            has_exited: false,
+            bases: BaseSchedule::default(),
+            witnesses: WitnessSchedule::new(&settings),
+            shutdown: Shutdown::default(),
             actions: VecDeque::new(),
         }
     }
 
     /// Adds digests of the journal's last revisions, which the next watch must match.
     #[must_use]
-    pub fn with_recent(self, recent: RecentDigests) -> Self {
-        Self { recent, ..self }
+    pub fn with_recent(mut self, recent: RecentDigests) -> Self {
+        self.continuity.recent = recent;
+        self
     }
 
     /// Creates a machine that only uploads the journal. It ends when the archives are complete, or
@@ -182,27 +96,22 @@ impl Machine {
     #[must_use]
     pub fn upload_only(settings: CaptureSettings, archives: usize, tail: Tail) -> Self {
         // Allow time for the previous writer's claim to lapse.
-        let (stopping, last_answers) = (Some(settings.flush_interval * 4), Some(0));
-        Self {
-            stop_requested_at: stopping,
-            final_responses: last_answers,
-            is_upload_only: true,
-            ..Self::new(settings, archives, Some(tail))
-        }
+        let shutdown = Shutdown::upload_only(settings.flush_interval * 4);
+        Self { shutdown, ..Self::new(settings, archives, Some(tail)) }
     }
 
     /// Returns the last revision received.
     #[must_use]
     pub fn head(&self) -> Option<Revision> {
-        let next = self.builder.as_ref().map(SegmentBuilder::next);
-        let come = next.and_then(|next| Revision::new(next.get() - 1));
-        come.or(self.tail.as_ref().map(Tail::revision))
+        let next = self.buffer.builder.as_ref().map(SegmentBuilder::next);
+        let received = next.and_then(|next| Revision::new(next.get() - 1));
+        received.or(self.continuity.last_revision())
     }
 
     /// Returns the last revision that is durably stored in an archive.
     #[must_use]
     pub fn written(&self, archive: usize) -> Option<Revision> {
-        self.archives.get(archive)?.end
+        self.archives.get(archive)?.log.end
     }
 
     /// Returns the archive's last revision if it can belong to the watched timeline. An archive
@@ -210,61 +119,60 @@ impl Machine {
     #[must_use]
     pub fn end_on_timeline(&self, archive: usize) -> Option<Revision> {
         let archive = self.archives.get(archive)?;
-        let may_be_of_it = |end: &Revision| {
-            archive.is_trusted
-                || !archive.is_old_timeline && self.head().is_none_or(|head| *end < head)
+        let may_be_on_timeline = |end: &Revision| {
+            archive.log.is_trusted
+                || !archive.log.is_old_timeline && self.head().is_none_or(|head| *end < head)
         };
-        archive.end.filter(may_be_of_it)
+        archive.log.end.filter(may_be_on_timeline)
     }
 
     /// Whether an archive may still need journal pieces from before the current run.
     #[must_use]
     pub fn has_backlog(&self, archive: usize) -> bool {
-        self.archives.get(archive).is_some_and(|it| !it.is_open || it.backlog.is_some())
+        self.archives.get(archive).is_some_and(|it| !it.link.is_open || it.log.backlog.is_some())
     }
 
     /// Discards an archive's backlog, which is no longer available, so that its next base backup
     /// can start.
     pub fn discard_backlog(&mut self, archive: usize) {
-        self.update_archive(archive, |it| it.backlog = None);
+        self.update_archive(archive, |it| it.log.backlog = None);
     }
 
     /// Marks an archive as closed before it is reopened, so that no changes are sent to its old
     /// timeline.
     pub fn close(&mut self, archive: usize) {
-        self.update_archive(archive, |it| it.is_open = false);
+        self.update_archive(archive, |it| it.link.is_open = false);
     }
 
     /// Returns the last revision that was added to the journal.
     #[must_use]
     pub fn last_journaled(&self) -> Option<Revision> {
-        self.last_journaled
+        self.buffer.last_journaled
     }
 
     /// Whether any archive is still waiting for a requested base backup.
     #[must_use]
     pub fn has_pending_bases(&self) -> bool {
-        self.archives.iter().any(|archive| archive.base_requested)
+        self.archives.iter().any(|archive| archive.base.is_requested)
     }
 
     /// Whether the watch has confirmed, after the shutdown request, that all changes were
     /// delivered.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.final_responses == Some(0)
+        self.shutdown.is_complete()
     }
 
     /// Returns the number of revisions by which the watch lags behind the cluster.
     #[must_use]
     pub fn lag_revisions(&self) -> i64 {
-        let head = self.head().unwrap_or_default().get();
-        self.member_revision.map_or(0, |(newest, _)| newest.get().saturating_sub(head).max(0))
+        self.lag.revisions_after(self.head().unwrap_or_default())
     }
 
     /// Returns the time since the cluster's last message, or `None` if there has been no message.
     #[must_use]
     pub fn silent_for(&self, elapsed: Duration) -> Option<Duration> {
-        self.last_contact.map(|heard| elapsed.saturating_sub(heard))
+        self.watch.last_contact().map(|at| elapsed.saturating_sub(at))
     }
 
     /// Whether a message from the cluster is overdue, counting from its last message or from
@@ -272,7 +180,7 @@ impl Machine {
     #[must_use]
     pub fn is_silent(&self, elapsed: Duration) -> bool {
         elapsed
-            >= self.last_contact.unwrap_or_default()
+            >= self.watch.last_contact().unwrap_or_default()
                 + SILENCE_THRESHOLD.max(self.settings.flush_interval * 3)
     }
 
@@ -280,7 +188,7 @@ impl Machine {
     #[must_use]
     pub fn lag_duration(&self, elapsed: Duration) -> Duration {
         let since =
-            self.member_revision.filter(|_| self.lag_revisions() > 0).map(|(_, since)| since);
+            self.lag.member_revision.filter(|_| self.lag_revisions() > 0).map(|(_, since)| since);
         since.map_or(Duration::ZERO, |since| elapsed.saturating_sub(since))
     }
 
@@ -303,76 +211,55 @@ impl Machine {
 
     fn on_event(&mut self, event: Event, now: EventTime) -> Result<(), Error> {
         match event {
-            Event::Tick => {}
-            Event::Watch { watch, message } if watch == self.watch_id => {
-                self.on_watch(message, now)?
+            Event::Watch { watch, message } if watch == self.watch.id => {
+                self.on_watch(message, now)?;
             }
-            Event::Watch { .. } => {}
-            Event::Committed { revision } => {
-                let head = self.head();
-                if self.committed.is_none_or(|(before, _)| Some(before) <= head) {
-                    self.committed = Some((revision, now.elapsed));
-                }
+            Event::Compacted { watch, compaction } if watch == self.watch.id => {
+                self.buffer.record_compaction(compaction);
             }
-            Event::Lease { id, ttl_s } => self.on_lease(id, ttl_s),
-            Event::Opened { archive, end, has_hole, is_marked: ours, backlog, base_age } => {
+            // Reports from an earlier watch may belong to another timeline.
+            Event::Watch { .. } | Event::Compacted { .. } | Event::Tick => {}
+            Event::Committed { revision } => self.lag.observe_committed(revision, self.head(), now),
+            Event::Lease { id, ttl_s } => self.buffer.on_lease(id, ttl_s),
+            Event::Opened { archive, end, has_hole, is_marked, backlog, base_age } => {
                 let base_due = now.elapsed + self.settings.base_interval.saturating_sub(base_age);
-                self.update_archive(archive, |it| {
-                    it.backlog =
-                        backlog.filter(|until| !has_hole && end.is_some_and(|end| end < *until));
-                });
-                self.on_opened(archive, end, (ours, has_hole), base_due, now);
+                let backlog =
+                    backlog.filter(|until| !has_hole && end.is_some_and(|end| end < *until));
+                self.update_archive(archive, |it| it.log.backlog = backlog);
+                self.on_opened(archive, end, (is_marked, has_hole), base_due, now);
             }
             Event::LogCompared { archive, is_continued } => {
-                self.on_log_compared(archive, is_continued)
+                self.on_log_compared(archive, is_continued);
             }
             Event::Unreachable { archive } => {
-                self.update_archive(archive, |it| {
-                    (it.is_unreachable, it.is_final_attempt) = (true, false);
-                });
+                self.update_archive(archive, |it| it.link.on_unreachable());
             }
-            Event::Closed { archive, overtaken } => {
-                self.update_archive(archive, |it| {
-                    (it.is_open, it.is_writing, it.is_trusted) =
-                        (false, false, it.is_trusted && !overtaken);
-                });
-                if overtaken {
-                    // When the archive is reopened, it may contain another host's data.
-                    self.actions.push_back(Action::Unmark { archive });
-                }
-            }
+            Event::Closed { archive, overtaken } => self.on_closed(archive, overtaken),
             Event::Written { archive, last } => self.update_archive(archive, |it| {
-                (it.is_writing, it.last_write) = (false, now.elapsed);
+                it.link.on_written(now.elapsed);
                 // A heartbeat's last revision precedes its first, so never move `end` backwards.
-                it.end = it.end.max(Some(last));
+                it.log.end = it.log.end.max(Some(last));
             }),
-            Event::LivenessWritten { archive } => self.update_archive(archive, |it| {
-                (it.is_writing, it.last_write) = (false, now.elapsed);
-            }),
+            Event::LivenessWritten { archive } => {
+                self.update_archive(archive, |it| it.link.on_written(now.elapsed));
+            }
             Event::PieceMissing { archive } => self.on_piece_missing(archive),
             Event::Snapshot { revision, compact } => self.on_snapshot(revision, compact, now),
             Event::SnapshotFailed => {
-                self.snapshot_job = None;
-                let wants_base = self.archives.iter().any(|it| it.needs_base);
-                let patience = self.settings.retry_delay(self.snapshot_failures, wants_base);
-                self.next_snapshot = now.elapsed + patience;
-                self.snapshot_failures += 1;
+                let is_log_blocked = self.archives.iter().any(|it| it.base.is_needed);
+                self.bases.on_snapshot_failed(&self.settings, is_log_blocked, now);
             }
-            Event::Base { archive, revision, is_new_timeline: moved } => {
-                self.on_base(archive, revision, moved, now);
+            Event::Base { archive, revision, is_new_timeline } => {
+                self.on_base(archive, revision, is_new_timeline, now);
             }
             Event::Hashed { revision, took, suspects } => {
                 self.on_hashed(revision, took, now);
-                if suspects.contains(&self.witness.member) {
+                if suspects.contains(&self.buffer.witness.member) {
                     self.switch_member(now);
                 }
             }
-            Event::HashFailed => {
-                self.hash_check = None;
-                self.next_witness = now.elapsed + WITNESS_RETRY;
-            }
+            Event::HashFailed => self.witnesses.on_check_failed(now),
             Event::Auth { auth, wants_base } => self.on_auth(auth, wants_base, now),
-            Event::Compacted { watch, compaction } => self.record_compaction(watch, compaction),
             Event::BaseRequested => self.request_bases(now),
             Event::Stop => self.on_stop(now),
         }
@@ -385,48 +272,16 @@ impl Machine {
         }
     }
 
-    /// Ignores a report from an earlier watch, which may belong to another timeline.
-    fn record_compaction(&mut self, watch: u64, compaction: Compaction) {
-        let is_new = |known: &Compaction| known.revision < compaction.revision;
-        if watch == self.watch_id && self.compactions.last().is_none_or(is_new) {
-            self.compactions.push(compaction);
-        }
-    }
-
-    fn on_lease(&mut self, id: i64, ttl_s: Option<u64>) {
-        self.pending_leases.remove(&id);
-        match (&mut self.builder, ttl_s) {
-            (Some(builder), Some(ttl_s)) => builder.add_lease(LeaseGrant { id, ttl_s }),
-            // If the lease does exist, the next key attached to it triggers another lookup.
-            _ => _ = self.known_leases.remove(&id),
-        }
-    }
-
     fn cut_if_due(&mut self, now: EventTime) -> Result<(), Error> {
-        let Some(builder) = &self.builder else { return Ok(()) };
-        // Wait briefly for pending lease lookups, so that the leases are stored with their keys.
-        let wait = if self.pending_leases.is_empty() { Duration::ZERO } else { LEASE_LOOKUP_WAIT };
-        let due = self.buffered_since.map(|since| since + self.settings.flush_interval + wait);
-        let is_old = due.is_some_and(|due| now.elapsed >= due);
-        let is_full = builder.bytes() >= self.settings.flush_bytes;
-        match is_old || is_full {
-            true => self.cut(now),
-            false => Ok(()),
+        if self.buffer.is_due(&self.settings, now) {
+            self.cut(now)?;
         }
+        Ok(())
     }
 
     /// Moves the buffered changes into the journal.
     fn cut(&mut self, now: EventTime) -> Result<(), Error> {
-        self.buffered_since = None;
-        let Some(builder) = self.builder.as_mut().filter(|builder| !builder.is_empty()) else {
-            return Ok(());
-        };
-        builder.with_auth(self.auth).with_compactions(&self.compactions);
-        let cut = builder.take_segment(self.witness, now.wall)?;
-        let current = self.compactions.iter().rposition(|known| known.seen_at <= cut.last);
-        self.compactions.drain(..current.unwrap_or(0));
-        (self.last_journaled, self.journal_end) = (Some(cut.last), Some(cut.last));
-        self.actions.push_back(Action::AppendJournal(cut));
+        self.actions.extend(self.buffer.cut(now)?.map(Action::AppendJournal));
         Ok(())
     }
 }

@@ -8,25 +8,86 @@ use super::watch::WatchState;
 use rekindle_archive::Error;
 use std::time::Duration;
 
+/// The progress of the shutdown.
+#[derive(Debug, Default)]
+pub(super) struct Shutdown {
+    /// Time at which shutdown was requested.
+    requested_at: Option<Duration>,
+    /// Number of progress responses that shutdown still waits for. `None` until the final request
+    /// is sent.
+    final_responses: Option<u32>,
+    /// Whether the changes received before shutdown have been cut into the journal.
+    is_drained: bool,
+    /// Whether the machine only uploads an existing journal, without watching a cluster.
+    is_upload_only: bool,
+    /// Whether the exit action has been returned.
+    has_exited: bool,
+}
+
+impl Shutdown {
+    /// Creates the state of a machine that has no watch to drain, and stops at `stop_at`.
+    pub(super) fn upload_only(stop_at: Duration) -> Self {
+        Self {
+            requested_at: Some(stop_at),
+            final_responses: Some(0),
+            is_upload_only: true,
+            ..Self::default()
+        }
+    }
+
+    /// Records a shutdown request. It replaces the stop time of an upload, but not an earlier
+    /// request.
+    fn request(&mut self, now: EventTime) {
+        if self.is_upload_only || self.requested_at.is_none() {
+            (self.requested_at, self.is_upload_only) = (Some(now.elapsed), false);
+        }
+    }
+
+    pub(super) fn is_requested(&self) -> bool {
+        self.requested_at.is_some()
+    }
+
+    /// Whether the watch has answered the final progress request.
+    pub(super) fn is_complete(&self) -> bool {
+        self.final_responses == Some(0)
+    }
+
+    pub(super) fn record_progress_response(&mut self) {
+        self.final_responses = self.final_responses.map(|responses| responses.saturating_sub(1));
+    }
+
+    /// Discards an unanswered final progress request, so that the next watch repeats it.
+    pub(super) fn on_watch_ended(&mut self) {
+        self.final_responses = self.final_responses.filter(|responses| *responses == 0);
+    }
+
+    /// Whether shutdown was requested and all earlier changes have arrived, or the wait for them
+    /// has timed out.
+    pub(super) fn is_watch_finished(&self, now: EventTime) -> bool {
+        let is_late = |at| now.elapsed >= at + DRAIN_TIMEOUT;
+        self.requested_at.is_some_and(|at| self.is_complete() || is_late(at))
+    }
+}
+
 impl Machine {
     /// Starts the shutdown. Unreachable archives get one more attempt.
     pub(super) fn on_stop(&mut self, now: EventTime) {
-        if self.stop_requested_at.is_none() {
-            self.archives.iter_mut().for_each(|it| it.is_final_attempt = it.is_unreachable);
+        if !self.shutdown.is_requested() {
+            self.archives
+                .iter_mut()
+                .for_each(|it| it.link.is_final_attempt = it.link.is_unreachable);
         }
-        self.stop_requested_at =
-            self.stop_requested_at.filter(|_| !std::mem::take(&mut self.is_upload_only));
-        self.stop_requested_at.get_or_insert(now.elapsed);
+        self.shutdown.request(now);
         self.request_final_progress(now);
     }
 
     /// Sends the final progress request. All changes made before it arrive before its response.
     pub(super) fn request_final_progress(&mut self, now: EventTime) {
-        if self.stop_requested_at.is_some()
-            && self.final_responses.is_none()
-            && matches!(self.watch, WatchState::Open { .. })
+        if self.shutdown.is_requested()
+            && self.shutdown.final_responses.is_none()
+            && self.watch.is_open()
         {
-            self.final_responses = Some(self.pending_responses(now) + 1);
+            self.shutdown.final_responses = Some(self.watch.pending_responses(now) + 1);
             self.request_progress(now);
         }
     }
@@ -34,52 +95,51 @@ impl Machine {
     /// Cuts the received changes at shutdown. A snapshot in progress keeps the watch open.
     /// Otherwise the watch is closed, or the archives would never catch up with a busy cluster.
     pub(super) fn drain(&mut self, now: EventTime) -> Result<(), Error> {
-        if !self.is_watch_finished(now) {
+        if !self.shutdown.is_watch_finished(now) {
             return Ok(());
         }
-        if self.snapshot_job.is_none() && !matches!(self.watch, WatchState::Due { .. }) {
+        if self.bases.job.is_none() && !matches!(self.watch.state, WatchState::Due { .. }) {
             self.end_watch(Duration::MAX);
         }
-        let is_first = !std::mem::replace(&mut self.is_drained, true);
-        match is_first || self.snapshot_job.is_none() {
+        let is_first = !std::mem::replace(&mut self.shutdown.is_drained, true);
+        match is_first || self.bases.job.is_none() {
             true => self.cut(now),
             false => Ok(()),
         }
     }
 
-    /// Whether shutdown was requested and all earlier changes have arrived, or the wait for them
-    /// has timed out.
-    pub(super) fn is_watch_finished(&self, now: EventTime) -> bool {
-        let is_late = |at| now.elapsed >= at + DRAIN_TIMEOUT;
-        self.stop_requested_at.is_some_and(|at| self.is_complete() || is_late(at))
-    }
-
     pub(super) fn exit_if_done(&mut self, now: EventTime) {
-        let Some(stopping) =
-            self.stop_requested_at.filter(|_| !self.has_exited && self.is_watch_finished(now))
+        let Some(requested_at) = self
+            .shutdown
+            .requested_at
+            .filter(|_| !self.shutdown.has_exited && self.shutdown.is_watch_finished(now))
         else {
             return;
         };
-        let has_all = |archive: &Destination| {
-            if self.is_upload_only
-                && (!archive.is_open || archive.needs_base && !archive.is_compared)
+        let is_done = |archive: &Destination| {
+            if self.shutdown.is_upload_only
+                && (!archive.link.is_open || archive.base.is_needed && !archive.log.is_compared)
             {
                 // The pending comparison may still show that the journal continues this archive.
                 return false;
             }
-            if archive.is_final_attempt && now.elapsed < stopping + FINAL_ATTEMPT_TIMEOUT {
+            if archive.link.is_final_attempt && now.elapsed < requested_at + FINAL_ATTEMPT_TIMEOUT {
                 return false;
             }
-            let waits = archive.is_open && archive.end.is_some() && !archive.needs_base;
-            let has_backlog = archive.is_open && archive.backlog.is_some();
-            let has_come = !waits || archive.end >= self.last_journaled;
-            !archive.is_writing && archive.running_base.is_none() && !has_backlog && has_come
+            let is_fed =
+                archive.link.is_open && archive.log.end.is_some() && !archive.base.is_needed;
+            let has_backlog = archive.link.is_open && archive.log.backlog.is_some();
+            let has_caught_up = !is_fed || archive.log.end >= self.buffer.last_journaled;
+            !archive.link.is_writing
+                && archive.base.running.is_none()
+                && !has_backlog
+                && has_caught_up
         };
-        let is_whole = self.snapshot_job.is_none()
-            && self.buffered_since.is_none()
-            && self.archives.iter().all(has_all);
-        if is_whole || now.elapsed >= stopping + SHUTDOWN_TIMEOUT {
-            self.has_exited = true;
+        let is_finished = self.bases.job.is_none()
+            && self.buffer.since.is_none()
+            && self.archives.iter().all(is_done);
+        if is_finished || now.elapsed >= requested_at + SHUTDOWN_TIMEOUT {
+            self.shutdown.has_exited = true;
             self.actions.push_back(Action::EndWatch);
             self.actions.push_back(Action::Exit);
         }

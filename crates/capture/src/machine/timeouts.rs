@@ -7,8 +7,8 @@ pub(super) const LEASES_MAX: usize = 100_000;
 /// Initial and maximum backoff after a watch fails, measured from the start of that watch.
 pub(super) const RETRY_MIN: Duration = Duration::from_millis(200);
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(5);
-/// Factor on `behind_max` for a running watch, so that a short burst on a busy cluster does not end
-/// it.
+/// Factor on `max_lag_revisions` for a running watch, so that a short burst on a busy cluster does
+/// not end it.
 pub(super) const BURST_LAG_FACTOR: i64 = 10;
 /// Timeout for a member's response to a progress request.
 pub(super) const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,12 +2,11 @@
 
 use super::Machine;
 use super::change::{change_of, revision_of};
-use super::continuity::{RecentDigests, Tail, TailMatch};
-use super::events::{Action, EventTime, WatchStart, WatchUpdate};
+use super::continuity::{Tail, TailMatch};
+use super::events::{Action, EventTime, WatchUpdate};
 use super::timeouts::{
-    BURST_LAG_FACTOR, FIRST_PROGRESS_DELAY, IDLE_PROGRESS_INTERVAL, LEASES_MAX, MEMBER_LAG_MAX,
-    PROGRESS_EXPIRY, PROGRESS_TIMEOUT, RETRY_MAX, RETRY_MIN, SHUTDOWN_PROGRESS_INTERVAL,
-    SNAPSHOT_PROGRESS_INTERVAL, STALL_THRESHOLD,
+    BURST_LAG_FACTOR, FIRST_PROGRESS_DELAY, IDLE_PROGRESS_INTERVAL, MEMBER_LAG_MAX,
+    PROGRESS_TIMEOUT, SHUTDOWN_PROGRESS_INTERVAL,
 };
 use super::watch::WatchState;
 use crate::status::Notice;
@@ -20,122 +19,105 @@ use std::time::Duration;
 impl Machine {
     /// Detects a stall of this host or the member, after which arrival times are not write times.
     pub(super) fn detect_stall(&mut self, now: EventTime) {
-        if matches!(self.watch, WatchState::Open { last_message: heard, .. } if now.elapsed >= heard + STALL_THRESHOLD)
-        {
-            self.delayed_until = now.elapsed + STALL_THRESHOLD;
+        if self.watch.is_stalled(now) {
+            self.lag.record_stall(now);
         }
     }
 
     pub(super) fn on_watch(&mut self, message: WatchUpdate, now: EventTime) -> Result<(), Error> {
-        if let WatchState::Open { last_message: heard, last_request: asked } = &mut self.watch {
-            (*heard, *asked) = (now.elapsed, None);
-        }
-        if !self.is_verifying_tail
+        self.watch.record_message(&message, now);
+        if !self.continuity.is_verifying
             && matches!(message, WatchUpdate::Changes { .. } | WatchUpdate::Progress { .. })
         {
             // Reset the backoff only now, because etcd replays the known revisions for every watch,
             // even one that fails at once.
-            self.watch_backoff = RETRY_MIN;
+            self.watch.reset_backoff();
         }
-        self.last_contact =
-            Some(now.elapsed).filter(|_| !message.has_ended()).or(self.last_contact);
         match message {
             WatchUpdate::Started { from, witness, newest } => {
-                self.watch = WatchState::Open { last_message: now.elapsed, last_request: None };
-                self.progress_requests.clear();
-                self.mark_snapshot_stale();
-                self.watch_failed = false;
+                self.watch.on_started(now);
+                self.bases.mark_unconfirmed_stale();
                 self.on_watch_started(from, witness, newest, now)?;
                 self.request_final_progress(now);
-                Ok(())
             }
             WatchUpdate::Changes { events, witness, newest } => {
-                self.witness = witness;
+                self.buffer.witness = witness;
                 self.on_changes(&events, now)?;
                 self.observe_revision(newest, now);
-                Ok(())
             }
-            WatchUpdate::Progress { revision } => self.on_progress(revision, now),
+            WatchUpdate::Progress { revision } => self.on_progress(revision, now)?,
             WatchUpdate::Ended { compacted } => {
-                self.watch_id += 1;
-                self.final_responses = self.final_responses.filter(|answers| *answers == 0);
-                self.watch = WatchState::Due { at: self.watch_started_at + self.watch_backoff };
-                (self.watch_backoff, self.watch_failed) =
-                    ((self.watch_backoff * 2).min(RETRY_MAX), true);
-                let last = self.tail.as_ref().map(Tail::revision);
-                let began = self.recent.first().or(last);
-                match compacted {
-                    // The last known revision may still exist, so retry from there.
-                    true if began < last && !self.tail.as_ref().is_some_and(Tail::has_mismatch) => {
-                        self.recent = RecentDigests::default();
-                    }
-                    true => self.restart_from_newest(),
-                    false => {}
+                self.shutdown.on_watch_ended();
+                let retry_at = self.watch.record_failure();
+                self.watch.end(retry_at);
+                if compacted && !self.continuity.fall_back_to_tail() {
+                    self.restart_from_newest();
                 }
-                Ok(())
             }
         }
+        Ok(())
     }
 
-    pub(super) fn on_watch_started(
+    fn on_watch_started(
         &mut self,
         from: Revision,
         witness: SourceMember,
         newest: Revision,
         now: EventTime,
     ) -> Result<(), Error> {
-        (self.is_verifying_tail, self.watch_started_at) = (self.tail.is_some(), now.elapsed);
-        self.live_after = Some(newest);
-        if let Some(tail) = &self.tail
+        self.continuity.is_verifying = self.continuity.tail.is_some();
+        self.lag.live_after = Some(newest);
+        if let Some(tail) = &self.continuity.tail
             && (tail.contradicts(witness) || newest < tail.revision())
         {
             let at = tail.revision().min(newest);
             return self.leave_timeline(at, now);
         }
-        self.witness = witness;
-        if self.builder.is_none() {
+        self.buffer.witness = witness;
+        if self.buffer.builder.is_none() {
             // If etcd was compacted at the watch's start revision, that revision's deletes may be
             // missing.
-            let next = self.tail.as_ref().map_or(from, Tail::revision).later(1);
-            let first =
-                self.initial_journal.filter(|_| self.tail.is_some()).map(|(first, _)| first);
-            (self.builder, self.run_start) = (next.map(SegmentBuilder::new), first.or(next));
+            let next = self.continuity.tail.as_ref().map_or(from, Tail::revision).later(1);
+            let first = self
+                .continuity
+                .initial_journal
+                .filter(|_| self.continuity.tail.is_some())
+                .map(|(first, _)| first);
+            (self.buffer.builder, self.continuity.run_start) =
+                (next.map(SegmentBuilder::new), first.or(next));
         }
-        if let Some(last) = self.tail.as_ref().map(Tail::revision) {
+        if let Some(last) = self.continuity.last_revision() {
             self.distrust_beyond(last);
         }
-        self.is_cold_start = self.tail.is_none();
-        if self.tail.is_none() {
+        self.watch.is_cold_start = self.continuity.tail.is_none();
+        if self.continuity.tail.is_none() {
             // There is no evidence that this watch continues any archive or the journal.
-            let until = self.journal_end;
+            let until = self.buffer.journal_end;
             if until > Some(from) {
                 self.actions.push_back(Action::ClearJournal);
-                self.journal_end = None;
+                self.buffer.journal_end = None;
             }
             self.distrust(until);
-            self.last_journaled = None;
+            self.buffer.last_journaled = None;
         }
-        let from = self.builder.as_ref().map_or(from, SegmentBuilder::next);
+        let from = self.buffer.builder.as_ref().map_or(from, SegmentBuilder::next);
         self.actions.push_back(Action::Notify(Notice::WatchStarted { from }));
-        self.member_revision = None;
+        self.lag.member_revision = None;
         self.observe_revision(newest, now);
         // This limit applies only at the start. A busy cluster briefly exceeds it later, when the
         // time limit applies first.
-        if self.tail.is_some() && self.lag_revisions() > self.settings.max_lag_revisions {
+        if self.continuity.tail.is_some() && self.lag_revisions() > self.settings.max_lag_revisions
+        {
             self.abandon_watch();
         }
         Ok(())
     }
 
     /// Processes watch events, one revision at a time.
-    pub(super) fn on_changes(
-        &mut self,
-        events: &[WatchEvent],
-        now: EventTime,
-    ) -> Result<(), Error> {
+    fn on_changes(&mut self, events: &[WatchEvent], now: EventTime) -> Result<(), Error> {
         for changes in events.chunk_by(|one, next| revision_of(one) == revision_of(next)) {
             let revision = changes.first().map(revision_of).unwrap_or_default();
-            match self.compare_replayed(changes, revision) {
+            match self.continuity.compare_replayed(changes, revision) {
                 TailMatch::Same | TailMatch::Before => {}
                 TailMatch::Mismatch => return self.on_mismatch(revision, now),
                 TailMatch::Compacted => {
@@ -146,8 +128,8 @@ impl Machine {
                     return Ok(());
                 }
             }
-            self.is_cold_start = false;
-            let Some(builder) = &mut self.builder else { return Ok(()) };
+            self.watch.is_cold_start = false;
+            let Some(builder) = &mut self.buffer.builder else { return Ok(()) };
             if revision < builder.next() {
                 // This revision is a replay.
                 continue;
@@ -159,18 +141,12 @@ impl Machine {
             }
             let records: Vec<_> = changes.iter().filter_map(change_of).collect();
             builder.add(&records, now.wall)?;
-            // A member whose disk stalls still answers, with its old revision.
-            let is_late = self
-                .committed
-                .is_some_and(|(it, at)| revision <= it && now.elapsed >= at + STALL_THRESHOLD);
-            if Some(revision) <= self.live_after || now.elapsed < self.delayed_until || is_late {
+            if self.lag.is_delayed(revision, now) {
                 builder.mark_last_unobserved();
             }
-            self.buffered_since.get_or_insert(now.elapsed);
-            let tail = Tail::from_changes(revision, self.witness, &records);
-            self.recent.add(revision, tail.records());
-            self.tail = Some(tail);
-            self.look_up_leases(changes);
+            self.buffer.since.get_or_insert(now.elapsed);
+            self.continuity.advance(revision, self.buffer.witness, &records);
+            self.buffer.look_up_leases(changes, &mut self.actions);
         }
         Ok(())
     }
@@ -178,107 +154,58 @@ impl Machine {
     /// Requests a progress notification, unless the watch has only just started. Callers that need
     /// a response ask again.
     pub(super) fn request_progress(&mut self, now: EventTime) {
-        if (self.is_verifying_tail || self.is_cold_start)
-            && now.elapsed < self.watch_started_at + FIRST_PROGRESS_DELAY
+        if (self.continuity.is_verifying || self.watch.is_cold_start)
+            && now.elapsed < self.watch.started_at + FIRST_PROGRESS_DELAY
         {
             return;
         }
-        let WatchState::Open { last_request: asked, .. } = &mut self.watch else { return };
-        asked.get_or_insert(now.elapsed);
-        self.progress_requests.push_back(now.elapsed);
-        self.actions.push_back(Action::RequestProgress);
-    }
-
-    /// Returns the number of progress responses that may still arrive.
-    pub(super) fn pending_responses(&mut self, now: EventTime) -> u32 {
-        self.progress_requests.retain(|asked| now.elapsed < *asked + PROGRESS_EXPIRY);
-        u32::try_from(self.progress_requests.len()).unwrap_or(u32::MAX - 1)
-    }
-
-    /// Compares a replayed revision with its record while a new watch is being checked.
-    pub(super) fn compare_replayed(
-        &mut self,
-        changes: &[WatchEvent],
-        revision: Revision,
-    ) -> TailMatch {
-        let Some(tail) = self.tail.as_mut().filter(|_| self.is_verifying_tail) else {
-            return TailMatch::Same;
-        };
-        let records: Vec<_> = changes.iter().filter_map(change_of).collect();
-        if self.recent.contradicts(revision, &records) {
-            return TailMatch::Mismatch;
-        }
-        let found = tail.compare(revision, &records);
-        if found == TailMatch::Same {
-            tail.confirm();
-        }
-        self.is_verifying_tail = matches!(found, TailMatch::Before | TailMatch::Mismatch);
-        found
-    }
-
-    pub(super) fn look_up_leases(&mut self, changes: &[WatchEvent]) {
-        for lease in changes.iter().filter_map(|event| Some(event.kv.as_ref()?.lease)) {
-            if lease != 0 && self.known_leases.insert(lease) {
-                self.pending_leases.insert(lease);
-                self.actions.push_back(Action::LookUpLease { lease });
-            }
-        }
-        if self.known_leases.len() > LEASES_MAX {
-            self.known_leases.clear();
+        if self.watch.record_progress_request(now) {
+            self.actions.push_back(Action::RequestProgress);
         }
     }
 
-    pub(super) fn on_progress(&mut self, revision: Revision, now: EventTime) -> Result<(), Error> {
-        self.progress_requests.pop_front();
-        self.final_responses = self.final_responses.map(|answers| answers.saturating_sub(1));
-        if let Some(job) =
-            self.snapshot_job.as_mut().filter(|it| it.revision.is_some() && !self.is_verifying_tail)
-        {
-            job.responses_needed = job.responses_needed.saturating_sub(1);
+    fn on_progress(&mut self, revision: Revision, now: EventTime) -> Result<(), Error> {
+        self.watch.record_progress_response();
+        self.shutdown.record_progress_response();
+        if !self.continuity.is_verifying {
+            self.bases.record_progress_response();
         }
-        if let Some(members) = self.hash_check.as_mut().filter(|it| it.revision.is_some()) {
-            members.responses_needed = members.responses_needed.saturating_sub(1);
-        }
-        self.is_cold_start = false;
+        self.witnesses.record_progress_response();
         let head = self.head().unwrap_or_default();
-        if self.is_verifying_tail {
+        if self.continuity.is_verifying {
             // The last known revision should have been replayed before this notification.
             let is_due = |tail: &&Tail| !tail.may_be_compacted() && revision >= tail.revision();
-            if let Some(at) = self.tail.as_ref().filter(is_due).map(Tail::revision) {
+            if let Some(at) = self.continuity.tail.as_ref().filter(is_due).map(Tail::revision) {
                 return self.on_mismatch(at, now);
             }
             // The revision may have been compacted, or the notification may have overtaken it. The
             // next event decides, or a base backup if no event arrives.
             let is_all = |tail: &&mut Tail| tail.may_be_compacted() && revision == tail.revision();
-            if self.tail.as_mut().filter(is_all).is_some_and(Tail::record_mismatch) {
-                self.is_verifying_tail = false;
-                self.distrust(self.journal_end);
+            if self.continuity.tail.as_mut().filter(is_all).is_some_and(Tail::record_mismatch) {
+                self.continuity.is_verifying = false;
+                self.distrust(self.buffer.journal_end);
             }
         }
         match revision.cmp(&head) {
             Ordering::Greater => self.on_skipped_revisions(head.later(1).unwrap_or(head)),
-            Ordering::Equal => (self.caught_up_at, self.member_revision) = (Some(now), None),
+            Ordering::Equal => {
+                (self.lag.caught_up_at, self.lag.member_revision) = (Some(now), None)
+            }
             Ordering::Less => {}
         }
         Ok(())
     }
 
     /// Records that a member is at revision `newest`, and abandons the watch if it lags too far.
-    pub(super) fn observe_revision(&mut self, newest: Revision, now: EventTime) {
-        let head = self.head().unwrap_or_default();
-        if self.member_revision.is_none_or(|(ahead, _)| ahead <= head) {
-            self.member_revision = (newest > head).then_some((newest, now.elapsed));
-        }
-        if newest <= head {
-            self.caught_up_at = Some(now);
-        }
+    fn observe_revision(&mut self, newest: Revision, now: EventTime) {
+        self.lag.observe_member(newest, self.head().unwrap_or_default(), now);
         if self.lag_revisions() > self.settings.max_lag_revisions.saturating_mul(BURST_LAG_FACTOR) {
             self.abandon_watch();
         }
     }
 
     /// Abandons a watch that is too far behind. A snapshot provides the missing revisions.
-    pub(super) fn abandon_watch(&mut self) {
+    fn abandon_watch(&mut self) {
         let revisions = self.lag_revisions();
         self.actions.push_back(Action::Notify(Notice::WatchLagging { revisions }));
         self.end_watch(Duration::ZERO);
@@ -286,103 +213,96 @@ impl Machine {
     }
 
     /// Restarts the watch because it skipped revisions, starting with `first`.
-    pub(super) fn on_skipped_revisions(&mut self, first: Revision) {
+    fn on_skipped_revisions(&mut self, first: Revision) {
         self.actions.push_back(Action::Notify(Notice::RevisionsSkipped { first }));
-        self.end_watch(self.watch_started_at + self.watch_backoff);
-        (self.watch_backoff, self.watch_failed) = ((self.watch_backoff * 2).min(RETRY_MAX), true);
+        let retry_at = self.watch.record_failure();
+        self.end_watch(retry_at);
     }
 
     pub(super) fn poll_watch(&mut self, now: EventTime) -> Result<(), Error> {
-        if self.is_watch_finished(now) {
+        if self.shutdown.is_watch_finished(now) {
             return Ok(());
         }
-        let flush = self.settings.flush_interval;
-        match &mut self.watch {
-            WatchState::Due { at } if *at <= now.elapsed => {
-                if self.tail.is_none() {
-                    // The next watch does not continue the buffered changes.
-                    self.cut(now)?;
-                    self.builder = None;
-                }
-                let tail = self.tail.as_ref().map(Tail::revision);
-                let tail =
-                    tail.map(|tail| WatchStart::Revision(self.recent.first().unwrap_or(tail)));
-                let (watch, from) = (self.watch_id, tail.unwrap_or(WatchStart::Newest));
-                self.actions.push_back(Action::Watch {
-                    watch,
-                    from,
-                    switch_member: self.watch_failed,
-                });
-                (self.watch, self.watch_started_at) =
-                    (WatchState::Opening { since: now.elapsed }, now.elapsed);
-            }
-            WatchState::Opening { since } if now.elapsed >= *since + PROGRESS_TIMEOUT * 3 => {
-                self.switch_member(now)
-            }
-            WatchState::Open { last_request: Some(asked), .. }
-                if now.elapsed >= *asked + PROGRESS_TIMEOUT =>
-            {
-                self.actions.push_back(Action::Notify(Notice::MemberUnresponsive {
-                    member: self.witness.member,
-                }));
+        match self.watch.state {
+            WatchState::Due { at } if at <= now.elapsed => self.open_watch(now)?,
+            WatchState::Opening { since } if now.elapsed >= since + PROGRESS_TIMEOUT * 3 => {
                 self.switch_member(now);
             }
-            WatchState::Open { last_message: heard, last_request: asked } => {
-                let is_last = self.stop_requested_at.is_some()
-                    && self
-                        .progress_requests
-                        .back()
-                        .is_none_or(|last| now.elapsed >= *last + SHUTDOWN_PROGRESS_INTERVAL);
-                let is_quiet =
-                    asked.is_none() && now.elapsed >= *heard + IDLE_PROGRESS_INTERVAL.min(flush);
+            WatchState::Open { last_request: Some(at), .. }
+                if now.elapsed >= at + PROGRESS_TIMEOUT =>
+            {
+                let member = self.buffer.witness.member;
+                self.actions.push_back(Action::Notify(Notice::MemberUnresponsive { member }));
+                self.switch_member(now);
+            }
+            WatchState::Open { last_message, last_request } => {
+                let flush = self.settings.flush_interval;
+                let is_stopping = self.shutdown.is_requested()
+                    && !self.watch.has_request_within(SHUTDOWN_PROGRESS_INTERVAL, now);
+                let is_idle = last_request.is_none()
+                    && now.elapsed >= last_message + IDLE_PROGRESS_INTERVAL.min(flush);
                 // A busy watch gets no other progress requests.
-                let job = self
-                    .snapshot_job
-                    .as_mut()
-                    .filter(|job| job.revision.is_some() && job.responses_needed > 0);
-                let job = job.filter(|job| {
-                    now.elapsed >= job.last_request + flush.min(SNAPSHOT_PROGRESS_INTERVAL)
-                });
-                if is_quiet || is_last || job.is_some() {
-                    if let Some(job) = job {
-                        job.last_request = now.elapsed;
-                    }
+                let is_confirming = self.bases.take_due_progress_request(flush, now);
+                if is_idle || is_stopping || is_confirming {
                     self.request_progress(now);
                 }
             }
             _ => {}
         }
-        let late =
-            self.member_revision.filter(|(_, at)| now.elapsed >= *at + self.settings.max_lag_time);
-        let late = late.filter(|_| !self.is_cold_start);
-        if let (Some(_), WatchState::Open { .. }) = (late, &self.watch) {
-            self.abandon_watch();
+        self.end_lagging_watch(now);
+        Ok(())
+    }
+
+    fn open_watch(&mut self, now: EventTime) -> Result<(), Error> {
+        if self.continuity.tail.is_none() {
+            // The next watch does not continue the buffered changes.
+            self.cut(now)?;
+            self.buffer.builder = None;
         }
-        // The member does not know that it lags, or it would have reported a newer revision.
-        let head = self.head();
-        let missing =
-            self.committed.filter(|(agreed, _)| Some(*agreed) > head && !self.is_cold_start);
-        if let (Some((cluster, at)), WatchState::Open { .. }) = (missing, &self.watch)
+        self.actions.push_back(Action::Watch {
+            watch: self.watch.id,
+            from: self.continuity.watch_start(),
+            switch_member: self.watch.has_failed,
+        });
+        self.watch.state = WatchState::Opening { since: now.elapsed };
+        self.watch.started_at = now.elapsed;
+        Ok(())
+    }
+
+    /// Ends a watch that has lagged behind its member, or behind the cluster, for too long.
+    fn end_lagging_watch(&mut self, now: EventTime) {
+        if self.watch.is_cold_start || !self.watch.is_open() {
+            return;
+        }
+        let max_lag = self.settings.max_lag_time;
+        if self.lag.member_revision.is_some_and(|(_, at)| now.elapsed >= at + max_lag) {
+            self.abandon_watch();
+        } else if let Some((cluster, at)) = self.lag.committed
+            && Some(cluster) > self.head()
             && now.elapsed >= at + MEMBER_LAG_MAX
         {
+            // The member does not know that it lags, or it would have reported a newer revision.
             self.actions.push_back(Action::Notify(Notice::MemberLagging { cluster }));
-            self.committed = None;
+            self.lag.committed = None;
             self.switch_member(now);
         }
-        Ok(())
+    }
+
+    /// Whether the watch is open and has finished replaying the known revisions.
+    pub(super) fn is_watch_verified(&self) -> bool {
+        self.watch.is_open() && !self.continuity.is_verifying
     }
 
     /// Switches the watch to another member, because this one is unresponsive or disagrees with the
     /// others.
     pub(super) fn switch_member(&mut self, now: EventTime) {
         self.end_watch(now.elapsed);
-        self.watch_failed = true;
+        self.watch.has_failed = true;
     }
 
     /// Closes the watch, ignores its remaining messages, and schedules the next watch for `at`.
     pub(super) fn end_watch(&mut self, at: Duration) {
         self.actions.push_back(Action::EndWatch);
-        self.watch_id += 1;
-        self.watch = WatchState::Due { at };
+        self.watch.end(at);
     }
 }

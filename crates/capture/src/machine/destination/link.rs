@@ -1,0 +1,40 @@
+//! The connection to one archive.
+
+use std::time::Duration;
+
+/// Whether an archive can be written to, and the write in progress.
+#[derive(Debug, Default)]
+pub(in crate::machine) struct Link {
+    /// Whether the archive is ready for writing.
+    pub is_open: bool,
+    /// Whether a write is in progress.
+    pub is_writing: bool,
+    /// Whether the current write contains changes, as opposed to a heartbeat or liveness marker.
+    pub is_appending: bool,
+    /// Time of the last write of any kind to the archive.
+    pub last_write: Duration,
+    /// Whether the last attempt to reach the archive failed.
+    pub is_unreachable: bool,
+    /// Whether a final attempt to reach the archive is running at shutdown.
+    pub is_final_attempt: bool,
+}
+
+impl Link {
+    /// Records the start of a write that contains changes.
+    pub fn start_append(&mut self) {
+        (self.is_writing, self.is_appending) = (true, true);
+    }
+
+    /// Records the start of a write without changes: a heartbeat or a liveness marker.
+    pub fn start_keepalive(&mut self) {
+        (self.is_writing, self.is_appending) = (true, false);
+    }
+
+    pub fn on_written(&mut self, elapsed: Duration) {
+        (self.is_writing, self.last_write) = (false, elapsed);
+    }
+
+    pub fn on_unreachable(&mut self) {
+        (self.is_unreachable, self.is_final_attempt) = (true, false);
+    }
+}
