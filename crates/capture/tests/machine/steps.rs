@@ -1,4 +1,4 @@
-//! What the machine says in situations that have names.
+//! Scripted scenarios: the actions that the state machine returns for given events.
 
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::segment;
@@ -35,7 +35,7 @@ impl Scene {
         self.hear(Event::Tick)
     }
 
-    /// The watch that it asked for has begun, and nothing had come behind that.
+    /// Starts the requested watch, with no revisions after `from`.
     fn begin(&mut self, asked: &[Action], from: i64) -> Vec<Action> {
         let watch = asked.iter().find_map(|action| match action {
             Action::Watch { watch, .. } => Some(*watch),
@@ -55,8 +55,8 @@ fn witness() -> SourceMember {
     SourceMember { cluster: ClusterId(1), member: MemberId(2), term: RaftTerm(3) }
 }
 
-/// Under more writes than etcd tells anybody of, each watch falls behind before it has outlived a snapshot:
-/// then no base was made at all.
+/// Under heavy writes, every watch falls behind before it outlives a snapshot. Base backups must
+/// still be written.
 #[test]
 fn short_lived_watches_do_not_block_bases() {
     let mut scene = Scene::new();
@@ -83,7 +83,8 @@ fn short_lived_watches_do_not_block_bases() {
     assert!(told.contains(&base), "{told:?}");
 }
 
-/// So many revisions are a blink of a busy cluster: once that ended its watch, and left a hole in the log.
+/// A short burst on a busy cluster must not end the watch, which would leave a gap in the change
+/// log.
 #[test]
 fn watch_tolerates_brief_burst_lag() {
     let mut scene = Scene::new();
@@ -104,7 +105,7 @@ fn watch_tolerates_brief_burst_lag() {
     assert!(scene.say(0, changes(20_010)).contains(&Action::EndWatch));
 }
 
-/// Such a watch is not even opened, and only told of: whoever hears of it must not wait for more.
+/// A watch that starts too far behind is replaced at once, without waiting for its events.
 #[test]
 fn watch_starting_far_behind_is_abandoned() {
     let behind_max = CaptureSettings::default().max_lag_revisions;
@@ -115,8 +116,8 @@ fn watch_starting_far_behind_is_abandoned() {
     assert!(!begins(10 + behind_max).contains(&Action::EndWatch));
     let told = begins(11 + behind_max);
     let from = WatchStart::Newest;
-    let anew = Action::Watch { watch: 1, from, switch_member: false };
-    assert!(told.contains(&Action::EndWatch) && told.contains(&anew), "{told:?}");
+    let reopen = Action::Watch { watch: 1, from, switch_member: false };
+    assert!(told.contains(&Action::EndWatch) && told.contains(&reopen), "{told:?}");
 }
 
 /// Changes of one revision: puts of these keys.
@@ -135,7 +136,7 @@ fn puts(number: i64, keys: &[&str]) -> WatchUpdate {
     WatchUpdate::Changes { events, witness: witness(), newest: revision(number) }
 }
 
-/// How long a lease lasts no watch says: without that a key that hung on it came back with an hour's.
+/// A watch does not report a lease's TTL, so it must be looked up for the restore.
 #[test]
 fn attached_leases_are_looked_up() {
     let mut scene = Scene::new();
@@ -154,7 +155,7 @@ fn attached_leases_are_looked_up() {
     assert_eq!(leases, Some(1));
 }
 
-/// A flood is written before the flush interval has passed.
+/// A large amount of changes is written before the flush interval has passed.
 #[test]
 fn byte_threshold_triggers_flush() {
     let writes = |flush_bytes| {
@@ -174,8 +175,8 @@ fn tells(actions: &[Action], notice: &Notice) -> bool {
     actions.contains(&Action::Notify(notice.clone()))
 }
 
-/// A machine that knows a revision from its journal, in which a key was put, or else deleted; and what its first watch
-/// was asked for.
+/// Returns a machine whose journal ends with a put or a delete, and the actions that request its
+/// first watch.
 fn with_a_tail(is_delete: bool) -> (Scene, Vec<Action>) {
     let mut other = Scene::new();
     let asked = other.tick(Duration::ZERO);
@@ -194,7 +195,7 @@ fn began(witness: SourceMember, newest: i64) -> WatchUpdate {
     WatchUpdate::Started { from: revision(10), witness, newest: revision(newest) }
 }
 
-/// What a cluster is known by before it has said anything: its id, its term, its revision.
+/// The cluster ID, raft term and revision identify a different cluster before any event arrives.
 #[test]
 fn different_cluster_is_detected_at_watch_start() {
     let left = Notice::Diverged { at: revision(10) };
@@ -211,14 +212,15 @@ fn different_cluster_is_detected_at_watch_start() {
     assert!(tells(&told, &back) && told.contains(&Action::ClearJournal), "{told:?}");
 }
 
-/// That all was said, where what is known was not: it is another history, unless that may be gone.
+/// A progress notification in place of the last known revision shows another timeline, unless that
+/// revision may have been compacted.
 #[test]
 fn handles_progress_instead_of_replayed_tail() {
     let left = Notice::Diverged { at: revision(10) };
     for (is_delete, leaves) in [(false, true), (true, false)] {
         let (mut scene, _) = with_a_tail(is_delete);
         scene.say(0, began(witness(), 10));
-        // A member that lags cannot have said it, and old versions of etcd answer too early.
+        // One response is not proof: a member may lag, and old etcd versions respond too early.
         let lags = scene.say(0, WatchUpdate::Progress { revision: revision(9) });
         assert!(!lags.contains(&Action::EndWatch), "{lags:?}");
         let first = scene.say(0, WatchUpdate::Progress { revision: revision(10) });
@@ -235,7 +237,8 @@ fn handles_progress_instead_of_replayed_tail() {
     }
 }
 
-/// A cluster at rest whose last change was a delete, which a compaction has removed: no base was made until somebody wrote.
+/// An idle cluster must get a base backup even if its last change was a delete that compaction
+/// removed.
 #[test]
 fn tail_may_have_been_compacted() {
     let (mut scene, _) = with_a_tail(true);
@@ -247,8 +250,8 @@ fn tail_may_have_been_compacted() {
     assert!(!second.contains(&Action::ClearJournal), "{second:?}");
 }
 
-/// An old etcd answers before it has said what is known: then the cluster was taken for another one, where all was to end, or a
-/// snapshot came, just as a watch had begun.
+/// Old etcd versions report progress before replaying. An early request would make the cluster look
+/// like a different one.
 #[test]
 fn first_progress_request_waits_for_replay() {
     let asks = |told: &[Action]| told.contains(&Action::RequestProgress);
@@ -259,7 +262,7 @@ fn first_progress_request_waits_for_replay() {
     assert!(asks(&scene.tick(Duration::from_millis(100))));
 }
 
-/// That all was said up to a revision that never came.
+/// Progress up to a revision that was never delivered means that revisions were skipped.
 #[test]
 fn progress_beyond_received_events_is_a_loss() {
     let mut scene = Scene::new();
@@ -285,8 +288,8 @@ fn makes_base(actions: &[Action]) -> bool {
     actions.iter().any(|action| matches!(action, Action::WriteBase { .. }))
 }
 
-/// An answer to what was asked before a snapshot was there does not show that the watch has outlived it. etcd may never give
-/// it: so many are asked for at once that no base waits for the next question.
+/// A response to an earlier request does not show that the watch outlived the snapshot. etcd may
+/// drop it, so enough requests are sent at once.
 #[test]
 fn earlier_progress_does_not_confirm_snapshot() {
     let mut scene = Scene::new();
@@ -312,7 +315,8 @@ fn earlier_progress_does_not_confirm_snapshot() {
     assert!(makes_base(&second), "{second:?}");
 }
 
-/// A base of a snapshot that a watch did not outlive shows nothing: the archive is not said to go on from it.
+/// A base backup from a snapshot that the watch did not outlive must not mark the archive as
+/// continued.
 #[test]
 fn stale_snapshot_does_not_confirm_timeline() {
     let base = |outlived: bool| {
@@ -335,7 +339,7 @@ fn stale_snapshot_does_not_confirm_timeline() {
     assert!(!base(false).contains(&Action::Mark { archive: 0 }));
 }
 
-/// Where the cluster became another one, no base is made of a snapshot that was taken before.
+/// After the cluster changes timeline, an earlier snapshot is not used for a base backup.
 #[test]
 fn snapshot_of_ended_timeline_is_discarded() {
     let mut scene = Scene::new();
@@ -359,7 +363,7 @@ fn snapshot_of_ended_timeline_is_discarded() {
     assert!(!makes_base(&told), "{told:?}");
 }
 
-/// A watch that begins anew at or before what the journal has does not go on from it.
+/// A watch that restarts before the journal's end does not continue the journal.
 #[test]
 fn a_journal_that_is_ahead_of_a_new_watch_is_cleared() {
     for (from, clears) in [(5, true), (6, false)] {
@@ -381,11 +385,11 @@ fn a_journal_that_is_ahead_of_a_new_watch_is_cleared() {
     }
 }
 
-/// A cluster was restored from an older snapshot, and had come further before it was watched again: only its last revision was
-/// compared, and whoever holds a lock makes the same one again and again.
+/// A restored cluster may pass the last known revision before it is watched again. That revision
+/// alone can match, because a lock holder repeats the same change.
 #[test]
 fn detects_restored_cluster_ahead_of_tail() {
-    // What one member alone has otherwise is no history.
+    // A difference on one member alone is not a new timeline.
     for (members, is_other) in [(&["b"][..], false), (&["c", "b"], false), (&["c", "c"], true)] {
         let mut scene = Scene::new();
         let asked = scene.tick(Duration::ZERO);
@@ -412,7 +416,8 @@ fn detects_restored_cluster_ahead_of_tail() {
     }
 }
 
-/// What was known before the last revision is compacted away: that one is asked for before all is begun anew.
+/// If the earlier known revisions were compacted, the watch retries from the last one before it
+/// restarts from the newest.
 #[test]
 fn compacted_replay_falls_back_to_last_revision() {
     let mut scene = Scene::new();
@@ -427,7 +432,8 @@ fn compacted_replay_falls_back_to_last_revision() {
     }
 }
 
-/// Whoever comes back after a pause is behind already. One that fails again and again is not asked without end.
+/// A watch that lasted is reopened at once, before it falls behind. Only repeated failures back
+/// off.
 #[test]
 fn long_lived_watch_reopens_without_backoff() {
     let mut scene = Scene::new();
@@ -441,7 +447,7 @@ fn long_lived_watch_reopens_without_backoff() {
     assert!(opens(&scene.tick(Duration::from_secs(1))));
 }
 
-/// What a base has was called lost, once the journal had it no more.
+/// Revisions that a base backup contains are not reported as lost when the journal drops them.
 #[test]
 fn gap_before_base_is_reported_once() {
     for (compact, gap) in [(None, None), (Some(4), Some(3))] {
@@ -476,14 +482,13 @@ fn a_minute_after_a_base() -> Scene {
     scene
 }
 
-/// The archive was away, and has what it had.
+/// Returns the event for an archive that is reopened unchanged after an outage.
 fn back_at(end: i64) -> Event {
     let (end, base_age) = (Some(revision(end)), Duration::ZERO);
     Event::Opened { archive: 0, end, has_hole: false, is_marked: true, backlog: None, base_age }
 }
 
-/// After a restore to an older revision an archive passed for complete until the cluster had overtaken its old one, with nothing
-/// of the new history in it.
+/// After a restore to an older revision, an archive of the old timeline must not count as complete.
 #[test]
 fn archive_ahead_of_restored_cluster_is_another_timeline() {
     let mut scene = Scene::new();
@@ -493,7 +498,7 @@ fn archive_ahead_of_restored_cluster_is_another_timeline() {
     assert_eq!(scene.machine.end_on_timeline(0), None);
     assert_eq!(scene.machine.written(0), Some(revision(100)));
 
-    // Nor once the cluster has overtaken that.
+    // This also holds after the cluster has passed the archive's last revision.
     let (mut scene, _) = with_a_tail(false);
     scene.hear(back_at(10));
     assert_eq!(scene.machine.end_on_timeline(0), Some(revision(10)));
@@ -509,7 +514,8 @@ fn archive_ahead_of_restored_cluster_is_another_timeline() {
     assert_eq!(scene.machine.end_on_timeline(0), Some(revision(4)), "it has to catch up");
 }
 
-/// One that had just come back was left without what came, as it was to be tried again a moment later only.
+/// An archive that has just recovered must get the received changes at shutdown, even if its next
+/// retry is not due yet.
 #[test]
 fn unreachable_archive_is_retried_at_shutdown() {
     let ends = |actions: Vec<Action>| actions.contains(&Action::Exit);
@@ -522,14 +528,15 @@ fn unreachable_archive_is_retried_at_shutdown() {
         let heard = if comes { back_at(5) } else { Event::Unreachable { archive: 0 } };
         assert!(ends(scene.hear(heard)));
     }
-    // Whoever stands by is waited for no more.
+    // Shutdown does not wait for an archive on which this host is a standby.
     let mut scene = a_minute_after_a_base();
     scene.hear(Event::Closed { archive: 0, overtaken: true });
     scene.hear(Event::Stop);
     assert!(ends(scene.say(0, WatchUpdate::Progress { revision: revision(5) })));
 }
 
-/// An archive that was away while the cluster was restored got a base of later, and nobody said what was missing before it.
+/// If an archive was unreachable during a restore, the revisions before its next base backup are
+/// reported as a gap.
 #[test]
 fn revisions_between_restore_and_first_base_are_a_gap() {
     let (mut scene, _) = with_a_tail(false);
@@ -545,8 +552,8 @@ fn revisions_between_restore_and_first_base_are_a_gap() {
     assert!(tells(&told, &gap), "{told:?}");
 }
 
-/// A snapshot of after a restore became the base of an archive with a hole, and what had come before the restore was written
-/// behind it: one log of two histories.
+/// Changes from before a restore must not be appended to a base backup from after it, which would
+/// mix two timelines.
 #[test]
 fn log_does_not_continue_from_stale_base() {
     let mut scene = Scene::new();
@@ -576,7 +583,7 @@ fn log_does_not_continue_from_stale_base() {
     assert!(!told.iter().any(|it| matches!(it, Action::Write { .. })), "{told:?}");
 }
 
-/// Whoever has written into an archive meanwhile may have followed something else: a base has to show what is there.
+/// Another host may have written a different timeline, so a base backup must verify the archive.
 #[test]
 fn archive_written_by_another_host_is_distrusted() {
     let takes_snapshot = |overtaken: bool| {
@@ -588,7 +595,7 @@ fn archive_written_by_another_host_is_distrusted() {
     assert!(!takes_snapshot(false));
 }
 
-/// Somebody asked while the store was away: that was forgotten when it came back, and he waited for ever.
+/// A base backup requested while an archive is unreachable is written when it recovers.
 #[test]
 fn base_request_survives_archive_outage() {
     let takes_snapshot = |is_asked: bool| {
@@ -603,8 +610,8 @@ fn base_request_survives_archive_outage() {
     assert!(!takes_snapshot(false));
 }
 
-/// A host that stood by and was started anew since: what its journal has from before that is of the same history. Once the
-/// log of whoever died before it was left with a hole.
+/// A restarted standby fills the previous writer's gap from the journal that it had before the
+/// restart.
 #[test]
 fn takeover_writes_journal_from_before_startup() {
     for (end, from) in [(5, 6), (1, 3)] {
@@ -629,13 +636,13 @@ fn takeover_writes_journal_from_before_startup() {
             Action::Write { from, .. } => Some(from.get()),
             _ => None,
         });
-        // The journal begins with revision 3: from there on it knows when each came, which the base does not.
+        // The journal starts at revision 3 and, unlike the base backup, has each revision's time.
         assert_eq!(writes, Some(from), "{told:?}");
     }
 }
 
-/// An archive was away, and the cluster was compacted meanwhile beyond what had been followed: what the journal had for it was
-/// passed over.
+/// An archive must get its backlog from the journal even if the cluster was compacted past the
+/// watch during its outage.
 #[test]
 fn backlog_is_written_before_next_base() {
     for is_open in [true, false] {
@@ -661,7 +668,8 @@ fn backlog_is_written_before_next_base() {
     }
 }
 
-/// The watch began anew twice before anything came: what the journal has still waits, or is of a cluster that went back.
+/// If the watch restarts twice without delivering a change, the backlog is still written, even if
+/// the cluster was rolled back.
 #[test]
 fn backlog_survives_silent_watch() {
     for (from, is_of_it) in [(20, true), (7, false)] {
@@ -681,7 +689,7 @@ fn backlog_survives_silent_watch() {
         let (from, witness) = (revision(from), witness());
         let began = scene.say(2, WatchUpdate::Started { from, witness, newest: from });
         assert_eq!(began.contains(&Action::ClearJournal), !is_of_it, "{began:?}");
-        // Where it was cleared, what archives lack was put aside.
+        // A cleared journal is kept for the archives that still need it.
         let told = scene.hear(Event::Written { archive: 0, last: revision(6) });
         assert!(told.contains(&write(7)), "{told:?}");
     }
@@ -691,7 +699,7 @@ fn two_bases_in_the_making() -> Scene {
     bases_in_the_making(2)
 }
 
-/// With so many archives, of which bases are being made.
+/// Returns a scene with a base backup in progress in each of `archives` archives.
 fn bases_in_the_making(archives: usize) -> Scene {
     let machine = Machine::new(CaptureSettings::default(), archives, None);
     let mut scene = Scene { machine, passed: Duration::ZERO };
@@ -712,7 +720,7 @@ fn bases_in_the_making(archives: usize) -> Scene {
     scene
 }
 
-/// Archives of which a base is made once a snapshot is there, and this watch has outlived it.
+/// Delivers and confirms a snapshot, and returns the archives that get a base backup from it.
 fn bases_of_a_snapshot(scene: &mut Scene, watch: u64) -> Vec<usize> {
     let revision = revision(5);
     scene.hear(Event::Snapshot { revision, compact: None });
@@ -724,7 +732,8 @@ fn bases_of_a_snapshot(scene: &mut Scene, watch: u64) -> Vec<usize> {
     told.iter().filter_map(archive).collect()
 }
 
-/// The watch ends, and begins anew a minute later behind what is known: all need a base. Archives that get one.
+/// Restarts the watch after a gap, so that every archive needs a base backup, and returns those
+/// that get one.
 fn bases_after_a_gap(scene: &mut Scene, watch: u64) -> Vec<usize> {
     scene.say(watch - 1, WatchUpdate::Ended { compacted: true });
     let asked = scene.tick(Duration::from_secs(60));
@@ -732,8 +741,8 @@ fn bases_after_a_gap(scene: &mut Scene, watch: u64) -> Vec<usize> {
     bases_of_a_snapshot(scene, watch)
 }
 
-/// The base of an archive that is far away took 40 minutes. When the watch was given up meanwhile, nothing came into any
-/// archive until it was there.
+/// If the watch is abandoned during a slow base backup, the other archives must not wait for that
+/// backup.
 #[test]
 fn slow_base_does_not_block_other_archives() {
     let mut scene = two_bases_in_the_making();
@@ -743,7 +752,7 @@ fn slow_base_does_not_block_other_archives() {
     }
 }
 
-/// Two snapshots lay in the spool, each for one that was slow: a third archive got nothing until one of them was read.
+/// Two slow base backups, each holding a snapshot, must not keep a third archive from getting one.
 #[test]
 fn two_slow_archives_do_not_block_a_third() {
     let mut scene = bases_in_the_making(3);
@@ -758,7 +767,7 @@ fn two_slow_archives_do_not_block_a_third() {
     assert_eq!(bases_after_a_gap(&mut scene, 3), [2]);
 }
 
-/// Etcd is spared when nothing comes of its snapshots: once that kept them from archives of which bases could be made.
+/// Backing off from one archive's failing base backups must not delay those of other archives.
 #[test]
 fn failing_base_does_not_block_other_archives() {
     let mut scene = two_bases_in_the_making();
@@ -770,8 +779,7 @@ fn failing_base_does_not_block_other_archives() {
     }
 }
 
-/// Members contradicted each other, and what the wrong one said still went into the log, until each base of another began
-/// a history.
+/// A member whose hash differs from the majority must not keep feeding the change log.
 #[test]
 fn watch_leaves_suspect_member() {
     let suspect = witness().member;
@@ -787,7 +795,8 @@ fn watch_leaves_suspect_member() {
     }
 }
 
-/// A member that applies late says nothing of what it has not: the archive was minutes behind, and was told to have everything.
+/// A member that applies late does not report its lag, so the archive would wrongly appear up to
+/// date.
 #[test]
 fn watch_leaves_lagging_member() {
     for comes in [false, true] {
@@ -799,7 +808,7 @@ fn watch_leaves_lagging_member() {
             scene.say(0, puts(7, &["a"]));
             scene.say(0, puts(8, &["a"]));
         }
-        // What was agreed on later does not put it off.
+        // A later committed revision does not postpone the switch.
         scene.hear(Event::Committed { revision: revision(9) });
         let told = scene.tick(Duration::from_secs(1));
         assert_eq!(
@@ -814,8 +823,7 @@ fn watch_leaves_lagging_member() {
     }
 }
 
-/// After the night in which a cluster was brought back its archive stood still for a minute, for a snapshot of three keys had
-/// just been taken in vain.
+/// A fast snapshot must not delay the next one by the full interval.
 #[test]
 fn fast_snapshot_shortens_pause() {
     for (took, pause) in [(0, 10), (1, 20), (5, 55)] {
@@ -836,7 +844,8 @@ fn fast_snapshot_shortens_pause() {
     }
 }
 
-/// A store was away for hours, and its log began anew up to an hour after it was back.
+/// After a long outage of the storage, the change log must not wait up to an hour for its base
+/// backup.
 #[test]
 fn archive_without_log_has_capped_retry_delay() {
     let mut scene = Scene::new();
@@ -853,8 +862,8 @@ fn archive_without_log_has_capped_retry_delay() {
     }
 }
 
-/// A base was of a revision that the watch had not come to when it ended, and the cluster was restored before the next one
-/// began: the log went on in another history than the base.
+/// If the watch ends before it reaches a base backup's revision, the next watch may belong to
+/// another timeline and must not continue it.
 #[test]
 fn watch_restarted_before_base_does_not_continue_it() {
     for (of, trusted) in [(6, true), (9, false)] {
@@ -875,8 +884,8 @@ fn watch_restarted_before_base_does_not_continue_it() {
     }
 }
 
-/// While a piece of log was on its way into an archive, a base was made there of a snapshot from before the cluster was
-/// restored: the log went on from that, in another history.
+/// A base backup that may belong to another timeline waits for the write in progress, which would
+/// otherwise appear to continue it.
 #[test]
 fn base_of_new_timeline_waits_for_pending_write() {
     let mut scene = a_minute_after_a_base();
@@ -894,7 +903,7 @@ fn base_of_new_timeline_waits_for_pending_write() {
     assert!(makes_base(&written), "{written:?}");
 }
 
-/// A store that was away took a snapshot a minute from etcd: the log did not come to where it was, and the next was due.
+/// An archive whose change log is stuck must not make etcd serve a snapshot every minute.
 #[test]
 fn stalled_log_backs_off_snapshots() {
     let mut scene = a_minute_after_a_base();
@@ -915,7 +924,7 @@ fn stalled_log_backs_off_snapshots() {
     assert!((2..=9).contains(&snapshots), "{snapshots} snapshots within an hour");
 }
 
-/// Whoever wrote last has to be silent for three flush intervals before anything is brought: with long ones it was over by then.
+/// An upload must outlast the three flush intervals that a takeover needs, even if they are long.
 #[test]
 fn upload_only_waits_for_takeover_and_obeys_stop() {
     let settings =
@@ -939,11 +948,12 @@ fn upload_only_waits_for_takeover_and_obeys_stop() {
         base_age,
     });
     assert_eq!(told, [Action::Write { archive: 0, from: revision(6) }]);
-    // An archive that is away keeps nobody who wants to end.
+    // An unreachable archive does not delay a requested shutdown.
     assert!(bringing().hear(Event::Stop).contains(&Action::Exit));
 }
 
-/// A restore to a second within the stall took an older revision, and called it exact.
+/// Events delayed by a stall must not get an exact time, or a restore to a time within the stall
+/// would pick an older revision.
 #[test]
 fn events_delayed_by_stall_have_uncertain_time() {
     let mut scene = Scene::new();
@@ -966,8 +976,8 @@ fn events_delayed_by_stall_have_uncertain_time() {
     assert_eq!(unseen.unwrap(), [(revision(6), revision(7))]);
 }
 
-/// A member that stood still for less than the flush interval was not even asked, and what had waited there got the time at
-/// which it came.
+/// A stall shorter than the flush interval must be detected too, or the delayed events would get
+/// their arrival time.
 #[test]
 fn distinguishes_stalled_member_from_idle_cluster() {
     for answers in [true, false] {
@@ -991,8 +1001,8 @@ fn cuts(actions: Vec<Action>) -> Vec<PendingSegment> {
     actions.into_iter().filter_map(cut).collect()
 }
 
-/// etcd was compacted at a transaction with a put and a delete. A new watch said the put alone, that went into the log, and the
-/// deleted key came back.
+/// If etcd was compacted at a transaction with a put and a delete, a new watch delivers only the
+/// put. Capturing it would revive the deleted key.
 #[test]
 fn watch_start_revision_is_not_captured() {
     let mut scene = Scene::new();
@@ -1004,8 +1014,8 @@ fn watch_start_revision_is_not_captured() {
     assert_eq!((cuts[0].first, cuts[0].last), (revision(11), revision(11)));
 }
 
-/// Told to end, it went on watching and made a segment of each revision. It never had them all written, failed after 20 s, and
-/// left thousands of pieces to the next run.
+/// At shutdown the watch is closed. Otherwise each revision would become a segment, and the
+/// archives would never catch up.
 #[test]
 fn a_capture_of_a_busy_cluster_ends_with_one_segment() {
     for has_snapshot in [false, true] {
@@ -1022,14 +1032,18 @@ fn a_capture_of_a_busy_cluster_ends_with_one_segment() {
         assert_eq!(cuts(told).len(), 1);
         let mut told = scene.hear(Event::Written { archive: 0, last: revision(6) });
         if has_snapshot {
-            assert_eq!(cuts(scene.hear(Event::SnapshotFailed)).len(), 1, "what came meanwhile");
+            assert_eq!(
+                cuts(scene.hear(Event::SnapshotFailed)).len(),
+                1,
+                "changes received meanwhile"
+            );
             told = scene.hear(Event::Written { archive: 0, last: revision(99) });
         }
         assert!(told.contains(&Action::Exit), "{told:?}");
     }
 }
 
-/// Whoever takes over a log that it has seen come needs no base first.
+/// A standby whose journal matches the change log takes over without a base backup.
 #[test]
 fn standby_with_matching_journal_continues_immediately() {
     for goes_on in [true, false] {
@@ -1044,7 +1058,8 @@ fn standby_with_matching_journal_continues_immediately() {
     }
 }
 
-/// A member that applied late answered every question, and what the cluster had long agreed on got the time at which it came.
+/// A revision that was committed long ago must not get its arrival time, even if the member answers
+/// every request.
 #[test]
 fn long_committed_revisions_have_uncertain_time() {
     let mut scene = Scene::new();
@@ -1063,7 +1078,8 @@ fn long_committed_revisions_have_uncertain_time() {
     );
 }
 
-/// A stand-by takes over after two and a half flush intervals without a sign, whenever the cluster writes.
+/// A standby takes over after two and a half flush intervals without activity, so the writer must
+/// show some however the cluster's writes are timed.
 #[test]
 fn writer_shows_liveness_within_one_and_a_half_flush_intervals() {
     let (flush, step) = (CaptureSettings::default().flush_interval, Duration::from_millis(100));
@@ -1091,7 +1107,7 @@ fn writer_shows_liveness_within_one_and_a_half_flush_intervals() {
     }
 }
 
-/// A frozen member was left without a word, while the archive stood still.
+/// Switching from a frozen member is reported.
 #[test]
 fn unresponsive_member_is_reported() {
     let mut scene = a_minute_after_a_base();

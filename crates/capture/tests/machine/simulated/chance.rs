@@ -1,10 +1,10 @@
-//! Chance by a seed: SplitMix64.
+//! Seeded random numbers: SplitMix64.
 
 pub(crate) struct Chance(u64);
 
 impl Chance {
     pub(crate) fn of(seed: u64) -> Self {
-        // Neighbours are to have nothing in common.
+        // Adjacent seeds must give unrelated sequences.
         let number = Self(seed).number();
         Self(number ^ 0x5851_f42d_4c95_7f2d)
     }
@@ -17,12 +17,12 @@ impl Chance {
         mixed ^ (mixed >> 31)
     }
 
-    /// From 0 to before `end`.
+    /// Returns a number in `0..end`.
     pub(crate) fn below(&mut self, end: i64) -> i64 {
         (self.number() % end.unsigned_abs().max(1)).cast_signed()
     }
 
-    /// Once in so many times.
+    /// Returns `true` with a probability of one in the given number.
     pub(crate) fn once_in(&mut self, times: i64) -> bool {
         self.below(times) == 0
     }

@@ -1,4 +1,4 @@
-//! A cluster: its revisions, and a watch of them that may lie.
+//! A simulated cluster: its revisions, and a watch that may misbehave.
 
 use super::chance::Chance;
 use rekindle_archive::SourceMember;
@@ -6,18 +6,18 @@ use rekindle_capture::{WatchStart, WatchUpdate};
 use rekindle_client::{Event, EventType, KeyValue};
 use rekindle_etcd::{ClusterId, MemberId, RaftTerm, Revision};
 
-/// What tells one revision from any other: its changes, put into words.
+/// A revision's changes as text, which distinguishes it from every other revision.
 pub(crate) type Content = String;
 
-/// A cluster. Revisions begin at 2, as etcd's do; what lies at place 0 is that one.
+/// A simulated cluster. Revisions start at 2, as in etcd, and index 0 holds that revision.
 pub(crate) struct Cluster {
-    /// Of each history all that it ever had; the last one is now.
+    /// All revisions of each timeline. The last timeline is the current one.
     pub histories: Vec<Vec<Content>>,
     pub compact: i64,
     pub term: u64,
-    /// Nobody lies, fails or goes back any more.
+    /// Whether faults and restores have stopped.
     pub good: bool,
-    /// It fails more often.
+    /// Whether faults are more frequent.
     wild: bool,
     watch: Option<Watch>,
 }
@@ -26,9 +26,9 @@ pub(crate) struct Cluster {
 struct Watch {
     number: u64,
     from: WatchStart,
-    /// What comes next, once it has begun.
+    /// The next revision to deliver, once the watch has started.
     next: Option<i64>,
-    /// It has said nothing of a revision.
+    /// Whether the watch has yet to deliver a revision.
     begins: bool,
     asked: bool,
 }
@@ -50,7 +50,7 @@ impl Cluster {
     pub(crate) fn write(&mut self, count: i64, chance: &mut Chance) {
         for _ in 0..count {
             let (number, many) = (chance.number(), chance.once_in(4));
-            // So many of its changes are deletes.
+            // Number of the revision's changes that are deletes.
             let deletes = if chance.once_in(4) { 1 + chance.below(3) } else { 0 };
             let change = |at: i64| match at < deletes {
                 true => format!("-{number}.{at}"),
@@ -61,9 +61,9 @@ impl Cluster {
         }
     }
 
-    /// It is restored: what came behind some revision is gone, and other things happen.
+    /// Restores the cluster: the revisions after some point are lost, and different ones follow.
     pub(crate) fn go_back(&mut self, chance: &mut Chance) {
-        // Often only what came last is gone.
+        // Often only the last revisions are lost.
         let gone = if chance.once_in(2) { chance.below(self.head()) } else { chance.below(8) };
         let keep = (self.head() - gone).max(1) as usize - 1;
         let mut history = self.now().clone();
@@ -73,7 +73,7 @@ impl Cluster {
         self.term = 2 + chance.below(self.term as i64 + 2).unsigned_abs();
         let count = chance.below(40);
         self.write(count, chance);
-        // What was connected is not any more.
+        // A restore ends the watch.
         if let Some(watch) = &mut self.watch {
             watch.next = Some(i64::MAX);
         }
@@ -135,7 +135,7 @@ impl Cluster {
                 return None;
             }
             watch.asked = false;
-            // A watch that waits for what is to come says nothing.
+            // A watch at a future revision sends nothing.
             let said = WatchUpdate::Progress { revision: newest };
             return (next == head + 1).then_some((number, said));
         }

@@ -1,9 +1,9 @@
-//! The capture machine against a cluster that fails, lies and goes back, archives that come and go, and
-//! kills, in time of its own. Whatever an archive was told to have, it has, of one history and without
-//! a hole; an archive that is slow delays no other; and once nothing fails any more, each has everything.
+//! Runs the state machine in simulated time against a faulty cluster, unreliable archives and
+//! process kills. Each archive must contain what it acknowledged, from one timeline and without
+//! gaps. A slow archive must not delay the others, and all must catch up once the faults stop.
 //!
-//! `REKINDLE_SEEDS` says how many worlds are tried; a seed that fails is named, and
-//! `REKINDLE_SEED=N` tries that one alone.
+//! `REKINDLE_SEEDS` sets the number of simulations. A failure prints its seed, and
+//! `REKINDLE_SEED=N` runs only that seed.
 
 mod chance;
 mod cluster;
@@ -14,14 +14,14 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use world::{Seen, World};
 
-/// Worlds that are tried without being told.
+/// Default number of simulations.
 const SEEDS: u64 = 1000;
 
 fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
-/// What happened in the worlds of these seeds.
+/// Runs one simulation for each seed, and returns what occurred in them.
 fn live(seeds: Range<u64>) -> Seen {
     let mut seen = Seen::default();
     for seed in seeds {

@@ -1,4 +1,4 @@
-//! The world around the machine: what the driver does, done by chance.
+//! Simulates the driver and the archives, with random timing and faults.
 
 use super::chance::Chance;
 use super::cluster::{Cluster, Content, revision};
@@ -16,12 +16,12 @@ const ARCHIVES: usize = 2;
 const STEPS: usize = 400;
 /// Steps in which nothing fails, but one archive takes longer for a base.
 const SLOW_STEPS: usize = 4000;
-/// How long another one may be behind then.
+/// Maximum lag of the other archives during that phase.
 const BEHIND_MAX: Duration = Duration::from_secs(120);
-/// Steps in which all must come right.
+/// Steps without faults, in which every archive must catch up.
 const GOOD_STEPS: usize = 4000;
 
-/// What happened at all, so that it shows when something is tried no more.
+/// Records the situations that occurred, to detect when the simulation stops covering one.
 #[derive(Default)]
 pub(crate) struct Seen(BTreeMap<&'static str, u64>);
 
@@ -34,7 +34,7 @@ impl Seen {
         other.0.iter().for_each(|(what, count)| *self.0.entry(what).or_default() += count);
     }
 
-    /// Each of these happened in a thousand worlds.
+    /// Asserts that each situation occurred in a thousand simulations.
     pub(crate) fn check(&self) {
         let all = [
             "fed",
@@ -67,35 +67,35 @@ struct Archive {
     /// The revision of its newest base; 0 before there is one.
     base: i64,
     timeline: u64,
-    /// Up to where it was said to be written.
+    /// The last revision acknowledged as written.
     end: i64,
     open: bool,
     /// The timeline that the journal feeds.
     fed: Option<u64>,
-    /// The one that it fed, and up to where.
+    /// The timeline that the journal fed before, and the last revision that belongs to it.
     fed_until: Option<(u64, Revision)>,
-    /// The cluster is known to be another one.
+    /// Whether the cluster is known to have left the archive's timeline.
     left: bool,
-    /// The base that is being made begins a history for that.
+    /// Whether the base backup in progress starts the new timeline.
     begins: bool,
-    /// So often it was found to be another one, and how often it had been when that last began a history.
+    /// Number of timeline changes detected, now and when the archive last started a timeline.
     lives: (u64, u64),
-    /// What it was given, and has not answered.
+    /// The write in progress.
     order: Option<Order>,
-    /// The base that is being made.
+    /// The base backup in progress.
     making: Option<Making>,
-    /// When it had all but what came last.
+    /// The last time at which the archive had all but the newest revisions.
     caught_up: Duration,
-    /// Nobody here can read what it has.
+    /// Whether the archive is encrypted, so that this host cannot read it.
     sealed: bool,
-    /// Something of its log was erased since its last base.
+    /// Whether part of the change log was erased since the last base backup.
     has_hole: bool,
-    /// Up to the base behind that.
+    /// Revision of the base backup that follows the erased part.
     erased_to: i64,
 }
 
 impl Archive {
-    /// The cluster is another one than what it has.
+    /// Records that the cluster has left the archive's timeline.
     fn leave(&mut self) {
         (self.left, self.begins) = (true, false);
         self.lives.0 += 1;
@@ -115,20 +115,20 @@ struct Snapshot {
     contents: Vec<Content>,
 }
 
-/// A base that is being made, and what was said when that began.
+/// A base backup in progress, and the state when it started.
 struct Making {
     snapshot: Rc<Snapshot>,
-    /// What the archive has is of the cluster's history.
+    /// Whether the archive belongs to the cluster's timeline.
     followed: bool,
-    /// The cluster is known to be another one.
+    /// Whether the cluster is known to have left the archive's timeline.
     left: bool,
-    /// So often it had been found to be another one.
+    /// Number of timeline changes detected so far.
     lives: u64,
-    /// It takes much longer than others.
+    /// Whether this base backup takes much longer than the others.
     slow: bool,
 }
 
-/// What archives may still lack of a history that the cluster has left.
+/// The journal of a timeline that the cluster has left, which archives may still need.
 struct Aside {
     journal: Vec<PendingSegment>,
     /// The timeline of each archive that it went into.
@@ -146,16 +146,16 @@ pub(crate) struct World {
     passed: Duration,
     journal: Vec<PendingSegment>,
     aside: Option<Aside>,
-    /// Archives that were to be given what the journal has no more.
+    /// Archives that were sent a piece that the journal no longer has.
     missing: Vec<usize>,
     archives: Vec<Archive>,
     timelines: u64,
-    /// One was asked for.
+    /// Whether a snapshot was requested.
     asked: bool,
     snapshot: Option<Rc<Snapshot>>,
-    /// Archives that a base was made of it for, or was to be.
+    /// Archives in which a base backup from the snapshot was attempted.
     tried: BTreeSet<usize>,
-    /// All that may still be read.
+    /// All snapshots that may still be in use.
     snapshots: Vec<Weak<Snapshot>>,
     /// An archive whose bases take longer than all the rest.
     slow: Option<usize>,
@@ -235,14 +235,14 @@ impl World {
         let head = self.cluster.head();
         for archive in 0..ARCHIVES {
             let end = self.archives[archive].end;
-            // What came in the very last moment may have been too late.
+            // The last revisions may have arrived too late.
             assert!(end + 20 >= head, "archive {archive} has {end} of {head}");
             self.check(archive);
         }
     }
 
-    /// A base of one archive does not come to an end, and all need one now and then. Once the others got none
-    /// meanwhile.
+    /// One archive's base backup never ends, while all archives need new ones. The others must
+    /// still get theirs.
     fn live_with_a_slow_one(&mut self) {
         self.slow = Some(self.chance.below(ARCHIVES as i64) as usize);
         self.archives.iter_mut().for_each(|archive| archive.caught_up = self.passed);
@@ -297,7 +297,7 @@ impl World {
         self.hear(Event::Tick);
     }
 
-    /// What is under way goes on, in some order.
+    /// Advances the operations in progress, in random order.
     fn go_on(&mut self) {
         if let Some((watch, said)) = self.cluster.say(&mut self.chance) {
             self.hear(Event::Watch { watch, message: said });
@@ -339,7 +339,7 @@ impl World {
         match self.snapshots.len() {
             1 => {}
             2..=ARCHIVES => self.seen.count("two snapshots"),
-            many => panic!("{many} snapshots lie in the spool"),
+            many => panic!("{many} snapshots are in the spool"),
         }
         (self.snapshot, self.tried) = (Some(snapshot), BTreeSet::new());
         let compact = Revision::new(compact).filter(|it| it.get() > 0);
@@ -420,7 +420,8 @@ impl World {
         });
     }
 
-    /// What the archive is said to have is what the cluster had, in one history, without a hole.
+    /// Asserts that the archive's acknowledged revisions match the cluster's, from one timeline and
+    /// without gaps.
     fn check(&self, number: usize) {
         let archive = &self.archives[number];
         let is_it = |history: &&Vec<Content>| {
@@ -505,7 +506,7 @@ impl World {
         }
     }
 
-    /// The process dies, and comes again with what lies on its disk.
+    /// Kills the process and restarts it from its files.
     fn kill(&mut self) {
         self.seen.count("killed");
         if self.chance.once_in(4) {
@@ -570,7 +571,7 @@ impl World {
                 self.aside = None;
             }
         }
-        // What comes of an action is heard after all of them were done.
+        // The results of actions are delivered after all the actions have been executed.
         while let Some(archive) = self.missing.pop() {
             self.hear(Event::PieceMissing { archive });
         }
