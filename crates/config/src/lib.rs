@@ -18,11 +18,11 @@ mod retention;
 pub mod risks;
 pub mod schedule;
 mod store;
-mod unattended;
 pub mod units;
 mod validate;
 
 pub use alerts::{Alarms, Heartbeat, Webhook, WebhookFormat};
+pub use cluster::unattended::{Unattended, UnattendedHost};
 pub use cluster::{Capture, Check, Cluster, Defragment, LocalMember};
 pub use destination::{Archive, Drill, HostFiles, Prune, Snapshots, Verify, VerifyLevel};
 pub use error::ConfigError;
@@ -31,7 +31,6 @@ pub use keep::Keep;
 pub use reference::{reference, schema};
 pub use retention::EffectiveRetention;
 pub use store::{LockMode, Store, is_same_location};
-pub use unattended::{Unattended, UnattendedHost};
 pub use units::{
     Bytes, Period, Secret, fill_pattern, parse_bytes, parse_date_from_name, parse_duration,
 };

@@ -1,4 +1,5 @@
-//! What there should be, of what there is. The golden file has all objects of one configuration; `GOLDEN=write` writes it anew.
+//! Tests of the desired state. The golden file has all objects of one configuration; `GOLDEN=write`
+//! regenerates it.
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;

@@ -58,7 +58,7 @@ pub struct UnattendedHost {
 
 impl Unattended {
     /// Validates the section. Each error is a key path relative to the section, and a message.
-    pub(super) fn validate(&self, cluster: &Cluster) -> Vec<(String, String)> {
+    pub(crate) fn validate(&self, cluster: &Cluster) -> Vec<(String, String)> {
         let mut errors = Vec::new();
         let mut reject = |field: &str, message: String| errors.push((field.to_owned(), message));
         if cluster.member.is_none() && cluster.manifest.is_none() {

@@ -1,6 +1,8 @@
 //! Settings for one etcd cluster: its connection, continuous backup, health checks and
 //! defragmentation.
 
+pub(crate) mod unattended;
+
 use crate::{
     Archive, Bytes, Env, Period, Secret, Snapshots, Store, Unattended, defaults, is_same_location,
     parse_date_from_name,
