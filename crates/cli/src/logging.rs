@@ -10,7 +10,7 @@ use crate::ops::report::Tone;
 use crate::progress;
 use clap::{Args as ClapArgs, ValueEnum};
 use jiff::Timestamp;
-use rekindle_agent::supervisor::{Level, LogLine};
+use rekindle_agent::log::{Level, LogLine};
 use rekindle_protocol::diagnostics::{
     self, Diagnostic, ERROR_PREFIX, LEVEL_VARIABLE, LogLevel, LogMessage, WARNING_PREFIX,
 };

@@ -1,5 +1,6 @@
 //! Parses a configuration, and reports each error with its key path and line.
 
+use crate::error::ConfigError;
 use crate::{Config, aliases, validate};
 use rekindle_archive::Location;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -23,31 +24,6 @@ const MESSAGE_REWRITES: [(&str, &str); 8] = [
     ("unclosed bracket ", "unclosed bracket: "),
 ];
 
-/// An error in a configuration file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConfigError {
-    /// Key path as spelled in the file, such as `clusters[0].archives[1].url`.
-    pub path: String,
-    /// Line number, starting at 1.
-    pub line: Option<u64>,
-    /// Description of the error.
-    pub message: String,
-}
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(line) = self.line {
-            write!(f, "line {line}: ")?;
-        }
-        if !matches!(&*self.path, "" | ".") {
-            write!(f, "{}: ", self.path)?;
-        }
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for ConfigError {}
-
 impl Config {
     /// Rewrites each archive location in its canonical form, so that locations can be compared.
     fn normalize(&mut self) {
@@ -67,7 +43,9 @@ impl Config {
             .find_map(|line| line.strip_prefix("stateDir:").or(line.strip_prefix("state:")));
         let named = named.map(|value| value.split(" #").next().unwrap_or(value).trim());
         let named = named.map(|value| value.trim_matches(['"', '\'']));
-        named.filter(|value| !value.is_empty()).map_or_else(crate::default_state, PathBuf::from)
+        named
+            .filter(|value| !value.is_empty())
+            .map_or_else(crate::defaults::state_dir, PathBuf::from)
     }
 
     /// Parses and validates a configuration. Secret files and variables are not read.

@@ -1,14 +1,13 @@
 //! Derives the firing alerts from the [`AgentState`], each with its start time and remedy.
 
 use crate::jobs::records::Outcome;
+use crate::state::alert::{ALERTS, Alarm, Severity};
 use crate::state::health::Health;
 use crate::state::{AgentState, CaptureState, ClusterState, JobState};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Config;
 use rekindle_protocol::diagnostics::split_remedy;
 use rekindle_protocol::unattended::{Phase, Standing};
-use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -24,121 +23,6 @@ const NOT_READY_GRACE_PERIOD: Duration = Duration::from_secs(1800);
 /// Time for which `AnotherHistory` fires after a new timeline starts.
 const NEW_TIMELINE_ALERT_DURATION: Duration = Duration::from_secs(86_400);
 
-/// Name, severity and condition of every alert.
-pub const ALERTS: &[(&str, &str, &str)] = &[
-    (
-        "NotFollowed",
-        "critical",
-        "Continuous backup has had no response from the cluster for a minute: the cluster is \
-         unreachable, or the capture process keeps exiting.",
-    ),
-    (
-        "ArchiveBehind",
-        "critical",
-        "An archive lags behind the cluster by `alerts.maxLag` or more. Does not fire while \
-         another host writes to the archive.",
-    ),
-    (
-        "MembersDiffer",
-        "critical",
-        "Members reported different HashKV values for the same revision. Resolves when they agree.",
-    ),
-    (
-        "BaseContradicts",
-        "critical",
-        "A snapshot of the cluster differs from the archive's data for the same revisions. \
-         Resolves when a later base backup matches the archive's data.",
-    ),
-    ("BaseFailed", "warning", "A base backup failed. Resolves when a base backup succeeds."),
-    (
-        "AnotherHistory",
-        "warning",
-        "The cluster was restored or replaced, so a new timeline started. Fires for one day.",
-    ),
-    (
-        "JobFailed",
-        "critical, warning",
-        "Critical: a job was refused, so a retry will not help. Warning: a scheduled run of a job \
-         failed three times. Resolves when the job succeeds.",
-    ),
-    (
-        "JobOverdue",
-        "critical",
-        "A job has not succeeded in its last `alerts.missedRuns` scheduled runs. Fires only after \
-         at least a minute without a success.",
-    ),
-    (
-        "CertificateExpires",
-        "critical, warning",
-        "A certificate in `hostFiles` expires within `alerts.certExpiryWarning`. The alert \
-         becomes critical in the last quarter of that time.",
-    ),
-    (
-        "ConfigurationBad",
-        "critical",
-        "The changed configuration is invalid, so the agent still uses the previous configuration.",
-    ),
-    (
-        "NotGuarded",
-        "critical",
-        "The agent cannot start continuous backup and jobs for a cluster. It retries every second.",
-    ),
-    (
-        "NoQuorum",
-        "critical",
-        "No member was available in `healthCheck.failureThreshold` consecutive checks. Resolves \
-         after `healthCheck.successThreshold` consecutive successful checks.",
-    ),
-    (
-        "MemberUnwell",
-        "critical, warning",
-        "A member had the same problem (such as Down, NotServing, NoSpace, Corrupt, Quota, Lags, \
-         Certificate or Clock) in `healthCheck.failureThreshold` consecutive checks. The severity \
-         depends on the problem.",
-    ),
-    (
-        "ClusterUnwell",
-        "critical, warning",
-        "The cluster had the same problem (such as NoLeader, Hashes, Elections or Versions) in \
-         `healthCheck.failureThreshold` consecutive checks. The severity depends on the problem.",
-    ),
-    (
-        "RecoveryWanted",
-        "critical",
-        "A member or the cluster needs a repair that the agent does not perform automatically. \
-         The alert gives the command to run.",
-    ),
-    (
-        "BroughtBack",
-        "critical, warning",
-        "Critical: automatic recovery is in progress or is waiting for an administrator. Warning: \
-         automatic recovery has been unavailable for 30 minutes.",
-    ),
-    ("NotChecked", "warning", "The agent cannot run the health check of the members."),
-    ("OneDestination", "warning", "All backups are stored in one location."),
-    (
-        "ArchiveInCluster",
-        "warning",
-        "An archive is stored inside the cluster that it backs up, or on a member's host.",
-    ),
-    (
-        "IdentitiesOnHost",
-        "warning",
-        "All private keys that decrypt an archive are stored on the host of an etcd member. If \
-         that host is lost, the archive cannot be decrypted.",
-    ),
-    (
-        "AtRestKeysUnsaved",
-        "warning",
-        "The Kubernetes encryption-at-rest keys are not backed up by any `hostFiles` setting.",
-    ),
-    (
-        "Paused",
-        "warning",
-        "Scheduled jobs are paused. During the pause, job alerts neither fire nor resolve.",
-    ),
-];
-
 /// Renders [`ALERTS`] as a Markdown table for the configuration reference.
 #[must_use]
 pub fn reference() -> String {
@@ -150,82 +34,13 @@ pub fn reference() -> String {
     page
 }
 
-/// An alert name from [`ALERTS`].
-pub type AlertName = &'static str;
-
-/// Deserializes an alert name from another agent. Names that only a newer version knows become
-/// `Unknown`.
-fn deserialize_name<'a, D: Deserializer<'a>>(deserializer: D) -> Result<AlertName, D::Error> {
-    let name = String::deserialize(deserializer)?;
-    Ok(ALERTS.iter().find(|(known, ..)| *known == name).map_or("Unknown", |(known, ..)| known))
-}
-
-/// An alert that is firing.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub struct Alarm {
-    /// Name of the alert, such as `JobFailed`.
-    #[serde(deserialize_with = "deserialize_name")]
-    pub name: AlertName,
-    /// Severity of the alert.
-    pub severity: Severity,
-    /// Name of the affected cluster. Empty if the alert is about the agent itself.
-    pub cluster: String,
-    /// The affected archive, job, member or file, if any.
-    pub subject: String,
-    /// Description of the problem.
-    pub summary: String,
-    /// Recommended action.
-    pub remedy: String,
-    /// Time when the problem started.
-    pub since: Timestamp,
-    /// Set for job alerts while the cluster is paused. A muted alert neither fires nor resolves.
-    #[serde(skip)]
-    pub muted: bool,
-}
-
-/// Severity of an alert.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
-#[serde(rename_all = "camelCase")]
-pub enum Severity {
-    /// Requires attention now.
-    Critical,
-    /// Requires attention, but not immediately.
-    Warning,
-}
-
-impl Severity {
-    /// The severity as used in JSON and in metric labels.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Critical => "critical",
-            Self::Warning => "warning",
-        }
-    }
-}
-
-/// Identity of an alert: its name, cluster and subject. The summary may change while the alert
-/// fires.
-pub type AlertKey = (AlertName, String, String);
-
-impl Alarm {
-    /// The identity of this alert.
-    #[must_use]
-    pub fn key(&self) -> AlertKey {
-        (self.name, self.cluster.clone(), self.subject.clone())
-    }
-}
-
 /// Computes all alerts that are firing at `now`.
 #[must_use]
-pub fn firing_alerts(board: &AgentState, config: &Config, now: Timestamp) -> Vec<Alarm> {
+pub fn firing_alerts(agent_state: &AgentState, config: &Config, now: Timestamp) -> Vec<Alarm> {
     let (cluster, alarms) = (String::new(), Vec::new());
     let mut judge =
         AlertEvaluator { config, now, check_cluster: cluster, is_muted: false, alerts: alarms };
-    if let Some((since, fault)) = &board.config_error {
+    if let Some((since, fault)) = &agent_state.config_error {
         judge.raise(
             ("ConfigurationBad", Severity::Critical),
             "",
@@ -238,9 +53,9 @@ pub fn firing_alerts(board: &AgentState, config: &Config, now: Timestamp) -> Vec
             *since,
         );
     }
-    for (name, state) in &board.clusters {
+    for (name, state) in &agent_state.clusters {
         name.clone_into(&mut judge.check_cluster);
-        judge.check_cluster(state, board.started_at);
+        judge.check_cluster(state, agent_state.started_at);
     }
     judge.alerts
 }
@@ -541,7 +356,7 @@ mod tests {
 
     #[track_caller]
     fn check(change: impl FnOnce(&mut ClusterState), now: i64, want: &[&str]) {
-        let mut board = AgentState::new(at(0));
+        let mut agent_state = AgentState::new(at(0));
         let mut state = ClusterState {
             capture: Some(CaptureState {
                 is_running: true,
@@ -553,8 +368,8 @@ mod tests {
         let complete = ArchiveState { complete_at: Some(at(now)), ..ArchiveState::default() };
         state.archives.insert("/a".to_owned(), complete);
         change(&mut state);
-        board.clusters.insert("a".to_owned(), state);
-        let found = firing_alerts(&board, &config(), at(now));
+        agent_state.clusters.insert("a".to_owned(), state);
+        let found = firing_alerts(&agent_state, &config(), at(now));
         let names: Vec<_> = found.iter().map(|alarm| alarm.name).collect();
         assert_eq!(names, want);
         let is_paused = names.contains(&"Paused");
@@ -640,7 +455,8 @@ mod tests {
                 let (what, remedy) = (String::new(), None);
                 state.auto_recovery = Some(Standing { phase, what, remedy, since: at(since) });
                 let (decision, command) = ("ask".to_owned(), Some("rekindle recover".to_owned()));
-                let next = crate::state::health::Next { decision, command, ..Default::default() };
+                let next =
+                    rekindle_protocol::health::Next { decision, command, ..Default::default() };
                 state.health.needed_action = Some((at(0), next));
             }
         };
@@ -678,13 +494,13 @@ mod tests {
             }
         };
         let severity = |day| {
-            let (mut board, mut state) = (AgentState::new(at(0)), ClusterState::default());
+            let (mut agent_state, mut state) = (AgentState::new(at(0)), ClusterState::default());
             expires(day)(&mut state);
             // A longer-lived certificate in the same file must not hide the expiring one.
             let certificates = &mut state.jobs.get_mut("files-main").unwrap().certificates;
             certificates[0].not_after = at(now + 20 * 86_400);
-            board.clusters.insert("a".to_owned(), state);
-            firing_alerts(&board, &config(), at(now))[0].severity
+            agent_state.clusters.insert("a".to_owned(), state);
+            firing_alerts(&agent_state, &config(), at(now))[0].severity
         };
         assert_eq!((severity(8), severity(7)), (Severity::Warning, Severity::Critical));
         check(expires(29), now, &[]);
@@ -730,9 +546,9 @@ mod tests {
 
     #[test]
     fn agent_problems_raise_alerts() {
-        let mut board = AgentState::new(at(0));
-        board.config_error = Some((at(1), "line 3".to_owned()));
-        let found = firing_alerts(&board, &config(), at(2));
+        let mut agent_state = AgentState::new(at(0));
+        agent_state.config_error = Some((at(1), "line 3".to_owned()));
+        let found = firing_alerts(&agent_state, &config(), at(2));
         assert_eq!((found.len(), found[0].name), (1, "ConfigurationBad"));
         assert_eq!(found[0].key(), ("ConfigurationBad", String::new(), String::new()));
     }

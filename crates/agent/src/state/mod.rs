@@ -1,15 +1,17 @@
 //! The agent's in-memory view of its clusters. Metrics, alerts and the dashboard are derived from
 //! it.
 
+pub mod alert;
 pub mod health;
 pub mod restore_points;
 pub mod usage;
 
 use crate::jobs::Job;
 use crate::jobs::records::{Outcome, Record};
-use crate::monitor::alerts::Alarm;
+use alert::Alarm;
 use health::Health;
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 use rekindle_config::risks::SetupRisk;
 use rekindle_config::schedule::Schedule;
 use rekindle_config::{Archive, Cluster, Http};
@@ -204,7 +206,7 @@ pub struct JobState {
 const RECENT_OUTCOMES_MAX: usize = 512;
 
 impl AgentState {
-    /// Creates an empty board for an agent that started at `began`.
+    /// Creates an empty state for an agent that started at `began`.
     #[must_use]
     pub fn new(began: Timestamp) -> Self {
         Self {
@@ -454,13 +456,39 @@ impl JobState {
             }
             Outcome::Interrupted => {}
         }
-        match record.verdict() {
+        match record.verification().as_ref().map(|verification| &*verification.verdict) {
             Some("LOST") => self.data_loss_since = self.data_loss_since.or(Some(record.ended)),
             // Objects that the storage backend did not return may still be lost.
             Some("DELAYED") | None => {}
             Some(_) => self.data_loss_since = None,
         }
         self.last_run = Some(record);
+    }
+}
+
+/// The agent's state, shared between threads.
+#[derive(Clone, Debug)]
+pub struct SharedState(Arc<Mutex<AgentState>>);
+
+impl SharedState {
+    /// Wraps the state for sharing.
+    #[must_use]
+    pub fn new(agent_state: AgentState) -> Self {
+        Self(Arc::new(Mutex::new(agent_state)))
+    }
+
+    /// Locks the state.
+    pub fn lock(&self) -> MutexGuard<'_, AgentState> {
+        self.0.lock()
+    }
+
+    /// Runs `access` on a cluster's state, which is created if it is missing.
+    pub(crate) fn with_cluster<T>(
+        &self,
+        cluster: &str,
+        access: impl FnOnce(&mut ClusterState) -> T,
+    ) -> T {
+        access(self.lock().clusters.entry(cluster.to_owned()).or_default())
     }
 }
 

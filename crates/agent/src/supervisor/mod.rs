@@ -2,36 +2,44 @@
 //! thread supervises them, handles signals and raises alerts.
 
 mod capture;
+mod context;
 mod health;
 mod inventory;
 mod job_worker;
+mod opener;
 mod record_sync;
 mod requests;
 mod respawn;
+mod state_dir;
 mod unattended;
 
-pub use requests::{JobRequest, Pause, pause, resume};
+pub use opener::OpenArchive;
+pub use requests::{JobRequest, pause, resume};
+pub use state_dir::saved_config_path;
 
-use crate::jobs::{Job, Lane, jobs_of, records};
-use crate::monitor::alerts::{Alarm, AlertKey, firing_alerts};
+use crate::jobs::{Lane, jobs_of, records};
+use crate::log::{Level, Log, LogLine};
+use crate::monitor::alerts::firing_alerts;
 use crate::monitor::notify::Notifier;
+use crate::state::alert::{Alarm, AlertKey};
 use crate::state::health::Health;
-use crate::state::{AgentState, CaptureState, ClusterState, JobState};
-use capture::CaptureControl;
+use crate::state::{AgentState, CaptureState, ClusterState, JobState, SharedState};
+use context::ClusterContext;
 use jiff::{SignedDuration, Timestamp};
-use rekindle_archive::{Archive, Store};
+use opener::ArchiveOpener;
+use record_sync::RecordStore;
 use rekindle_config::{Cluster, Config};
 use rekindle_os::child::{Program, StopSignal};
-use rekindle_protocol::diagnostics::{LogLevel, LogMessage};
+use rekindle_protocol::pause::Pause;
+use state_dir::{load_agent_id, lock, make_directory, save_config};
 use std::collections::BTreeMap;
-use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Interval of the main loop.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,38 +77,6 @@ pub enum Error {
     Configuration(String),
 }
 
-/// One message of the agent log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogLine {
-    /// The message's severity.
-    pub level: Level,
-    /// The cluster that the message is about, if any.
-    pub cluster: Option<String>,
-    /// The job that the message is about, if any.
-    pub job: Option<String>,
-    /// The message text.
-    pub text: String,
-}
-
-/// Severity of a log message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Level {
-    /// Normal operation.
-    Info,
-    /// A problem that is retried or worked around.
-    Warning,
-    /// An alert started firing.
-    Alert,
-}
-
-/// Receives log messages.
-pub type Log = Arc<dyn Fn(LogLine) + Send + Sync>;
-
-/// Opens a configured archive, given the cluster's staging directory. Fails if the archive is
-/// missing, or if its keys differ from those that this host has pinned.
-pub type OpenArchive =
-    Arc<dyn Fn(&rekindle_config::Archive, &Path) -> Result<Archive, String> + Send + Sync>;
-
 /// The dependencies with which an agent is started.
 pub struct AgentOptions {
     /// Loads the configuration, and returns it with its source text.
@@ -122,89 +98,6 @@ pub struct AgentSignals<'a> {
     pub stop: &'a AtomicBool,
     /// Requests a reload of the configuration.
     pub reload: &'a AtomicBool,
-}
-
-/// The status board, shared between threads.
-#[derive(Clone, Debug)]
-pub struct SharedState(Arc<Mutex<AgentState>>);
-
-impl SharedState {
-    /// Wraps a board for sharing.
-    #[must_use]
-    pub fn new(board: AgentState) -> Self {
-        Self(Arc::new(Mutex::new(board)))
-    }
-
-    /// Locks the board.
-    pub fn lock(&self) -> MutexGuard<'_, AgentState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Runs `look` on a cluster's state, which is created if it is missing.
-    fn with_cluster<T>(&self, cluster: &str, access: impl FnOnce(&mut ClusterState) -> T) -> T {
-        access(self.lock().clusters.entry(cluster.to_owned()).or_default())
-    }
-}
-
-/// The context that the threads of one cluster share.
-struct ClusterContext {
-    cluster: Cluster,
-    jobs: Vec<Job>,
-    program: Program,
-    agent: records::AgentIdentity,
-    /// Job runs of this agent, stored locally.
-    local_records: Store,
-    /// Local copies of other agents' job runs. Used only for display, never for scheduling.
-    remote_records: Store,
-    /// Job runs of this agent that are not in the archives yet.
-    pending_records: record_sync::PendingRecords,
-    unreachable: record_sync::UnreachableArchives,
-    history_retention: record_sync::HistoryRetention,
-    open_archive: OpenArchive,
-    spool: PathBuf,
-    /// The cluster's state directory on this host.
-    directory: PathBuf,
-    shared: SharedState,
-    stop: StopSignal,
-    log: Log,
-    capture: Arc<CaptureControl>,
-    requests: requests::RequestQueue,
-}
-
-impl ClusterContext {
-    fn log(&self, level: Level, job: Option<&str>, text: impl Into<String>) {
-        let (cluster, job) = (Some(self.cluster.name.clone()), job.map(str::to_owned));
-        (self.log)(LogLine { level, cluster, job, text: text.into() });
-    }
-
-    /// Logs a message of a child process. Errors become warnings, because only the agent raises
-    /// alerts.
-    fn relay(&self, job: Option<&str>, LogMessage { level, message }: LogMessage) {
-        let cluster = self.cluster.name.as_str();
-        match level {
-            LogLevel::Error | LogLevel::Warn => self.log(Level::Warning, job, message),
-            LogLevel::Info => self.log(Level::Info, job, message),
-            LogLevel::Debug => tracing::debug!(cluster, job, "{message}"),
-            LogLevel::Trace => tracing::trace!(cluster, job, "{message}"),
-        }
-    }
-
-    /// Opens an archive. After an attempt that hung, further attempts fail immediately for a while.
-    fn open_archive(&self, archive: &rekindle_config::Archive) -> Result<Archive, String> {
-        if let Some(why) = self.unreachable.skip_reason(&archive.place, Instant::now()) {
-            return Err(why);
-        }
-        let began = Instant::now();
-        let opened = (self.open_archive)(archive, &self.spool);
-        if let Err(why) = &opened {
-            self.unreachable.add(&archive.place, why, began.elapsed(), Instant::now());
-        }
-        opened
-    }
-
-    fn with_state<T>(&self, access: impl FnOnce(&mut ClusterState) -> T) -> T {
-        self.shared.with_cluster(&self.cluster.name, access)
-    }
 }
 
 /// A cluster and its running threads.
@@ -241,34 +134,34 @@ impl Supervisor {
     /// # Errors
     /// See [`Error`]. Failures of a cluster or its storage are not returned: they are logged and
     /// retried.
-    pub fn start(agent: AgentOptions) -> Result<Self, Error> {
-        let (config, text) = (agent.load_config)().map_err(Error::Configuration)?;
+    pub fn start(options: AgentOptions) -> Result<Self, Error> {
+        let (config, text) = (options.load_config)().map_err(Error::Configuration)?;
         make_directory(&config.state)?;
         let lock = lock(&config.state)?;
         save_config(&config, &text)?;
         let id = load_agent_id(&config.state)?;
-        let who = records::AgentIdentity { id, host: agent.host.clone() };
+        let identity = records::AgentIdentity { id, host: options.host.clone() };
         let shared = SharedState::new(AgentState::new(records::now()));
         shared.lock().http = Arc::new(config.http.clone());
-        let notifier = Notifier::start(&config, Arc::clone(&agent.log))?;
-        let keep_records = record_sync::HistoryRetention::new(config.keep_records.0);
-        let mut guard = Self {
-            options: agent,
+        let notifier = Notifier::start(&config, Arc::clone(&options.log))?;
+        let history_retention = record_sync::HistoryRetention::new(config.keep_records.0);
+        let mut supervisor = Self {
+            options,
             config,
-            identity: who,
+            identity,
             shared,
             clusters: Vec::new(),
             stopping: Vec::new(),
             notifier,
-            history_retention: keep_records,
+            history_retention,
             firing: BTreeMap::new(),
             _lock: lock,
         };
-        guard.start_missing_clusters();
-        Ok(guard)
+        supervisor.start_missing_clusters();
+        Ok(supervisor)
     }
 
-    /// The agent's status board.
+    /// The agent's shared state.
     #[must_use]
     pub fn shared(&self) -> SharedState {
         self.shared.clone()
@@ -287,9 +180,9 @@ impl Supervisor {
             self.start_missing_clusters();
             self.refresh_pauses();
             let now = records::now();
-            // A removed cluster may have written to the board while it was stopping.
-            let is_guarded = |name: &String| self.config.cluster(Some(name)).is_some();
-            self.shared.lock().clusters.retain(|name, _| is_guarded(name));
+            // A removed cluster may have written to the shared state while it was stopping.
+            let is_configured = |name: &String| self.config.cluster(Some(name)).is_some();
+            self.shared.lock().clusters.retain(|name, _| is_configured(name));
             let mut found = firing_alerts(&self.shared.lock(), &self.config, now);
             found.retain(|alarm| !alarm.muted || self.firing.contains_key(&alarm.key()));
             self.report_alerts(&found, now);
@@ -307,8 +200,8 @@ impl Supervisor {
     /// Starts each configured cluster that is neither running nor still stopping.
     fn start_missing_clusters(&mut self) {
         for cluster in &self.config.clusters {
-            let is_it = |it: &SupervisedCluster| it.cluster.name == cluster.name;
-            if self.clusters.iter().any(is_it) || self.stopping.iter().any(is_it) {
+            let has_same_name = |it: &SupervisedCluster| it.cluster.name == cluster.name;
+            if self.clusters.iter().any(has_same_name) || self.stopping.iter().any(has_same_name) {
                 continue;
             }
             let (cluster, stop, threads) = (cluster.clone(), StopSignal::default(), Vec::new());
@@ -333,14 +226,13 @@ impl Supervisor {
         let SupervisedCluster { cluster, stop, threads } = supervised;
         let directory = self.config.state_dir_of(cluster);
         make_directory(&directory)?;
-        let heard = directory.join(records::REMOTE_RECORDS_DIR);
-        make_directory(&heard)?;
+        make_directory(&directory.join(records::REMOTE_RECORDS_DIR))?;
         let mut jobs = jobs_of(cluster).map_err(Error::Configuration)?;
         for job in &mut jobs {
             // Spreads the start times of hosts that have the same configuration.
             job.jitter_seed = format!("{}/{}", self.identity.id, job.jitter_seed);
         }
-        let also = [
+        let extra_args = [
             "--config".to_owned(),
             saved_config_path(&self.config.state).display().to_string(),
             "--config-cluster".to_owned(),
@@ -349,15 +241,13 @@ impl Supervisor {
         ];
         let context = ClusterContext {
             jobs,
-            program: Program { path: self.options.program.clone(), extra_args: also.into() },
+            program: Program { path: self.options.program.clone(), extra_args: extra_args.into() },
             agent: self.identity.clone(),
-            local_records: Store::directory(&directory)?,
-            remote_records: Store::directory(&heard)?,
-            pending_records: record_sync::PendingRecords::default(),
-            unreachable: record_sync::UnreachableArchives::default(),
-            history_retention: self.history_retention.clone(),
-            open_archive: Arc::clone(&self.options.open_archive),
-            spool: self.config.spool_dir_of(cluster),
+            records: RecordStore::open(&directory, self.history_retention.clone())?,
+            archives: ArchiveOpener::new(
+                Arc::clone(&self.options.open_archive),
+                self.config.spool_dir_of(cluster),
+            ),
             shared: self.shared.clone(),
             stop: stop.clone(),
             log: Arc::clone(&self.options.log),
@@ -367,8 +257,8 @@ impl Supervisor {
             cluster: cluster.clone(),
         };
         let paused = self.pause_reason(cluster, records::now());
-        let begun = ClusterState { paused, ..initial_state(&context) };
-        context.with_state(|state| *state = begun.carry_over_from(state));
+        let initial = ClusterState { paused, ..initial_state(&context) };
+        context.with_state(|state| *state = initial.carry_over_from(state));
         let context = Arc::new(context);
         if cluster.has_capture() {
             threads.push(thread("capture", &context, capture::run)?);
@@ -462,11 +352,11 @@ impl Supervisor {
 
     /// The reason why a cluster is paused, or `None` if it is not paused.
     fn pause_reason(&self, cluster: &Cluster, now: Timestamp) -> Option<String> {
-        let told = || {
+        let from_file = || {
             let own = Pause::read(&self.config.state_dir_of(cluster), now);
             own.or_else(|| Pause::read(&self.config.state, now)).map(|pause| pause.to_string())
         };
-        cluster.paused.clone().or_else(told)
+        cluster.paused.clone().or_else(from_file)
     }
 
     fn refresh_pauses(&self) {
@@ -525,7 +415,7 @@ fn initial_state(context: &ClusterContext) -> ClusterState {
     let cluster = &context.cluster;
     // No time limit: each job's last run is kept beyond the retention period.
     let records =
-        records::latest_per_job(&context.local_records, &cluster.name, Timestamp::UNIX_EPOCH);
+        records::latest_per_job(&context.records.local, &cluster.name, Timestamp::UNIX_EPOCH);
     let records = records.unwrap_or_default();
     let mut jobs: BTreeMap<_, _> = context
         .jobs
@@ -612,63 +502,4 @@ fn thread(
             }
         }
     })
-}
-
-fn state_error<'a>(doing: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Error + 'a {
-    move |cause| Error::State { doing, path: path.display().to_string(), cause }
-}
-
-/// Path of the agent's copy of its active configuration. Child commands use the copy, so later
-/// changes to the original file do not affect them.
-#[must_use]
-pub fn saved_config_path(state: &Path) -> PathBuf {
-    state.join("config.yaml")
-}
-
-fn save_config(config: &Config, text: &str) -> Result<(), Error> {
-    let path = saved_config_path(&config.state);
-    // Skipping an identical write lets the agent start on a full disk.
-    if std::fs::read(&path).is_ok_and(|before| before == text.as_bytes()) {
-        return Ok(());
-    }
-    let part = path.with_extension("part");
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create(true).truncate(true).mode(0o600).open(&part);
-    let mut file = file.map_err(state_error("opening", &part))?;
-    file.write_all(text.as_bytes()).map_err(state_error("writing", &part))?;
-    std::fs::rename(&part, &path).map_err(state_error("writing", &path))
-}
-
-fn make_directory(path: &Path) -> Result<(), Error> {
-    let mut builder = DirBuilder::new();
-    builder.recursive(true).mode(0o700).create(path).map_err(state_error("creating", path))
-}
-
-fn lock(state: &Path) -> Result<File, Error> {
-    let path = state.join("agent.lock");
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
-    let file = file.map_err(state_error("opening", &path))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(_) => Err(Error::StateLocked { path: state.display().to_string() }),
-    }
-}
-
-/// Reads the agent ID from the state directory, or creates a new one.
-fn load_agent_id(state: &Path) -> Result<String, Error> {
-    let path = state.join("agent.id");
-    if let Ok(text) = std::fs::read_to_string(&path)
-        && text.trim().len() == 16
-        && text.trim().bytes().all(|byte| byte.is_ascii_hexdigit())
-    {
-        return Ok(text.trim().to_owned());
-    }
-    let mut bytes = [0; 8];
-    getrandom::fill(&mut bytes).map_err(|error| {
-        state_error("generating a random agent ID for", &path)(io::Error::other(error.to_string()))
-    })?;
-    let id = format!("{:016x}", u64::from_le_bytes(bytes));
-    std::fs::write(&path, format!("{id}\n")).map_err(state_error("writing", &path))?;
-    Ok(id)
 }

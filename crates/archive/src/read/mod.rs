@@ -14,9 +14,9 @@ pub(crate) mod lookup;
 pub(crate) mod past_revision;
 
 use crate::buffer_pool::BufferPool;
+use crate::catalog::Archive;
 use crate::catalog::index::{IndexedObject, RevisionSpan, is_large};
 use crate::catalog::object::{self, OpenedRun};
-use crate::catalog::{Archive, BaseEntry};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::block::{self, BlockEntry};
@@ -24,16 +24,18 @@ use crate::format::header::Header;
 use crate::format::run::RunIndex;
 use crate::format::{DIGEST_LEN, FormatError, LogDigest, ObjectKind, ValueDigester};
 use crate::names;
+use crate::plan::entry::BaseEntry;
 use crate::store::ListedObject;
 use fallback::{EpochScope, open_substitutes};
 use log_tail::{ErasedObjects, Tail, TailSlice};
+use parking_lot::Mutex;
 use rekindle_bolt::Pair;
 use rekindle_etcd::restore::{Records, RecordsFault};
 use rekindle_etcd::{Backend, RecordKey, Revision};
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use zstd::bulk::Decompressor;
 
 /// Maximum size of a base backup object, in bytes. Allows for its parts, its dead sets and an
@@ -50,7 +52,7 @@ const QUEUE_CAPACITY: usize = 1;
 /// Reads and validates the body of a listed base backup.
 ///
 /// # Errors
-/// [`Error::Store`], [`Error::CorruptSegments`].
+/// [`Error::Store`], [`Error::Corrupt`].
 pub fn read_base(archive: &Archive, entry: &BaseEntry) -> Result<Base, Error> {
     let name = archive.store().full_name(&entry.name);
     let bytes = archive.store().read(&entry.name, entry.bytes.min(MAX_BASE_BYTES))?;
@@ -275,12 +277,7 @@ impl BaseRecords {
     /// The name and error of each corrupt segment so far that was replaced by other segments.
     #[must_use]
     pub fn substituted_segments(&self) -> Vec<(String, String)> {
-        self.corrupt_segments
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-            .into_iter()
-            .collect()
+        self.corrupt_segments.lock().clone().into_iter().collect()
     }
 
     /// Advances to the next block. Returns false at the end.
@@ -501,7 +498,7 @@ impl Opener {
             let object = self.open(&source, None)?;
             Ok((Arc::new(source), object))
         })?;
-        self.corrupt_segments.lock().unwrap_or_else(PoisonError::into_inner).insert(name, why);
+        self.corrupt_segments.lock().insert(name, why);
         Ok(opened)
     }
 
@@ -679,4 +676,9 @@ impl DecompressJob {
         let has_erased = clip.is_some() && self.object.header.facts.has_erased;
         Ok(DecodedBlock { part, span: clip, records, values: values.into_iter(), has_erased })
     }
+}
+
+/// Extracts the archive error from a failure of [`BaseRecords`].
+pub(crate) fn from_records_error(fault: RecordsFault) -> Error {
+    fault.downcast::<Error>().map_or(Error::Panicked, |error| *error)
 }

@@ -1,11 +1,12 @@
 //! Takes snapshots and writes base backups from them.
 
 use super::members::MemberTracker;
+use super::shared::{ReportSender, WorkerReport};
 use crate::machine::events::Event;
 use crate::snapshot::{
     NoMemberError, ReceivedSnapshot, Sinks, next_batch, pick, query_statuses, receive,
 };
-use crate::{CaptureEvent, ReportSender, WorkerReport};
+use crate::status::CaptureEvent;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
@@ -49,7 +50,7 @@ pub(super) struct SnapshotWorker {
 /// A snapshot in the spool, which exists as long as this value does. One archive may read it for
 /// hours while others use a later snapshot. The file is already unlinked, so a killed process
 /// leaves nothing behind.
-pub(crate) struct SpooledSnapshot {
+pub(super) struct SpooledSnapshot {
     file: FileSource,
     /// Path of the file before it was unlinked, for error messages.
     path: PathBuf,

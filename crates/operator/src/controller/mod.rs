@@ -15,10 +15,11 @@ pub use dashboard::Dashboard;
 pub use lease::Lease;
 
 use crate::agent_status::AgentStatuses;
-use crate::desired::{CurrentState, DesiredState, Settings, desired};
+use crate::desired::{CurrentState, DesiredState, desired};
 use crate::fleet::Fleet;
 use crate::report;
 use crate::resources::{Condition, ConfigurationStatus, EtcdBackupConfiguration};
+use crate::settings::Settings;
 use crate::workloads::MANAGER;
 use agents::Agents;
 use apply::Applier;
@@ -28,7 +29,8 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::{Api, Client, Resource, ResourceExt};
-use rekindle_agent::supervisor::{Level, Log, LogLine};
+use rekindle_agent::log::{Level, Log, LogLine};
+use rekindle_os::backoff::Backoff;
 use runs::OnDemandRequests;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -71,21 +73,21 @@ pub async fn run_controller(
         dashboard,
         log,
     };
-    let mut again = BACKOFF_INITIAL;
+    let mut backoff = Backoff::new(BACKOFF_INITIAL, BACKOFF_MAX);
     loop {
         let wait = match controller.reconcile().await {
             Ok(()) => {
-                again = BACKOFF_INITIAL;
+                backoff.reset();
                 RESYNC_INTERVAL
             }
             Err(error) => {
+                let delay = backoff.next_delay();
                 controller.log_line(
                     Level::Warning,
                     None,
-                    format!("reconciliation failed: {error}; retrying in {again:?}"),
+                    format!("reconciliation failed: {error}; retrying in {delay:?}"),
                 );
-                let later = (again * 2).min(BACKOFF_MAX);
-                std::mem::replace(&mut again, later)
+                delay
             }
         };
         // Reconcile after either a change or the timeout.

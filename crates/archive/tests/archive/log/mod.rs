@@ -1,0 +1,17 @@
+//! Tests of the captured log: the writer's claim, the journal, and base backups that are compared
+//! with the log.
+
+mod bases;
+mod changed;
+mod damaged;
+mod following;
+mod forgotten;
+mod forks;
+mod journal;
+mod large;
+mod lost;
+mod merging;
+mod rollback;
+mod turns;
+mod unnoticed;
+mod witnesses;
