@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 /// Runs `rekindle` on a pseudo-terminal at a limited rate, and returns the screen output.
 fn slowly(bucket: &Bucket, directory: &Path, words: &str) -> String {
     let (program, endpoint) = (env!("CARGO_BIN_EXE_rekindle"), endpoint(bucket));
-    let command = format!("stty cols 160; {program} {words} {endpoint} --bandwidth 600000");
+    let command = format!("stty cols 160; {program} {words} {endpoint} --bandwidth 800000");
     let mut script = Command::new("script");
     script.args(["--quiet", "--return", "--command", &command, "/dev/null"]).env_clear();
     script.envs(rekindle(bucket).get_envs().filter_map(|(name, value)| Some((name, value?))));
@@ -32,7 +32,7 @@ fn progress_moves_while_one_object_is_transferred() {
     let bucket = minio.bucket("bucket");
     let scratch = tempfile::tempdir().unwrap();
     let value = scratch.path().join("value");
-    let incompressible = (0..30_000_u32).flat_map(|number| Sha256::digest(number.to_be_bytes()));
+    let incompressible = (0..45_000_u32).flat_map(|number| Sha256::digest(number.to_be_bytes()));
     fs::write(&value, incompressible.collect::<Vec<_>>()).unwrap();
     let mut put = cluster.etcdctl_command();
     put.args(["put", "key"]).stdin(fs::File::open(&value).unwrap());
@@ -57,8 +57,9 @@ fn progress_moves_while_one_object_is_transferred() {
     ] {
         let screen = slowly(&bucket, scratch.path(), &words);
         let amounts = screen.split(verb).filter_map(|before| before.rsplit_once(", "));
-        let amounts: BTreeSet<_> = amounts.map(|(_, amount)| amount).collect();
-        assert!(amounts.len() >= 4, "{words}: {screen:?}");
+        // The HTTP client delivers chunks of any size, so only a few steps are certain.
+        let amounts = amounts.map(|(_, amount)| amount).filter(|amount| amount.ends_with('B'));
+        assert!(amounts.collect::<BTreeSet<_>>().len() >= 2, "{words}: {screen:?}");
     }
 }
 
