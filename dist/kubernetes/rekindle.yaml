@@ -123,9 +123,9 @@ spec:
                     type: array
                   snapshots:
                     description: |-
-                      Which snapshots are encrypted to `recipients`: `Remote` (the default) for those in object storage, `All` for those in
-                      `localStorage` too, or `None`. An unencrypted snapshot exposes every Secret of the cluster, including the one that
-                      `identitySecretRef` names.
+                      Which snapshots are encrypted with the keys in `recipients`. `Remote` (the default): snapshots
+                      in object storage. `All`: also snapshots in `localStorage`. `None`: no snapshots. An unencrypted
+                      snapshot exposes every Secret of the cluster, including the private key in `identitySecretRef`.
                     enum:
                     - Remote
                     - All
@@ -642,8 +642,9 @@ spec:
                     nullable: true
                     type: integer
                   log:
-                    description: How long archives keep the change log for point-in-time
-                      recovery. The default is `7d`, also when other rules are given.
+                    description: |-
+                      How long archives keep the change log for point-in-time recovery. The default is `7d`, even
+                      if other rules are set.
                     maxLength: 20
                     nullable: true
                     pattern: ^([0-9]+(s|m|h|d))+$
@@ -715,15 +716,15 @@ spec:
               rule: has(self.schedule) || has(self.capture)
             - message: 'no storage is configured: set localStorage or remoteStorage'
               rule: has(self.localStorage) || has(self.remoteStorage) || has(self.moreRemoteStorage)
-            - message: 'localStorage cannot be used with etcd: it is a directory on
-                the control-plane nodes, so use remoteStorage for an external etcd
-                cluster'
+            - message: localStorage cannot be used with spec.etcd (an external cluster),
+                because localStorage is a directory on the control-plane nodes. Use
+                remoteStorage
               rule: '!has(self.etcd) || !has(self.localStorage)'
             - message: 'capture requires encryption: set encryption.recipients, or
                 encryption.unencrypted: true'
               rule: '!has(self.capture) || has(self.encryption)'
             - message: hostFiles requires capture and encryption.recipients, because
-                the files include private keys; it cannot be used for an external
+                the files include private keys. hostFiles cannot be used for an external
                 etcd cluster
               rule: '!has(self.hostFiles) || (!has(self.etcd) && has(self.capture)
                 && has(self.encryption) && !self.encryption.unencrypted)'
@@ -752,8 +753,9 @@ spec:
                       type: string
                     message:
                       default: ""
-                      description: Human-readable explanation of the condition's status,
-                        with advice on failure.
+                      description: |-
+                        Human-readable explanation of the condition's status. After a failure, it includes the
+                        recommended action.
                       type: string
                     observedGeneration:
                       description: The `metadata.generation` of the configuration
@@ -820,7 +822,8 @@ spec:
                       description: Name of the node or pod on which the job ran.
                       type: string
                     reason:
-                      description: Reason why the job did not succeed, with advice.
+                      description: Reason why the job did not succeed, and the recommended
+                        action.
                       nullable: true
                       type: string
                     result:
@@ -980,7 +983,8 @@ spec:
                       description: Name of the node or pod on which the job ran.
                       type: string
                     reason:
-                      description: Reason why the job did not succeed, with advice.
+                      description: Reason why the job did not succeed, and the recommended
+                        action.
                       nullable: true
                       type: string
                     result:
@@ -1122,7 +1126,8 @@ spec:
                       description: Name of the node or pod on which the job ran.
                       type: string
                     reason:
-                      description: Reason why the job did not succeed, with advice.
+                      description: Reason why the job did not succeed, and the recommended
+                        action.
                       nullable: true
                       type: string
                     result:
