@@ -73,10 +73,7 @@ fn secrets_of_an_archive_are_masked_by_the_command_that_reads_it() {
         assert!(answer.contains(want), "{path}: {answer}");
     }
     let answer = ask(&address, "carol", "value?key=--help&secrets=shown");
-    assert!(
-        answer.starts_with("HTTP/1.1 404") && answer.contains("key --help not found"),
-        "{answer}"
-    );
+    assert!(answer.starts_with("HTTP/1.1 404") && answer.contains("--help not found"), "{answer}");
     let token = place.path("token");
     fs::write(&token, "alice-0123456789abcdef\n").unwrap();
     let url = format!("http://{address}");

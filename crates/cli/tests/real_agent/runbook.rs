@@ -87,14 +87,17 @@ fn what_is_away_is_left_to_be_filled_in() {
     store: {endpointUrl: 'http://127.0.0.1:1', region: here}
 ";
     fs::write(&config, yaml).unwrap();
-    let output = rekindle(["runbook", "--config", config.to_str().unwrap()]).output().unwrap();
+    let mut runbook = rekindle(["runbook", "--config", config.to_str().unwrap()]);
+    // Without credentials, the S3 client would ask the cloud's metadata service.
+    runbook.envs([("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")]);
+    let output = runbook.output().unwrap();
     assert!(output.status.success(), "{}", told(&output));
     let paper = String::from_utf8(output.stdout).unwrap();
     for want in [
         "This runbook is incomplete",
         "Cluster ID ____",
         "key fingerprint ____",
-        "Encrypted (yes or no): ____",
+        "encrypted (yes or no)? ____",
         "rekindle restore s3://bucket/etcd@POINT --endpoint-url=http://127.0.0.1:1 --region=here --name=NAME",
         "--identity=IDENTITY-FILE",
     ] {

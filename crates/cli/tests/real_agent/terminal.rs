@@ -56,7 +56,8 @@ fn colour_is_used_only_for_people_at_a_terminal() {
 fn top_restores_the_terminal_however_it_is_quit() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
-    let mut agent = Guarding::start(&place.configure("agent", &cluster, "", ""));
+    let fields = "  archives: [{url: HERE/archive}]\n";
+    let mut agent = Guarding::start(&place.configure("agent", &cluster, "", fields));
     let (address, pid) = (agent.address(), place.path("pid"));
     let top = format!("echo $$ >{pid}; exec {REKINDLE} top --url http://{address} --interval 1h");
     for key in [Some(b"q"), Some(b"\x03"), None] {
