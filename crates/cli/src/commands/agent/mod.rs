@@ -27,7 +27,6 @@ use rekindle_config::Config;
 use rekindle_os::child::{Program, StopSignal};
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
-use rekindle_protocol::pause::Pause;
 use schedule::pause_reason;
 use sd_notify::NotifyState;
 use signal_hook::consts::SIGHUP;

@@ -5,7 +5,7 @@ use crate::ops::error::Failure;
 use crate::ops::preflight::format_columns;
 use jiff::Timestamp;
 use rekindle_agent::jobs::{Job, jobs_of};
-use rekindle_agent::supervisor::Pause;
+use rekindle_protocol::pause::Pause;
 use rekindle_config::{Cluster, Config};
 
 pub(super) fn describe(config: &Config, cluster: &Cluster) -> Result<String, Failure> {
