@@ -15,7 +15,7 @@ pub fn format_age(at: Timestamp, now: Timestamp) -> String {
 
 /// Formats a duration in seconds, minutes, hours or days, depending on its size.
 #[must_use]
-pub fn format_duration(seconds: u64) -> String {
+pub(crate) fn format_duration(seconds: u64) -> String {
     match seconds {
         0..100 => format!("{seconds} s"),
         100..6000 => format!("{} min", seconds / 60),
@@ -26,7 +26,7 @@ pub fn format_duration(seconds: u64) -> String {
 
 /// Formats the duration of a run, with tenths of a second below 100 s.
 #[must_use]
-pub fn format_elapsed(time: SignedDuration) -> String {
+pub(crate) fn format_elapsed(time: SignedDuration) -> String {
     let seconds = time.as_secs_f64().max(0.0);
     if seconds < 100.0 {
         format!("{seconds:.1} s")
@@ -43,7 +43,7 @@ pub fn format_utc(at: Timestamp) -> String {
 
 /// Formats a time as RFC 3339 with second precision, for commands and URLs.
 #[must_use]
-pub fn format_rfc3339(at: Timestamp) -> String {
+pub(crate) fn format_rfc3339(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 

@@ -12,6 +12,6 @@ mod status;
 pub use driver::api::{ArchiveOpener, Capture, CaptureOutcome, CaptureSignals, Error};
 pub use driver::archive_journals;
 pub use machine::Machine;
-pub use machine::continuity::{RecentDigests, Tail};
+pub use machine::continuity::Tail;
 pub use machine::events::{Action, CaptureSettings, Event, EventTime, WatchStart, WatchUpdate};
 pub use status::{ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, Notice};

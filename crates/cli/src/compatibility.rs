@@ -3,9 +3,9 @@
 //! These checks need the binary's own types. `tests/real_compatibility` has the others.
 
 use crate::commands::Args;
-use crate::recovery::member::{HostReport, StagedSummary};
 use clap::{Arg, Command, CommandFactory};
 use rekindle_protocol::exit::Code;
+use rekindle_recovery::member::{HostReport, StagedSummary};
 use serde_json::Value;
 
 const COMMAND_LINE: &str = include_str!("../tests/golden/474910f/command-line.txt");

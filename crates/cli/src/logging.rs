@@ -3,14 +3,13 @@
 //! Only events of Rekindle's own crates are logged, because those of dependencies can contain
 //! credentials and request bodies.
 
-use crate::color;
-use crate::ops::access::cluster::env_var;
-use crate::ops::error::Failure;
-use crate::ops::report::Tone;
-use crate::progress;
+use crate::{color, progress};
 use clap::{Args as ClapArgs, ValueEnum};
 use jiff::Timestamp;
 use rekindle_agent::log::{Level, LogLine};
+use rekindle_ops::access::cluster::env_var;
+use rekindle_ops::error::Failure;
+use rekindle_ops::report::Tone;
 use rekindle_protocol::diagnostics::{
     self, Diagnostic, ERROR_PREFIX, LEVEL_VARIABLE, LogLevel, LogMessage, WARNING_PREFIX,
 };

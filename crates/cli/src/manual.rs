@@ -3,10 +3,10 @@
 
 use crate::command_line::definition;
 use crate::commands::{CompletionArgs, ManualArgs};
-use crate::ops::error::Failure;
 use crate::output::print;
 use clap::{Arg, Command};
 use clap_mangen::Man;
+use rekindle_ops::error::Failure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::Path;

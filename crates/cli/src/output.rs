@@ -1,10 +1,10 @@
 //! Results in the four formats of etcdutl.
 
 use crate::color;
-use crate::ops::browse::halt::Halt;
-use crate::ops::error::Failure;
-use crate::ops::report::Output;
 use clap::ValueEnum;
+use rekindle_ops::browse::halt::Halt;
+use rekindle_ops::error::Failure;
+use rekindle_ops::report::Output;
 use rekindle_protocol::exit::Code;
 use serde_json::Value;
 use std::io::{BufWriter, IsTerminal, Write};

@@ -1,9 +1,9 @@
 //! Progress on standard error: a bar on a terminal, otherwise a line every few seconds.
 
 use crate::color;
-use crate::ops::text::format_bytes;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use rekindle_archive::Traffic;
+use rekindle_ops::text::format_bytes;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Thread;

@@ -1,9 +1,9 @@
 //! Interaction with the user: confirmations and Ctrl-C.
 
-use crate::ops::calls::STOP_POLL_INTERVAL;
-use crate::ops::error::Failure;
-use crate::ops::ui::{Progress, Ui};
 use crate::progress::{transferring, watching};
+use rekindle_ops::calls::STOP_POLL_INTERVAL;
+use rekindle_ops::error::Failure;
+use rekindle_ops::ui::{Progress, Ui};
 use rekindle_protocol::exit::Code;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::io::{BufRead, IsTerminal, Write};

@@ -44,7 +44,7 @@ pub struct Keep {
 impl Keep {
     /// The default rules, used if `prune` has none.
     #[must_use]
-    pub fn usual() -> Self {
+    pub(crate) fn usual() -> Self {
         Self {
             log: Some(defaults::days::<7>()),
             daily: 7,

@@ -18,8 +18,8 @@ pub mod reference;
 mod retention;
 pub mod risks;
 pub mod schedule;
-mod store;
 pub mod static_pod;
+mod store;
 pub mod units;
 mod validate;
 

@@ -178,7 +178,7 @@ const APISERVER_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml"
 
 /// The path of the encryption-at-rest configuration that an API server manifest names.
 #[must_use]
-pub fn parse_at_rest_path(manifest: &str) -> Option<String> {
+pub(crate) fn parse_at_rest_path(manifest: &str) -> Option<String> {
     let line =
         manifest.lines().find_map(|line| line.split_once(AT_REST_FLAG).map(|(_, rest)| rest))?;
     let path = line.trim().trim_matches(['"', '\'']);

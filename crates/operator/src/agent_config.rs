@@ -26,7 +26,7 @@ pub const CONFIG_DIR: &str = "/var/lib/rekindle/given";
 /// Path of etcd's static pod manifest on kubeadm-style nodes.
 const ETCD_MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 /// Directory with a control-plane node's certificates, keys and manifests.
-pub const NODE_FILES_DIR: &str = "/etc/kubernetes";
+pub(crate) const NODE_FILES_DIR: &str = "/etc/kubernetes";
 /// Placeholder for the node's IP address, which the agent's pod substitutes.
 pub const NODE_IP: &str = "${NODE_IP}";
 
@@ -70,7 +70,7 @@ pub struct Archive {
 
 /// Everything that an agent needs to run one configuration.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct ClusterPlan {
+pub(crate) struct ClusterPlan {
     /// The cluster's entry in the agent configuration.
     pub cluster: Value,
     /// Contents of the files that the entry references, by file name.
@@ -97,7 +97,7 @@ impl ClusterPlan {
     ///
     /// # Errors
     /// Returns the faults that prevent the whole configuration from running.
-    pub fn build(
+    pub(crate) fn build(
         configuration: &EtcdBackupConfiguration,
         secrets: &Secrets,
         before: Option<&Self>,

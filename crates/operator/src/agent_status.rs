@@ -57,7 +57,7 @@ impl JobRecord {
 
     /// Whether the job creates a backup, as opposed to maintenance such as pruning.
     #[must_use]
-    pub fn is_backup(&self) -> bool {
+    pub(crate) fn is_backup(&self) -> bool {
         self.job == "base" || self.job.starts_with("base-") || self.job.starts_with("snapshot-")
     }
 }

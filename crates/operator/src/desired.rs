@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Name prefix of the agents for external clusters. A number follows it.
-pub const FLEET_PREFIX: &str = "rekindle-fleet-";
+pub(crate) const FLEET_PREFIX: &str = "rekindle-fleet-";
 /// Maximum number of clusters per agent, chosen so that their files fit in its Secret.
 const CLUSTERS_PER_AGENT_MAX: usize = 20;
 /// Maximum total bytes of files in an agent's Secret. Kubernetes limits a Secret to 1 MiB.

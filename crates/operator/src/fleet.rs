@@ -16,7 +16,7 @@ const STARTUP_GRACE: SignedDuration = SignedDuration::from_mins(5);
 
 /// Status of all clusters that the operator manages.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Fleet {
+pub(crate) struct Fleet {
     /// One view per cluster, worst status first.
     pub clusters: Vec<ClusterView>,
     /// The agent that serves the details of each cluster, by cluster name.
@@ -26,7 +26,7 @@ pub struct Fleet {
 impl Fleet {
     /// Builds the overview. If several agents report on a cluster, the worst status is shown.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         configurations: &[Arc<EtcdBackupConfiguration>],
         wanted: &DesiredState,
         statuses: &AgentStatuses,
@@ -123,7 +123,7 @@ fn raise_alert(view: &mut ClusterView, name: AlertName, summary: String, since: 
 /// Merges the agents' metrics pages into one. Each sample gets an `instance` label with its agent's
 /// name, as in a direct scrape, so Prometheus needs `honorLabels`.
 #[must_use]
-pub fn merge_metrics(pages: &[(String, String)]) -> String {
+pub(crate) fn merge_metrics(pages: &[(String, String)]) -> String {
     let mut families: BTreeMap<&str, (Vec<&str>, String)> = BTreeMap::new();
     for (agent, page) in pages {
         let mut family = "";

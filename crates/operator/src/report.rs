@@ -25,7 +25,7 @@ const CAPTURE_ALERTS: [&str; 3] = ["NotFollowed", "ArchiveBehind", "NotGuarded"]
 
 /// Computes the status of a configuration. `before` is its previous status.
 #[must_use]
-pub fn compute_status(
+pub(crate) fn compute_status(
     configuration: &EtcdBackupConfiguration,
     before: ConfigurationStatus,
     verdict: &Verdict,
@@ -86,7 +86,7 @@ pub fn compute_status(
 /// Whether the new status must be written. Changes to the restore points alone are written at most
 /// every two minutes.
 #[must_use]
-pub fn needs_update(
+pub(crate) fn needs_update(
     old: &ConfigurationStatus,
     new: &ConfigurationStatus,
     written: Option<Timestamp>,
@@ -113,7 +113,7 @@ fn max_seconds(one: Option<i64>, seconds: f64) -> Option<i64> {
 }
 
 /// Collapses `text` to one line and truncates it to 1,000 characters.
-pub fn truncate_message(text: &str) -> String {
+pub(crate) fn truncate_message(text: &str) -> String {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     match text.char_indices().nth(MESSAGE_CHARS_MAX) {
         Some((at, _)) => format!("{}…", text.get(..at).unwrap_or_default()),
@@ -136,7 +136,7 @@ fn records<'a>(
 
 /// Converts an agent's job record to an entry of the resource's status.
 #[must_use]
-pub fn to_run(node: &str, record: &JobRecord) -> Run {
+pub(crate) fn to_run(node: &str, record: &JobRecord) -> Run {
     let output = record.output.as_ref().and_then(JobOutput::decode);
     let file = output.as_ref().and_then(JobOutput::file);
     let mut result = record.outcome.clone();

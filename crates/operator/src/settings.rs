@@ -1,13 +1,13 @@
 //! The operator's settings, and the fixed names and port of its agents.
 
 /// Name of the DaemonSet and the Secret of the agents on control-plane nodes.
-pub const CONTROL_PLANE: &str = "rekindle-control-plane";
+pub(crate) const CONTROL_PLANE: &str = "rekindle-control-plane";
 
 /// Host name in the agents' TLS certificate, which the operator uses in its requests.
-pub const AGENT: &str = "rekindle-agent";
+pub(crate) const AGENT: &str = "rekindle-agent";
 
 /// Port of the agents' HTTP API.
-pub const PORT: u16 = 8379;
+pub(crate) const PORT: u16 = 8379;
 
 /// Operator settings, which are fixed for the life of the process.
 #[derive(Clone, Debug, PartialEq, Eq)]

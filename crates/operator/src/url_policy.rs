@@ -19,7 +19,7 @@ const METADATA_HOSTS: [&str; 4] =
 ///
 /// # Errors
 /// Returns the reason why the URL is invalid or forbidden.
-pub fn check_url(url: &str) -> Result<(), String> {
+pub(crate) fn check_url(url: &str) -> Result<(), String> {
     let parsed = Url::parse(url).map_err(|error| format!("invalid URL {url}: {error}"))?;
     if !parsed.username().is_empty() || parsed.password().is_some() {
         return Err(

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 /// The operator's name as field manager and in the `managed-by` label.
-pub const MANAGER: &str = "rekindle-operator";
+pub(crate) const MANAGER: &str = "rekindle-operator";
 /// Mount path of the agent's Secret in its pod.
 pub const SECRET_MOUNT_PATH: &str = "/etc/rekindle/given";
 /// Host directories with etcd's manifest and certificates, in kubeadm's layout.
@@ -16,7 +16,7 @@ const ETCD_HOST_DIRS: &[(&str, &str)] =
 const NODE_HOST_DIRS: &[(&str, &str)] = &[("kubernetes", NODE_FILES_DIR)];
 
 /// A set of host directories to mount.
-pub type Volumes = BTreeSet<String>;
+pub(crate) type Volumes = BTreeSet<String>;
 
 /// Builds the metadata of an object that the operator manages.
 pub fn metadata(name: &str, settings: &Settings) -> Value {
@@ -39,7 +39,7 @@ fn selector(name: &str) -> Value {
 /// The agent uses the host network, where etcd listens, and runs as root, because only root can
 /// read etcd's keys. It has no capabilities, and sees only the host directories that are mounted
 /// here.
-pub fn control_plane_daemon_set(
+pub(crate) fn control_plane_daemon_set(
     settings: &Settings,
     storages: &Volumes,
     has_host_files: bool,
@@ -92,7 +92,7 @@ pub fn control_plane_daemon_set(
 /// Builds the PersistentVolumeClaim for an agent of external clusters. The volume holds changes
 /// that no archive has yet, and the state for incremental base backups. The operator never deletes
 /// it.
-pub fn volume_claim(name: &str, volume: &Volume, settings: &Settings) -> Value {
+pub(crate) fn volume_claim(name: &str, volume: &Volume, settings: &Settings) -> Value {
     let mut spec = json!({
         "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": volume.size}},
     });
@@ -110,7 +110,7 @@ fn claim_name(name: &str) -> String {
 }
 
 /// Builds the Deployment of an agent for external clusters.
-pub fn fleet_deployment(name: &str, settings: &Settings) -> Value {
+pub(crate) fn fleet_deployment(name: &str, settings: &Settings) -> Value {
     let state = match settings.volume {
         Some(_) => {
             json!({"name": "state", "persistentVolumeClaim": {"claimName": claim_name(name)}})

@@ -1,16 +1,25 @@
-//! Health checks, diagnosis and recovery decisions for an etcd cluster.
+//! Diagnoses an etcd cluster and recovers it.
 //!
-//! - [`health`] queries every member ([`health::observe`]), evaluates the responses
-//!   ([`health::judge`], pure), and tracks results over time ([`health::History`], pure).
-//! - [`mod@decide`] chooses the next repair step (pure).
-//! - [`doctor`] diagnoses problems on a member's host (pure).
-//! - [`replace`] plans the replacement of one member (pure).
-//! - [`recover`] chooses the source for recovering a whole cluster (pure).
-//! - [`reconfigure`] decides how etcd must start (pure).
-//! - [`unattended`] is the protocol for automatic recovery (pure).
-//! - [`host`] starts and stops this host's etcd.
+//! - [`health`] queries and evaluates the members, [`doctor`] finds problems on a host, and
+//!   [`plan`] decides what to do. [`host`] stops and starts this host's etcd.
+//! - [`member`] has the steps that run on one host.
+//! - [`recover`], [`replace`] and [`reconfigure`] execute the plans. [`participant`] does so
+//!   automatically, together with the other hosts.
+//! - [`check`], [`diagnose`] and [`runbook`] report and change nothing.
 
+pub mod check;
+pub mod diagnose;
 pub mod doctor;
 pub mod health;
+pub(crate) mod health_report;
 pub mod host;
+pub mod member;
+pub(crate) mod next_action;
+pub mod participant;
 pub mod plan;
+pub mod reconfigure;
+pub mod recover;
+pub mod replace;
+pub mod runbook;
+#[cfg(test)]
+mod test_host;

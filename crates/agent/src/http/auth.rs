@@ -44,7 +44,7 @@ pub(super) struct Principal {
 impl Principal {
     /// Whether the user has `role`.
     #[must_use]
-    pub fn has_role(&self, role: Role) -> bool {
+    pub(crate) fn has_role(&self, role: Role) -> bool {
         self.roles.contains(&role)
     }
 }

@@ -18,11 +18,11 @@ const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(600);
 
 /// The known attempts at a slot, by attempt number starting at 1.
-pub type Attempts = BTreeMap<u32, Attempt>;
+pub(crate) type Attempts = BTreeMap<u32, Attempt>;
 
 /// One attempt to run a job for a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attempt {
+pub(crate) struct Attempt {
     /// ID of the agent that claimed the attempt.
     pub agent: String,
     /// Time when the attempt was claimed.
@@ -33,7 +33,7 @@ pub struct Attempt {
 
 /// An agent's next step for a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SlotAction {
+pub(crate) enum SlotAction {
     /// Claim and run the attempt with this number.
     Run(u32),
     /// Do nothing until this time.
@@ -45,7 +45,7 @@ pub enum SlotAction {
 /// Decides the next step for agent `me`. `patience` is the time after which a claim without a
 /// record is considered abandoned.
 #[must_use]
-pub fn next_action(
+pub(crate) fn next_action(
     attempts: &Attempts,
     me: &str,
     now: Timestamp,

@@ -79,14 +79,14 @@ pub enum JobWork {
 impl Job {
     /// Returns the latest slot after `after`, if its run is due at `now`.
     #[must_use]
-    pub fn due_slot(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
+    pub(crate) fn due_slot(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let slot = self.schedule.latest(after, now)?;
         (self.start_time(slot) <= now).then_some(slot)
     }
 
     /// Returns the start time of the run for `slot`, including jitter.
     #[must_use]
-    pub fn start_time(&self, slot: Timestamp) -> Timestamp {
+    pub(crate) fn start_time(&self, slot: Timestamp) -> Timestamp {
         jittered(slot, &self.jitter_seed, self.jitter)
     }
 }

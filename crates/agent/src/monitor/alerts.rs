@@ -36,7 +36,11 @@ pub fn reference() -> String {
 
 /// Computes all alerts that are firing at `now`.
 #[must_use]
-pub fn firing_alerts(agent_state: &AgentState, config: &Config, now: Timestamp) -> Vec<Alarm> {
+pub(crate) fn firing_alerts(
+    agent_state: &AgentState,
+    config: &Config,
+    now: Timestamp,
+) -> Vec<Alarm> {
     let (cluster, alarms) = (String::new(), Vec::new());
     let mut judge =
         AlertEvaluator { config, now, check_cluster: cluster, is_muted: false, alerts: alarms };

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 /// Thresholds that keep brief changes in health from raising or resolving alerts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HealthThresholds {
+pub(crate) struct HealthThresholds {
     /// Number of consecutive checks that must find a problem to confirm it.
     pub failure: u32,
     /// Number of consecutive checks without a confirmed problem to resolve it.
@@ -46,7 +46,7 @@ pub struct Health {
 
 impl Health {
     /// Applies the result of a health check.
-    pub fn apply_report(
+    pub(crate) fn apply_report(
         &mut self,
         report: HealthReport,
         now: Timestamp,
@@ -97,7 +97,7 @@ impl Health {
     }
 
     /// Records that the health check could not run.
-    pub fn record_failure(&mut self, why: String, now: Timestamp) {
+    pub(crate) fn record_failure(&mut self, why: String, now: Timestamp) {
         self.failure.get_or_insert((now, String::new())).1 = why;
     }
 }

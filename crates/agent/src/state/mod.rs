@@ -259,7 +259,7 @@ impl CaptureState {
 
     /// Returns the nearest sampled revisions before and after `moment`, if there are any.
     #[must_use]
-    pub fn revisions_around(&self, moment: Timestamp) -> (Option<i64>, Option<i64>) {
+    pub(crate) fn revisions_around(&self, moment: Timestamp) -> (Option<i64>, Option<i64>) {
         let behind = self.revision_samples.partition_point(|(at, _)| *at <= moment);
         let revision =
             |place: usize| self.revision_samples.get(place).map(|(_, revision)| *revision);
@@ -271,7 +271,7 @@ impl ClusterState {
     /// Carries over infrequently refreshed data from the state before a configuration reload, so
     /// that it stays visible until the next refresh.
     #[must_use]
-    pub fn carry_over_from(mut self, before: &mut Self) -> Self {
+    pub(crate) fn carry_over_from(mut self, before: &mut Self) -> Self {
         self.risks = std::mem::take(&mut before.risks);
         let mut holdings = std::mem::take(&mut before.listings);
         let archives = self.cluster.iter().flat_map(|cluster| &cluster.archives);
@@ -289,7 +289,7 @@ impl ClusterState {
     /// Returns the time when data loss was first found in the archive, if the last verification
     /// still found it.
     #[must_use]
-    pub fn data_loss_since(&self, archive: &Archive) -> Option<Timestamp> {
+    pub(crate) fn data_loss_since(&self, archive: &Archive) -> Option<Timestamp> {
         self.jobs.get(&format!("verify-{}", archive.name))?.data_loss_since
     }
 
@@ -299,7 +299,7 @@ impl ClusterState {
     /// could delete the last intact ones. Pruning resumes after 30 days regardless: a repair is
     /// unlikely by then, and the archive keeps growing.
     #[must_use]
-    pub fn prune_blocker(&self, job: &Job, now: Timestamp) -> Option<String> {
+    pub(crate) fn prune_blocker(&self, job: &Job, now: Timestamp) -> Option<String> {
         let archives = &self.cluster.as_ref().filter(|_| job.is_destructive)?.archives;
         let archive = archives.iter().find(|archive| archive.place == job.location)?;
         let (at, place) = (self.data_loss_since(archive)?, &archive.place);
@@ -313,7 +313,7 @@ impl ClusterState {
     }
 
     /// Applies a status line from the capture process.
-    pub fn apply_line(&mut self, line: CaptureLine, now: Timestamp) {
+    pub(crate) fn apply_line(&mut self, line: CaptureLine, now: Timestamp) {
         let Some(capture) = &mut self.capture else { return };
         match line {
             CaptureLine::Status { head, behind, silent_seconds, archives, .. } => {

@@ -104,7 +104,7 @@ impl Restorable {
     /// Narrows the revision range with bounds from another source. The bounds are ignored if they
     /// contradict the range or the restore point is not continuous.
     #[must_use]
-    pub fn narrowed_to(self, (low, high): (Option<i64>, Option<i64>)) -> Self {
+    pub(crate) fn narrowed_to(self, (low, high): (Option<i64>, Option<i64>)) -> Self {
         let revision = self.revision.max(low.unwrap_or(i64::MIN));
         let revision_max = self.revision_max.min(high.unwrap_or(i64::MAX));
         match self.continuous && revision <= revision_max {
@@ -118,7 +118,7 @@ impl ArchivePoints {
     /// Returns the restore points extended by newer changes: the change log reaches revision
     /// `written` without a gap, and was complete at time `at`.
     #[must_use]
-    pub fn extended_to(&self, written: i64, at: Timestamp) -> Self {
+    pub(crate) fn extended_to(&self, written: i64, at: Timestamp) -> Self {
         let mut points = self.clone();
         let Some(base) = self.bases.last() else { return points };
         match points.spans.last_mut().filter(|span| span.last >= base.revision) {
@@ -205,7 +205,7 @@ impl ArchivePoints {
 
     /// Returns the base backups in an inclusive time range.
     #[must_use]
-    pub fn bases_within(&self, from: Timestamp, to: Timestamp) -> &[BasePoint] {
+    pub(crate) fn bases_within(&self, from: Timestamp, to: Timestamp) -> &[BasePoint] {
         let begin = self.bases.partition_point(|base| base.at < from);
         let end = self.bases.partition_point(|base| base.at <= to);
         self.bases.get(begin..end).unwrap_or_default()

@@ -29,7 +29,7 @@ pub type DailyUsage = BTreeMap<String, DayUse>;
 
 /// Daily storage usage of all archives of a cluster, by archive URL.
 #[derive(Debug, Default)]
-pub struct UsageHistory {
+pub(crate) struct UsageHistory {
     path: PathBuf,
     archives: BTreeMap<String, DailyUsage>,
 }
@@ -37,14 +37,14 @@ pub struct UsageHistory {
 impl UsageHistory {
     /// Loads the usage file. A missing or unreadable file gives an empty history.
     #[must_use]
-    pub fn read(path: PathBuf) -> Self {
+    pub(crate) fn read(path: PathBuf) -> Self {
         let places = std::fs::read(&path).ok().and_then(|text| serde_json::from_slice(&text).ok());
         Self { path, archives: places.unwrap_or_default() }
     }
 
     /// Returns the daily usage of the archive at `place`.
     #[must_use]
-    pub fn for_archive(&self, place: &str) -> DailyUsage {
+    pub(crate) fn for_archive(&self, place: &str) -> DailyUsage {
         self.archives.get(place).cloned().unwrap_or_default()
     }
 
@@ -52,7 +52,7 @@ impl UsageHistory {
     ///
     /// # Errors
     /// Fails if the file cannot be written. The entry then stays in memory until the agent exits.
-    pub fn record(&mut self, place: &str, today: &str, found: DayUse) -> io::Result<()> {
+    pub(crate) fn record(&mut self, place: &str, today: &str, found: DayUse) -> io::Result<()> {
         let days = self.archives.entry(place.to_owned()).or_default();
         if days.insert(today.to_owned(), found) == Some(found) {
             return Ok(());

@@ -38,7 +38,7 @@ use roaring::RoaringBitmap;
 
 /// Maximum uncompressed size of the frame, in bytes. Leases make up most of a frame, at about 40
 /// bytes each.
-pub const MAX_FRAME_BYTES: usize = 256 << 20;
+pub(crate) const MAX_FRAME_BYTES: usize = 256 << 20;
 /// Maximum number of parts in a base backup. With 8 MiB packs, this allows 8 TiB.
 const MAX_PARTS: u64 = 1 << 20;
 

@@ -23,7 +23,7 @@ use zstd::zstd_safe::CParameter;
 
 /// Maximum uncompressed size of a block, in bytes. Only a block with a single large record comes
 /// close: by default, etcd rejects requests above 1.5 MiB.
-pub const MAX_RAW_BYTES: usize = 256 << 20;
+pub(crate) const MAX_RAW_BYTES: usize = 256 << 20;
 
 /// Maximum size of an entry (three varints), in bytes. This is also an upper bound for the fields
 /// before the entries.
@@ -198,7 +198,7 @@ impl RawBlock {
 }
 
 /// A block compressor that reuses its zstd context and buffer between blocks.
-pub struct BlockCompressor {
+pub(crate) struct BlockCompressor {
     zstd: Compressor<'static>,
     raw: Vec<u8>,
     /// Number of upcoming blocks that are stored uncompressed unless a sample from their end
@@ -219,7 +219,7 @@ impl BlockCompressor {
     ///
     /// # Errors
     /// [`FormatError::Compression`] if zstd runs out of memory.
-    pub fn new(packing: BlockSettings) -> Result<Self, FormatError> {
+    pub(crate) fn new(packing: BlockSettings) -> Result<Self, FormatError> {
         let zstd =
             packing.compressor().map_err(|_| FormatError::Compression { what: ERROR_SUBJECT })?;
         Ok(Self { zstd, raw: Vec::new(), blocks_to_sample: 0 })
@@ -229,7 +229,10 @@ impl BlockCompressor {
     ///
     /// # Errors
     /// See [`Self::new`].
-    pub fn compress(&mut self, block: &RawBlock) -> Result<(Vec<u8>, BlockEntry), FormatError> {
+    pub(crate) fn compress(
+        &mut self,
+        block: &RawBlock,
+    ) -> Result<(Vec<u8>, BlockEntry), FormatError> {
         let raw = &mut self.raw;
         raw.clear();
         raw.reserve(block.entries.len() + block.values.len() + MAX_ENTRY_BYTES);
@@ -440,7 +443,7 @@ impl Records {
     }
 
     /// Calls `look` with the value of each remaining record, without advancing the cursor.
-    pub fn for_each_value(&self, mut look: impl FnMut(&[u8])) {
+    pub(crate) fn for_each_value(&self, mut look: impl FnMut(&[u8])) {
         let mut place = self.position.clone();
         while let Ok(Some(_)) = place.step(&self.raw) {
             look(place.value(&self.raw));
@@ -449,7 +452,7 @@ impl Records {
 
     /// Returns the block's buffer for reuse.
     #[must_use]
-    pub fn into_buffer(self) -> Vec<u8> {
+    pub(crate) fn into_buffer(self) -> Vec<u8> {
         self.raw
     }
 }

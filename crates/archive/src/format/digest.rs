@@ -97,7 +97,7 @@ const VALUE_CONTEXT: &str = "rekindle 2026 value";
 /// Computes digests of record values. Uses keyed BLAKE3, which is cheaper to initialize than a
 /// context.
 #[derive(Clone, Copy)]
-pub struct ValueDigester {
+pub(crate) struct ValueDigester {
     key: [u8; DIGEST_LEN],
 }
 
@@ -110,7 +110,7 @@ impl Default for ValueDigester {
 impl ValueDigester {
     /// The digest of a record's KeyValue bytes.
     #[must_use]
-    pub fn digest(&self, value: &[u8]) -> [u8; DIGEST_LEN] {
+    pub(crate) fn digest(&self, value: &[u8]) -> [u8; DIGEST_LEN] {
         *blake3::keyed_hash(&self.key, value).as_bytes()
     }
 }
@@ -121,7 +121,7 @@ impl ValueDigester {
 /// For each record, it covers the revision (8 bytes), twice the sub-revision plus 1 for a tombstone
 /// (8 bytes), and the digest of the value.
 #[derive(Clone)]
-pub struct LogDigest(Hasher);
+pub(crate) struct LogDigest(Hasher);
 
 impl Default for LogDigest {
     fn default() -> Self {
@@ -131,7 +131,7 @@ impl Default for LogDigest {
 
 impl LogDigest {
     /// Appends the next record, given its key and the digest of its value.
-    pub fn add(&mut self, key: RecordKey, value: &[u8; DIGEST_LEN]) {
+    pub(crate) fn add(&mut self, key: RecordKey, value: &[u8; DIGEST_LEN]) {
         self.0.update(&key.revision.get().to_le_bytes());
         self.0.update(&pack_sub_revision(key).to_le_bytes());
         self.0.update(value);
@@ -139,7 +139,7 @@ impl LogDigest {
 
     /// The digest of all records added so far.
     #[must_use]
-    pub fn value(&self) -> [u8; DIGEST_LEN] {
+    pub(crate) fn value(&self) -> [u8; DIGEST_LEN] {
         self.0.finalize()
     }
 }

@@ -50,9 +50,9 @@ pub const FLAG_ENCRYPTED: u8 = 1;
 /// Header flag: a signature follows the header.
 pub const FLAG_SIGNED: u8 = 1 << 1;
 /// Header flag: records of this base backup or segment were erased on request.
-pub const FLAG_ERASED: u8 = 1 << 2;
+pub(crate) const FLAG_ERASED: u8 = 1 << 2;
 /// Length of an Ed25519 signature, in bytes.
-pub const SIGNATURE_LEN: usize = 64;
+pub(crate) const SIGNATURE_LEN: usize = 64;
 
 /// Byte offsets of the header fields.
 pub mod at {
@@ -63,39 +63,39 @@ pub mod at {
     /// Offset of the format version (2 bytes).
     pub const VERSION: usize = MAGIC + 8;
     /// Offset of the object's [`super::ObjectKind`].
-    pub const KIND: usize = VERSION + 2;
+    pub(crate) const KIND: usize = VERSION + 2;
     /// Offset of the `FLAG_*` bits.
-    pub const FLAGS: usize = KIND + 1;
+    pub(crate) const FLAGS: usize = KIND + 1;
     /// Offset of the key generation that encrypts the body; the field is 0 if the body is
     /// unencrypted.
-    pub const GENERATION: usize = FLAGS + 1;
+    pub(crate) const GENERATION: usize = FLAGS + 1;
     /// Offset of the archive ID.
     pub const ARCHIVE: usize = GENERATION + 4;
     /// Offset of the timeline ID.
-    pub const TIMELINE: usize = ARCHIVE + 16;
+    pub(crate) const TIMELINE: usize = ARCHIVE + 16;
     /// Offset of the object ID.
-    pub const ID: usize = TIMELINE + 16;
+    pub(crate) const ID: usize = TIMELINE + 16;
     /// Offset of the first record's revision.
     pub const FIRST: usize = ID + 16;
     /// Offset of the last record's revision. In a base backup, the field is the revision that it
     /// restores.
-    pub const LAST: usize = FIRST + 8;
+    pub(crate) const LAST: usize = FIRST + 8;
     /// Offset of the compact revision: the greater of the scheduled and the finished compaction.
-    pub const COMPACT: usize = LAST + 8;
+    pub(crate) const COMPACT: usize = LAST + 8;
     /// Offset of the snapshot's raft term.
     pub const TERM: usize = COMPACT + 8;
     /// Offset of the snapshot's raft index.
-    pub const INDEX: usize = TERM + 8;
+    pub(crate) const INDEX: usize = TERM + 8;
     /// Offset of the latest time at which the cluster had the recorded state.
-    pub const STATE: usize = INDEX + 8;
+    pub(crate) const STATE: usize = INDEX + 8;
     /// Offset of the time at which the object was finished.
-    pub const ENDED: usize = STATE + 8;
+    pub(crate) const ENDED: usize = STATE + 8;
     /// Offset of the number of records.
-    pub const RECORDS: usize = ENDED + 8;
+    pub(crate) const RECORDS: usize = ENDED + 8;
     /// Offset of the number of live keys (base backup) or leases (segment).
     pub const KEYS: usize = RECORDS + 8;
     /// Offset of the uncompressed size.
-    pub const LOGICAL: usize = KEYS + 8;
+    pub(crate) const LOGICAL: usize = KEYS + 8;
     /// Offset of the total size of the packs that were newly written for a base backup.
     pub const NEW: usize = LOGICAL + 8;
     /// Offset of the source cluster's ID.
@@ -103,17 +103,15 @@ pub mod at {
     /// Offset of the source member's ID.
     pub const MEMBER: usize = CLUSTER + 8;
     /// Offset of the source member's etcd version.
-    pub const ETCD: usize = MEMBER + 8;
+    pub(crate) const ETCD: usize = MEMBER + 8;
     /// Offset of the body length.
-    pub const BODY: usize = ETCD + 16;
+    pub(crate) const BODY: usize = ETCD + 16;
     /// Offset of the body's digest.
-    pub const BODY_DIGEST: usize = BODY + 8;
+    pub(crate) const BODY_DIGEST: usize = BODY + 8;
     /// Offset of the header checksum, which covers all preceding bytes.
     pub const CHECKSUM: usize = BODY_DIGEST + DIGEST_LEN;
     /// Length of a header without a signature, in bytes.
     pub const END: usize = CHECKSUM + DIGEST_LEN;
-    /// Length of the facts at the start of a header, in bytes.
-    pub const FACTS: usize = BODY;
     const _: () = assert!(END == 256);
 
     /// The header layout as table rows. A test compares it with the module documentation and
@@ -252,7 +250,7 @@ pub struct Header {
 }
 
 /// Maximum length of a header, including a signature, in bytes.
-pub const MAX_HEADER_LEN: usize = at::END + SIGNATURE_LEN;
+pub(crate) const MAX_HEADER_LEN: usize = at::END + SIGNATURE_LEN;
 
 impl ObjectFacts {
     /// The digest of the facts. Every plaintext body starts with it, which binds the body to its
@@ -265,7 +263,7 @@ impl ObjectFacts {
         DigestDomain::Facts.digest(&[&self.encode(flags, generation)])
     }
 
-    /// Serializes the facts, which are the first [`at::FACTS`] bytes of a header.
+    /// Serializes the facts, which end at offset [`at::BODY`] of a header.
     fn encode(&self, flags: u8, generation: Generation) -> Vec<u8> {
         let mut out = Vec::with_capacity(MAX_HEADER_LEN);
         out.extend_from_slice(&MAGIC);
@@ -368,7 +366,10 @@ impl Header {
     /// Returns the signed bytes and the signature of `object`, which must start with this header.
     /// Returns `None` if the object is unsigned or truncated.
     #[must_use]
-    pub fn signature<'a>(&self, object: &'a [u8]) -> Option<(&'a [u8], &'a [u8; SIGNATURE_LEN])> {
+    pub(crate) fn signature<'a>(
+        &self,
+        object: &'a [u8],
+    ) -> Option<(&'a [u8], &'a [u8; SIGNATURE_LEN])> {
         let (signed, rest) = object.split_at_checked(at::END)?;
         let signature = rest.first_chunk()?;
         (self.flags & FLAG_SIGNED != 0).then_some((signed, signature))

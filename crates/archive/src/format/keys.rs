@@ -33,7 +33,7 @@ use std::fmt;
 use zeroize::Zeroizing;
 
 /// Length of an Ed25519 public key, in bytes.
-pub const PUBLIC_KEY_LEN: usize = 32;
+pub(crate) const PUBLIC_KEY_LEN: usize = 32;
 /// Maximum size of an encrypted key file, in bytes. This allows a few thousand recipients.
 pub const MAX_KEY_FILE_BYTES: u64 = 1 << 20;
 
@@ -79,7 +79,7 @@ impl Fingerprint {
     /// The message that the previous generation signs to endorse the generation with this
     /// fingerprint.
     #[must_use]
-    pub fn endorsement_message(&self) -> Vec<u8> {
+    pub(crate) fn endorsement_message(&self) -> Vec<u8> {
         [b"rekindle 2026 endorsement".as_slice(), &self.0].concat()
     }
 }
@@ -98,7 +98,7 @@ impl fmt::Debug for Fingerprint {
 
 /// The public keys of one generation of an encrypted archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EncryptionKeys {
+pub(crate) struct EncryptionKeys {
     /// The public key that encrypts object bodies, in age's text format.
     pub recipient: String,
     /// The public key that verifies the endorsement of the next generation.
@@ -107,7 +107,7 @@ pub struct EncryptionKeys {
 
 /// All public data of one key generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PublicKeys {
+pub(crate) struct PublicKeys {
     /// The archive that the keys belong to.
     pub archive: ArchiveId,
     /// The generation that the keys belong to.
@@ -123,7 +123,7 @@ pub struct PublicKeys {
 impl PublicKeys {
     /// Computes the fingerprint, which covers every field.
     #[must_use]
-    pub fn fingerprint(&self) -> Fingerprint {
+    pub(crate) fn fingerprint(&self) -> Fingerprint {
         let mut bytes = Vec::new();
         bytes.extend_from_slice(&self.archive.0);
         bytes.extend_from_slice(&self.generation.0.to_le_bytes());

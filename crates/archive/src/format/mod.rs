@@ -36,7 +36,8 @@ pub mod segment;
 pub mod witness;
 
 pub(crate) use cursor::{Cursor, EncodeExt};
-pub use digest::{DIGEST_LEN, DigestDomain, Hasher, LogDigest, ValueDigester};
+pub use digest::{DIGEST_LEN, DigestDomain, Hasher};
+pub(crate) use digest::{LogDigest, ValueDigester};
 pub use error::FormatError;
 pub use header::{Header, ObjectFacts, ObjectKind};
 pub use id::{ArchiveId, ObjectId, TimelineId};

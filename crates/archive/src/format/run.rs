@@ -40,7 +40,7 @@ pub struct Builder {
 impl Builder {
     /// Creates a builder that reuses an existing buffer, such as the content of the previous run.
     #[must_use]
-    pub fn with_buffer(mut content: Vec<u8>) -> Self {
+    pub(crate) fn with_buffer(mut content: Vec<u8>) -> Self {
         content.clear();
         Self { content, index: Vec::new() }
     }
@@ -123,7 +123,7 @@ impl RunIndex {
     ///
     /// # Errors
     /// Fails if the index is truncated or corrupt, or contradicts the header.
-    pub fn parse_from_end(end: &[u8], facts: &ObjectFacts) -> Result<Self, FormatError> {
+    pub(crate) fn parse_from_end(end: &[u8], facts: &ObjectFacts) -> Result<Self, FormatError> {
         Self::parse_trailer(end)?.validate(facts)
     }
 
@@ -163,7 +163,7 @@ impl RunIndex {
 
     /// BLAKE3 digest of the index. A base backup stores this digest to verify its packs.
     #[must_use]
-    pub fn index_digest(&self) -> &[u8; DIGEST_LEN] {
+    pub(crate) fn index_digest(&self) -> &[u8; DIGEST_LEN] {
         &self.index_digest
     }
 
@@ -246,7 +246,7 @@ impl RunIndex {
 /// Length in bytes of the index and trailer that follow a run's blocks, read from the end of the
 /// run. Returns `None` if `end` is too short or the length is invalid.
 #[must_use]
-pub fn trailer_len(end: &[u8]) -> Option<usize> {
+pub(crate) fn trailer_len(end: &[u8]) -> Option<usize> {
     let (rest, _) = end.split_last_chunk::<DIGEST_LEN>()?;
     let (_, length) = rest.split_last_chunk::<8>()?;
     usize::try_from(u64::from_le_bytes(*length)).ok()?.checked_add(8 + DIGEST_LEN)

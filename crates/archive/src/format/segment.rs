@@ -112,7 +112,7 @@ impl SegmentMeta {
     /// If `revision` is in one of the [`Self::unobserved`] ranges, returns the last revision of that
     /// range.
     #[must_use]
-    pub fn unobserved_range_end(&self, revision: Revision) -> Option<Revision> {
+    pub(crate) fn unobserved_range_end(&self, revision: Revision) -> Option<Revision> {
         let mut unseen = self.unobserved.iter();
         unseen.find(|(first, last)| *first <= revision && revision <= *last).map(|(_, last)| *last)
     }
@@ -184,7 +184,7 @@ impl RevisionTimes {
     /// Finds the cluster's revision at `moment`. No mark after the first one that is later than
     /// `moment` counts as certain, even if a clock that was set back gave it an earlier time.
     #[must_use]
-    pub fn newest_at(&self, moment: Moment) -> RevisionAtTime {
+    pub(crate) fn newest_at(&self, moment: Moment) -> RevisionAtTime {
         let is_later = |mark: &&(Revision, Moment)| mark.1 > moment;
         let later = self.marks.iter().position(|mark| is_later(&mark)).unwrap_or(self.marks.len());
         let (before, after) = self.marks.split_at(later);
@@ -268,7 +268,7 @@ pub fn encode(meta: &SegmentMeta) -> Vec<u8> {
 /// Parses and verifies a segment's sections without the rest of the body. Returns `None` if they
 /// are corrupt or have no digest; only the digest of the entire body can distinguish these cases.
 #[must_use]
-pub fn parse_sections(sections: &[u8]) -> Option<SegmentMeta> {
+pub(crate) fn parse_sections(sections: &[u8]) -> Option<SegmentMeta> {
     let (before, digest) = sections.split_last_chunk::<DIGEST_LEN>()?;
     let is_whole = DigestDomain::Sections.digest(&[before]) == *digest;
     is_whole.then(|| parse(sections).ok())?.map(|(meta, _)| meta)

@@ -176,7 +176,7 @@ impl Journal {
     ///
     /// # Errors
     /// [`Error::Spool`].
-    pub fn abandon_timeline(
+    pub(crate) fn abandon_timeline(
         &mut self,
         archive: ArchiveId,
         timeline: TimelineId,

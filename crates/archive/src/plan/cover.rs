@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A segment as described by its object name and size.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SegmentEntry {
+pub(crate) struct SegmentEntry {
     /// The object name, relative to the archive.
     pub name: String,
     /// The size of the object in bytes.

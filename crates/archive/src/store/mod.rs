@@ -218,7 +218,7 @@ impl Store {
 
     /// Starts creating an object in the background; see [`Self::create`].
     #[must_use]
-    pub fn spawn_create(&self, name: &str, bytes: Vec<u8>) -> PendingRequest<()> {
+    pub(crate) fn spawn_create(&self, name: &str, bytes: Vec<u8>) -> PendingRequest<()> {
         let (objects, name) = (self.inner.clone(), name.to_owned());
         let object = self.full_name(&name);
         self.spawn_request(object, async move {
@@ -245,7 +245,7 @@ impl Store {
 
     /// Starts reading an entire object in the background; see [`Self::read`].
     #[must_use]
-    pub fn spawn_read(&self, name: &str, max_bytes: u64) -> PendingRequest<Bytes> {
+    pub(crate) fn spawn_read(&self, name: &str, max_bytes: u64) -> PendingRequest<Bytes> {
         let (objects, name) = (self.inner.clone(), name.to_owned());
         let object = self.full_name(&name);
         self.spawn_request(object, async move { objects.get(&name, max_bytes).await })
@@ -488,7 +488,7 @@ async fn read_file(mut file: File, size: u64, mut bytes: Vec<u8>) -> object_stor
 
 /// The future result of a storage request that runs in the background.
 #[derive(Debug)]
-pub struct PendingRequest<T> {
+pub(crate) struct PendingRequest<T> {
     result: Receiver<Result<T, StoreError>>,
     object: String,
 }
@@ -498,7 +498,7 @@ impl<T> PendingRequest<T> {
     ///
     /// # Errors
     /// [`StoreError`] if the request failed.
-    pub fn wait(self) -> Result<T, StoreError> {
+    pub(crate) fn wait(self) -> Result<T, StoreError> {
         self.result.recv().unwrap_or_else(|_| {
             Err(StoreError {
                 doing: "waiting for",

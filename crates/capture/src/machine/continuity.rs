@@ -121,7 +121,7 @@ const REPLAY_BYTES_MAX: usize = 8 << 20;
 
 /// Digests of the last consecutive revisions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RecentDigests {
+pub(crate) struct RecentDigests {
     /// Each revision with the digest and the total bytes of its records.
     digests: VecDeque<(Revision, (u64, usize))>,
     bytes: usize,
@@ -129,7 +129,11 @@ pub struct RecentDigests {
 
 impl RecentDigests {
     /// Adds the next revision. Each item of `records` is a delete flag and an encoded record.
-    pub fn add<'a>(&mut self, revision: Revision, records: impl Iterator<Item = (bool, &'a [u8])>) {
+    pub(crate) fn add<'a>(
+        &mut self,
+        revision: Revision,
+        records: impl Iterator<Item = (bool, &'a [u8])>,
+    ) {
         self.push((revision, digest_records(records)));
     }
 

@@ -86,7 +86,7 @@ impl Machine {
 
     /// Adds digests of the journal's last revisions, which the next watch must match.
     #[must_use]
-    pub fn with_recent(mut self, recent: RecentDigests) -> Self {
+    pub(crate) fn with_recent(mut self, recent: RecentDigests) -> Self {
         self.continuity.recent = recent;
         self
     }
@@ -134,7 +134,7 @@ impl Machine {
 
     /// Discards an archive's backlog, which is no longer available, so that its next base backup
     /// can start.
-    pub fn discard_backlog(&mut self, archive: usize) {
+    pub(crate) fn discard_backlog(&mut self, archive: usize) {
         self.update_archive(archive, |it| it.log.backlog = None);
     }
 
@@ -146,13 +146,13 @@ impl Machine {
 
     /// Returns the last revision that was added to the journal.
     #[must_use]
-    pub fn last_journaled(&self) -> Option<Revision> {
+    pub(crate) fn last_journaled(&self) -> Option<Revision> {
         self.buffer.last_journaled
     }
 
     /// Whether any archive is still waiting for a requested base backup.
     #[must_use]
-    pub fn has_pending_bases(&self) -> bool {
+    pub(crate) fn has_pending_bases(&self) -> bool {
         self.archives.iter().any(|archive| archive.base.is_requested)
     }
 

@@ -1,9 +1,9 @@
 //! Flags for an archive's encryption and signing keys.
 
-use crate::ops::options::{CaptureKeyOptions, EncryptOptions, ReadKeyOptions, WriteKeyOptions};
 use clap::Args as ClapArgs;
 use rekindle_archive::format::Fingerprint;
 use rekindle_archive::{Recipient, Signer};
+use rekindle_ops::options::{CaptureKeyOptions, EncryptOptions, ReadKeyOptions, WriteKeyOptions};
 use std::path::PathBuf;
 
 /// Encryption and signing of a new archive.

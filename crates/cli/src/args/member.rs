@@ -1,7 +1,7 @@
 //! Flags that describe this host's etcd member.
 
-use crate::recovery::member::MemberOptions;
 use clap::Args as ClapArgs;
+use rekindle_recovery::member::MemberOptions;
 use std::path::PathBuf;
 
 const HEADING: &str = "Local etcd member";

@@ -3,14 +3,14 @@
 pub(crate) mod keys;
 pub(crate) mod member;
 
-use crate::ops::access::cluster::{EnvLookup, etcdctl_var, parse_switch};
-use crate::ops::options::{
-    ConnectOptions, LocationRole, LockMode, MomentOptions, OtherStorageOptions, PointOptions,
-    StorageOptions,
-};
 use crate::output::Format;
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_archive::UsersSource;
+use rekindle_ops::access::cluster::{EnvLookup, etcdctl_var, parse_switch};
+use rekindle_ops::options::{
+    ConnectOptions, LocationRole, LockMode, MomentOptions, OtherStorageOptions, PointOptions,
+    StorageOptions,
+};
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -34,11 +34,11 @@ pub(crate) struct StoreArgs {
     #[arg(long = "store-cacert", alias = "store-ca", value_name = "FILE", help_heading = STORAGE_HEADING)]
     pub store_ca: Option<PathBuf>,
     /// Limit transfers to and from object storage to this many bytes per second, such as 50MiB.
-    #[arg(long, value_name = "BYTES", value_parser = crate::ops::access::store::parse_bytes,
+    #[arg(long, value_name = "BYTES", value_parser = rekindle_config::parse_bytes,
           help_heading = STORAGE_HEADING)]
     pub bandwidth: Option<NonZeroU64>,
     /// Protect new objects from deletion with S3 Object Lock for this duration, such as 30d.
-    #[arg(long, value_name = "DURATION", value_parser = crate::ops::access::store::parse_lock_duration,
+    #[arg(long, value_name = "DURATION", value_parser = rekindle_ops::access::store::parse_lock_duration,
           help_heading = STORAGE_HEADING)]
     pub object_lock: Option<Duration>,
     /// Object Lock mode: privileged users can remove a governance lock; a compliance lock cannot be
@@ -231,7 +231,7 @@ impl OutputArgs {
 
     /// [`OutputArgs::format`] with another default.
     pub(crate) fn format_or(&self, default: Format) -> Format {
-        self.format_with_env(&crate::ops::access::cluster::env_var).unwrap_or(default)
+        self.format_with_env(&rekindle_ops::access::cluster::env_var).unwrap_or(default)
     }
 
     fn format_with_env(&self, env: EnvLookup<'_>) -> Option<Format> {
@@ -272,24 +272,24 @@ pub(crate) struct ConnectArgs {
           value_name = "BOOL", value_parser = parse_bool)]
     pub insecure_skip_tls_verify: Option<bool>,
     /// Timeout for connecting to an endpoint [default: 2s]
-    #[arg(long, value_name = "DURATION", value_parser = crate::ops::time::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = rekindle_config::parse_duration)]
     pub dial_timeout: Option<Duration>,
     /// Timeout for short requests [default: 5s]
-    #[arg(long, value_name = "DURATION", value_parser = crate::ops::time::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = rekindle_config::parse_duration)]
     pub command_timeout: Option<Duration>,
     /// Abort a snapshot if no data arrives for this duration [default: 30s]
-    #[arg(long, value_name = "DURATION", value_parser = crate::ops::time::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = rekindle_config::parse_duration)]
     pub stall_timeout: Option<Duration>,
     /// Idle time before a keepalive ping is sent [default: 10s]
-    #[arg(long, value_name = "DURATION", value_parser = crate::ops::time::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = rekindle_config::parse_duration)]
     pub keepalive_time: Option<Duration>,
     /// Timeout for the reply to a keepalive ping [default: 6s]
-    #[arg(long, value_name = "DURATION", value_parser = crate::ops::time::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = rekindle_config::parse_duration)]
     pub keepalive_timeout: Option<Duration>,
     /// Read endpoints and certificates from a static pod manifest. kubeadm's manifest is used
     /// automatically if it exists and no endpoint is given.
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
-          default_missing_value = crate::ops::access::manifest::KUBEADM_PATH)]
+          default_missing_value = rekindle_ops::access::manifest::KUBEADM_PATH)]
     pub from_manifest: Option<PathBuf>,
     /// Ignored; accepted for compatibility with etcdctl. The endpoint's scheme selects TLS.
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, value_parser = parse_bool)]

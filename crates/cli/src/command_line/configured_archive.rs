@@ -1,9 +1,9 @@
 //! Supplies the archive argument from `--config` when the command line leaves it out.
 
 use super::tokens::Invocation;
-use crate::ops::configured;
-use crate::ops::error::Failure;
 use rekindle_config::is_same_location;
+use rekindle_ops::configured;
+use rekindle_ops::error::Failure;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
@@ -115,7 +115,7 @@ fn is_source(argument: &OsStr) -> bool {
     let text = argument.to_string_lossy();
     let before_point = text.split('@').next().unwrap_or_default();
     text.contains("://")
-        || before_point == crate::ops::browse::open::LIVE_SOURCE
+        || before_point == rekindle_ops::browse::open::LIVE_SOURCE
         || (text != "/" && (Path::new(argument).exists() || Path::new(before_point).exists()))
 }
 

@@ -5,8 +5,8 @@
 //! reject connection flags.
 
 use super::tokens::Invocation;
-use crate::ops::error::Failure;
 use clap::{Arg, ArgAction, Command};
+use rekindle_ops::error::Failure;
 
 /// etcdctl's global flags that take a value.
 const CONNECTION_VALUE_FLAGS: [&str; 14] = [

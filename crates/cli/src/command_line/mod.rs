@@ -8,8 +8,8 @@ mod tests;
 mod tokens;
 
 use crate::commands::Args;
-use crate::ops::error::Failure;
 use clap::{Command, CommandFactory, FromArgMatches};
+use rekindle_ops::error::Failure;
 use std::ffi::OsString;
 #[cfg(test)]
 pub(crate) use tests::check_syntax;

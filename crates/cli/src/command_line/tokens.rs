@@ -1,8 +1,8 @@
 //! Splits a command line into command, flags and positional arguments, in any order that etcdctl
 //! accepts. clap then validates the result.
 
-use crate::ops::access::cluster::parse_switch;
 use clap::{Arg, ArgAction, Command};
+use rekindle_ops::access::cluster::parse_switch;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
@@ -185,4 +185,3 @@ fn find_flag<'a>(
     let attached = value.strip_prefix(b"=").unwrap_or(value);
     Some((arg, (!value.is_empty()).then(|| OsStr::from_bytes(attached))))
 }
-

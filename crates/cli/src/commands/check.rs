@@ -1,13 +1,13 @@
 //! `rekindle check`: reports a cluster's health as a table and an exit code.
 
 use crate::args::{ConnectArgs, OutputArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::report::Output;
-use crate::ops::time::parse_duration;
 use crate::output;
-use crate::recovery::check::{self, CheckOptions};
 use clap::Args as ClapArgs;
+use rekindle_config::parse_duration;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::report::Output;
+use rekindle_recovery::check::{self, CheckOptions};
 use rekindle_recovery::health::Thresholds;
 use std::io::Write;
 use std::path::PathBuf;

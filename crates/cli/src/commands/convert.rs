@@ -1,9 +1,9 @@
 //! `rekindle convert`: converts another tool's settings to an agent or operator configuration.
 
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_import::OutputForm;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::io::Read;
 use std::path::{Path, PathBuf};

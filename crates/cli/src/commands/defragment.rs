@@ -1,12 +1,12 @@
 //! `rekindle defragment`: defragments members with much free space, one at a time.
 
 use crate::args::{ConnectArgs, OutputArgs};
-use crate::ops::access::store::parse_bytes;
-use crate::ops::context::Context;
-use crate::ops::defragment::{DefragmentOptions, defragment};
-use crate::ops::error::Failure;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
+use rekindle_config::parse_bytes;
+use rekindle_ops::context::Context;
+use rekindle_ops::defragment::{DefragmentOptions, defragment};
+use rekindle_ops::error::Failure;
 use std::num::NonZeroU64;
 
 /// Defragment members whose database files contain much free space

@@ -3,15 +3,15 @@
 use crate::args::keys::ReadKeyArgs;
 use crate::args::member::MemberArgs;
 use crate::args::{ConnectArgs, OutputArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::time::parse_duration;
 use crate::output;
-use crate::recovery::diagnose::{DoctorOptions, diagnose};
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
 use rekindle_agent::jobs::records::{self, Outcome};
 use rekindle_archive::Store;
+use rekindle_config::parse_duration;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_recovery::diagnose::{DoctorOptions, diagnose};
 use std::time::Duration;
 
 /// Diagnose problems with the cluster, this host's member, certificates and backups

@@ -2,13 +2,13 @@
 
 use crate::args::keys::ReadKeyArgs;
 use crate::args::{OutputArgs, SpoolArgs, StoreArgs};
-use crate::ops::context::Context;
-use crate::ops::drill::{DrillOptions, drill};
-use crate::ops::error::Failure;
-use crate::ops::time::parse_duration;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_config::drill_probe::Probe;
+use rekindle_config::parse_duration;
+use rekindle_ops::context::Context;
+use rekindle_ops::drill::{DrillOptions, drill};
+use rekindle_ops::error::Failure;
 use std::path::PathBuf;
 use std::time::Duration;
 

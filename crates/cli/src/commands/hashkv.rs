@@ -2,15 +2,15 @@
 
 use crate::args::keys::ReadKeyArgs;
 use crate::args::{OutputArgs, SpoolArgs, StoreArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::options::StorageOptions;
-use crate::ops::report::Output;
-use crate::ops::source::{AuthPolicy, Source, SourceOptions};
-use crate::ops::text;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_etcd::{HashRequest, Revision, TombstonesAtCompaction};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
+use rekindle_ops::report::Output;
+use rekindle_ops::source::{AuthPolicy, Source, SourceOptions};
+use rekindle_ops::text;
 use rekindle_protocol::exit::Code;
 use std::path::PathBuf;
 

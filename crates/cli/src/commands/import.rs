@@ -2,12 +2,12 @@
 
 use crate::args::keys::WriteKeyArgs;
 use crate::args::{OtherStoreArgs, OutputArgs, SpoolArgs, StoreArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::import::{self, ImportOptions};
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_etcd::{ClusterId, Revision};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::import::{self, ImportOptions};
 use std::path::PathBuf;
 
 /// Import backups from another tool into an archive

@@ -1,12 +1,12 @@
 //! `rekindle init`: sets up encrypted continuous backup in one command.
 
 use crate::args::{ConnectArgs, ENVIRONMENT_HELP, OutputArgs, StoreArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::init::{self, SetupOptions};
 use crate::output::{Format, print_report};
 use clap::Args as ClapArgs;
 use rekindle_archive::Recipient;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::init::{self, SetupOptions};
 use std::path::{Path, PathBuf};
 
 /// Set up encrypted continuous backup and take the first backup

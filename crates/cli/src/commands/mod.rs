@@ -161,7 +161,7 @@ mod tests {
         let mut command = Args::command();
         let help = command.find_subcommand_mut("save").unwrap().render_help().to_string();
         let (source, _tests) =
-            include_str!("../ops/access/cluster.rs").split_once("#[cfg(test)]").unwrap();
+            include_str!("../../../ops/src/access/cluster.rs").split_once("#[cfg(test)]").unwrap();
         let quoted = source.split('"').filter(|text| {
             text.len() > 2
                 && text.chars().all(|letter| letter.is_ascii_uppercase() || letter == '_')

@@ -3,13 +3,13 @@
 use super::{Args, Command};
 use crate::args::ConnectArgs;
 use crate::args::member::MemberArgs;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::restore::RestoreOptions;
-use crate::ops::time::parse_duration;
-use crate::recovery::member::{HostStep, StateAfterUndo, run_step};
-use crate::recovery::recover::transport::RECEIVED_SOURCE;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
+use rekindle_config::parse_duration;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::restore::RestoreOptions;
+use rekindle_recovery::member::{HostStep, StateAfterUndo, run_step};
+use rekindle_recovery::recover::transport::RECEIVED_SOURCE;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -191,9 +191,9 @@ fn parse_restore(arguments: Vec<OsString>) -> Result<Box<RestoreOptions>, Failur
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ops::options::ConnectOptions;
-    use crate::recovery::member::MemberOptions;
-    use crate::recovery::recover::transport::{local_member_args, step_args};
+    use rekindle_ops::options::ConnectOptions;
+    use rekindle_recovery::member::MemberOptions;
+    use rekindle_recovery::recover::transport::{local_member_args, step_args};
 
     const RELEASED: &str = include_str!("../../tests/golden/474910f/command-line.txt");
 

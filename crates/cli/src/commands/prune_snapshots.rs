@@ -2,11 +2,11 @@
 
 use super::archive::RetentionArgs;
 use crate::args::{OutputArgs, StoreArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::prune_snapshots::{PruneSnapshotsOptions, prune_snapshots};
 use crate::output::print_report;
 use clap::Args as ClapArgs;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::prune_snapshots::{PruneSnapshotsOptions, prune_snapshots};
 
 /// Delete old snapshot files that rekindle save wrote with a date in the name
 ///

@@ -2,10 +2,10 @@
 
 use super::browse::flags::{KubernetesArgs, SelectorArgs, SourceArgs};
 use crate::args::StoreArgs;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::put_back::{self, PutBackOptions};
 use clap::{Args as ClapArgs, ValueEnum};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::put_back::{self, PutBackOptions};
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::path::PathBuf;

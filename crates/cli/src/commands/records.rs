@@ -1,19 +1,19 @@
 //! `rekindle records`: shows the agent's job runs and their results.
 
 use crate::args::{OutputArgs, StoreArgs};
-use crate::ops::access::archive::try_open_archive;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::options::StorageOptions;
-use crate::ops::report::Output;
-use crate::ops::text::{self, group_digits};
-use crate::ops::time::{parse_duration, parse_time};
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
 use rekindle_agent::jobs::records::{self, Outcome, Record};
 use rekindle_archive::Store;
-use rekindle_config::Archive;
+use rekindle_config::{Archive, parse_duration};
+use rekindle_ops::access::archive::try_open_archive;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
+use rekindle_ops::report::Output;
+use rekindle_ops::text::{self, group_digits};
+use rekindle_ops::time::parse_time;
 use rekindle_protocol::exit::Code;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,11 +3,11 @@
 use crate::args::keys::ReadKeyArgs;
 use crate::args::member::MemberArgs;
 use crate::args::{AuthFrom, ConnectArgs, PointArgs, SpoolArgs, StoreArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::time::parse_duration;
-use crate::recovery::recover::{RecoverOptions, recover};
 use clap::Args as ClapArgs;
+use rekindle_config::parse_duration;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_recovery::recover::{RecoverOptions, recover};
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -2,11 +2,11 @@
 
 use crate::args::ConnectArgs;
 use crate::args::member::MemberArgs;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::time::parse_duration;
-use crate::recovery::replace::{ReplaceOptions, replace};
 use clap::Args as ClapArgs;
+use rekindle_config::parse_duration;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_recovery::replace::{ReplaceOptions, replace};
 use std::time::Duration;
 
 /// Replace this host's failed etcd member while the other members have a quorum

@@ -2,11 +2,11 @@
 
 use crate::args::keys::ReadKeyArgs;
 use crate::args::{AuthFrom, PointArgs, SpoolArgs, StoreArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::restore::{RestoreOptions, restore};
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_etcd::restore::LeaseFate;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::restore::{RestoreOptions, restore};
 use std::path::PathBuf;
 
 /// Restore a backup into new etcd data directories.
@@ -49,7 +49,7 @@ pub(crate) struct RestoreArgs {
     pub members: Option<PathBuf>,
     /// Read the member's name, URLs and directories from a static pod manifest.
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
-          default_missing_value = crate::ops::access::manifest::KUBEADM_PATH)]
+          default_missing_value = rekindle_ops::access::manifest::KUBEADM_PATH)]
     pub from_manifest: Option<PathBuf>,
     /// Do not verify the SHA-256 checksum. Required for a db file copied from a data directory,
     /// which has none.

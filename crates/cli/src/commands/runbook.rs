@@ -1,9 +1,9 @@
 //! `rekindle runbook`: prints recovery instructions for the configured cluster.
 
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::recovery::runbook::runbook;
 use clap::Args as ClapArgs;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_recovery::runbook::runbook;
 
 /// Print a disaster recovery runbook for the configured cluster, to keep on paper
 ///

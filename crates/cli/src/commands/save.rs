@@ -2,11 +2,11 @@
 
 use crate::args::keys::{EncryptArgs, WriteKeyArgs};
 use crate::args::{ConnectArgs, ENVIRONMENT_HELP, OutputArgs, SpoolArgs, StoreArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::save::{SaveOptions, save};
 use crate::output::print_report;
 use clap::Args as ClapArgs;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::save::{SaveOptions, save};
 
 /// Save a snapshot to a file, a URL or an archive.
 ///

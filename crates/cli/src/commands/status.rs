@@ -2,11 +2,11 @@
 
 use crate::args::keys::ReadKeyArgs;
 use crate::args::{OutputArgs, SpoolArgs, StoreArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::status::{StatusOptions, status};
 use crate::output::print_report;
 use clap::Args as ClapArgs;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::status::{StatusOptions, status};
 use std::path::PathBuf;
 
 /// Check a snapshot, data directory or restore point.

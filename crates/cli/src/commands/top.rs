@@ -2,11 +2,6 @@
 //! dashboard's first page.
 
 use crate::color;
-use crate::ops::calls::CallRunner;
-use crate::ops::configured;
-use crate::ops::error::Failure;
-use crate::ops::report::Tone;
-use crate::ops::time::parse_duration;
 use crate::output::print;
 use crate::screen::{Screen, quit_flag};
 use clap::Args as ClapArgs;
@@ -14,6 +9,11 @@ use jiff::Timestamp;
 use rekindle_agent::monitor::overview::{Standing, headline};
 use rekindle_agent::text::{format_age, format_utc};
 use rekindle_browse::printable_text;
+use rekindle_config::parse_duration;
+use rekindle_ops::calls::CallRunner;
+use rekindle_ops::configured;
+use rekindle_ops::error::Failure;
+use rekindle_ops::report::Tone;
 use rekindle_protocol::exit::Code;
 use reqwest::{Certificate, Client, StatusCode};
 use serde::Deserialize;

@@ -1,11 +1,11 @@
 //! `rekindle unattended`: this host's part of automatic recovery.
 
 use crate::args::ConnectArgs;
-use crate::ops::access::key_files::create_signing_key;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::recovery::participant::{adopt, participate};
 use clap::Args as ClapArgs;
+use rekindle_ops::access::key_files::create_signing_key;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_recovery::participant::{adopt, participate};
 use std::path::PathBuf;
 
 /// Run this host's part of automatic recovery (started by the agent)

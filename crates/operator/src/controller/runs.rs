@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Annotation on a configuration that requests a backup. Any value triggers one.
-pub const BACKUP_ANNOTATION: &str = "rekindle.dev/backup";
+pub(crate) const BACKUP_ANNOTATION: &str = "rekindle.dev/backup";
 /// Delay before a job is requested again from an agent that has no record of running it.
 const RETRIGGER_DELAY: Duration = Duration::from_secs(120);
 /// Seconds for which an `EtcdBackup` created from the annotation is kept after it finishes.

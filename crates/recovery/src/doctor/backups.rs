@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 
 /// The facts about one archive.
 #[derive(Clone, Debug, Default)]
-pub struct ArchiveFacts {
+pub(crate) struct ArchiveFacts {
     /// The archive's location.
     pub location: String,
     /// Why the archive is inaccessible, if it is.
@@ -31,7 +31,7 @@ const VERIFY_OVERDUE_AFTER: SignedDuration = SignedDuration::from_hours(8 * 24);
 
 /// Returns the findings for one archive. `revision` is the cluster's current revision.
 #[must_use]
-pub fn check_archive(
+pub(crate) fn check_archive(
     archive: &ArchiveFacts,
     revision: Option<i64>,
     now: Timestamp,

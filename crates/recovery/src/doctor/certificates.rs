@@ -10,7 +10,7 @@ use x509_parser::pem::Pem;
 
 /// A certificate that etcd presents, with its key, CA bundle and expected names.
 #[derive(Clone, Debug, Default)]
-pub struct KeyPair {
+pub(crate) struct KeyPair {
     /// Path and contents of the certificate file.
     pub cert: (String, Vec<u8>),
     /// Path and permissions (`st_mode`) of the private key.
@@ -26,7 +26,7 @@ pub struct KeyPair {
 /// Checks the key's permissions, and the certificate's validity period, names, key usage and
 /// issuer.
 #[must_use]
-pub fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
+pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     let mut found = Vec::new();
     let path = &pair.cert.0;
     if let Some((key, mode)) = pair.key.as_ref().filter(|(_, mode)| mode & 0o077 != 0) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// etcd's flags according to one source.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FlagSource {
+pub(crate) struct FlagSource {
     /// Description of the source, such as a manifest, a process or the member list.
     pub description: String,
     /// Flag values by name, without leading dashes.
@@ -29,7 +29,7 @@ const MUST_MATCH_FLAGS: [&str; 6] = [
 
 /// Reports the flags whose values differ between the sources.
 #[must_use]
-pub fn check_flag_sources(claims: &[FlagSource]) -> Vec<Finding> {
+pub(crate) fn check_flag_sources(claims: &[FlagSource]) -> Vec<Finding> {
     let mut found = Vec::new();
     for flag in MUST_MATCH_FLAGS {
         let said: Vec<_> = claims
@@ -58,7 +58,7 @@ fn normalize(value: &str) -> String {
 
 /// The facts about a member's data directory.
 #[derive(Clone, Debug, Default)]
-pub struct DataDirFacts {
+pub(crate) struct DataDirFacts {
     /// Path of the data directory.
     pub path: String,
     /// ID of the fence at this path, if any.
@@ -98,7 +98,7 @@ const FREE_BYTES_MIN: u64 = 2 * 64 * 1000 * 1000;
 /// Returns the findings for a data directory. `listed` has the running cluster's ID and member IDs,
 /// and `serving` has its revision.
 #[must_use]
-pub fn check_data_dir(
+pub(crate) fn check_data_dir(
     dir: &DataDirFacts,
     listed: Option<(u64, &[u64])>,
     serving: Option<i64>,
@@ -267,7 +267,7 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
 
 /// Reports a database with so much unused space that defragmentation is worthwhile.
 #[must_use]
-pub fn check_fragmentation(member: &str, status: &Status) -> Option<Finding> {
+pub(crate) fn check_fragmentation(member: &str, status: &Status) -> Option<Finding> {
     /// Unused space below this many bytes is not reported.
     const BYTES_MIN: u64 = 100 << 20;
     let free = status.db_size.saturating_sub(status.db_size_in_use);
@@ -282,7 +282,7 @@ pub fn check_fragmentation(member: &str, status: &Status) -> Option<Finding> {
 
 /// Reports a slow disk, given the durations of repeated fsync calls near the data directory.
 #[must_use]
-pub fn check_disk_latency(path: &str, mut durations: Vec<Duration>) -> Option<Finding> {
+pub(crate) fn check_disk_latency(path: &str, mut durations: Vec<Duration>) -> Option<Finding> {
     /// etcd's recommended limit for WAL fsync latency ("Hardware recommendations" in its docs).
     const SLOW: Duration = Duration::from_millis(10);
     durations.sort_unstable();

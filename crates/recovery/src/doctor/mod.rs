@@ -5,9 +5,9 @@ mod backups;
 mod certificates;
 mod host;
 
-pub use backups::{ArchiveFacts, check_archive};
-pub use certificates::{KeyPair, check_key_pair};
-pub use host::{
+pub(crate) use backups::{ArchiveFacts, check_archive};
+pub(crate) use certificates::{KeyPair, check_key_pair};
+pub(crate) use host::{
     DataDirFacts, FlagSource, check_data_dir, check_disk_latency, check_flag_sources,
     check_fragmentation,
 };

@@ -33,7 +33,7 @@ impl Default for Thresholds {
 /// A member's state after the thresholds are applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum DebouncedState {
+pub(crate) enum DebouncedState {
     /// The member counts as healthy.
     #[default]
     Well,
@@ -43,7 +43,7 @@ pub enum DebouncedState {
 
 /// The state of a member or cluster, with the run of checks that contradict it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Streak {
+pub(crate) struct Streak {
     /// The current state.
     pub fate: DebouncedState,
     /// Number of consecutive checks that contradicted `fate`.
@@ -54,7 +54,7 @@ pub struct Streak {
 
 /// The state that is kept between health checks of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HealthHistory {
+pub(crate) struct HealthHistory {
     format: u32,
     streaks: BTreeMap<String, Streak>,
     leader: Option<u64>,
@@ -93,20 +93,20 @@ impl Streak {
 impl HealthHistory {
     /// Parses a state file. `None` if it is corrupt or has another format version.
     #[must_use]
-    pub fn parse(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let read: Self = serde_json::from_slice(bytes).ok()?;
         (read.format == FORMAT_VERSION).then_some(read)
     }
 
     /// Serializes the history for a state file.
     #[must_use]
-    pub fn to_bytes(&self) -> Vec<u8> {
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec_pretty(self).unwrap_or_default()
     }
 
     /// Records a check, adds findings that need several checks, and adjusts the verdict to the
     /// thresholds.
-    pub fn record(
+    pub(crate) fn record(
         &mut self,
         observed: &ObservedCluster,
         health: &mut Health,
@@ -169,7 +169,7 @@ impl HealthHistory {
 
     /// The state of the member with this label.
     #[must_use]
-    pub fn streak(&self, member: &str) -> Streak {
+    pub(crate) fn streak(&self, member: &str) -> Streak {
         self.streaks.get(member).cloned().unwrap_or_default()
     }
 }

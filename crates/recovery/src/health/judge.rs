@@ -84,7 +84,7 @@ pub struct Health {
 
 /// Evaluates one observation of a cluster.
 #[must_use]
-pub fn evaluate(observed: &ObservedCluster) -> Health {
+pub(crate) fn evaluate(observed: &ObservedCluster) -> Health {
     let voters: Vec<_> = observed.members.iter().filter(|member| member.is_voter).collect();
     let serving = voters.iter().filter(|member| member.is_serving()).count();
     let leaders: BTreeSet<_> = statuses(observed).map(|(_, status)| status.leader).collect();

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 impl ObservedCluster {
     /// Remembers what was observed through this client, unless no member list was obtained. A new cluster ID, as after a
     /// restore, replaces everything.
-    pub fn remember(&self, client: &Client, membership: &mut Membership) {
+    pub(crate) fn remember(&self, client: &Client, membership: &mut Membership) {
         let Some(cluster) = self.cluster else { return };
         let (before, mut answered) = (membership.last_responders(cluster), BTreeMap::new());
         let mut members = Vec::new();

@@ -7,9 +7,11 @@ mod judge;
 mod membership;
 pub mod observe;
 
-pub use history::{DebouncedState, HealthHistory, Streak, Thresholds};
-pub use judge::{Finding, Health, Severity, Verdict, evaluate};
-pub use observe::{
+pub use history::Thresholds;
+pub(crate) use history::{DebouncedState, HealthHistory, Streak};
+pub(crate) use judge::evaluate;
+pub use judge::{Finding, Health, Severity, Verdict};
+pub(crate) use observe::{
     EndpointProbe, HashError, ObservedCluster, ObservedMember, observe, observe_with,
 };
 pub use rekindle_client::Membership;

@@ -21,7 +21,7 @@ const HASH_ATTEMPTS: usize = 3;
 
 /// One observation of a cluster.
 #[derive(Clone, Debug, Default)]
-pub struct ObservedCluster {
+pub(crate) struct ObservedCluster {
     /// The cluster ID. `None` if no member list was obtained.
     pub cluster: Option<u64>,
     /// The listed or remembered members, plus given endpoints that belong to none of them.
@@ -34,7 +34,7 @@ pub struct ObservedCluster {
 
 /// One member in an observation.
 #[derive(Clone, Debug, Default)]
-pub struct ObservedMember {
+pub(crate) struct ObservedMember {
     /// The member ID, from the member list or from the member's response.
     pub id: Option<u64>,
     /// The member's name. Empty until the member has started.
@@ -53,7 +53,7 @@ pub struct ObservedMember {
 
 /// The result of querying one endpoint.
 #[derive(Clone, Debug)]
-pub struct EndpointProbe {
+pub(crate) struct EndpointProbe {
     /// The endpoint's URL.
     pub endpoint: String,
     /// The member that answered. At a discovered endpoint it may be the wrong one; `status` and `read` are then errors.
@@ -78,7 +78,7 @@ pub struct EndpointProbe {
 
 /// The reason why a member's hash is missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HashError {
+pub(crate) enum HashError {
     /// The member has not reached this revision, which another member has.
     MissingRevision(i64),
     /// The request failed with this error.
@@ -88,7 +88,7 @@ pub enum HashError {
 impl ObservedCluster {
     /// The highest revision of an available member. `None` if no available member reported one.
     #[must_use]
-    pub fn revision(&self) -> Option<i64> {
+    pub(crate) fn revision(&self) -> Option<i64> {
         let serving = self.members.iter().filter(|member| member.is_serving());
         serving.filter_map(|member| Some(member.status()?.header.revision)).max()
     }
@@ -96,7 +96,7 @@ impl ObservedCluster {
     /// Whether the cluster may serve although no member answers: a quorum cannot be checked from this host, only
     /// one endpoint is known, or another cluster answers where its members were, as after a restore.
     #[must_use]
-    pub fn may_serve_undetected(&self) -> bool {
+    pub(crate) fn may_serve_undetected(&self) -> bool {
         let voters = || self.members.iter().filter(|member| member.is_voter);
         let mut seen = self.members.iter().flat_map(|member| &member.probes);
         let is_replaced = seen.any(|seen| seen.identity.is_some());
@@ -108,7 +108,7 @@ impl ObservedCluster {
 
     /// Whether no member answers, not even with a member list.
     #[must_use]
-    pub fn is_unreachable(&self) -> bool {
+    pub(crate) fn is_unreachable(&self) -> bool {
         self.list_error.is_some() && !self.members.iter().any(ObservedMember::has_responded)
     }
 }
@@ -136,7 +136,7 @@ impl EndpointProbe {
 impl ObservedMember {
     /// Whether it comes from a member list. Otherwise it stands for a given endpoint.
     #[must_use]
-    pub fn is_listed(&self) -> bool {
+    pub(crate) fn is_listed(&self) -> bool {
         !self.peer_urls.is_empty()
     }
 
@@ -146,25 +146,25 @@ impl ObservedMember {
 
     /// The best endpoint's result: one that served a read, else one that returned a status.
     #[must_use]
-    pub fn best_probe(&self) -> Option<&EndpointProbe> {
+    pub(crate) fn best_probe(&self) -> Option<&EndpointProbe> {
         self.probes.iter().min_by_key(|seen| (seen.read.is_err(), seen.status.is_err()))
     }
 
     /// The member's status, if any endpoint returned it.
     #[must_use]
-    pub fn status(&self) -> Option<&Status> {
+    pub(crate) fn status(&self) -> Option<&Status> {
         self.best_probe()?.status.as_ref().ok()
     }
 
     /// Whether the member served a linearizable read.
     #[must_use]
-    pub fn is_serving(&self) -> bool {
+    pub(crate) fn is_serving(&self) -> bool {
         self.best_probe().is_some_and(|seen| seen.read.is_ok())
     }
 
     /// The member's name, else its ID, else its endpoint.
     #[must_use]
-    pub fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         match (&*self.name, self.id) {
             ("", Some(id)) => format!("{id:x}"),
             ("", None) => self.probes.first().map(|seen| seen.endpoint.clone()).unwrap_or_default(),
@@ -177,13 +177,13 @@ impl ObservedMember {
 /// member's HashKV, which blocks that member's writes while it runs.
 ///
 /// An answer from an advertised URL counts only if it has the expected cluster ID and member ID.
-pub async fn observe(client: &Client, within: Duration, deep: bool) -> ObservedCluster {
+pub(crate) async fn observe(client: &Client, within: Duration, deep: bool) -> ObservedCluster {
     observe_with(client, &Membership::default(), within, deep).await
 }
 
 /// [`observe`], which queries the remembered members if no given endpoint answers. A given endpoint that answers always
 /// decides which cluster is meant, because a restore changes the cluster ID.
-pub async fn observe_with(
+pub(crate) async fn observe_with(
     client: &Client,
     membership: &Membership,
     within: Duration,

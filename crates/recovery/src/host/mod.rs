@@ -10,7 +10,7 @@ pub use rekindle_config::etcd_flags::{
     is_etcd,
 };
 pub use rekindle_config::static_pod::{current_manifest_path, patch};
-pub use static_pod::held_manifests;
+pub(crate) use static_pod::held_manifests;
 
 use rekindle_config::static_pod::held_path;
 use std::io;
@@ -75,7 +75,7 @@ pub enum HostError {
 impl ServiceManager {
     /// The unit that `systemctl` means by this name.
     #[must_use]
-    pub fn systemd(unit: &str) -> Self {
+    pub(crate) fn systemd(unit: &str) -> Self {
         Self::Systemd { unit: systemd::full_name(unit) }
     }
 
@@ -83,7 +83,7 @@ impl ServiceManager {
     ///
     /// # Errors
     /// [`HostError::Unsupported`] if it would not.
-    pub fn ensure_accepts_settings(&self) -> Result<(), HostError> {
+    pub(crate) fn ensure_accepts_settings(&self) -> Result<(), HostError> {
         match self {
             Self::Systemd { unit } => systemd::ensure_accepts_settings(unit),
             Self::Command { .. } | Self::StaticPod { .. } => Ok(()),
@@ -122,7 +122,7 @@ impl ServiceManager {
     ///
     /// # Errors
     /// Fails if the settings cannot be applied, in which case [`Self::start`] would fail too.
-    pub fn settings_diff(&self, settings: &StartSettings) -> Result<Vec<String>, HostError> {
+    pub(crate) fn settings_diff(&self, settings: &StartSettings) -> Result<Vec<String>, HostError> {
         match self {
             Self::Command { .. } => Ok(Vec::new()),
             Self::Systemd { unit } => systemd::settings_diff(unit, settings),
@@ -135,7 +135,7 @@ impl ServiceManager {
     ///
     /// # Errors
     /// Fails if `systemctl` fails.
-    pub fn should_be_running(&self) -> Result<Option<bool>, HostError> {
+    pub(crate) fn should_be_running(&self) -> Result<Option<bool>, HostError> {
         match self {
             Self::Command { .. } => Ok(None),
             Self::Systemd { unit } => systemd::should_be_running(unit).map(Some),
@@ -147,7 +147,7 @@ impl ServiceManager {
     ///
     /// # Errors
     /// Fails if `systemctl` fails.
-    pub fn is_stopped_manually(&self) -> Result<bool, HostError> {
+    pub(crate) fn is_stopped_manually(&self) -> Result<bool, HostError> {
         match self {
             Self::Command { .. } => Ok(false),
             Self::Systemd { unit } => systemd::is_stopped_manually(unit),
@@ -171,7 +171,7 @@ impl ServiceManager {
     ///
     /// # Errors
     /// Fails if `systemctl` or `chown` fails.
-    pub fn chown_to_etcd(&self, directory: &Path) -> Result<(), HostError> {
+    pub(crate) fn chown_to_etcd(&self, directory: &Path) -> Result<(), HostError> {
         match self {
             Self::Systemd { unit } => systemd::chown_to_etcd(unit, directory),
             Self::Command { .. } | Self::StaticPod { .. } => Ok(()),
@@ -182,7 +182,7 @@ impl ServiceManager {
     ///
     /// # Errors
     /// Fails if the unit's drop-in or the manifest cannot be read or written.
-    pub fn restore_settings(&self) -> Result<(), HostError> {
+    pub(crate) fn restore_settings(&self) -> Result<(), HostError> {
         match self {
             Self::Command { .. } => Ok(()),
             Self::Systemd { unit } => systemd::restore_settings(unit),
@@ -194,7 +194,7 @@ impl ServiceManager {
     ///
     /// # Errors
     /// Fails if `systemctl` or a file operation fails.
-    pub fn unblock_start(&self) -> Result<(), HostError> {
+    pub(crate) fn unblock_start(&self) -> Result<(), HostError> {
         match self {
             Self::Systemd { unit } => systemd::unblock_start(unit),
             // Moving the manifest back would start etcd.
@@ -217,7 +217,7 @@ impl ServiceManager {
 
     /// Whether [`Self::stop`] was called without a later [`Self::finish`].
     #[must_use]
-    pub fn is_unfinished(&self) -> bool {
+    pub(crate) fn is_unfinished(&self) -> bool {
         match self {
             Self::Command { .. } => false,
             Self::Systemd { unit } => systemd::is_unfinished(unit),
@@ -227,7 +227,7 @@ impl ServiceManager {
 
     /// Descriptions of the stop action and the start action, for plans.
     #[must_use]
-    pub fn describe_actions(&self) -> (String, String) {
+    pub(crate) fn describe_actions(&self) -> (String, String) {
         match self {
             Self::Command { start, stop } => (stop.clone(), start.clone()),
             Self::Systemd { unit } => (

@@ -37,7 +37,7 @@ struct Container {
 
 /// The control-plane manifests that are currently in the directory of stopped pods.
 #[must_use]
-pub fn held_manifests(manifest: &Path) -> Vec<PathBuf> {
+pub(crate) fn held_manifests(manifest: &Path) -> Vec<PathBuf> {
     control_plane_manifests(manifest)
         .iter()
         .map(|path| held_path(path))

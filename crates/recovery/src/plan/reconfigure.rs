@@ -7,7 +7,7 @@ use super::replace::ListedMember;
 
 /// The contents of the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LocalData {
+pub(crate) enum LocalData {
     /// No member data.
     Empty,
     /// A member's data.
@@ -27,7 +27,7 @@ pub enum LocalData {
 
 /// The result of querying the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClusterAnswer {
+pub(crate) enum ClusterAnswer {
     /// No member is available.
     Unavailable,
     /// The cluster is available.
@@ -43,7 +43,7 @@ pub enum ClusterAnswer {
 
 /// The archives' knowledge of an earlier cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ArchiveState {
+pub(crate) enum ArchiveState {
     /// No archive is configured.
     NoArchive,
     /// An archive is unreachable or unreadable, for this reason.
@@ -61,7 +61,7 @@ pub enum ArchiveState {
 
 /// The decision on how etcd starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StartDecision {
+pub(crate) enum StartDecision {
     /// Bootstrap a new, empty cluster.
     Bootstrap,
     /// Start with the existing data.
@@ -87,7 +87,7 @@ pub(crate) const KEEP_DATA_REMEDY: &str = "do not replace or start this member. 
 /// cluster was then started empty or from older data, and the member would stay inconsistent with
 /// it forever.
 #[must_use]
-pub fn describe_if_ahead(own: Option<i64>, serving: Option<i64>) -> Option<String> {
+pub(crate) fn describe_if_ahead(own: Option<i64>, serving: Option<i64>) -> Option<String> {
     let (own, serving) = own.zip(serving).filter(|(own, serving)| own > serving)?;
     Some(format!(
         "the member's data is at revision {own}, but the running cluster is only at revision \
@@ -98,7 +98,7 @@ pub fn describe_if_ahead(own: Option<i64>, serving: Option<i64>) -> Option<Strin
 /// Decides how the member with these peer URLs starts. `allow_fresh` is the user's assurance that
 /// no cluster existed, and applies only without an archive.
 #[must_use]
-pub fn decide_start(
+pub(crate) fn decide_start(
     local: &LocalData,
     answer: &ClusterAnswer,
     archives: &ArchiveState,
@@ -202,7 +202,7 @@ fn decide_without_cluster(archives: &ArchiveState, allow_fresh: bool) -> StartDe
 
 /// A note that a host writes to the shared storage before its etcd starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HostNote {
+pub(crate) struct HostNote {
     /// Name of the host's member.
     pub member: String,
     /// Time of the note by the host's clock, in milliseconds since the Unix epoch.
@@ -213,7 +213,7 @@ pub struct HostNote {
 
 /// The state of a host's data, as reported in a [`HostNote`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoteState {
+pub(crate) enum NoteState {
     /// The host's data is lost.
     DataLost,
     /// The host has data of this cluster. This overrides an earlier `DataLost`, for example after a
@@ -239,7 +239,7 @@ const NOTE_REFRESH_MS: i64 = NOTE_TTL_MS / 3;
 impl HostNote {
     /// The note's object name, relative to the notes directory. The name encodes the whole note.
     #[must_use]
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         let Self { member, at_ms: at, state: said } = self;
         match said {
             NoteState::DataLost => format!("{member}/{at:020}-gone"),
@@ -253,7 +253,7 @@ impl HostNote {
 
     /// Parses an object name. `None` if it is not a valid note.
     #[must_use]
-    pub fn parse(name: &str) -> Option<Self> {
+    pub(crate) fn parse(name: &str) -> Option<Self> {
         let (member, rest) = name.rsplit_once('/')?;
         let (at, said) = rest.split_once('-')?;
         let cluster = |text| u64::from_str_radix(text, 16).ok();
@@ -274,7 +274,7 @@ impl HostNote {
 /// Otherwise other hosts could count its data as lost, and after a total loss the cluster ID would
 /// be unknown.
 #[must_use]
-pub fn correcting_note(notes: &[HostNote], own: &str, cluster: u64) -> Option<NoteState> {
+pub(crate) fn correcting_note(notes: &[HostNote], own: &str, cluster: u64) -> Option<NoteState> {
     let last = notes.iter().filter(|note| note.member == own).max_by_key(|note| note.at_ms);
     match last.map(|note| note.state) {
         // The restore succeeded, but was interrupted before it wrote its note.
@@ -290,7 +290,7 @@ pub fn correcting_note(notes: &[HostNote], own: &str, cluster: u64) -> Option<No
 
 /// Whether the member's last note equals `said` and is recent enough not to need repeating.
 #[must_use]
-pub fn is_already_noted(notes: &[HostNote], own: &str, said: NoteState, now: i64) -> bool {
+pub(crate) fn is_already_noted(notes: &[HostNote], own: &str, said: NoteState, now: i64) -> bool {
     let last = notes.iter().filter(|note| note.member == own).max_by_key(|note| note.at_ms);
     last.is_some_and(|last| {
         last.state == said && now.abs_diff(last.at_ms) < NOTE_REFRESH_MS.unsigned_abs()
@@ -300,7 +300,7 @@ pub fn is_already_noted(notes: &[HostNote], own: &str, said: NoteState, now: i64
 /// The cluster ID that these hosts reported most recently. Each restore creates a new ID, so an
 /// archive may hold several.
 #[must_use]
-pub fn last_cluster(notes: &[HostNote], all: &[String]) -> Option<u64> {
+pub(crate) fn last_cluster(notes: &[HostNote], all: &[String]) -> Option<u64> {
     let of = |note: &HostNote| match note.state {
         NoteState::HasData(cluster) | NoteState::Restored { cluster, .. } => {
             Some((note.at_ms, cluster))
@@ -315,7 +315,7 @@ pub fn last_cluster(notes: &[HostNote], all: &[String]) -> Option<u64> {
 /// Returns 0 if this host was already restored from that point, because a second restore would
 /// discard writes that it has acknowledged since.
 #[must_use]
-pub fn count_lost_hosts(
+pub(crate) fn count_lost_hosts(
     notes: &[HostNote],
     own: &str,
     all: &[String],

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The facts about one host of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HostFacts {
+pub(crate) struct HostFacts {
     /// Name of the host's member.
     pub name: String,
     /// The member's data, if any is readable.
@@ -39,7 +39,7 @@ impl Voter {
 
     /// Whether `word` is this voter's name, one of its peer URLs, or its hexadecimal ID.
     #[must_use]
-    pub fn matches_name(&self, word: &str) -> bool {
+    pub(crate) fn matches_name(&self, word: &str) -> bool {
         word == self.label()
             || word == format!("{:x}", self.id)
             || self.peer_urls.iter().any(|url| url == word)
@@ -53,20 +53,20 @@ impl Voter {
 
 /// The voters that are on none of `hosts`, and that a recovery therefore cannot stop.
 #[must_use]
-pub fn omitted_voters<'a>(hosts: &[HostFacts], voters: &'a [Voter]) -> Vec<&'a Voter> {
+pub(crate) fn omitted_voters<'a>(hosts: &[HostFacts], voters: &'a [Voter]) -> Vec<&'a Voter> {
     voters.iter().filter(|voter| !hosts.iter().any(|host| voter.is_on(host))).collect()
 }
 
 /// Whether `left_out` of `voters` members form a quorum, and so could keep accepting writes next to
 /// a restored cluster.
 #[must_use]
-pub fn can_form_quorum(left_out: usize, voters: usize) -> bool {
+pub(crate) fn can_form_quorum(left_out: usize, voters: usize) -> bool {
     left_out > voters / 2
 }
 
 /// The facts about a stopped member's data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberData {
+pub(crate) struct MemberData {
     /// The cluster ID in the WAL.
     pub cluster: u64,
     /// The member ID in the WAL.
@@ -129,7 +129,7 @@ impl MemberData {
 
 /// The facts about a backup that the choice needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BackupFacts {
+pub(crate) struct BackupFacts {
     /// Revision of the restore point.
     pub revision: i64,
     /// Whether the user selected this exact point.
@@ -138,7 +138,7 @@ pub struct BackupFacts {
 
 /// The source of a recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecoverySource {
+pub(crate) enum RecoverySource {
     /// No restore: the members with intact data form a quorum, and are started.
     Restart,
     /// Restore from the data of the host at this index.
@@ -149,7 +149,7 @@ pub enum RecoverySource {
 
 /// The reason why no source can be chosen automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoSource {
+pub(crate) enum NoSource {
     /// The members' data belongs to several clusters, and the most advanced one has no quorum.
     SeveralClusters,
     /// There is no intact data and no backup.
@@ -167,7 +167,7 @@ pub enum NoSource {
 ///
 /// # Errors
 /// Returns [`NoSource`] if there is no source, or if the best one is ambiguous.
-pub fn choose_source(
+pub(crate) fn choose_source(
     hosts: &[HostFacts],
     backup: Option<BackupFacts>,
 ) -> Result<RecoverySource, NoSource> {
@@ -213,7 +213,7 @@ fn intact_data(host: &HostFacts) -> Option<&MemberData> {
 /// Indexes of the hosts whose data is intact and shares the most advanced history. Only these may
 /// start with their existing data.
 #[must_use]
-pub fn startable_hosts(hosts: &[HostFacts]) -> Vec<usize> {
+pub(crate) fn startable_hosts(hosts: &[HostFacts]) -> Vec<usize> {
     // Compare revisions first, because an isolated member keeps raising its term.
     let furthest = hosts
         .iter()
@@ -231,7 +231,7 @@ pub fn startable_hosts(hosts: &[HostFacts]) -> Vec<usize> {
 /// Whether all intact data is older than the backup, which means that the members were started
 /// empty or restored from older data.
 #[must_use]
-pub fn is_older_than_backup(hosts: &[HostFacts], backup: Option<BackupFacts>) -> bool {
+pub(crate) fn is_older_than_backup(hosts: &[HostFacts], backup: Option<BackupFacts>) -> bool {
     let most = hosts.iter().filter_map(intact_data).map(MemberData::revision_max).max();
     most.zip(backup).is_some_and(|(most, backup)| most < backup.revision)
 }

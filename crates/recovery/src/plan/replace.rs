@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 /// An entry of the cluster's member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListedMember {
+pub(crate) struct ListedMember {
     /// The member ID.
     pub id: u64,
     /// The member's name. Empty if it was added and has not started.
@@ -26,7 +26,7 @@ pub struct ListedMember {
 
 /// The contents of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DataDirState {
+pub(crate) enum DataDirState {
     /// No member data.
     Empty,
     /// The data of the member with this ID.
@@ -39,7 +39,7 @@ pub enum DataDirState {
 
 /// The inputs for planning a replacement.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReplaceInputs {
+pub(crate) struct ReplaceInputs {
     /// The cluster's member list.
     pub members: Vec<ListedMember>,
     /// IDs of the available members.
@@ -54,7 +54,7 @@ pub struct ReplaceInputs {
 
 /// One step of a replacement. The number is a member ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplaceStep {
+pub(crate) enum ReplaceStep {
     /// Stop etcd, move its data aside, and fence the data directory.
     Fence,
     /// Remove the member from the cluster.
@@ -71,7 +71,7 @@ pub enum ReplaceStep {
 
 /// The reason why a member is not replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub(crate) enum Refusal {
     /// The member is healthy.
     Healthy,
     /// The other members have no quorum.
@@ -86,7 +86,7 @@ pub enum Refusal {
 impl ReplaceInputs {
     /// The listed member that shares a peer URL with the member to replace.
     #[must_use]
-    pub fn listed_member(&self) -> Option<&ListedMember> {
+    pub(crate) fn listed_member(&self) -> Option<&ListedMember> {
         let is_it =
             |it: &&ListedMember| it.peer_urls.iter().any(|url| self.peer_urls.contains(url));
         self.members.iter().find(is_it)
@@ -96,7 +96,7 @@ impl ReplaceInputs {
     ///
     /// # Errors
     /// Returns a [`Refusal`] if the member is healthy or the other members have no quorum.
-    pub fn next_step(&self) -> Result<ReplaceStep, Refusal> {
+    pub(crate) fn next_step(&self) -> Result<ReplaceStep, Refusal> {
         let fenced = self.data_dir == DataDirState::Fenced;
         let aside_or = |step| if fenced { step } else { ReplaceStep::Fence };
         let Some(listed) = self.listed_member() else {
@@ -138,7 +138,7 @@ impl ReplaceInputs {
     ///
     /// # Errors
     /// Returns a [`Refusal`] if the member is healthy or the other members have no quorum.
-    pub fn plan(&self) -> Result<Vec<ReplaceStep>, Refusal> {
+    pub(crate) fn plan(&self) -> Result<Vec<ReplaceStep>, Refusal> {
         let (mut now, mut steps) = (self.clone(), Vec::new());
         loop {
             match now.next_step() {

@@ -93,7 +93,7 @@ fn to_json(value: &impl Serialize) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if the slot's objects cannot be listed or read.
-pub fn attempts(store: &Store, run: &JobRun) -> Result<Attempts, StoreError> {
+pub(crate) fn attempts(store: &Store, run: &JobRun) -> Result<Attempts, StoreError> {
     read_attempts(store, &store.list(&run.folder())?)
 }
 
@@ -135,7 +135,7 @@ fn read_attempts(store: &Store, listed: &[ListedObject]) -> Result<Attempts, Sto
 
 /// Selects the claims that [`find_unfinished`] considers.
 #[derive(Clone, Copy, Debug)]
-pub struct ClaimWindow {
+pub(crate) struct ClaimWindow {
     /// Earliest slot to search, in addition to the days from `since` onwards.
     pub first_slot: Timestamp,
     /// Claims created at or before this time are considered abandoned.
@@ -150,7 +150,7 @@ pub struct ClaimWindow {
 ///
 /// # Errors
 /// Fails if the job history cannot be listed or read.
-pub fn find_unfinished(
+pub(crate) fn find_unfinished(
     store: &Store,
     run: &JobRun,
     me: &str,
@@ -203,7 +203,7 @@ fn record_attempt_number(name: &str) -> Option<String> {
 ///
 /// # Errors
 /// Fails if the slot cannot be listed or the record cannot be written.
-pub fn put_missing(store: &Store, record: &Record) -> Result<(), StoreError> {
+pub(crate) fn put_missing(store: &Store, record: &Record) -> Result<(), StoreError> {
     let name = record.object_name();
     let exists = store.list(folder_of(&name))?.iter().any(|found| found.name == name);
     if exists { Ok(()) } else { put(store, record) }
@@ -213,7 +213,7 @@ pub fn put_missing(store: &Store, record: &Record) -> Result<(), StoreError> {
 ///
 /// # Errors
 /// Fails if the slot cannot be listed.
-pub fn read_slot(store: &Store, run: &JobRun) -> Result<Vec<Record>, StoreError> {
+pub(crate) fn read_slot(store: &Store, run: &JobRun) -> Result<Vec<Record>, StoreError> {
     let mut listed = store.list(&run.folder())?;
     listed.retain(|found| found.name.ends_with(".json"));
     let read = store.read_starts(listed, BYTES_MAX).into_iter();
@@ -262,7 +262,7 @@ pub fn since(
 
 /// Filter for a query of the job history.
 #[derive(Clone, Debug)]
-pub struct RecordFilter {
+pub(crate) struct RecordFilter {
     /// Name of the job. A value that ends with a hyphen matches as a prefix.
     pub job: Option<String>,
     /// Required result of the run.
@@ -280,7 +280,7 @@ pub struct RecordFilter {
 ///
 /// # Errors
 /// Fails if the job history cannot be listed.
-pub fn newest_first(
+pub(crate) fn newest_first(
     store: &Store,
     cluster: &str,
     filter: &RecordFilter,
@@ -322,14 +322,14 @@ pub fn newest_first(
 
 /// Subdirectory that caches the job runs of other agents. It is used only for display, never for
 /// scheduling.
-pub const REMOTE_RECORDS_DIR: &str = "heard";
+pub(crate) const REMOTE_RECORDS_DIR: &str = "heard";
 
 /// Like [`newest_first`], but merges this host's records in `directory` with the cached records of
 /// other agents.
 ///
 /// # Errors
 /// Fails if a directory cannot be opened or listed.
-pub fn query_merged(
+pub(crate) fn query_merged(
     directory: &Path,
     cluster: &str,
     filter: &RecordFilter,
@@ -419,7 +419,7 @@ fn read_back_to_success(
 ///
 /// # Errors
 /// Fails if either store cannot be listed, read or written.
-pub fn copy_missing(
+pub(crate) fn copy_missing(
     from: &Store,
     to: &Store,
     cluster: &str,
@@ -445,7 +445,11 @@ pub fn copy_missing(
 ///
 /// # Errors
 /// Fails on a storage error. If the last successes cannot be read, nothing is deleted.
-pub fn remove_before(store: &Store, cluster: &str, before: Timestamp) -> Result<usize, StoreError> {
+pub(crate) fn remove_before(
+    store: &Store,
+    cluster: &str,
+    before: Timestamp,
+) -> Result<usize, StoreError> {
     let first = before.strftime("%Y%m%d").to_string();
     let folder = format!("{FOLDER}/{cluster}");
     let listed = store.list(&folder)?;

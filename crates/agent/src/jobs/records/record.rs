@@ -30,7 +30,7 @@ impl Outcome {
     /// Maps the exit code of a `rekindle` command to a result. `None` means that a signal killed
     /// the process.
     #[must_use]
-    pub fn from_exit_code(code: Option<i32>) -> Self {
+    pub(crate) fn from_exit_code(code: Option<i32>) -> Self {
         match code {
             Some(0) => Self::Done,
             Some(2..=4) => Self::Refused,

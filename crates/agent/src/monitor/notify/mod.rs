@@ -39,7 +39,7 @@ enum Message {
 }
 
 /// Decides which notifications each webhook receives, and when a heartbeat is sent.
-pub struct Notifier {
+pub(crate) struct Notifier {
     /// Each webhook, with the alerts that it was notified of and the time of each last
     /// notification.
     webhooks: Vec<(NotifyTarget<Webhook>, NotifiedAlerts)>,
@@ -56,7 +56,7 @@ impl Notifier {
     ///
     /// # Errors
     /// Fails if a thread cannot be started.
-    pub fn start(config: &Config, log: Log) -> io::Result<Self> {
+    pub(crate) fn start(config: &Config, log: Log) -> io::Result<Self> {
         // Install the process-wide TLS provider. An error means that it is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut notifier = Self {
@@ -74,7 +74,7 @@ impl Notifier {
     ///
     /// # Errors
     /// Fails if a thread cannot be started. The previous webhooks then stay active.
-    pub fn configure(&mut self, config: &Config) -> io::Result<()> {
+    pub(crate) fn configure(&mut self, config: &Config) -> io::Result<()> {
         for webhook in &config.webhooks {
             if !self.webhooks.iter().any(|(known, _)| known.config == *webhook) {
                 let (target, log) = (webhook.clone(), Arc::clone(&self.log));
@@ -98,7 +98,7 @@ impl Notifier {
     }
 
     /// Queues notifications for new, resolved and repeating alerts, and a heartbeat if one is due.
-    pub fn notify(&mut self, found: &[Alarm], now: Timestamp) {
+    pub(crate) fn notify(&mut self, found: &[Alarm], now: Timestamp) {
         let urgent = found.iter().any(|alarm| alarm.severity == Severity::Critical);
         // Alertmanager resolves an alert at `endsAt`, so set it beyond the next repetition.
         let until = now.checked_add(self.repeat_interval.saturating_add(self.repeat_interval));

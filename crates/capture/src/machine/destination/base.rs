@@ -32,7 +32,7 @@ impl BaseState {
 
     /// Backs off after a failed base backup. It is retried with a later snapshot, and other
     /// archives do not wait for it.
-    pub fn back_off(&mut self, settings: &CaptureSettings, elapsed: Duration) {
+    pub(crate) fn back_off(&mut self, settings: &CaptureSettings, elapsed: Duration) {
         self.retry_at = elapsed + settings.retry_delay(self.failures, self.is_needed);
         self.failures += 1;
     }

@@ -21,20 +21,20 @@ pub(in crate::machine) struct Link {
 
 impl Link {
     /// Records the start of a write that contains changes.
-    pub fn start_append(&mut self) {
+    pub(crate) fn start_append(&mut self) {
         (self.is_writing, self.is_appending) = (true, true);
     }
 
     /// Records the start of a write without changes: a heartbeat or a liveness marker.
-    pub fn start_keepalive(&mut self) {
+    pub(crate) fn start_keepalive(&mut self) {
         (self.is_writing, self.is_appending) = (true, false);
     }
 
-    pub fn on_written(&mut self, elapsed: Duration) {
+    pub(crate) fn on_written(&mut self, elapsed: Duration) {
         (self.is_writing, self.last_write) = (false, elapsed);
     }
 
-    pub fn on_unreachable(&mut self) {
+    pub(crate) fn on_unreachable(&mut self) {
         (self.is_unreachable, self.is_final_attempt) = (true, false);
     }
 }

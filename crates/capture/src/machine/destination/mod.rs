@@ -18,12 +18,12 @@ pub(super) struct Destination {
 
 impl Destination {
     /// Whether the archive is open and its change log continues with the watch's changes.
-    pub fn is_following(&self) -> bool {
+    pub(crate) fn is_following(&self) -> bool {
         self.link.is_open && self.log.is_trusted && !self.base.is_needed
     }
 
     /// Requires a new base backup, because the watch may not continue the archive's timeline.
-    pub fn distrust(&mut self) {
+    pub(crate) fn distrust(&mut self) {
         (self.base.is_needed, self.log.is_trusted, self.base.newest) = (true, false, None);
     }
 }

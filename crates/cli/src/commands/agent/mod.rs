@@ -3,14 +3,6 @@
 mod schedule;
 
 use crate::logging::{self, LogFormat, Mode};
-use crate::ops::access::archive::open_configured;
-use crate::ops::access::key_pin::KeyPin;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::init::DEFAULT_CONFIG_PATH;
-use crate::ops::preflight::is_agent_running;
-use crate::ops::time::parse_duration;
-use crate::ops::{configured, preflight};
 use crate::output::print;
 use crate::terminal;
 use clap::{Args as ClapArgs, Subcommand};
@@ -23,10 +15,18 @@ use rekindle_agent::supervisor::{
     self, AgentOptions, AgentSignals, Error, JobRequest, OpenArchive, Supervisor,
 };
 use rekindle_archive::Archive;
-use rekindle_config::Config;
+use rekindle_config::{Config, parse_duration};
+use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::access::key_pin::KeyPin;
+use rekindle_ops::configured;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::init::DEFAULT_CONFIG_PATH;
+use rekindle_ops::preflight::{self, is_agent_running};
 use rekindle_os::child::{Program, StopSignal};
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::pause::Pause;
 use schedule::pause_reason;
 use sd_notify::NotifyState;
 use signal_hook::consts::SIGHUP;

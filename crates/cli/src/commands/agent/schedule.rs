@@ -1,12 +1,12 @@
 //! Describes a cluster's schedule and effective retention.
 
-use crate::ops::drill::find_etcd;
-use crate::ops::error::Failure;
-use crate::ops::preflight::format_columns;
 use jiff::Timestamp;
 use rekindle_agent::jobs::{Job, jobs_of};
-use rekindle_protocol::pause::Pause;
 use rekindle_config::{Cluster, Config};
+use rekindle_ops::drill::find_etcd;
+use rekindle_ops::error::Failure;
+use rekindle_ops::preflight::format_columns;
+use rekindle_protocol::pause::Pause;
 
 pub(super) fn describe(config: &Config, cluster: &Cluster) -> Result<String, Failure> {
     let mut text = "\n  Schedule\n".to_owned();

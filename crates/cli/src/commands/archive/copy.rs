@@ -4,21 +4,21 @@ use super::init::create_store;
 use super::verify::{open_with_point, required_objects};
 use crate::args::keys::ReadKeyArgs;
 use crate::args::{OtherStoreArgs, OutputArgs, StoreArgs};
-use crate::ops::access::key_files::unlock;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::options::StorageOptions;
-use crate::ops::report::Output;
-use crate::ops::source::point::PointSpec;
-use crate::ops::text;
-use crate::ops::text::group_digits;
-use crate::ops::time::now;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
     Error, Location, SkippedObject, Traffic, Transfer, TransferSummary, VerificationLevel,
     VerifyProgress, VerifyRequest,
 };
+use rekindle_ops::access::key_files::unlock;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
+use rekindle_ops::report::Output;
+use rekindle_ops::source::point::PointSpec;
+use rekindle_ops::text;
+use rekindle_ops::text::group_digits;
+use rekindle_ops::time::now;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};

@@ -4,16 +4,6 @@
 
 use crate::args::keys::ReadKeyArgs;
 use crate::args::{AuthFrom, OutputArgs, PointArgs, StoreArgs};
-use crate::ops::access::spool::free_space;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::options::StorageOptions;
-use crate::ops::report::Output;
-use crate::ops::restore::{CompactedSource, KeepHistory, max_database_size, page_layout};
-use crate::ops::save::{ensure_replaceable, missing_directories};
-use crate::ops::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
-use crate::ops::text;
-use crate::ops::text::group_digits;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::Location;
@@ -22,9 +12,17 @@ use rekindle_datadir::{Database, FileSource, NewSnapshot, Progress, RealDisk};
 use rekindle_etcd::digest::{Sha256Digest, SnapshotDigest};
 use rekindle_etcd::restore::UNKNOWN_LEASE_S;
 use rekindle_etcd::{Backend, HashKv, KeyCount, Revision};
+use rekindle_ops::access::spool::free_space;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
+use rekindle_ops::report::Output;
+use rekindle_ops::restore::{CompactedSource, KeepHistory, max_database_size, page_layout};
+use rekindle_ops::save::{ensure_replaceable, missing_directories};
+use rekindle_ops::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
+use rekindle_ops::text::{self, group_digits};
 use rekindle_protocol::exit::Code;
-use std::path::Path;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Export a restore point as a plain etcd snapshot file.
@@ -248,7 +246,8 @@ fn verify_export(
 impl ExportedSnapshot {
     fn output(&self, base: &ArchivePoint, path: &Path) -> Output {
         let path = path.display().to_string();
-        let (revision, time) = (base.revision().get(), crate::ops::time::format_time(base.time()));
+        let (revision, time) =
+            (base.revision().get(), rekindle_ops::time::format_time(base.time()));
         let simple = format!("Snapshot exported to {path}");
         let mut out = Output { simple, ..Output::default() };
         out.add("file", "File", path.clone());

@@ -3,15 +3,6 @@
 use super::prune::{undeleted_objects, undeleted_text};
 use crate::args::keys::ReadKeyArgs;
 use crate::args::{OutputArgs, StoreArgs};
-use crate::ops::access::archive::open_archive;
-use crate::ops::access::key_files::{unlock, with_signing_key};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::options::WriteKeyOptions;
-use crate::ops::report::Output;
-use crate::ops::text;
-use crate::ops::text::group_digits;
-use crate::ops::time::{format_time, now};
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
@@ -19,6 +10,15 @@ use rekindle_archive::{
     VerifyProgress, plan_forget,
 };
 use rekindle_etcd::Revision;
+use rekindle_ops::access::archive::open_archive;
+use rekindle_ops::access::key_files::{unlock, with_signing_key};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::WriteKeyOptions;
+use rekindle_ops::report::Output;
+use rekindle_ops::text;
+use rekindle_ops::text::group_digits;
+use rekindle_ops::time::{format_time, now};
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};

@@ -2,18 +2,18 @@
 
 use crate::args::keys::ProtectionArgs;
 use crate::args::{OutputArgs, StoreArgs};
-use crate::ops::access::key_files::{NewKeyFile, generate_identity, read_recipients};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::options::StorageOptions;
-use crate::ops::storage_check::{check_for_archive, ensure_empty};
-use crate::ops::text;
-use crate::ops::time::now;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
     Archive, EncryptionMode, Error, Identity, Location, Protection, Recipient, SigningKey, Store,
 };
+use rekindle_ops::access::key_files::{NewKeyFile, generate_identity, read_recipients};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
+use rekindle_ops::storage_check::{check_for_archive, ensure_empty};
+use rekindle_ops::text;
+use rekindle_ops::time::now;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -256,7 +256,7 @@ pub(super) fn protection_text(archive: &Archive, recipients: &[Recipient]) -> St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ops::access::key_files::read_identities;
+    use rekindle_ops::access::key_files::read_identities;
     use rekindle_testkit::fault_store::{Fault, FaultStore, When};
 
     /// Creates an archive while request number `at` fails. Returns the error, whether the new key

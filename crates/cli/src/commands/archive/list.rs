@@ -3,18 +3,18 @@
 use super::verify::level_name;
 use crate::args::keys::parse_fingerprint;
 use crate::args::{OutputArgs, StoreArgs};
-use crate::ops::access::archive::open_archive_at;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::options::StorageOptions;
-use crate::ops::report::Output;
-use crate::ops::text;
-use crate::ops::text::group_digits;
-use crate::ops::time::format_time;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{Archive, BaseEntry, Dispute, Listing, LogRange, VerificationRecord};
 use rekindle_etcd::Revision;
+use rekindle_ops::access::archive::open_archive_at;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
+use rekindle_ops::report::Output;
+use rekindle_ops::text;
+use rekindle_ops::text::group_digits;
+use rekindle_ops::time::format_time;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{LogDispute, LogGap, LogSpan};
 use serde_json::{Value, json};
@@ -42,7 +42,7 @@ pub(super) fn run(context: &Context, args: &ListArgs) -> Result<(), Failure> {
     let storage = StorageOptions::from(&args.store);
     let location = storage.location(args.archive.as_deref())?;
     let archive = open_archive_at(context, &location, &storage)?;
-    crate::ops::access::key_files::check_fingerprint(&archive, args.fingerprint)?;
+    rekindle_ops::access::key_files::check_fingerprint(&archive, args.fingerprint)?;
     let listing = archive.list()?;
     for error in &listing.unreadable {
         eprintln!("warning: {error}");

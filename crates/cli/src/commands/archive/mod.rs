@@ -15,8 +15,6 @@ mod verify;
 pub(crate) use prune::RetentionArgs;
 
 use super::import::{self, ImportArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
 use clap::{Args as ClapArgs, Subcommand};
 use copy::CopyArgs;
 use export::ExportArgs;
@@ -26,6 +24,8 @@ use list::ListArgs;
 use probe::ProbeArgs;
 use prune::PruneArgs;
 use rekey::RekeyArgs;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
 use repair::RepairArgs;
 use stats::StatsArgs;
 use verify::VerifyArgs;

@@ -2,15 +2,15 @@
 //! uses.
 
 use crate::args::{OutputArgs, StoreArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::options::StorageOptions;
-use crate::ops::report::Output;
-use crate::ops::storage_check::{ensure_checks_passed, probe_store};
-use crate::ops::text;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{Location, Probe, ProbeFinding, Store};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
+use rekindle_ops::report::Output;
+use rekindle_ops::storage_check::{ensure_checks_passed, probe_store};
+use rekindle_ops::text;
 use serde_json::{Value, json};
 
 /// Test whether a storage location is suitable for an archive.

@@ -3,19 +3,20 @@
 
 use crate::args::keys::ReadKeyArgs;
 use crate::args::{OutputArgs, StoreArgs};
-use crate::ops::access::archive::open_archive;
-use crate::ops::access::key_files::unlock;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::report::Output;
-use crate::ops::text::{self, group_digits};
-use crate::ops::time::{format_time, now, parse_duration};
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
     BaseEntry, Error, GRACE_PERIOD_MS, ListedObject, LogRange, PrunePlan, PruneRequest,
     PruneSummary, RetentionPolicy, RetentionReason, plan_prune,
 };
+use rekindle_config::parse_duration;
+use rekindle_ops::access::archive::open_archive;
+use rekindle_ops::access::key_files::unlock;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::report::Output;
+use rekindle_ops::text::{self, group_digits};
+use rekindle_ops::time::{format_time, now};
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{

@@ -3,18 +3,16 @@
 use super::init::{SINGLE_RECIPIENT_WARNING, protection_text};
 use crate::args::keys::{ReadKeyArgs, parse_recipient, parse_signer};
 use crate::args::{OutputArgs, StoreArgs};
-use crate::ops::access::archive::open_archive;
-use crate::ops::access::key_files::unlock;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::report::Output;
-use crate::ops::text;
-use crate::ops::time::now;
-use crate::output::Format;
-use crate::output::print_report;
+use crate::output::{Format, print_report};
 use clap::Args as ClapArgs;
-use rekindle_archive::{Archive, RekeyPlan, RekeyRequest};
-use rekindle_archive::{Recipient, Signer};
+use rekindle_archive::{Archive, Recipient, RekeyPlan, RekeyRequest, Signer};
+use rekindle_ops::access::archive::open_archive;
+use rekindle_ops::access::key_files::unlock;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::report::Output;
+use rekindle_ops::text;
+use rekindle_ops::time::now;
 use rekindle_os::fs::set_private_umask;
 
 /// Add or remove recipients and signers.

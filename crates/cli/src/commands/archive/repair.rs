@@ -1,25 +1,23 @@
 //! `rekindle archive repair`: restores missing or corrupt objects from a copy of the archive.
 
 use super::copy::{ensure_all_copied, run_transfer, skipped_json, skipped_table, transfer_output};
-use super::verify::VerifyLevel;
-use super::verify::level_from_flag;
+use super::verify::{VerifyLevel, level_from_flag};
 use crate::args::keys::ReadKeyArgs;
 use crate::args::{OtherStoreArgs, OutputArgs, StoreArgs};
-use crate::ops::access::archive::open_archive;
-use crate::ops::access::key_files::unlock_with_copy;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::options::StorageOptions;
-use crate::ops::report::Output;
-use crate::ops::text;
-use crate::ops::text::group_digits;
-use crate::ops::time::now;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
     Archive, ListedObject, Location, Transfer, TransferItem, Verification, VerifyProgress,
     VerifyRequest,
 };
+use rekindle_ops::access::archive::open_archive;
+use rekindle_ops::access::key_files::unlock_with_copy;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
+use rekindle_ops::report::Output;
+use rekindle_ops::text::{self, group_digits};
+use rekindle_ops::time::now;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};

@@ -2,18 +2,18 @@
 
 use crate::args::keys::ReadKeyArgs;
 use crate::args::{OutputArgs, StoreArgs};
-use crate::ops::access::archive::open_archive;
-use crate::ops::access::key_files::unlock;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::report::Output;
-use crate::ops::text;
-use crate::ops::text::group_digits;
-use crate::ops::time::now;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::format::ObjectKind;
 use rekindle_archive::{AgeUsage, KindUsage, Stats, stats};
+use rekindle_ops::access::archive::open_archive;
+use rekindle_ops::access::key_files::unlock;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::report::Output;
+use rekindle_ops::text;
+use rekindle_ops::text::group_digits;
+use rekindle_ops::time::now;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 

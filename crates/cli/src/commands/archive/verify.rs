@@ -3,22 +3,20 @@
 use super::list::{LogSummary, summarize_log};
 use crate::args::keys::ReadKeyArgs;
 use crate::args::{OutputArgs, StoreArgs};
-use crate::ops::access::key_files::unlock;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::options::StorageOptions;
-use crate::ops::report::Output;
-use crate::ops::report::Tone;
-use crate::ops::source::point::parse_source;
-use crate::ops::source::point::{PointSpec, ResolvedPoint};
-use crate::ops::text::{self, group_digits};
-use crate::ops::time::{format_time, now};
 use crate::output::print_report;
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_archive::{
     Archive, Finding, FindingKind, PointResult as RestorePoint, Traffic, Verdict, Verification,
     VerificationLevel, VerifyProgress, VerifyRequest,
 };
+use rekindle_ops::access::key_files::unlock;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
+use rekindle_ops::report::{Output, Tone};
+use rekindle_ops::source::point::{PointSpec, ResolvedPoint, parse_source};
+use rekindle_ops::text::{self, group_digits};
+use rekindle_ops::time::{format_time, now};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{SkippedComparison, VerifiedPoint, VerifyFinding, VerifyOutput};
 use serde_json::json;
@@ -136,7 +134,7 @@ pub(super) fn open_with_point(
         // `Latest` is only the parser's default here, not the user's choice.
         Some((archive, PointSpec::Latest)) if !text.ends_with("@latest") => Ok((archive, None)),
         Some((archive, point)) => Ok((archive, Some(point))),
-        None => Ok((crate::ops::access::archive::open_archive_at(context, text, store)?, None)),
+        None => Ok((rekindle_ops::access::archive::open_archive_at(context, text, store)?, None)),
     }
 }
 

@@ -2,14 +2,6 @@
 
 use super::flags::{KubernetesArgs, SourceArgs};
 use crate::args::{OtherStoreArgs, OutputArgs, StoreArgs};
-use crate::ops::browse::halt::{Halt, ignore_early_stop};
-use crate::ops::browse::objects::KubernetesOptions;
-use crate::ops::browse::open::{BrowseOptions, BrowseSource};
-use crate::ops::browse::render::{change_json, format_change, key_bytes};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::options::StorageOptions;
-use crate::ops::text::{format_bytes, group_digits};
 use crate::output::{Format, LineWriter};
 use clap::Args as ClapArgs;
 use rekindle_browse::{
@@ -19,6 +11,14 @@ use rekindle_browse::{
 };
 use rekindle_etcd::{KeyValue, Revision};
 use rekindle_k8s::Decoder;
+use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
+use rekindle_ops::browse::objects::KubernetesOptions;
+use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
+use rekindle_ops::browse::render::{change_json, format_change, key_bytes};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
+use rekindle_ops::text::{format_bytes, group_digits};
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

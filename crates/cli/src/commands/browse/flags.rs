@@ -2,10 +2,10 @@
 
 use crate::args::keys::ReadKeyArgs;
 use crate::args::{ConnectArgs, SpoolArgs};
-use crate::ops::browse::objects::KubernetesOptions;
-use crate::ops::browse::open::BrowseOptions;
-use crate::ops::browse::selector::SelectorOptions;
 use clap::Args as ClapArgs;
+use rekindle_ops::browse::objects::KubernetesOptions;
+use rekindle_ops::browse::open::BrowseOptions;
+use rekindle_ops::browse::selector::SelectorOptions;
 use std::path::PathBuf;
 
 /// Flags for opening a source: the spool, private keys and the cluster connection.

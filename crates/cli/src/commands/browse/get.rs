@@ -4,14 +4,6 @@ use super::flags::{KubernetesArgs, SelectorArgs, SourceArgs};
 use super::history;
 use super::list::ListWriter;
 use crate::args::{OutputArgs, StoreArgs};
-use crate::ops::browse::halt::{Halt, ignore_early_stop};
-use crate::ops::browse::objects::{self, KubernetesOptions, ResourceArg};
-use crate::ops::browse::open::{BrowseOptions, BrowseSource};
-use crate::ops::browse::render::{base64, key_bytes};
-use crate::ops::browse::selector::SelectorOptions;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::text::format_bytes;
 use crate::output::{Format, LineWriter};
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_browse::{
@@ -19,6 +11,14 @@ use rekindle_browse::{
     printable_json, printable_text,
 };
 use rekindle_k8s::{Decoder, Object, ObjectKey};
+use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
+use rekindle_ops::browse::objects::{self, KubernetesOptions, ResourceArg};
+use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
+use rekindle_ops::browse::render::{base64, key_bytes};
+use rekindle_ops::browse::selector::SelectorOptions;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::text::format_bytes;
 use rekindle_protocol::exit::Code;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};

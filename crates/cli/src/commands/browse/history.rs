@@ -2,14 +2,6 @@
 
 use super::flags::{KubernetesArgs, SourceArgs};
 use crate::args::{OutputArgs, StoreArgs};
-use crate::ops::browse::halt::{Halt, ignore_early_stop};
-use crate::ops::browse::objects::{self, KubernetesOptions};
-use crate::ops::browse::open::{BrowseOptions, BrowseSource};
-use crate::ops::browse::render::{change_json, format_change, format_lease, key_bytes};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::text::format_bytes;
-use crate::ops::time::format_time;
 use crate::output::{Format, LineWriter};
 use clap::Args as ClapArgs;
 use rekindle_archive::WriteTime;
@@ -18,6 +10,14 @@ use rekindle_browse::{
 };
 use rekindle_etcd::{KeyValue, RecordKey};
 use rekindle_k8s::{Decoder, Resource};
+use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
+use rekindle_ops::browse::objects::{self, KubernetesOptions};
+use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
+use rekindle_ops::browse::render::{change_json, format_change, format_lease, key_bytes};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::text::format_bytes;
+use rekindle_ops::time::format_time;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

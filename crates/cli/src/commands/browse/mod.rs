@@ -12,4 +12,3 @@ pub(crate) use diff::DiffArgs;
 pub(crate) use get::GetArgs;
 pub(crate) use history::HistoryArgs;
 pub(crate) use keys::KeysArgs;
-

@@ -1,13 +1,13 @@
 //! `rekindle keys --tree`: space usage by prefix.
 
-use crate::ops::report::Output;
+use rekindle_ops::report::Output;
 
-use crate::ops::browse::halt::{Halt, ignore_early_stop};
-use crate::ops::browse::open::BrowseSource;
-use crate::ops::error::Failure;
-use crate::ops::text::{format_bytes, group_digits};
 use crate::output::{Format, print_report};
 use rekindle_browse::{PrefixUsage, SpaceUsage, UsageTree, printable};
+use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
+use rekindle_ops::browse::open::BrowseSource;
+use rekindle_ops::error::Failure;
+use rekindle_ops::text::{format_bytes, group_digits};
 use serde_json::{Value, json};
 
 pub(super) fn run(

@@ -1,7 +1,5 @@
 //! The output of `capture`: a log line for each event, and a live status line on a terminal.
 
-use crate::ops::text::{self, group_digits};
-use crate::ops::time::format_time;
 use crate::progress;
 use indicatif::ProgressBar;
 use jiff::Timestamp;
@@ -9,6 +7,8 @@ use rekindle_archive::{BaseComparison, PublishedBase};
 use rekindle_capture::{ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, Notice};
 use rekindle_client::Endpoint;
 use rekindle_etcd::{ClusterId, MemberId, Revision};
+use rekindle_ops::text::{self, group_digits};
+use rekindle_ops::time::format_time;
 use rekindle_protocol::capture::{ArchiveLine, CaptureLine};
 use std::collections::BTreeMap;
 use std::io::Write;

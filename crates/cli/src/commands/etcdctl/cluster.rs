@@ -2,11 +2,11 @@
 
 use super::report::{EtcdctlReport, QueryArgs, without_defaults};
 use crate::args::ENVIRONMENT_HELP;
-use crate::ops::access::cluster::connect;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
 use clap::{Subcommand, ValueEnum};
 use rekindle_client::{AlarmKind, MemberList, Role};
+use rekindle_ops::access::cluster::connect;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
 use rekindle_protocol::exit::Code;
 use serde_json::json;
 

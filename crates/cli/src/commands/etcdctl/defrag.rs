@@ -2,11 +2,11 @@
 
 use super::targets::{query_all, resolve_targets};
 use crate::args::{ConnectArgs, ENVIRONMENT_HELP};
-use crate::ops::access::cluster::explain;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
 use crate::output::print;
 use clap::Args as ClapArgs;
+use rekindle_ops::access::cluster::explain;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::path::PathBuf;
 use std::time::Instant;

@@ -3,13 +3,13 @@
 use super::report::{EtcdctlReport, QueryArgs, without_defaults};
 use super::targets::{EndpointTarget, query_all, resolve_targets};
 use crate::args::ENVIRONMENT_HELP;
-use crate::ops::access::cluster::explain;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::text::format_bytes;
 use crate::output::Format;
 use clap::Subcommand;
 use rekindle_client::{Error, EtcdFault, HashKv, Member, Status};
+use rekindle_ops::access::cluster::explain;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::text::format_bytes;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};

@@ -13,10 +13,10 @@ pub(crate) use endpoint::{EndpointCommand, endpoint};
 use super::restore::{self, RestoreArgs};
 use super::save::{self, SaveArgs};
 use super::status::{self, StatusArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
 use crate::output::{Format, print};
 use clap::Subcommand;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {

@@ -1,12 +1,12 @@
 //! Prints a result in etcdctl's four formats.
 
 use crate::args::{ConnectArgs, OutputArgs};
-use crate::ops::error::Failure;
-use crate::ops::text;
 use crate::output;
 use crate::output::Format;
 use clap::Args as ClapArgs;
 use rekindle_client::Header;
+use rekindle_ops::error::Failure;
+use rekindle_ops::text;
 use serde_json::{Value, json};
 use std::fmt::{Display, Write};
 

@@ -1,11 +1,11 @@
 //! The endpoints that `endpoint` and `defrag` act on.
 
-use crate::ops::access::cluster::{DEFAULT_ENDPOINT, connect, env_var, etcdctl_var};
-use crate::ops::calls::CallRunner;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::options::ConnectOptions;
 use rekindle_client::{Endpoint, Error, Member};
+use rekindle_ops::access::cluster::{DEFAULT_ENDPOINT, connect, env_var, etcdctl_var};
+use rekindle_ops::calls::CallRunner;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::ConnectOptions;
 
 /// One endpoint.
 pub(super) struct EndpointTarget {

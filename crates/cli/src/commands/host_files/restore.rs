@@ -3,11 +3,11 @@
 use super::parse_host;
 use crate::args::keys::ReadKeyArgs;
 use crate::args::{OutputArgs, StoreArgs};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
-use crate::ops::host_files::{self, RestoreFilesOptions};
 use crate::output::print_report;
 use clap::Args as ClapArgs;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::host_files::{self, RestoreFilesOptions};
 use std::path::PathBuf;
 
 /// Restore a host's certificates, manifests and configuration files from an archive

@@ -4,8 +4,6 @@ mod pod;
 mod run_now;
 
 use crate::logging::{self, LogFormat, Mode};
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
 use crate::output::print;
 use crate::terminal::stop_flag;
 use clap::{Args as ClapArgs, Subcommand};
@@ -16,6 +14,8 @@ use rekindle_k8s::to_yaml;
 use rekindle_operator::controller::{Dashboard, Lease, run_controller};
 use rekindle_operator::manifests::{manifests, monitoring};
 use rekindle_operator::settings::{Settings, Volume};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

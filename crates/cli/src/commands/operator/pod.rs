@@ -7,15 +7,15 @@
 
 use crate::commands::agent::{self, AgentArgs};
 use crate::logging::{self, LogFormat, Mode};
-use crate::ops::access::archive::open_configured;
-use crate::ops::configured;
-use crate::ops::context::Context;
-use crate::ops::error::Failure;
 use clap::Args as ClapArgs;
 use rekindle_agent::log::{Level, LogLine};
 use rekindle_operator::agent_config::{Archive, CONFIG_DIR, STATE_DIR};
 use rekindle_operator::desired::{ARCHIVES_KEY, CONFIG_KEY};
 use rekindle_operator::workloads::SECRET_MOUNT_PATH;
+use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::configured;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
 use rustix::process::{Signal, getpid, kill_process};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};

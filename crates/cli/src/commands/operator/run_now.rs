@@ -2,17 +2,17 @@
 //! result.
 
 use super::{DEFAULT_NAMESPACE, kube_client};
-use crate::ops::calls::CallRunner;
-use crate::ops::error::Failure;
-use crate::ops::time::parse_duration;
 use crate::output::print;
 use crate::terminal::stop_flag;
 use clap::Args as ClapArgs;
 use kube::api::{ListParams, ObjectMeta, PostParams};
 use kube::{Api, Client, Resource, ResourceExt};
+use rekindle_config::parse_duration;
 use rekindle_operator::resources::{
     EtcdBackup, EtcdBackupConfiguration, EtcdBackupSpec, EtcdDrill, EtcdDrillSpec, Phase, RunStatus,
 };
+use rekindle_ops::calls::CallRunner;
+use rekindle_ops::error::Failure;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -7,7 +7,7 @@ const CHECKS_MIN: u32 = 10;
 
 /// The result of one leader check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaderCheck {
+pub(crate) enum LeaderCheck {
     /// The check is inconclusive, for example because a member rejects the query. The cluster may
     /// be serving other clients.
     Inconclusive,
@@ -25,7 +25,7 @@ pub enum LeaderCheck {
 /// Measures how long a cluster has had no leader. A cluster that still commits entries is never
 /// stuck, however slow it is.
 #[derive(Clone, Debug)]
-pub struct LeaderlessTimer {
+pub(crate) struct LeaderlessTimer {
     timeout: Duration,
     /// Start of the current leaderless period, and the number of checks in it.
     leaderless_since: Option<(Duration, u32)>,
@@ -35,12 +35,12 @@ pub struct LeaderlessTimer {
 impl LeaderlessTimer {
     /// Creates a tracker with the leaderless timeout `after`.
     #[must_use]
-    pub fn new(after: Duration) -> Self {
+    pub(crate) fn new(after: Duration) -> Self {
         Self { timeout: after, leaderless_since: None, last_progress: (0, 0) }
     }
 
     /// Records a check at the monotonic time `at`, and returns whether the cluster is stuck.
-    pub fn record(&mut self, at: Duration, check: LeaderCheck) -> bool {
+    pub(crate) fn record(&mut self, at: Duration, check: LeaderCheck) -> bool {
         let LeaderCheck::Status { has_leader, term, index } = check else {
             self.leaderless_since = None;
             return false;
@@ -60,13 +60,13 @@ impl LeaderlessTimer {
     }
 
     /// Restarts the timeout at `at`, because this host's etcd was just started.
-    pub fn reset(&mut self, at: Duration) {
+    pub(crate) fn reset(&mut self, at: Duration) {
         self.leaderless_since = Some((at, 0));
     }
 
     /// Length of the current leaderless period at the time `at`.
     #[must_use]
-    pub fn leaderless_for(&self, at: Duration) -> Duration {
+    pub(crate) fn leaderless_for(&self, at: Duration) -> Duration {
         self.leaderless_since.map_or(Duration::ZERO, |(since, _)| at.saturating_sub(since))
     }
 }

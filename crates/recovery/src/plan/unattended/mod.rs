@@ -11,13 +11,13 @@
 mod leader_timeout;
 mod votes;
 
-pub use leader_timeout::{LeaderCheck, LeaderlessTimer};
-pub use votes::{VoteOutcome, tally_votes};
+pub(crate) use leader_timeout::{LeaderCheck, LeaderlessTimer};
+pub(crate) use votes::{VoteOutcome, tally_votes};
 
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Prefix of the fence IDs that automatic recovery creates.
-pub const FENCE_PREFIX: &str = "unattended-";
+pub(crate) const FENCE_PREFIX: &str = "unattended-";
 
 /// One recovery attempt, from the first suspicion to a decision. Epochs are numbered from 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -177,7 +177,7 @@ pub enum Escalation<N> {
 impl<N: Ord> LedgerView<N> {
     /// The newest plan, with its epoch and round.
     #[must_use]
-    pub fn newest_plan(&self) -> Option<(Epoch, &Plan<N>, &Round<N>)> {
+    pub(crate) fn newest_plan(&self) -> Option<(Epoch, &Plan<N>, &Round<N>)> {
         let plans =
             self.rounds.iter().zip(0..).filter_map(|(round, epoch)| match &round.decision {
                 Some(Decision::Plan(plan)) => Some((Epoch(epoch), plan, round)),
@@ -189,7 +189,7 @@ impl<N: Ord> LedgerView<N> {
     /// The hosts whose votes are required: the newest plan's members and those that joined later,
     /// or the roster if there is no plan.
     #[must_use]
-    pub fn required_hosts(&self) -> BTreeSet<N>
+    pub(crate) fn required_hosts(&self) -> BTreeSet<N>
     where
         N: Clone,
     {
@@ -203,7 +203,7 @@ impl<N: Ord> LedgerView<N> {
 
     /// The first epoch without a decision.
     #[must_use]
-    pub fn open_epoch(&self) -> Epoch {
+    pub(crate) fn open_epoch(&self) -> Epoch {
         let decided = self.rounds.iter().take_while(|round| round.decision.is_some()).count();
         Epoch(u16::try_from(decided).unwrap_or(u16::MAX))
     }
@@ -211,7 +211,7 @@ impl<N: Ord> LedgerView<N> {
     /// The required hosts that have neither reported a suspicion in the open epoch nor been
     /// declared dead.
     #[must_use]
-    pub fn unreported_hosts(&self) -> BTreeSet<N>
+    pub(crate) fn unreported_hosts(&self) -> BTreeSet<N>
     where
         N: Clone,
     {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 /// The outcome of an epoch's votes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum VoteOutcome<N: Ord> {
+pub(crate) enum VoteOutcome<N: Ord> {
     /// A quorum of members has intact data, so restarting them loses nothing.
     Resume,
     /// The cluster must be restored with this plan.
@@ -22,7 +22,10 @@ pub enum VoteOutcome<N: Ord> {
 /// A plan needs the votes of all hosts, not just a quorum. A lost disk may have held the only
 /// record of a membership change, so the cluster may be running elsewhere without these hosts.
 #[must_use]
-pub fn tally_votes<N: Ord + Clone>(view: &LedgerView<N>, round: &Round<N>) -> VoteOutcome<N> {
+pub(crate) fn tally_votes<N: Ord + Clone>(
+    view: &LedgerView<N>,
+    round: &Round<N>,
+) -> VoteOutcome<N> {
     let newest = view.newest_plan().map(|(epoch, ..)| epoch);
     // Data from before the last plan belongs to a replaced cluster, and is ignored.
     let is_current = |data: &&VoteData<N>| data.plan == newest;

@@ -1,0 +1,74 @@
+//! Opens the archive that an argument names.
+
+use super::store;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::StorageOptions;
+use rekindle_archive::{Archive, Error, Location};
+use rekindle_protocol::exit::Code;
+use std::io::ErrorKind;
+
+/// Opens the archive named by an argument or by etcdbrctl's storage flags.
+pub fn open_archive(
+    context: &Context,
+    argument: &str,
+    store: &StorageOptions,
+) -> Result<Archive, Failure> {
+    open_archive_at(context, &store.location(Some(argument))?, store)
+}
+
+/// Opens the archive at a path or URL.
+pub fn open_archive_at(
+    context: &Context,
+    location: &str,
+    store: &StorageOptions,
+) -> Result<Archive, Failure> {
+    let store = store.open(context, &Location::parse(location)?)?;
+    Archive::open(store.clone()).map_err(|error| match error {
+        Error::NoArchive { place: location }
+            if Archive::has_timelines(&store).is_ok_and(|has| has) =>
+        {
+            let message = format!("{location} contains backups, but its archive.json is missing");
+            Failure::new(Code::NotFound, message).remedy(
+                "copy archive.json from a copy of the archive, then run rekindle archive repair \
+                 to restore other missing objects",
+            )
+        }
+        error => error.into(),
+    })
+}
+
+/// Opens an archive that the configuration lists.
+pub fn open_configured(archive: &rekindle_config::Archive) -> Result<Archive, Failure> {
+    let store = store::open_configured(&archive.store, &Location::parse(&archive.place)?)?;
+    Ok(Archive::open(store)?)
+}
+
+/// Opens the archive at a path or URL. Returns `None` only after a definite "not found".
+pub fn try_open_archive(
+    context: &Context,
+    location: &str,
+    store: &StorageOptions,
+) -> Result<Option<Archive>, Failure> {
+    if location.is_empty() {
+        return Ok(None);
+    }
+    let location = Location::parse(location)?;
+    if let Location::Directory(path) = &location {
+        match std::fs::metadata(path) {
+            Ok(found) if found.is_dir() => {}
+            Ok(_) => return Ok(None),
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                return Ok(None);
+            }
+            Err(error) => return Err(Failure::io("opening", path, &error)),
+        }
+    }
+    match Archive::open(store.open(context, &location)?) {
+        Ok(archive) => Ok(Some(archive)),
+        Err(Error::NoArchive { .. }) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,323 @@
+//! Reads and creates key files.
+//!
+//! Invariants: no message contains a secret, no file is overwritten, and a secret is never
+//! accessible to other users, even briefly. Secret files that other users can access are refused.
+
+use super::cluster::env_var;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{ReadKeyOptions, WriteKeyOptions};
+use rekindle_archive::{Archive, Error, Identity, KeyError, Recipient, Signer, SigningKey, Store};
+use rekindle_protocol::exit::Code;
+use std::fs::{File, OpenOptions};
+use std::io::{ErrorKind, Read, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use zeroize::Zeroizing;
+
+/// Maximum number of bytes read from a key file.
+const MAX_KEY_FILE_BYTES: usize = 1 << 20;
+
+/// Unlocks an archive with the given private keys. An unencrypted archive is returned unchanged.
+pub fn unlock(
+    context: &Context,
+    archive: Archive,
+    keys: &ReadKeyOptions,
+) -> Result<Archive, Failure> {
+    unlock_with(context, archive, keys, Archive::with_identities)
+}
+
+/// Like [`unlock`], but reads missing key objects from a copy of the archive.
+pub fn unlock_with_copy(
+    context: &Context,
+    archive: Archive,
+    keys: &ReadKeyOptions,
+    copy: &Store,
+) -> Result<Archive, Failure> {
+    unlock_with(context, archive, keys, |archive, identities| {
+        archive.with_identities_or_copy(identities, copy)
+    })
+}
+
+/// Refuses an archive whose keys do not have the expected fingerprint.
+pub fn check_fingerprint(
+    archive: &Archive,
+    expected: Option<rekindle_archive::format::Fingerprint>,
+) -> Result<(), Failure> {
+    let actual = archive.fingerprint();
+    if let Some(expected) = expected.filter(|expected| *expected != actual) {
+        let message =
+            format!("key fingerprint mismatch: the archive has {actual}, expected {expected}");
+        return Err(Failure::refused(message).remedy(
+            "confirm the fingerprint with the archive's administrator: either the keys were \
+             changed, or this is a different archive",
+        ));
+    }
+    Ok(())
+}
+
+fn unlock_with(
+    context: &Context,
+    archive: Archive,
+    keys: &ReadKeyOptions,
+    open: impl FnOnce(Archive, &[Identity]) -> Result<Archive, Error>,
+) -> Result<Archive, Failure> {
+    check_fingerprint(&archive, context.fingerprint(keys.fingerprint, archive.store()))?;
+    if !archive.is_encrypted() {
+        if !keys.identities.is_empty() {
+            context.warn(format!("{} is not encrypted", archive.store().location()));
+        }
+        return Ok(archive);
+    }
+    let configured = context.archive(archive.store()).map(|it| it.identities.clone());
+    let identities =
+        load_identities(archive.store().location(), keys, configured.unwrap_or_default())?;
+    Ok(open(archive, &identities)?)
+}
+
+/// Reads the private keys from the first source that names any: flags, configuration, environment.
+pub(crate) fn load_identities(
+    location: &str,
+    keys: &ReadKeyOptions,
+    configured: Vec<PathBuf>,
+) -> Result<Vec<Identity>, Failure> {
+    let environment = env_var("REKINDLE_IDENTITY");
+    let environment = environment.iter().flat_map(std::env::split_paths).collect();
+    let files = [keys.identities.clone(), configured, environment];
+    let Some(files) = files.into_iter().find(|files| !files.is_empty()) else {
+        return Err(Failure::usage(format!(
+            "{location} is encrypted, but no private key was given"
+        ))
+        .remedy("specify the private key file with --identity or REKINDLE_IDENTITY"));
+    };
+    let mut identities = Vec::new();
+    for file in &files {
+        identities.extend(read_identities(file)?);
+    }
+    Ok(identities)
+}
+
+/// Attaches the signing key if the archive requires signatures, and checks that it is writable.
+pub fn with_signing_key(
+    context: &Context,
+    archive: Archive,
+    keys: &WriteKeyOptions,
+) -> Result<Archive, Failure> {
+    let from_environment = || env_var("REKINDLE_SIGNING_KEY").map(PathBuf::from);
+    let configured = || context.archive(archive.store())?.signing_key.clone();
+    let file = keys.signing_key.clone().or_else(configured).or_else(from_environment);
+    let archive = match file {
+        Some(file) if !archive.signers().is_empty() => {
+            archive.with_signing_key(read_signing_key(&file)?)?
+        }
+        _ => archive,
+    };
+    archive.check_writable()?;
+    Ok(archive)
+}
+
+/// Reads a signing key file.
+pub fn read_signing_key(path: &Path) -> Result<SigningKey, Failure> {
+    SigningKey::parse_file(&read_secret(path)?).map_err(|error| invalid_key_error(path, error))
+}
+
+/// Creates a signing key file, and returns the public key.
+pub fn create_signing_key(path: &Path) -> Result<Signer, Failure> {
+    let key = SigningKey::generate()?;
+    NewKeyFile::write(path, "rekindle-signing-key.txt", &key.file_text())?.keep();
+    Ok(key.public())
+}
+
+/// Reads the private keys in a file.
+pub fn read_identities(path: &Path) -> Result<Vec<Identity>, Failure> {
+    let text = read_secret(path)?;
+    Identity::parse_file(&text).map_err(|error| invalid_key_error(path, error))
+}
+
+/// Reads the public keys in a file, one per line.
+pub fn read_recipients(path: &Path) -> Result<Vec<Recipient>, Failure> {
+    let text = read_key_file(path, |_| Ok(()))?;
+    let lines = text.lines().map(str::trim).enumerate();
+    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    lines
+        .map(|(index, line)| {
+            line.parse().map_err(|error| {
+                Failure::usage(format!("{}, line {}: {error}", path.display(), index + 1))
+            })
+        })
+        .collect()
+}
+
+fn invalid_key_error(path: &Path, error: KeyError) -> Failure {
+    let failure = Failure::usage(format!("{}: {error}", path.display()));
+    match error {
+        KeyError::Passphrase => failure.remedy(
+            "decrypt the key with `age -d` into a file that only you can read, preferably in \
+             memory (/dev/shm), and use that file",
+        ),
+        KeyError::Plugin | KeyError::Ssh => {
+            failure.remedy("use an age X25519 private key, as created by age-keygen")
+        }
+        _ => failure.remedy("check the path"),
+    }
+}
+
+/// Reads a file, and refuses it if users other than its owner have access.
+fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
+    read_key_file(path, |file| {
+        let found = file.metadata().map_err(|error| Failure::io("inspecting", path, &error))?;
+        let mode = found.permissions().mode() & 0o7777;
+        if found.is_file() && mode & 0o077 != 0 {
+            let message = format!(
+                "key file {} is accessible to other users (mode {mode:04o})",
+                path.display()
+            );
+            return Err(Failure::refused(message).remedy(format!(
+                "run `chmod 600 {}`; if another user may have read the key, replace the key",
+                path.display()
+            )));
+        }
+        Ok(())
+    })
+}
+
+fn read_key_file(
+    path: &Path,
+    check: impl FnOnce(&File) -> Result<(), Failure>,
+) -> Result<Zeroizing<String>, Failure> {
+    let failure = |error| Failure::io("reading", path, &error);
+    let file = File::open(path).map_err(failure)?;
+    check(&file)?;
+    // Allocated once, because growing the buffer would leave part of the secret in freed memory.
+    let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_KEY_FILE_BYTES));
+    file.take(MAX_KEY_FILE_BYTES as u64).read_to_end(&mut bytes).map_err(failure)?;
+    let text = std::str::from_utf8(&bytes)
+        .map_err(|_| Failure::usage(format!("key file {} is not UTF-8 text", path.display())))?;
+    Ok(Zeroizing::new(text.trim_start_matches('\u{feff}').to_owned()))
+}
+
+/// A newly written key file. It is removed on drop unless [`Self::keep`] was called.
+#[derive(Debug)]
+pub struct NewKeyFile {
+    /// Path of the file.
+    pub path: PathBuf,
+    is_kept: bool,
+}
+
+impl NewKeyFile {
+    /// Creates a file with mode 0600, and never overwrites. If `path` is a directory, the file is
+    /// `name` inside it.
+    pub fn write(path: &Path, name: &str, text: &str) -> Result<Self, Failure> {
+        let path = if path.is_dir() { path.join(name) } else { path.to_owned() };
+        let mut options = OpenOptions::new();
+        let made = options.write(true).create_new(true).mode(0o600).open(&path);
+        let mut file = made.map_err(|error| match error.kind() {
+            ErrorKind::AlreadyExists => {
+                Failure::refused(format!("{} already exists", path.display()))
+                    .remedy("choose another file name; key files are never overwritten")
+            }
+            _ => Failure::io("creating", &path, &error),
+        })?;
+        let new = Self { path, is_kept: false };
+        let failure = |error| Failure::io("writing", &new.path, &error);
+        file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failure)?;
+        let directory = new.path.parent().filter(|path| !path.as_os_str().is_empty());
+        File::open(directory.unwrap_or(Path::new(".")))
+            .and_then(|directory| directory.sync_all())
+            .map_err(failure)?;
+        Ok(new)
+    }
+
+    /// Prevents the removal of the file.
+    pub fn keep(&mut self) {
+        self.is_kept = true;
+    }
+}
+
+impl Drop for NewKeyFile {
+    fn drop(&mut self) {
+        if !self.is_kept {
+            let _ = std::fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// Creates a private key file, and verifies it by reading it back the normal way.
+pub fn generate_identity(path: &Path) -> Result<(NewKeyFile, Identity), Failure> {
+    let identity = Identity::generate();
+    let file = NewKeyFile::write(path, "rekindle-identity.txt", &identity.file_text())?;
+    let read = read_identities(&file.path)?;
+    match &read[..] {
+        [back] if back.public() == identity.public() => Ok((file, identity)),
+        _ => {
+            let message = format!(
+                "verification of the new key file {} failed: its contents differ from the key \
+                 that was written",
+                file.path.display()
+            );
+            Err(Failure::new(Code::Failed, message).remedy("write the key to another file system"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_key_file_readable_by_others() {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, identity) = generate_identity(directory.path()).unwrap();
+        assert!(file.path.ends_with("rekindle-identity.txt"));
+        let mode = |mode| std::fs::set_permissions(&file.path, PermissionsExt::from_mode(mode));
+        for others in [0o604, 0o640, 0o644, 0o660] {
+            mode(others).unwrap();
+            let refused = read_identities(&file.path).unwrap_err();
+            assert_eq!(refused.code, Code::Refused);
+            assert!(refused.remedy.unwrap().contains("chmod 600"));
+        }
+        mode(0o400).unwrap();
+        assert_eq!(read_identities(&file.path).unwrap()[0].public(), identity.public());
+
+        let again = generate_identity(&file.path).unwrap_err();
+        assert!(again.message.ends_with("already exists"), "{again}");
+        let path = file.path.clone();
+        drop(file);
+        assert!(!path.exists(), "a key file that was not kept must be removed");
+    }
+
+    #[test]
+    fn key_files_from_windows_editors_are_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+            NewKeyFile::write(directory.path(), name, &text).unwrap()
+        };
+        let (identity, signing_key) = (Identity::generate(), SigningKey::generate().unwrap());
+        let file = write("identity", &identity.file_text());
+        assert_eq!(read_identities(&file.path).unwrap()[0].public(), identity.public());
+        let file = write("recipients", &format!("{}\n", identity.public()));
+        assert_eq!(read_recipients(&file.path).unwrap(), [identity.public()]);
+        let file = write("signing-key", &signing_key.file_text());
+        assert!(read_signing_key(&file.path).unwrap().public() == signing_key.public());
+    }
+
+    #[test]
+    fn errors_name_the_file_but_not_the_key() {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, identity) = generate_identity(directory.path()).unwrap();
+        let secret = identity.file_text().lines().last().unwrap().to_owned();
+        let bad = directory.path().join("bad");
+        let check = |text: &str, want: &str| {
+            let written = NewKeyFile::write(&bad, "", text).unwrap();
+            let refused = read_identities(&bad).and(read_recipients(&bad)).unwrap_err();
+            drop(written);
+            let message = refused.to_string();
+            assert!(message.contains(want) && !message.contains(&secret[20..]), "{message}");
+        };
+        check(&secret[..60], "bad: line 1 is not a valid age private key");
+        check("age-encryption.org/v1\n", "passphrase-protected");
+        check(&secret, "bad, line 1: expected a public key");
+        drop(file);
+    }
+}

@@ -1,0 +1,12 @@
+//! Access to the cluster, storage, archives and keys.
+
+pub mod archive;
+pub mod cluster;
+mod credentials;
+pub mod discovery;
+pub mod key_files;
+pub mod key_pin;
+pub mod manifest;
+pub mod mounts;
+pub mod spool;
+pub mod store;

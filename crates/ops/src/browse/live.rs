@@ -1,0 +1,110 @@
+//! Reads a running cluster as a source, in pages at a single revision.
+
+use super::halt::Halt;
+use super::open::RecordVisitor;
+use crate::access::cluster::{connect, explain};
+use crate::calls::CallRunner;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::ConnectOptions;
+use rekindle_browse::KeyFilter;
+use rekindle_client::{Client, Error, EtcdFault, Keys, Range};
+use rekindle_etcd::{KeyValue, RecordKey, Revision};
+use rekindle_protocol::exit::Code;
+use std::cell::Cell;
+
+/// Number of keys in the first page, followed by the bounds for later pages.
+const FIRST_PAGE_KEYS: i64 = 200;
+const MIN_PAGE_KEYS: i64 = 8;
+const MAX_PAGE_KEYS: i64 = 5000;
+/// Target page size in bytes. etcd builds each response in memory before sending it.
+const PAGE_BYTES: i64 = 2 << 20;
+
+/// A running cluster that is read at one revision.
+pub struct LiveCluster {
+    calls: CallRunner,
+    client: Client,
+    /// The revision being read. It is 0 until the first page if the user may read only some keys,
+    /// and so cannot query the revision.
+    revision: Cell<i64>,
+}
+
+impl LiveCluster {
+    /// Connects and reads the revision at which all later reads are made.
+    pub fn connect(context: &Context, options: &ConnectOptions) -> Result<Self, Failure> {
+        let client = connect(context, options)?.client;
+        let calls = context.calls()?;
+        let client =
+            calls.wait(crate::access::discovery::single_cluster_client(context, client))?;
+        let response =
+            calls.wait(async { Ok::<_, Failure>(client.linearizable_revision().await) })?;
+        let revision = match response {
+            Err(Error::Etcd { fault: EtcdFault::PermissionDenied, .. }) => 0,
+            response => response.map_err(explain)?,
+        };
+        Ok(Self { calls, client, revision: Cell::new(revision) })
+    }
+
+    /// The revision at which the keys are read.
+    pub fn revision(&self) -> Revision {
+        Revision::new(self.revision.get()).unwrap_or_default()
+    }
+
+    /// Visits every key that matches the filter.
+    pub fn for_each(
+        &self,
+        key_filter: &KeyFilter,
+        visit: &mut RecordVisitor<'_>,
+    ) -> Result<(), Halt> {
+        match key_filter {
+            KeyFilter::Prefixes(prefixes) => {
+                let keys = prefixes.iter().map(|prefix| Keys::prefix(prefix.clone()));
+                keys.into_iter().try_for_each(|keys| self.read_pages(keys, visit))
+            }
+            KeyFilter::Keys(keys) => {
+                keys.iter().try_for_each(|key| self.read_pages(Keys::one(key.clone()), visit))
+            }
+        }
+    }
+
+    fn read_pages(&self, mut keys: Keys, visit: &mut RecordVisitor<'_>) -> Result<(), Halt> {
+        let mut limit = FIRST_PAGE_KEYS;
+        loop {
+            let range = Range::new(keys.clone()).at_revision(self.revision.get()).limit(limit);
+            let page = self
+                .calls
+                .wait(async { self.client.range(range).await.map_err(explain_read_error) })?;
+            if self.revision.get() == 0 {
+                self.revision.set(page.header.revision);
+            }
+            let mut bytes = 0;
+            for kv in &page.kvs {
+                bytes += i64::try_from(kv.key.len() + kv.value.len()).unwrap_or(i64::MAX);
+                let revision = Revision::new(kv.mod_revision).unwrap_or_default();
+                let kv = KeyValue {
+                    key: &kv.key,
+                    create_revision: kv.create_revision,
+                    mod_revision: kv.mod_revision,
+                    version: kv.version,
+                    value: &kv.value,
+                    lease: kv.lease,
+                };
+                visit(RecordKey::first_of(revision), &kv)?;
+            }
+            let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
+            keys = keys.behind(&last.key);
+            limit = (limit.saturating_mul(PAGE_BYTES) / bytes.max(1))
+                .clamp(MIN_PAGE_KEYS, MAX_PAGE_KEYS);
+        }
+    }
+}
+
+fn explain_read_error(error: Error) -> Failure {
+    match &error {
+        Error::Etcd { fault: EtcdFault::Compacted, .. } => {
+            let message = "the read failed because etcd compacted the revision that was being read";
+            Failure::new(Code::Transient, message)
+        }
+        _ => explain(error),
+    }
+}

@@ -1,0 +1,8 @@
+//! Reads keys and Kubernetes objects from a backup or a running cluster.
+
+pub mod halt;
+pub mod live;
+pub mod objects;
+pub mod open;
+pub mod render;
+pub mod selector;

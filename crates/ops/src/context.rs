@@ -1,0 +1,151 @@
+//! The environment of a workflow: its user interface and its configuration.
+
+use crate::calls::CallRunner;
+use crate::configured;
+use crate::error::Failure;
+use crate::ui::{Progress, Ui};
+use rekindle_archive::Store;
+use rekindle_archive::format::Fingerprint;
+use rekindle_config::{Archive, Cluster, Config};
+use std::ffi::OsString;
+use std::fmt::{self, Display};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+/// The user interface, and the configuration given with `--config`. Cheap to clone.
+///
+/// Options override the configuration, and the configuration overrides the environment.
+#[derive(Clone)]
+pub struct Context {
+    ui: Arc<dyn Ui>,
+    selection: Option<Arc<Selection>>,
+}
+
+/// A configuration and the cluster that was selected from it.
+struct Selection {
+    path: PathBuf,
+    config: Config,
+    cluster: String,
+}
+
+impl fmt::Debug for Context {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let path = self.selection.as_ref().map(|selection| &selection.path);
+        f.debug_struct("Context").field("config", &path).finish_non_exhaustive()
+    }
+}
+
+impl Context {
+    /// A context without a configuration.
+    pub fn new(ui: Arc<dyn Ui>) -> Self {
+        Self { ui, selection: None }
+    }
+
+    /// The same user interface with the configuration at `path`. `cluster` selects one of several.
+    ///
+    /// # Errors
+    /// The file is unreadable or invalid, or the cluster is missing or ambiguous.
+    pub fn with_config(&self, path: &Path, cluster: Option<&str>) -> Result<Self, Failure> {
+        let config = configured::read(path)?;
+        let cluster = configured::select_cluster(&config, path, cluster)?.name.clone();
+        let selection = Selection { path: path.to_owned(), config, cluster };
+        Ok(Self { ui: Arc::clone(&self.ui), selection: Some(Arc::new(selection)) })
+    }
+
+    /// The selected cluster.
+    pub fn cluster(&self) -> Option<&Cluster> {
+        let selection = self.selection.as_ref()?;
+        selection.config.cluster(Some(&selection.cluster))
+    }
+
+    /// The selected cluster's staging directory.
+    pub(crate) fn spool_dir(&self) -> Option<PathBuf> {
+        Some(self.selection.as_ref()?.config.spool_dir_of(self.cluster()?))
+    }
+
+    /// The selected cluster's state directory.
+    pub fn state_dir(&self) -> Option<PathBuf> {
+        Some(self.selection.as_ref()?.config.state_dir_of(self.cluster()?))
+    }
+
+    /// The configuration of the archive in this store.
+    pub fn archive(&self, store: &Store) -> Option<&Archive> {
+        self.cluster()?.archive(store.location())
+    }
+
+    /// The expected fingerprint: the given one, else the configured one.
+    pub fn fingerprint(&self, given: Option<Fingerprint>, store: &Store) -> Option<Fingerprint> {
+        given.or_else(|| self.archive(store)?.fingerprint)
+    }
+
+    /// The arguments that pass this configuration to a child process.
+    pub fn child_args(&self) -> Vec<OsString> {
+        let Some(Selection { path, cluster, .. }) = self.selection.as_deref() else {
+            return Vec::new();
+        };
+        vec!["--config".into(), path.into(), "--config-cluster".into(), cluster.into()]
+    }
+
+    /// See [`Ui::print`].
+    pub fn print(&self, text: &str) -> Result<(), Failure> {
+        self.ui.print(text)
+    }
+
+    /// See [`Ui::show`].
+    pub fn show(&self, text: &str) {
+        self.ui.show(text);
+    }
+
+    /// See [`Ui::info`].
+    pub fn info(&self, line: impl Display) {
+        self.ui.info(&line.to_string());
+    }
+
+    /// See [`Ui::warn`].
+    pub fn warn(&self, line: impl Display) {
+        self.ui.warn(&line.to_string());
+    }
+
+    /// See [`Ui::confirm`].
+    pub fn confirm(&self, question: &str) -> Result<(), Failure> {
+        self.ui.confirm(question)
+    }
+
+    /// See [`Ui::password`].
+    pub fn password(&self, user: &str) -> Result<Option<String>, Failure> {
+        self.ui.password(user)
+    }
+
+    /// See [`Ui::stop_flag`].
+    pub fn stop_flag(&self) -> Result<Arc<AtomicBool>, Failure> {
+        self.ui.stop_flag()
+    }
+
+    /// A runner for async calls that the user can interrupt.
+    pub fn calls(&self) -> Result<CallRunner, Failure> {
+        CallRunner::new(self.stop_flag()?)
+    }
+
+    /// Runs `work` and shows its progress. `position` and `total` are in bytes.
+    pub fn with_progress<T>(
+        &self,
+        label: &str,
+        total: Option<u64>,
+        position: impl Fn() -> u64 + Sync,
+        work: impl FnOnce() -> T,
+    ) -> T {
+        self.run(Progress { label, total, position: Some(&position) }, work)
+    }
+
+    /// Runs `work` and shows its traffic to and from object storage.
+    pub(crate) fn with_traffic<T>(&self, label: &str, work: impl FnOnce() -> T) -> T {
+        self.run(Progress { label, total: None, position: None }, work)
+    }
+
+    fn run<T>(&self, progress: Progress<'_>, work: impl FnOnce() -> T) -> T {
+        let (mut work, mut result) = (Some(work), None);
+        self.ui.progress(progress, &mut || result = work.take().map(|work| work()));
+        result.expect("a Ui calls the work exactly once")
+    }
+}

@@ -1,0 +1,194 @@
+//! Defragments the members that have much free space, one at a time.
+
+mod plan;
+
+use crate::access::cluster::connect;
+use crate::access::discovery::single_cluster_client;
+use crate::calls::CallRunner;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::ConnectOptions;
+use crate::report::Output;
+use crate::text;
+use plan::{DefragmentThresholds, ensure_healthy, plan, unused_bytes};
+use rekindle_capture::snapshot::{Candidate, query_statuses};
+use rekindle_client::{Client, Member, Status};
+use rekindle_protocol::exit::Code;
+use rekindle_protocol::jobs::{DefragmentOutput, MemberSpace};
+use std::num::NonZeroU64;
+use std::time::{Duration, Instant};
+
+/// Timeout for the cluster to become healthy after a member is defragmented.
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);
+/// Interval between health polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The inputs of [`defragment`].
+#[derive(Clone, Debug)]
+pub struct DefragmentOptions {
+    /// Minimum free space in a member's database file, in bytes.
+    pub free_bytes: NonZeroU64,
+    /// Minimum free space, as a percentage of the database file. Both minimums must be reached.
+    pub free_percent: u64,
+    /// Reports the plan and changes nothing.
+    pub dry_run: bool,
+    /// Skips the confirmation.
+    pub yes: bool,
+    /// The connection to the cluster.
+    pub connect: ConnectOptions,
+}
+
+/// Defragments each member that reaches the thresholds, the leader last.
+///
+/// # Errors
+/// The cluster is or becomes unhealthy, or the user declines or interrupts.
+pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Output, Failure> {
+    let calls = context.calls()?;
+    let client =
+        calls.wait(connect_all_members(context, connect(context, &options.connect)?.client))?;
+    let thresholds =
+        DefragmentThresholds { bytes: options.free_bytes.get(), percent: options.free_percent };
+    let before = query_members(&calls, &client)?;
+    let plan = plan(&before, thresholds).map_err(refusal)?;
+    let statuses: Vec<_> = before.iter().filter_map(|member| member.status.as_ref().ok()).collect();
+    if options.dry_run || plan.order.is_empty() {
+        return Ok(result_output(&client, &statuses, &plan.order, &[]));
+    }
+    if !options.yes {
+        context.show(&result_output(&client, &statuses, &plan.order, &[]).text);
+        context.confirm("Each member will be unavailable while it is defragmented.")?;
+    }
+    let mut done = Vec::new();
+    for number in plan.order {
+        let Some(member) = client.members().get(number) else { continue };
+        if !done.is_empty() {
+            // The cluster's health may have changed since the plan was made.
+            ensure_healthy(&query_members(&calls, &client)?).map_err(refusal)?;
+        }
+        context.info(format!("defragmenting {}", member.endpoint()));
+        let started = Instant::now();
+        calls.wait(member.defragment()).map_err(|failure| match failure.code {
+            Code::Interrupted => {
+                let message = format!(
+                    "interrupted; {} continues its defragmentation in the background",
+                    member.endpoint()
+                );
+                Failure::new(Code::Interrupted, message).remedy(
+                    "run etcdctl endpoint status to see when the member responds again; the \
+                     remaining members were not defragmented",
+                )
+            }
+            _ => failure,
+        })?;
+        let took = started.elapsed();
+        let status = wait_until_healthy(&calls, &client, member)?;
+        context.info(format!(
+            "defragmented {}: database size is {}, took {:.1} s",
+            member.endpoint(),
+            text::format_bytes(status.db_size),
+            took.as_secs_f64()
+        ));
+        done.push(DefragmentedMember { number, db_size: status.db_size });
+    }
+    let order: Vec<_> = done.iter().map(|member| member.number).collect();
+    Ok(result_output(&client, &statuses, &order, &done))
+}
+
+/// One verified endpoint for each member. A member that cannot be checked may be down, and
+/// then the quorum is at risk.
+async fn connect_all_members(context: &Context, given: Client) -> Result<Client, Failure> {
+    let client = single_cluster_client(context, given).await?;
+    let list = client.member_list().await?;
+    client.one_endpoint_each(&list).await.map_err(|missing| {
+        let missing = missing.iter().map(|member| {
+            format!("member {} is unreachable at {}", member.name, member.client_urls.join(", "))
+        });
+        refusal(missing.collect::<Vec<_>>().join("; ")).remedy(
+            "start the members that are down; if their advertised URLs are unreachable from this \
+             host, list one endpoint for each member in --endpoints or in the configuration",
+        )
+    })
+}
+
+fn query_members(calls: &CallRunner, client: &Client) -> Result<Vec<Candidate>, Failure> {
+    calls.wait(async { Ok::<_, Failure>(query_statuses(client).await) })
+}
+
+fn refusal(reason: String) -> Failure {
+    Failure::refused(format!("cannot defragment the cluster: {reason}"))
+        .remedy("fix this problem first; defragmentation requires all members to be healthy")
+}
+
+/// Waits until all members respond and have caught up, then returns the status of `member`.
+fn wait_until_healthy(
+    calls: &CallRunner,
+    client: &Client,
+    member: &Member,
+) -> Result<Status, Failure> {
+    let deadline = Instant::now() + HEALTHY_TIMEOUT;
+    loop {
+        let members = query_members(calls, client)?;
+        match ensure_healthy(&members) {
+            Ok(_) => break,
+            Err(reason) if Instant::now() >= deadline => {
+                let message = format!(
+                    "the cluster is unhealthy after the defragmentation of {}: {reason}",
+                    member.endpoint()
+                );
+                return Err(Failure::new(Code::Failed, message)
+                    .remedy("check the log of this member; no further member was defragmented"));
+            }
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
+        }
+    }
+    calls.wait(member.status())
+}
+
+/// A member after its defragmentation.
+struct DefragmentedMember {
+    /// The member's index in the client's member list.
+    number: usize,
+    /// The new size of its database, in bytes.
+    db_size: u64,
+}
+
+fn result_output(
+    client: &Client,
+    before: &[&Status],
+    order: &[usize],
+    done: &[DefragmentedMember],
+) -> Output {
+    let freed: u64 = done
+        .iter()
+        .filter_map(|after| Some(before.get(after.number)?.db_size.saturating_sub(after.db_size)))
+        .sum();
+    let mut out = Output { simple: format!("{}, {freed}", order.len()), ..Output::default() };
+    out.add_field("Defragmented", done.len());
+    out.add_field("Freed bytes", freed);
+    let (mut rows, mut members) = (Vec::new(), Vec::new());
+    for (number, (member, status)) in client.members().iter().zip(before).enumerate() {
+        let after = done.iter().find(|after| after.number == number).map(|after| after.db_size);
+        let fate = match (after, order.contains(&number)) {
+            (Some(after), _) => text::format_bytes(after),
+            (None, true) => "planned".to_owned(),
+            (None, false) => "not needed".to_owned(),
+        };
+        members.push(MemberSpace {
+            endpoint: member.endpoint().to_string(),
+            db_size: status.db_size,
+            db_size_in_use: status.db_size_in_use,
+            db_size_after: after,
+            chosen: order.contains(&number),
+        });
+        let size = text::format_bytes(status.db_size);
+        rows.push(vec![
+            member.endpoint().to_string(),
+            size,
+            text::format_bytes(unused_bytes(status)),
+            fate,
+        ]);
+    }
+    out.set_json(&DefragmentOutput { defragmented: done.len(), freed_bytes: freed, members });
+    out.text = text::table(&["ENDPOINT", "DB SIZE", "FREE", "DEFRAGMENTED"], &rows);
+    out
+}

@@ -1,0 +1,141 @@
+//! Maps errors of the etcd client and of continuous backup to exit codes and remedies.
+
+use super::Failure;
+use rekindle_capture::Error as CaptureError;
+use rekindle_client::{DialFault, Error, EtcdFault, FileRole, TlsFault};
+use rekindle_protocol::exit::Code;
+
+impl From<CaptureError> for Failure {
+    fn from(error: CaptureError) -> Self {
+        match error {
+            CaptureError::Cluster(error) => explain(error),
+            CaptureError::Archive(error) => error.into(),
+            CaptureError::MixedClusters(error) => Self::usage(error.to_string()),
+            CaptureError::Stopped => Self::interrupted(),
+            error => Self::new(Code::Failed, error.to_string()),
+        }
+    }
+}
+
+/// Converts a client error into a failure with an exit code and a remedy.
+pub fn explain(error: Error) -> Failure {
+    let failure = Failure::new(exit_code(&error), error.to_string());
+    match remedy(&error) {
+        Some(remedy) => failure.remedy(remedy),
+        None => failure,
+    }
+}
+
+fn exit_code(error: &Error) -> Code {
+    match error {
+        Error::Endpoint { .. }
+        | Error::NoEndpoints
+        | Error::NoPassword { .. }
+        | Error::HalfIdentity { .. } => Code::Usage,
+        error if error.is_transient() => Code::Transient,
+        _ => Code::Failed,
+    }
+}
+
+fn remedy(error: &Error) -> Option<String> {
+    let text = match error {
+        Error::Endpoint { .. } | Error::NoEndpoints => {
+            "set --endpoints in the same format as for etcdctl, for example https://10.0.0.1:2379"
+        }
+        Error::NoPassword { .. } => "use --user NAME:PASSWORD, or set ETCDCTL_PASSWORD",
+        Error::HalfIdentity { .. } => "set both --cert and --key, or neither",
+        Error::KeyMismatch { .. } => "set --key to the private key of the certificate in --cert",
+        Error::File { role, .. } => {
+            let flag = tls_file_flag(*role);
+            return Some(format!(
+                "check that {flag} names a PEM file that the current user can read (with kubeadm, \
+                 the files are in /etc/kubernetes/pki/etcd and only root can read them)"
+            ));
+        }
+        Error::Unreachable { fault, .. } => dial_remedy(fault),
+        Error::Tls { fault, .. } => return tls_remedy(fault).map(str::to_owned),
+        Error::Etcd { fault, .. } => return etcd_remedy(*fault).map(str::to_owned),
+        Error::Stalled { .. } => {
+            "check the member's disk and network, increase --stall-timeout, or list several \
+             --endpoints so that another member can be tried"
+        }
+        Error::Deadline { .. } => {
+            "check that the cluster has a leader (etcdctl endpoint status), or increase \
+             --command-timeout; if there is no leader, rekindle save --allow-no-quorum saves the \
+             data of one member"
+        }
+        Error::AllFailed { failures } => return failures.iter().find_map(remedy),
+        _ => return None,
+    };
+    Some(text.to_owned())
+}
+
+fn tls_file_flag(role: FileRole) -> &'static str {
+    match role {
+        FileRole::CaCert => "--cacert",
+        FileRole::Cert => "--cert",
+        FileRole::Key => "--key",
+    }
+}
+
+fn dial_remedy(fault: &DialFault) -> &'static str {
+    match fault {
+        DialFault::UnknownHost { .. } => "check the host name in --endpoints",
+        DialFault::Refused => {
+            "check the address and port in --endpoints, and that etcd is running on that host"
+        }
+        DialFault::TimedOut(_) => {
+            "check the address in --endpoints, the firewall rules, and that etcd is running on \
+             that host"
+        }
+        _ => "check --endpoints and the network connection",
+    }
+}
+
+fn tls_remedy(fault: &TlsFault) -> Option<&'static str> {
+    Some(match fault {
+        TlsFault::UnknownAuthority { .. } => {
+            "set --cacert to the CA certificate that signed the server's certificate (kubeadm: \
+             /etc/kubernetes/pki/etcd/ca.crt)"
+        }
+        TlsFault::Expired { .. } => {
+            "renew the server's certificate (kubeadm certs renew etcd-server), or correct this \
+             host's clock if it is wrong"
+        }
+        TlsFault::NotYetValid { .. } => "correct the clock on this host or on the server",
+        TlsFault::WrongName { .. } => {
+            "use a host name or IP address from the server's certificate in --endpoints, or \
+             reissue the certificate to include this address"
+        }
+        TlsFault::ClientCertificateWanted => {
+            "set --cert and --key to a client certificate and its key (kubeadm: \
+             /etc/kubernetes/pki/etcd/healthcheck-client.crt and .key)"
+        }
+        TlsFault::ClientCertificateRefused { .. } => {
+            "set --cert and --key to a client certificate that has not expired and is signed by a \
+             CA that the server trusts"
+        }
+        TlsFault::PeerIsPlain => "use http:// in --endpoints, because the server does not use TLS",
+        TlsFault::PeerIsTls => "use https:// in --endpoints, because the server requires TLS",
+        _ => return None,
+    })
+}
+
+fn etcd_remedy(fault: EtcdFault) -> Option<&'static str> {
+    Some(match fault {
+        EtcdFault::AuthFailed => "check --user and --password",
+        EtcdFault::PermissionDenied => {
+            "use an etcd user with the root role, which snapshots require: etcdctl user \
+             grant-role NAME root"
+        }
+        EtcdFault::UserEmpty => {
+            "set --user, or use the client certificate of an etcd user, because authentication is \
+             enabled"
+        }
+        EtcdFault::NoLeader | EtcdFault::TimedOut => {
+            "check the members with etcdctl endpoint status: the cluster has no leader. To save \
+             the data of one member anyway, run rekindle save --allow-no-quorum"
+        }
+        _ => return None,
+    })
+}

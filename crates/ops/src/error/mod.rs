@@ -1,0 +1,305 @@
+//! The error type of all commands: what failed, where, whether a retry can help, and what to do.
+
+mod archive;
+mod cluster;
+
+pub(crate) use archive::host_files_failure;
+pub use cluster::explain;
+
+use rekindle_etcd::restore::RebuildError;
+use rekindle_protocol::diagnostics::{
+    CommandFailure, ERROR_PREFIX, REMEDY_PREFIX, TRANSIENT_LINE, UNCHANGED_SUFFIX,
+};
+use rekindle_protocol::exit::Code;
+use std::path::Path;
+use std::{fmt, io};
+
+/// The reason why a command failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// The exit code.
+    pub code: Code,
+    /// The operation that failed, and the cause.
+    pub message: String,
+    /// Advice for the administrator.
+    pub remedy: Option<String>,
+    /// Whether the message ends with the assurance that nothing was changed.
+    pub unchanged: bool,
+}
+
+impl Failure {
+    /// A failure without a remedy.
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
+        Self { code, message: message.into(), remedy: None, unchanged: false }
+    }
+
+    /// The user interrupted the command before it changed anything.
+    pub fn interrupted() -> Self {
+        Self { unchanged: true, ..Self::new(Code::Interrupted, "interrupted") }
+    }
+
+    /// The user declined the plan.
+    pub fn not_confirmed() -> Self {
+        Self { unchanged: true, ..Self::refused("not confirmed") }
+    }
+
+    /// The options or the configuration are invalid.
+    pub fn usage(message: impl Into<String>) -> Self {
+        Self::new(Code::Usage, message)
+    }
+
+    /// The operation was refused for safety.
+    pub fn refused(message: impl Into<String>) -> Self {
+        Self::new(Code::Refused, message)
+    }
+
+    /// Sets the advice for the administrator.
+    pub fn remedy(self, remedy: impl Into<String>) -> Self {
+        Self { remedy: Some(remedy.into()), ..self }
+    }
+
+    /// The failure that a child process reported before it exited with `code`.
+    pub fn of_child(code: Code, failure: CommandFailure) -> Self {
+        let CommandFailure { message, remedy, unchanged, .. } = failure;
+        Self { code, message, remedy, unchanged }
+    }
+
+    /// Prefixes the message with a path.
+    pub(crate) fn with_path(self, path: &Path) -> Self {
+        Self { message: format!("{}: {}", path.display(), self.message), ..self }
+    }
+
+    /// Appends a line to the message.
+    pub fn append(self, more: &str) -> Self {
+        Self { message: format!("{}\n{more}", self.message), ..self }
+    }
+
+    /// Appends what was done before the failure, and removes the assurance that nothing was
+    /// changed.
+    pub fn with_progress(self, done: &str) -> Self {
+        Self { unchanged: false, ..self }.append(done)
+    }
+
+    /// A file system error. `action` is a verb in the -ing form.
+    pub fn io(action: &str, path: &Path, error: &io::Error) -> Self {
+        let message = format!("{action} {}: {error}", path.display());
+        let failure = Self::new(io_code(error.kind()), message);
+        match io_remedy(error.kind()) {
+            Some(remedy) => failure.remedy(remedy),
+            None => failure,
+        }
+    }
+}
+
+fn io_code(kind: io::ErrorKind) -> Code {
+    match kind {
+        io::ErrorKind::NotFound => Code::NotFound,
+        io::ErrorKind::Interrupted | io::ErrorKind::TimedOut => Code::Transient,
+        _ => Code::Failed,
+    }
+}
+
+fn io_remedy(kind: io::ErrorKind) -> Option<&'static str> {
+    match kind {
+        io::ErrorKind::PermissionDenied => Some(
+            "run as a user with the required permissions; etcd data directories are often \
+                  owned by root",
+        ),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            Some("free up space on the file system; the partially written data was removed")
+        }
+        io::ErrorKind::ReadOnlyFilesystem => Some("choose a path on a writable file system"),
+        io::ErrorKind::NotFound => Some("check the path"),
+        _ => None,
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (first, rest) =
+            self.message.split_at(self.message.find('\n').unwrap_or(self.message.len()));
+        let unchanged = if self.unchanged { UNCHANGED_SUFFIX } else { "" };
+        writeln!(f, "{ERROR_PREFIX}{first}{unchanged}{rest}")?;
+        if self.code == Code::Transient {
+            writeln!(f, "{TRANSIENT_LINE}")?;
+        }
+        if let Some(remedy) = &self.remedy {
+            writeln!(f, "{REMEDY_PREFIX}{remedy}")?;
+        }
+        Ok(())
+    }
+}
+
+impl From<&Failure> for CommandFailure {
+    fn from(failure: &Failure) -> Self {
+        let Failure { code, message, remedy, unchanged } = failure.clone();
+        Self { code: Some(code as u8), message, remedy, unchanged }
+    }
+}
+
+impl From<rekindle_bolt::Error> for Failure {
+    fn from(error: rekindle_bolt::Error) -> Self {
+        let message = error.to_string();
+        match error {
+            rekindle_bolt::Error::Read { kind, .. } => Self::new(io_code(kind), message),
+            rekindle_bolt::Error::Empty | rekindle_bolt::Error::NotBolt { .. } => {
+                Self::new(Code::BadData, message)
+                    .remedy("specify a snapshot file, a db file or an etcd data directory")
+            }
+            _ => Self::new(Code::BadData, message).remedy(
+                "use another backup; run `rekindle status` on this file to list all of its \
+                 problems",
+            ),
+        }
+    }
+}
+
+impl From<rekindle_etcd::Error> for Failure {
+    fn from(error: rekindle_etcd::Error) -> Self {
+        let message = error.to_string();
+        match error {
+            rekindle_etcd::Error::Bolt(error) => error.into(),
+            rekindle_etcd::Error::Compacted { .. }
+            | rekindle_etcd::Error::FutureRevision { .. }
+            | rekindle_etcd::Error::CompactRevision { .. } => Self::new(Code::NotFound, message),
+            _ => Self::new(Code::BadData, message),
+        }
+    }
+}
+
+impl From<rekindle_etcd::RecordsError> for Failure {
+    fn from(error: rekindle_etcd::RecordsError) -> Self {
+        let message = error.to_string();
+        match error {
+            rekindle_etcd::RecordsError::Database(error) => error.into(),
+            rekindle_etcd::RecordsError::Records(fault) => records_failure(fault),
+            _ => Self::new(Code::Failed, message),
+        }
+    }
+}
+
+/// Converts an error from reading key versions, which may come from an archive.
+fn records_failure(fault: rekindle_etcd::RecordsFault) -> Failure {
+    match fault.downcast::<rekindle_archive::Error>() {
+        Ok(error) => (*error).into(),
+        Err(fault) => Failure::new(Code::Failed, fault.to_string()),
+    }
+}
+
+impl From<rekindle_datadir::Error> for Failure {
+    fn from(error: rekindle_datadir::Error) -> Self {
+        let message = error.to_string();
+        match error {
+            rekindle_datadir::Error::Io { action, path, error } => Self::io(action, &path, &error),
+            rekindle_datadir::Error::Rebuild(RebuildError::Source(error)) => error.into(),
+            rekindle_datadir::Error::Rebuild(RebuildError::Records(fault)) => {
+                records_failure(fault)
+            }
+            rekindle_datadir::Error::Rebuild(RebuildError::Write(
+                rekindle_bolt::BulkError::Write(error),
+            )) => {
+                let failure = Self::new(io_code(error.kind()), message);
+                match io_remedy(error.kind()) {
+                    Some(remedy) => failure.remedy(remedy),
+                    None => failure,
+                }
+            }
+            rekindle_datadir::Error::Rebuild(RebuildError::KubernetesAfterAll) => {
+                Self::refused(message).remedy(
+                    "add --bump-revision 1000000000 --mark-compacted, or add --bump-revision 0 to \
+                     keep the revision unchanged",
+                )
+            }
+            rekindle_datadir::Error::InUse { .. } => Self::refused(message).remedy(
+                "stop etcd first: move its static pod manifest out of the manifests directory, or \
+                 run `systemctl stop etcd`",
+            ),
+            rekindle_datadir::Error::AtWork { .. } => {
+                Self::new(Code::Transient, message).remedy("wait for the other process to finish")
+            }
+            rekindle_datadir::Error::Unfinished { .. } => Self::refused(message).remedy(
+                "finish the restore with `rekindle restore --resume`, or undo it with `rekindle \
+                 restore --rollback`",
+            ),
+            rekindle_datadir::Error::NothingTo { .. } => Self::new(Code::NotFound, message),
+            rekindle_datadir::Error::Journal { .. } => Self::new(Code::BadData, message),
+            rekindle_datadir::Error::InTheWay { .. } => Self::refused(message)
+                .remedy("check what the path in the error contains, and move it elsewhere"),
+            rekindle_datadir::Error::NotADirectory { .. } => Self::refused(message).remedy(
+                "specify etcd's data directory (its --data-dir), or a path that does not exist yet",
+            ),
+            rekindle_datadir::Error::NotADataDir { .. } => Self::refused(message).remedy(
+                "specify etcd's data directory (its --data-dir), an empty directory, or a new \
+                 path; a restore would move aside everything in the given directory",
+            ),
+            rekindle_datadir::Error::LogElsewhere { .. } => Self::refused(message).remedy(
+                "pass etcd's WAL directory as --wal-dir, because the data and the WAL must be \
+                 replaced together. If the WAL is lost, first move the member's remaining data \
+                 elsewhere",
+            ),
+            rekindle_datadir::Error::NotAFile { .. } => Self::usage(message).remedy(
+                "specify a file name inside the directory, for example DIR/etcd-%Y%m%dT%H%M%SZ.db",
+            ),
+            rekindle_datadir::Error::Stuck { .. } => Self::new(Code::Failed, message).remedy(
+                "fix the file system error, then run `rekindle restore --resume` or `rekindle \
+                 restore --rollback`. The old data directory is intact, and etcd cannot start \
+                 until then",
+            ),
+            rekindle_datadir::Error::Interrupted => Self::interrupted(),
+            _ => Self::new(Code::Failed, message),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rekindle_protocol::diagnostics::{Decoder, Diagnostic};
+
+    #[test]
+    fn displays_message_and_remedy() {
+        let failure = Failure::new(Code::Transient, "no answer").remedy("wait");
+        let want = "error: no answer\ntrying again may help\nwhat to do: wait\n";
+        assert_eq!(failure.to_string(), want);
+        assert_eq!(Failure::usage("bad flag").to_string(), "error: bad flag\n");
+    }
+
+    #[test]
+    fn a_failure_survives_both_the_json_and_the_text_form() {
+        for failure in [
+            Failure::new(Code::Transient, "no answer\nof anybody").remedy("wait"),
+            Failure::refused("it runs"),
+            Failure { code: Code::Failed, ..Failure::interrupted().append("more") },
+        ] {
+            for stderr in [Diagnostic::Failure((&failure).into()).to_json(), failure.to_string()] {
+                let mut decoder = Decoder::default();
+                stderr.lines().for_each(|line| _ = decoder.push(line));
+                let code = Code::from_exit_code(Some(i32::from(failure.code as u8)));
+                assert_eq!(Failure::of_child(code, decoder.finish().unwrap()), failure);
+            }
+        }
+        assert_eq!(
+            (Code::from_exit_code(None), Code::from_exit_code(Some(255))),
+            (Code::Failed, Code::Failed)
+        );
+    }
+
+    #[test]
+    fn a_failure_after_a_change_does_not_claim_that_nothing_was_changed() {
+        assert_eq!(Failure::interrupted().to_string(), "error: interrupted; nothing was changed\n");
+        assert_eq!(
+            Failure::interrupted().with_progress("done").to_string(),
+            "error: interrupted\ndone\n"
+        );
+    }
+
+    #[test]
+    fn maps_error_kinds_to_exit_codes() {
+        let code = |kind| Failure::io("reading", Path::new("f"), &io::Error::from(kind)).code;
+        assert_eq!(code(io::ErrorKind::NotFound), Code::NotFound);
+        assert_eq!(code(io::ErrorKind::PermissionDenied), Code::Failed);
+        assert_eq!(Failure::from(rekindle_bolt::Error::Empty).code, Code::BadData);
+        assert_eq!(Failure::from(rekindle_etcd::Error::NotEtcd).code, Code::BadData);
+        assert_eq!(Failure::from(rekindle_datadir::Error::Interrupted).code, Code::Interrupted);
+    }
+}

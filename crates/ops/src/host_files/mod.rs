@@ -1,0 +1,18 @@
+//! Backup and restore of host files, such as certificates and manifests.
+//!
+//! Invariants of a restore: no file is written outside the target directory, no existing file is
+//! lost, and no secret is readable by other users at any point.
+
+mod certificates;
+mod collect;
+mod restore;
+mod save;
+mod write;
+
+pub use restore::{RestoreFilesOptions, restore};
+pub use save::{SaveFilesOptions, save};
+
+/// This machine's host name, under which its files are saved by default.
+fn local_hostname() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}

@@ -1,0 +1,228 @@
+//! Saves this host's files to an archive if they have changed.
+
+use super::certificates::certificates;
+use super::collect::{CollectedFiles, collect, default_paths};
+use super::local_hostname;
+use crate::access::archive::open_archive;
+use crate::access::key_files::with_signing_key;
+use crate::access::key_pin::KeyPin;
+use crate::access::spool::Spool;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{StorageOptions, WriteKeyOptions};
+use crate::outcome::Outcome;
+use crate::report::Output;
+use crate::text::{self, group_digits};
+use crate::time::{format_time, now};
+use jiff::Timestamp;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::{Archive, HostFilesEntry};
+use rekindle_etcd::digest::SnapshotDigest;
+use rekindle_os::fs::{Durability, set_private_umask, write_atomic};
+use rekindle_protocol::exit::Code;
+use rekindle_protocol::host_files::Certificate;
+use rekindle_protocol::jobs::HostFilesOutput;
+use serde_json::{Value, json};
+use std::path::{Path, PathBuf};
+
+/// Settings of [`save`].
+#[derive(Clone, Debug, Default)]
+pub struct SaveFilesOptions {
+    /// Path or URL of the archive.
+    pub archive: String,
+    /// Files and directories to save. If empty, the standard kubeadm and etcd paths.
+    pub paths: Vec<PathBuf>,
+    /// Name to save the files under, if not this host's.
+    pub host: Option<String>,
+    /// Save even if no file has changed.
+    pub force: bool,
+    /// Staging directory, if not the default.
+    pub spool: Option<PathBuf>,
+    /// Object storage settings.
+    pub store: StorageOptions,
+    /// The signing key and the expected fingerprint.
+    pub keys: WriteKeyOptions,
+}
+
+/// Saves the files. The status is an error if a path was missing or unreadable.
+pub fn save(context: &Context, options: &SaveFilesOptions) -> Result<Outcome, Failure> {
+    set_private_umask();
+    let spool = Spool::new(context, options.spool.as_deref(), "files")?;
+    let archive = open_archive(context, &options.archive, &options.store)?;
+    let expected = context.fingerprint(options.keys.fingerprint, archive.store());
+    let pin = KeyPin::check(spool.directory(), &archive, expected)?;
+    let archive = with_signing_key(context, archive, &options.keys)?;
+    let requested = requested_paths(options)?;
+    let host = options.host.clone().unwrap_or_else(local_hostname);
+    let found = collect(&host, &requested).map_err(Failure::usage)?;
+    if found.files.entries.is_empty() {
+        let message =
+            format!("no files to save: none of {} exists on this host", requested.join(", "));
+        return Err(Failure::new(Code::NotFound, message)
+            .remedy("list the files or directories to save as arguments"));
+    }
+    let known = LastSaveRecord::new(spool.directory(), &archive, &host);
+    let mut digest = SnapshotDigest::new();
+    digest.update(&found.files.encode());
+    let digest = digest.of_all().to_string();
+    let existing = match options.force {
+        true => None,
+        false => known.find_unchanged(&archive, &digest)?,
+    };
+    let saved = match existing {
+        Some(entry) => {
+            SavedFiles { name: entry.name, unchanged_since: Some(format_time(entry.saved_at)) }
+        }
+        None => {
+            // Write the local digest first: if that keeps failing, every run would upload the files
+            // again.
+            let now = now();
+            known.write(&archive, &digest, now)?;
+            let name = archive.add_host_files(&found.files, now)?;
+            SavedFiles { name, unchanged_since: None }
+        }
+    };
+    pin.save(context)?;
+    Ok(Outcome { report: saved_output(context, &found, &saved), status: ensure_complete(&found) })
+}
+
+fn requested_paths(options: &SaveFilesOptions) -> Result<Vec<String>, Failure> {
+    if options.paths.is_empty() {
+        return Ok(default_paths());
+    }
+    let requested = options.paths.iter().map(|path| {
+        let whole =
+            std::path::absolute(path).map_err(|error| Failure::io("resolving", path, &error))?;
+        let text = whole.into_os_string().into_string();
+        text.map_err(|path| Failure::usage(format!("path {} is not valid UTF-8", path.display())))
+    });
+    requested.collect()
+}
+
+/// The archive object that holds the files, whether new or reused.
+struct SavedFiles {
+    name: String,
+    unchanged_since: Option<String>,
+}
+
+/// A local record of this host's last save. The host has no private key, so it cannot compare its
+/// files with the archive's contents.
+struct LastSaveRecord {
+    path: PathBuf,
+    host: String,
+}
+
+impl LastSaveRecord {
+    fn new(directory: &Path, archive: &Archive, host: &str) -> Self {
+        Self { path: directory.join(format!("{}.files", archive.id())), host: host.to_owned() }
+    }
+
+    /// The host's newest backup in the archive, if the local record shows that it has this
+    /// `digest`.
+    fn find_unchanged(
+        &self,
+        archive: &Archive,
+        digest: &str,
+    ) -> Result<Option<HostFilesEntry>, Failure> {
+        let read = std::fs::read(&self.path).unwrap_or_default();
+        let known: Value = serde_json::from_slice(&read).unwrap_or_default();
+        let is = |field: &str, value: &str| known.get(field).and_then(Value::as_str) == Some(value);
+        // After a key change, the files must be saved again with the new keys.
+        let fingerprint = archive.fingerprint().to_string();
+        if !(is("digest", digest) && is("host", &self.host) && is("fingerprint", &fingerprint)) {
+            return Ok(None);
+        }
+        let newest =
+            archive.list_host_files()?.0.into_iter().rfind(|entry| entry.host == self.host);
+        let at = known.get("at").and_then(Value::as_i64);
+        Ok(newest.filter(|entry| at == Some(entry.saved_at.0)))
+    }
+
+    fn write(&self, archive: &Archive, digest: &str, at: Moment) -> Result<(), Failure> {
+        let failure = |error| Failure::io("writing", &self.path, &error);
+
+        let made = self.path.parent().map_or(Ok(()), |parent| {
+            use std::os::unix::fs::DirBuilderExt;
+            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(parent)
+        });
+        made.map_err(failure)?;
+        let fingerprint = archive.fingerprint().to_string();
+        let text = json!({
+            "digest": digest, "host": self.host, "at": at.0, "fingerprint": fingerprint,
+        });
+        write_atomic(&self.path, text.to_string(), 0o600, Durability::Cached).map_err(failure)
+    }
+}
+
+/// Fails if a requested path was missing or unreadable. Called after the other files are saved.
+fn ensure_complete(found: &CollectedFiles) -> Result<(), Failure> {
+    if let Some((path, why)) = found.skipped.iter().find(|(path, _)| !is_special_file(path)) {
+        let message = format!("cannot save {path} (all other files were saved): {why}");
+        return Err(Failure::new(Code::Failed, message)
+            .remedy("run the command as a user who can read this path"));
+    }
+    match &found.missing[..] {
+        [] => Ok(()),
+        missing => {
+            let message = format!(
+                "cannot save {}: not found (all other files were saved)",
+                missing.join(", ")
+            );
+            Err(Failure::new(Code::NotFound, message).remedy(
+                "mount or restore the missing paths, or remove them from the list of paths to save",
+            ))
+        }
+    }
+}
+
+/// Whether `path` is a socket, FIFO or device. Skipping such a file is not a failure.
+fn is_special_file(path: &str) -> bool {
+    std::fs::symlink_metadata(path)
+        .is_ok_and(|found| !found.is_file() && !found.is_dir() && !found.is_symlink())
+}
+
+fn saved_output(context: &Context, found: &CollectedFiles, saved: &SavedFiles) -> Output {
+    let files = &found.files;
+    let certificates = certificates(files);
+    let soonest = certificates.iter().min_by_key(|it| it.not_after);
+    let simple = format!("{}, {}", files.host, saved.name);
+    let mut out = Output { simple, ..Output::default() };
+    out.add_field("Host", &files.host);
+    out.add_field("File", &saved.name);
+    out.add_field("Unchanged", saved.unchanged_since.is_some());
+    out.add_field("Entries", files.entries.len());
+    for (path, why) in &found.skipped {
+        context.warn(format!("skipped {path}: {why}"));
+    }
+    out.set_json(&HostFilesOutput {
+        host: files.host.clone(),
+        file: saved.name.clone(),
+        unchanged: saved.unchanged_since.is_some(),
+        entries: files.entries.len(),
+        certificates: certificates.clone(),
+    });
+    let word = match &saved.unchanged_since {
+        Some(since) => format!("unchanged since {since}"),
+        None => "saved".to_owned(),
+    };
+    let mut rows = vec![
+        (
+            "files",
+            format!(
+                "{word}: {} files and directories of host {}",
+                group_digits(files.entries.len()),
+                files.host
+            ),
+        ),
+        ("object", saved.name.clone()),
+    ];
+    if let Some(Certificate { path, subject, not_after }) = soonest {
+        let days = not_after.duration_since(Timestamp::now()).as_hours() / 24;
+        rows.push((
+            "next expiry",
+            format!("{not_after} (in {days} days): certificate {subject} in {path}"),
+        ));
+    }
+    out.text = text::key_value_lines(&rows);
+    out
+}

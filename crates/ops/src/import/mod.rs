@@ -1,0 +1,196 @@
+//! Imports the backups of other tools into an archive.
+
+mod snapshots;
+
+use crate::access::archive::open_archive_at;
+use crate::access::key_files::with_signing_key;
+use crate::access::spool::Spool;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{OtherStorageOptions, StorageOptions, WriteKeyOptions};
+use crate::outcome::Outcome;
+use crate::report::Output;
+use crate::source::foreign::ingest::{ImportedSet, Importer};
+use crate::source::foreign::objects::BrctlBackups;
+use crate::source::foreign::{ChainOptions, import_sets, leases_line, set_failure};
+use crate::source::split_entry;
+use crate::text;
+use crate::text::group_digits;
+use crate::time::format_time;
+use rekindle_archive::{Archive, Location};
+use rekindle_etcd::{ClusterId, Revision};
+use rekindle_import::{ChainError, SnapshotChain};
+use rekindle_protocol::exit::Code;
+use snapshots::PlainSnapshots;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
+
+/// Settings of [`run`].
+#[derive(Clone, Debug, Default)]
+pub struct ImportOptions {
+    /// Path or URL of the backups.
+    pub from: String,
+    /// Path or URL of the archive.
+    pub archive: String,
+    /// Cluster ID, if it cannot be computed from the snapshot's members.
+    pub cluster_id: Option<ClusterId>,
+    /// Private key files for encrypted snapshots.
+    pub identities: Vec<PathBuf>,
+    /// Import only the etcdbrctl snapshots that end at or before this revision.
+    pub to_revision: Option<Revision>,
+    /// Also import files that have no SHA-256.
+    pub skip_hash_check: bool,
+    /// Show the plan and import nothing.
+    pub dry_run: bool,
+    /// Staging directory, if not the default.
+    pub spool: Option<PathBuf>,
+    /// Object storage settings.
+    pub store: StorageOptions,
+    /// Object storage settings that differ for the backups.
+    pub other: OtherStorageOptions,
+    /// The signing key and the expected fingerprint.
+    pub keys: WriteKeyOptions,
+}
+
+/// Shows the plan and imports the backups. Returns `None` for a dry run. The status is an error if a
+/// file was skipped.
+pub fn run(context: &Context, options: &ImportOptions) -> Result<Option<Outcome>, Failure> {
+    let location = Location::parse(split_entry(&options.from).0)?;
+    let other = options.store.for_second(&options.other);
+    let Some(mut objects) = BrctlBackups::find(context, &location, &other)? else {
+        return import_snapshots(
+            context,
+            options,
+            &PlainSnapshots::find(context, &location, &other)?,
+        );
+    };
+    if let Some(to) = options.to_revision {
+        // Fail if the revision is unreachable. Snapshots that end after it are skipped entirely.
+        SnapshotChain::choose(&objects.names, Some(to))
+            .map_err(|fault| set_failure(&objects.store, &fault))?;
+        objects.names.retain(|it| it.last <= to);
+    }
+    let sets = SnapshotChain::all(&objects.names);
+    if sets.is_empty() {
+        return Err(set_failure(&objects.store, &ChainError::NoFullSnapshot));
+    }
+    let (archive, spool) = open_destination(context, options)?;
+    context.show(&plan_text(&sets));
+    if options.dry_run {
+        return Ok(None);
+    }
+    let chain =
+        ChainOptions { cluster: options.cluster_id, skip_hash_check: options.skip_hash_check };
+    let imported = import_sets(context, &archive, &objects.store, &sets, &spool, chain)?;
+    Ok(Some(Outcome { report: summary_output(&archive, &imported), status: Ok(()) }))
+}
+
+/// Opens the destination archive and its staging file in the spool.
+fn open_destination(
+    context: &Context,
+    options: &ImportOptions,
+) -> Result<(Archive, Spool), Failure> {
+    let archive = with_signing_key(
+        context,
+        open_archive_at(context, &options.archive, &options.store.for_first())?,
+        &options.keys,
+    )?;
+    let spool =
+        Spool::new(context, options.spool.as_deref(), &format!("import-{}.db", archive.id()))?;
+    Ok((archive, spool))
+}
+
+fn import_snapshots(
+    context: &Context,
+    options: &ImportOptions,
+    snapshots: &PlainSnapshots,
+) -> Result<Option<Outcome>, Failure> {
+    if snapshots.is_empty() {
+        let message = format!("no snapshots or etcdbrctl backups found in {}", options.from);
+        return Err(Failure::new(Code::NotFound, message).remedy(
+            "specify the directory or URL that contains the snapshots; for etcdbrctl, specify the \
+             parent of its v2 directory",
+        ));
+    }
+    if options.to_revision.is_some() {
+        let message = "--to-revision cannot be used with plain snapshots, because their names do not \
+             contain a revision";
+        return Err(Failure::usage(message).remedy(
+            "remove --to-revision, and import the snapshot files that you need one by one",
+        ));
+    }
+    let (archive, spool) = open_destination(context, options)?;
+    context.show(&snapshots.plan_text());
+    if options.dry_run {
+        return Ok(None);
+    }
+    let (stop, done) = (context.stop_flag()?, AtomicU64::new(0));
+    let importer = Importer {
+        context,
+        archive: &archive,
+        spool: &spool,
+        cluster: options.cluster_id,
+        skip_hash_check: options.skip_hash_check,
+        progress_bytes: &done,
+        stop: &stop,
+    };
+    let imported = snapshots.import(context, options, importer)?;
+    Ok(Some(Outcome {
+        report: imported.report(&archive, options),
+        status: imported.ensure_none_skipped(),
+    }))
+}
+
+/// Formats the import plan for display.
+fn plan_text(sets: &[SnapshotChain]) -> String {
+    let mut text = String::new();
+    for (index, set) in sets.iter().enumerate() {
+        if let Some(before) = index.checked_sub(1).and_then(|index| sets.get(index)) {
+            text += &format!(
+                "gap: the backups contain no changes between revisions {} and {}\n",
+                before.last_revision(),
+                set.full.last
+            );
+        }
+        text += &format!(
+            "will import a full snapshot at revision {} and the changes up to revision {} ({} \
+             delta snapshots)\n",
+            set.full.last,
+            set.last_revision(),
+            group_digits(set.deltas.len())
+        );
+    }
+    text
+}
+
+fn summary_output(archive: &Archive, imported: &[ImportedSet]) -> Output {
+    let location = archive.store().location().to_owned();
+    let last = imported.last();
+    let revision = last.map_or(0, |last| last.last_revision.get());
+    let leases: usize = imported.iter().map(|it| it.unknown_leases).sum();
+    let simple = format!("{location} has what was backed up, up to revision {revision}");
+    let mut out = Output { simple, ..Output::default() };
+    out.add("archive", "Archive", location.clone());
+    out.add("revision", "Revision", revision);
+    out.add("bases", "Bases", imported.len());
+    out.add("leases", "Leases", leases);
+    let mut lines = vec![("archive", location)];
+    for it in imported {
+        let (first, last) = (it.base.last, it.last_revision);
+        // The end time is known only for data that this run imported.
+        let at = if it.is_new { format!(" ({})", format_time(it.at)) } else { String::new() };
+        lines.push(("revisions", format!("all from {first} to {last}{at}")));
+        lines.push(("cluster", it.base.cluster.to_string()));
+    }
+    if leases > 0 {
+        lines.push(("leases", leases_line(leases)));
+    }
+    if !imported.iter().any(|it| it.is_new) {
+        lines.push((
+            "imported",
+            "nothing: the archive already contains all these backups".to_owned(),
+        ));
+    }
+    out.text = text::key_value_lines(&lines);
+    out
+}

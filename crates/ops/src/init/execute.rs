@@ -1,0 +1,128 @@
+//! Carries out a [`SetupPlan`].
+
+use super::files::{PlannedFile, create_directory};
+use super::plan::{SetupPlan, directory_of, read_key};
+use super::storage::NETWORK_VARIABLES;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::StorageOptions;
+use crate::storage_check::check_for_archive;
+use crate::time::now;
+use rekindle_archive::format::Fingerprint;
+use rekindle_archive::{Archive, EncryptionMode, Protection};
+use rekindle_os::fs::set_private_umask;
+use rekindle_protocol::exit::Code;
+use serde::Deserialize;
+use std::process::{Command, Stdio};
+
+/// The result of a successful setup.
+pub(super) struct SetupOutcome {
+    pub fingerprint: Fingerprint,
+    /// The backup that this run took, if any.
+    pub backup: Option<SaveOutput>,
+}
+
+/// Part of the JSON output of `rekindle save`.
+#[derive(Deserialize)]
+pub(super) struct SaveOutput {
+    pub revision: i64,
+}
+
+pub(super) fn execute(
+    context: &Context,
+    plan: &SetupPlan,
+    store: &StorageOptions,
+) -> Result<SetupOutcome, Failure> {
+    set_private_umask();
+    create_directory(&plan.paths.state, 0o700)?;
+    create_directory(&plan.paths.state.join("clusters"), 0o700)?;
+    let archive = match &plan.existing {
+        Some(archive) => archive.clone(),
+        None => create_archive(context, plan, store)?,
+    };
+    plan.files.iter().try_for_each(PlannedFile::write)?;
+
+    let place = plan.location.to_string();
+    let mut backup = None;
+    if plan.takes_backup {
+        let fingerprint = format!("--fingerprint={}", archive.fingerprint());
+        let mut save = vec!["save", place.as_str(), "--write-out=json"];
+        // The user does not have to confirm the keys of an archive that this run has created.
+        save.extend(plan.existing.is_none().then_some(fingerprint.as_str()));
+        let printed = run_step(context, plan, "the first backup", &save, Stdio::inherit())?;
+        backup = Some(serde_json::from_slice(&printed).map_err(|error| {
+            Failure::new(Code::Failed, format!("cannot parse the output of rekindle save: {error}"))
+        })?);
+    }
+    if plan.verifies {
+        let verify = ["archive", "verify", &place, "--latest", "--level=proven"];
+        run_step(context, plan, "verification of the backup", &verify, Stdio::inherit())?;
+    }
+    run_step(
+        context,
+        plan,
+        "the configuration check",
+        &["agent", "--check", "--strict"],
+        Stdio::piped(),
+    )?;
+    Ok(SetupOutcome { fingerprint: archive.fingerprint(), backup })
+}
+
+/// Key files are never removed after a failure: the archive may exist even if the storage reported an error.
+fn create_archive(
+    context: &Context,
+    plan: &SetupPlan,
+    store: &StorageOptions,
+) -> Result<Archive, Failure> {
+    if let Some(path) = directory_of(&plan.location) {
+        create_directory(path, 0o700)?;
+    }
+    let store = store.open(context, &plan.location)?;
+    check_for_archive(context, &store)?;
+    plan.keys.iter().try_for_each(PlannedFile::write)?;
+    let protection = Protection {
+        encryption: EncryptionMode::Recipients(plan.recipients.clone()),
+        signers: Vec::new(),
+    };
+    let archive = Archive::init(store, now(), &protection)?;
+    for file in &plan.keys {
+        archive.clone().with_identities(&read_key(&file.path)?)?;
+    }
+    Ok(archive)
+}
+
+/// Runs a command as the agent will: with the written configuration, and without credentials in the environment. Returns
+/// its standard output. If `stderr` is piped, the error of a failed command is printed after its report.
+fn run_step(
+    context: &Context,
+    plan: &SetupPlan,
+    step: &str,
+    arguments: &[&str],
+    stderr: Stdio,
+) -> Result<Vec<u8>, Failure> {
+    let kept = NETWORK_VARIABLES.into_iter().chain(["PATH", "NO_COLOR"]);
+    let output = Command::new(&plan.program)
+        .args(arguments)
+        .arg("--config")
+        .arg(&plan.paths.config)
+        .env_clear()
+        .envs(kept.filter_map(|name| Some((name, std::env::var_os(name)?))))
+        .stdin(Stdio::null())
+        .stderr(stderr)
+        .output()
+        .map_err(|error| Failure::io("running", &plan.program, &error))?;
+    let messages = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() {
+        context.show(&messages);
+        return Ok(output.stdout);
+    }
+    context.show(&format!("{}{messages}", String::from_utf8_lossy(&output.stdout)));
+    let code = match output.status.code() {
+        Some(code) if code == Code::Interrupted as i32 => Code::Interrupted,
+        code => Code::from_exit_code(code),
+    };
+    let message =
+        format!("setup is incomplete: {step} failed. The archive, keys and configuration are kept");
+    Err(Failure::new(code, message)
+        .remedy("fix the problem shown above, and run the same rekindle init command again"))
+}

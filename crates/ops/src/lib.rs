@@ -1,0 +1,32 @@
+//! Backup and restore workflows.
+
+pub mod access;
+pub mod browse;
+pub mod calls;
+pub mod capture;
+pub mod configured;
+pub mod context;
+pub mod defragment;
+pub mod drill;
+pub mod error;
+#[cfg(test)]
+mod fixtures;
+pub mod host_files;
+pub mod import;
+pub mod init;
+pub mod options;
+pub mod outcome;
+pub mod preflight;
+pub mod prune_snapshots;
+pub mod put_back;
+pub mod recording;
+pub mod report;
+pub mod restore;
+pub mod save;
+pub mod snapshots;
+pub mod source;
+pub mod status;
+pub mod storage_check;
+pub mod text;
+pub mod time;
+pub mod ui;

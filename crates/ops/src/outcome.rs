@@ -1,0 +1,13 @@
+//! The result of a workflow that can succeed in part.
+
+use crate::error::Failure;
+use crate::report::Output;
+
+/// A report that is printed even if part of the work failed.
+#[derive(Debug)]
+pub struct Outcome {
+    /// What was done.
+    pub report: Output,
+    /// An error if anything was left out. The caller returns it after printing the report.
+    pub status: Result<(), Failure>,
+}

@@ -1,0 +1,149 @@
+//! Checks that archives, snapshot destinations and directories accept writes, and that an archive's keys work.
+
+use super::CheckSuccess;
+use crate::access::archive::open_configured;
+use crate::access::key_files::{load_identities, with_signing_key};
+use crate::access::key_pin::KeyPin;
+use crate::access::store;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{ReadKeyOptions, WriteKeyOptions};
+use crate::time::now;
+use rekindle_archive::{Archive, Location, Store};
+use rekindle_config::Snapshots;
+use std::io::Write;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// Checks that a directory is writable, or can be created.
+pub(super) fn check_directory(path: &Path) -> Result<CheckSuccess, Failure> {
+    let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
+    // An unnamed file leaves nothing behind that belongs to the wrong user.
+    let written = tempfile::tempfile_in(existing).and_then(|mut file| file.write_all(b"rekindle"));
+    written.map_err(|error| Failure::io("writing to", existing, &error))?;
+    let state = if existing == path { "is writable" } else { "will be created" };
+    Ok(format!("{} {state}", path.display()).into())
+}
+
+/// Checks one destination of a snapshot job.
+pub(super) fn check_destination(
+    context: &Context,
+    job: &Snapshots,
+    destination: &str,
+) -> Result<CheckSuccess, Failure> {
+    match Location::parse(fixed_prefix(destination))? {
+        Location::Directory(path) => check_directory(&path),
+        place => {
+            let store = store::open_configured(&job.store, &place)?;
+            write_test_object(context, &store, !job.keep.is_empty())?;
+            Ok(format!("{place} is writable").into())
+        }
+    }
+}
+
+/// The directory or prefix above the file name and above any date pattern.
+pub(super) fn fixed_prefix(destination: &str) -> &str {
+    let path = destination.strip_prefix("file://").unwrap_or(destination);
+    let fixed = path.split('%').next().unwrap_or_default();
+    match fixed.rsplit_once('/') {
+        Some(("", _)) | None => "/",
+        Some((folder, _)) => folder,
+    }
+}
+
+/// Checks an archive's keys and write access. `spool` holds the fingerprints that this host has pinned.
+pub(super) fn check_archive(
+    context: &Context,
+    settings: &rekindle_config::Archive,
+    spool: &Path,
+) -> Result<CheckSuccess, Failure> {
+    let archive = open_configured(settings)?;
+    let conflicts = encryption_conflicts(settings, &archive);
+    if !conflicts.is_empty() {
+        return Ok(CheckSuccess { conflicts, ..CheckSuccess::default() });
+    }
+    KeyPin::check(spool, &archive, settings.fingerprint)?;
+    let keys =
+        WriteKeyOptions { signing_key: settings.signing_key.clone(), ..WriteKeyOptions::default() };
+    let archive = with_signing_key(context, archive, &keys)?;
+    match Location::parse(&settings.place)? {
+        Location::Directory(path) => drop(check_directory(&path)?),
+        Location::Bucket { .. } => {
+            write_test_object(context, archive.store(), settings.prune.is_some())?
+        }
+    }
+    let is_unencrypted_archive = !archive.is_encrypted();
+    let encryption = if is_unencrypted_archive {
+        "not encrypted"
+    } else if settings.identities.is_empty() {
+        "encrypted; this host has no private key"
+    } else {
+        let files = settings.identities.clone();
+        archive.with_identities(&load_identities(
+            &settings.place,
+            &ReadKeyOptions::default(),
+            files,
+        )?)?;
+        "encrypted; the configured private key matches"
+    };
+    let detail = format!("{} is writable and {encryption}", settings.place);
+    Ok(CheckSuccess { detail, is_unencrypted_archive, conflicts })
+}
+
+/// The configured jobs that can never work with this archive's encryption.
+fn encryption_conflicts(settings: &rekindle_config::Archive, archive: &Archive) -> Vec<String> {
+    let (name, place) = (&settings.name, &settings.place);
+    let jobs = [
+        ("prune", settings.prune.is_some()),
+        ("verify", settings.verify.is_some()),
+        ("drill", settings.drill.is_some()),
+    ];
+    let jobs: Vec<_> = jobs.iter().filter(|(_, is_set)| *is_set).map(|(job, _)| *job).collect();
+    if !archive.is_encrypted() && settings.host_files.is_some() {
+        vec![format!(
+            "archive {name}: hostFiles requires an encrypted archive, but {place} is not encrypted"
+        )]
+    } else if archive.is_encrypted() && settings.identities.is_empty() && !jobs.is_empty() {
+        vec![format!(
+            "archive {name}: {place} is encrypted, so a private key is required for {}. Add the key to \
+             identityFiles, which lets anyone with access to this host read the backups, or run \
+             these jobs on a separate host",
+            jobs.join(", ")
+        )]
+    } else {
+        Vec::new()
+    }
+}
+
+/// Creates and deletes a small object. Objects in `probe/` are exempt from Object Lock. Without pruning, the credentials
+/// need no permission to delete.
+fn write_test_object(context: &Context, store: &Store, must_delete: bool) -> Result<(), Failure> {
+    static COUNT: AtomicU64 = AtomicU64::new(0);
+    let count = COUNT.fetch_add(1, Ordering::Relaxed);
+    let name = format!("probe/check-{}-{}-{count}", now().0, std::process::id());
+    store.create(&name, b"rekindle".to_vec())?;
+    match store.remove(&name) {
+        Err(fault) if must_delete => return Err(fault.into()),
+        Err(fault) => context.warn(format!("cannot delete the test object: {fault}")),
+        Ok(()) => {}
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fixed_prefix_ends_before_date_pattern() {
+        for (destination, folder) in [
+            ("/a.db", "/"),
+            ("file:///b/a.db", "/b"),
+            ("/b/c-%Y/%m/a.db", "/b"),
+            ("s3://b/%F.db", "s3://b"),
+            ("s3://b/c/d.db", "s3://b/c"),
+        ] {
+            assert_eq!(fixed_prefix(destination), folder);
+        }
+    }
+}

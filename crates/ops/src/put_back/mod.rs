@@ -1,0 +1,531 @@
+//! `rekindle put-back`: restores objects and keys from a backup into a running cluster.
+//!
+//! The command prints a plan and executes exactly that plan. Objects that changed after planning
+//! are skipped and reported. Nothing is deleted, and an interrupted run can be repeated.
+
+mod api;
+mod raw;
+
+use crate::browse::halt::ignore_early_stop;
+use crate::browse::objects::{self, KubernetesOptions};
+use crate::browse::open::{BrowseOptions, BrowseSource};
+use crate::browse::render::format_change;
+use crate::browse::selector::SelectorOptions;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::StorageOptions;
+use api::{KubeClient, WriteOutcome};
+use rekindle_browse::{
+    KeyFilter, Keyspace, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, Selection,
+    SkipReason, field_managers, managers_patch, printable, printable_text,
+};
+use rekindle_k8s::{Object, ObjectKey, Resource, to_yaml};
+use rekindle_protocol::exit::Code;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// Settings of [`run`].
+#[derive(Clone, Debug)]
+pub struct PutBackOptions {
+    /// The backup to restore from.
+    pub source: PathBuf,
+    /// Objects in the syntax of kubectl, or etcd keys.
+    pub what: Vec<OsString>,
+    /// How the objects are restored.
+    pub way: PutBackMethod,
+    /// Print the plan and change nothing.
+    pub dry_run: bool,
+    /// Do not ask for confirmation.
+    pub yes: bool,
+    /// Kubeconfig file, if not the default.
+    pub kubeconfig: Option<PathBuf>,
+    /// Kubeconfig context, if not the current one.
+    pub context: Option<String>,
+    /// Treat each key as a prefix.
+    pub prefix: bool,
+    /// Further criteria for the objects.
+    pub filter: SelectorOptions,
+    /// How objects are decoded.
+    pub kubernetes: KubernetesOptions,
+    /// Object storage settings.
+    pub store: StorageOptions,
+    /// How the backup and the cluster are opened.
+    pub access: BrowseOptions,
+    /// Escape control characters in printed manifests, as a terminal requires.
+    pub escape_manifests: bool,
+}
+
+/// Method used to restore the objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PutBackMethod {
+    /// Write the objects through the Kubernetes API.
+    Api,
+    /// Print the objects as manifests to standard output.
+    Manifest,
+    /// Write directly to etcd, bypassing all Kubernetes validation.
+    Raw,
+}
+
+/// Restores the selected objects or keys. Prints the plan and the name of each restored object.
+pub fn run(context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
+    if options.what.is_empty() && !options.filter.is_set() {
+        return Err(Failure::usage("no objects to restore were specified").remedy(
+            "pass objects such as `deploy/web -n shop`, or only `-n shop` for a whole namespace",
+        ));
+    }
+    if options.way != PutBackMethod::Raw {
+        options.access.check_connect_flags(&[])?;
+    }
+    let source = options.access.open(context, &options.source, &options.store)?;
+    if source.is_live() {
+        return Err(Failure::usage(
+            "the source of put-back must be a backup, not a running cluster",
+        ));
+    }
+    if options.way == PutBackMethod::Raw {
+        return raw::run(context, options, &source);
+    }
+    let mut backup = BackupObjects::read(context, options, &source)?;
+    backup.warn_if_terminating(context);
+    if options.way == PutBackMethod::Manifest && backup.scope == RestoreScope::Durable {
+        backup.objects.extend(std::mem::take(&mut backup.dependencies));
+    }
+    match options.way {
+        PutBackMethod::Manifest => backup.print_manifests(context, options),
+        _ => backup.put_back(context, options),
+    }
+}
+
+/// The selected objects as stored in the backup.
+struct BackupObjects {
+    resources: Vec<Resource>,
+    objects: BTreeMap<ObjectKey, Object>,
+    /// Namespaces and CRDs that the selected objects require.
+    dependencies: BTreeMap<ObjectKey, Object>,
+    scope: RestoreScope,
+}
+
+/// Builds the selection from the arguments. Returns `None` if they are not Kubernetes objects.
+fn build_selection(
+    options: &PutBackOptions,
+    source: &BrowseSource,
+) -> Result<Option<Selection>, Failure> {
+    let decoder = options.kubernetes.decoder()?;
+    let mut names = if options.what.is_empty() {
+        Some(Vec::new())
+    } else {
+        objects::parse_resource_args(&options.what)
+    };
+    let kinds = options.filter.kinds()?;
+    names.iter_mut().for_each(|names| names.extend(kinds.iter().cloned()));
+    let targets = match names {
+        None => None,
+        Some(names) if names.is_empty() => Some(Vec::new()),
+        Some(names) => objects::resolve_targets_with_crds(&names, source, &decoder)?,
+    };
+    targets.map(|targets| options.filter.selection(targets, &decoder)).transpose()
+}
+
+impl BackupObjects {
+    fn read(
+        context: &Context,
+        options: &PutBackOptions,
+        source: &BrowseSource,
+    ) -> Result<Self, Failure> {
+        let Some(selection) = build_selection(options, source)? else {
+            return Err(Failure::new(
+                Code::NotFound,
+                "the arguments do not match any Kubernetes resource type",
+            )
+            .remedy(
+                "select objects as in kubectl, such as `deploy/web -n shop`; to restore etcd \
+                     keys, add --as raw",
+            ));
+        };
+        let mut objects = read_objects(context, source, &selection, &selection.key_filter())?;
+        objects.retain(|_, object| selection.matches_labels(Some(object)));
+        ensure_all_in_backup(&selection, objects.keys())?;
+        if objects.is_empty() {
+            return Err(Failure::new(Code::NotFound, "no matching objects found in the backup")
+                .remedy(
+                    "list the objects with `rekindle get`, or select another namespace with -n",
+                ));
+        }
+        let mut resources: Vec<Resource> = Resource::built_in().collect();
+        resources.extend(objects::custom_resources(source, &selection.decoder)?);
+        let scope =
+            if selection.targets.is_empty() { RestoreScope::Durable } else { RestoreScope::All };
+        let mut backup = Self { resources, objects, dependencies: BTreeMap::new(), scope };
+        let needed = backup.request().prerequisites();
+        let etcd_key = |key: &ObjectKey| {
+            let mut known = backup.resources.iter();
+            let resource = known.find(|it| it.plural == key.resource && it.group == key.group)?;
+            Some((resource.key_prefix(selection.decoder.prefix(), None) + &key.name).into_bytes())
+        };
+        let wanted: BTreeSet<Vec<u8>> = needed.iter().filter_map(etcd_key).collect();
+        let everything = Selection {
+            targets: Vec::new(),
+            namespaces: rekindle_browse::Namespaces::All,
+            ..selection
+        };
+        backup.dependencies = read_objects(context, source, &everything, &KeyFilter::Keys(wanted))?;
+        Ok(backup)
+    }
+
+    /// Warns if a namespace was already terminating at the restore point, because some of its
+    /// objects may be missing.
+    fn warn_if_terminating(&self, context: &Context) {
+        for (key, object) in self.objects.iter().chain(&self.dependencies) {
+            let began = object.value.pointer("/metadata/deletionTimestamp").and_then(Value::as_str);
+            if let Some(began) = began.filter(|_| object.kind == "Namespace") {
+                context.warn(format!(
+                    "at this restore point, {} was already being deleted (since {}), so \
+                     some of its objects may be missing; use an earlier restore point to restore \
+                     them",
+                    format_object_key(key),
+                    printable(began.as_bytes())
+                ));
+            }
+        }
+    }
+
+    fn request(&self) -> ObjectRestore<'_> {
+        ObjectRestore {
+            resources: &self.resources,
+            backed_up: self.objects.clone(),
+            scope: self.scope,
+        }
+    }
+
+    /// Prints the objects as portable manifests, without cluster-specific fields.
+    fn print_manifests(&self, context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
+        let print = |step: ObjectStep| {
+            if let ObjectAction::Skip(_) = step.action {
+                return Ok(());
+            }
+            if step.object.kind == "Secret" && !options.kubernetes.show_secrets {
+                context.warn(format!(
+                    "skipped {}; add --show-secrets to print Secrets",
+                    format_object_key(&step.key)
+                ));
+                return Ok(());
+            }
+            let mut value = step.object.value;
+            value.as_object_mut().map(|fields| fields.remove("status"));
+            let metadata = value.get_mut("metadata").and_then(Value::as_object_mut);
+            metadata.map(|fields| fields.remove("ownerReferences"));
+            let text = format!("---\n{}", to_yaml(&value));
+            context.print(&if options.escape_manifests {
+                printable_text(text.as_bytes())
+            } else {
+                text
+            })
+        };
+        let steps = self.request().plan(&BTreeMap::new());
+        let checked = ensure_none_skipped(&steps);
+        steps.into_iter().try_for_each(print)?;
+        checked
+    }
+
+    fn put_back(mut self, context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
+        let api = KubeClient::connect(
+            context,
+            options.kubeconfig.as_deref(),
+            options.context.as_deref(),
+        )?;
+        let mut current = BTreeMap::new();
+        for (key, object) in std::mem::take(&mut self.dependencies) {
+            match api.get(&key, &object.api_version)? {
+                None => _ = self.objects.insert(key, object),
+                Some(live) if live.value.pointer("/metadata/deletionTimestamp").is_some() => {
+                    return Err(Failure::new(
+                        Code::Transient,
+                        format!("{} is still being deleted", format_object_key(&key)),
+                    )
+                    .remedy(
+                        "wait until the deletion has finished, then run the command again; \
+                         finalizers can delay a deletion",
+                    ));
+                }
+                Some(_) => {}
+            }
+        }
+        let request = self.request();
+        for (key, version) in request.objects_to_fetch() {
+            let found = api.get(&key, &version)?;
+            current.extend(found.map(|object| (key, object)));
+        }
+        let steps = request.plan(&current);
+        let (todo, plan) = plan_text(&steps, &current);
+        let plan = format!("Plan for {}:\n{plan}", api.server);
+        if options.dry_run {
+            return context.print(&plan);
+        }
+        context.show(&plan);
+        if todo > 0 {
+            if !options.yes {
+                context.confirm(&format!("Objects that will be written: {todo}."))?;
+            }
+            PlanExecutor { api, request, current, written: 0, skipped: Vec::new() }
+                .execute(context, &steps, todo)?;
+        }
+        ensure_none_skipped(&steps)
+    }
+}
+
+/// Reads the selected objects from `source`. An undecodable object is included as an incomplete
+/// placeholder.
+fn read_objects(
+    context: &Context,
+    source: &BrowseSource,
+    selection: &Selection,
+    wanted: &KeyFilter,
+) -> Result<BTreeMap<ObjectKey, Object>, Failure> {
+    let mut keyspace = Keyspace::with_values(wanted.clone());
+    ignore_early_stop(source.for_each(wanted, &mut |key, kv| {
+        // Selecting a namespace scans all keys, so keep only the matching values in memory.
+        if selection.match_key(kv.key).is_some() {
+            keyspace.add(key, kv);
+        }
+        Ok(())
+    }))?;
+    let mut objects = BTreeMap::new();
+    for (key, entry) in keyspace.finish() {
+        let Some(named) = selection.match_key(&key) else { continue };
+        let value = entry.value.as_deref().unwrap_or_default();
+        let object =
+            selection.decoder.decode(&key, value, entry.mod_revision).unwrap_or_else(|fault| {
+                context.warn(format!("{}: {fault}", printable(&key)));
+                let (api_version, kind) = ("v1".to_owned(), named.resource.clone());
+                Object {
+                    api_version,
+                    kind,
+                    value: json!({"metadata": {"name": named.name}}),
+                    is_whole: false,
+                }
+            });
+        objects.insert(named, object);
+    }
+    Ok(objects)
+}
+
+/// Prints the name of a restored object. A closed standard output does not stop the restore.
+fn print_restored_name(context: &Context, name: &str) {
+    let _ = context.print(&format!("{name}\n"));
+}
+
+/// Formats an object's identity as kubectl arguments.
+fn format_object_key(key: &ObjectKey) -> String {
+    let group = key.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
+    let namespace = key.namespace.as_ref().map(|it| format!(" -n {it}")).unwrap_or_default();
+    printable(format!("{}{group}/{}{namespace}", key.resource, key.name).as_bytes())
+}
+
+/// Checks that every named object is in the backup, so that a typo is not ignored.
+fn ensure_all_in_backup<'a>(
+    selection: &Selection,
+    objects: impl Iterator<Item = &'a ObjectKey>,
+) -> Result<(), Failure> {
+    // Several API groups can have a resource with the same name.
+    let present: BTreeSet<(&str, &str)> =
+        objects.map(|key| (key.resource.as_str(), key.name.as_str())).collect();
+    let named = selection.targets.iter();
+    let named = named.filter_map(|it| Some((it.resource.plural.as_str(), it.name.as_deref()?)));
+    let missing: BTreeSet<String> = named
+        .filter(|it| !present.contains(it))
+        .map(|(resource, name)| printable(format!("{resource}/{name}").as_bytes()))
+        .collect();
+    if present.is_empty() { Ok(()) } else { ensure_none_missing(missing) }
+}
+
+fn ensure_none_missing(missing: BTreeSet<String>) -> Result<(), Failure> {
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let missing: Vec<String> = missing.into_iter().collect();
+    let what = format!("{} not found in the backup; nothing was restored", missing.join(", "));
+    Err(Failure::new(Code::NotFound, what)
+        .remedy("list the contents of the backup with `rekindle get` or `rekindle keys`"))
+}
+
+/// Fails if any object was skipped because it is undecodable or still being deleted, so that a
+/// partial restore is not reported as a success.
+fn ensure_none_skipped(steps: &[ObjectStep]) -> Result<(), Failure> {
+    if steps.iter().any(|step| step.action == ObjectAction::Skip(SkipReason::IsTerminating)) {
+        return Err(Failure::new(
+            Code::Transient,
+            "some objects were not restored, because they are still being deleted",
+        )
+        .remedy("run the command again after the deletion has finished"));
+    }
+    let unread =
+        steps.iter().filter(|step| step.action == ObjectAction::Skip(SkipReason::Unreadable));
+    match unread.count() {
+        0 => Ok(()),
+        count => {
+            let what = format!("{count} of the objects cannot be decoded and were not restored");
+            Err(Failure::new(Code::BadData, what).remedy(
+                "pass --encryption-config if the objects are encrypted at rest, or use --as raw \
+                 to write their original bytes",
+            ))
+        }
+    }
+}
+
+/// Returns the number of objects to write, and the plan as text.
+fn plan_text(steps: &[ObjectStep], current: &BTreeMap<ObjectKey, Object>) -> (usize, String) {
+    let (mut todo, mut same, mut text) = (0, 0, String::new());
+    let mut skipped: BTreeMap<SkipReason, Vec<String>> = BTreeMap::new();
+    for ObjectStep { key, action: act, .. } in steps {
+        let name = format_object_key(key);
+        match act {
+            ObjectAction::Create => text += &format!("  create  {name}\n"),
+            ObjectAction::RestoreManagers => {
+                text += &format!("  update  {name}  (only metadata.managedFields differs)\n")
+            }
+            ObjectAction::Update(fields) => {
+                text += &format!("  update  {name}\n");
+                for field in fields {
+                    let by = current.get(key).map(|live| field_managers(live, &field.path));
+                    let by = by.into_iter().flatten().collect::<Vec<_>>().join(", ");
+                    let by = if by.is_empty() { by } else { format!("  (set by {by})") };
+                    text += &format!(
+                        "            {}{}\n",
+                        format_change(field),
+                        printable(by.as_bytes())
+                    );
+                }
+            }
+            ObjectAction::Unchanged => same += 1,
+            ObjectAction::Skip(reason) => skipped.entry(*reason).or_default().push(name),
+        }
+        todo += usize::from(matches!(
+            act,
+            ObjectAction::Create | ObjectAction::RestoreManagers | ObjectAction::Update(_)
+        ));
+    }
+    if same > 0 {
+        text += &format!("  objects that already match the backup: {same}\n");
+    }
+    text += &skipped_text(&skipped);
+    if todo == 0 {
+        text += "nothing to restore\n";
+    }
+    (todo, text)
+}
+
+fn skipped_text(left: &BTreeMap<SkipReason, Vec<String>>) -> String {
+    let line = |(reason, names): (&SkipReason, &Vec<String>)| {
+        format!("  skipped ({}): {}\n", describe_reason(*reason), names.join(", "))
+    };
+    left.iter().map(line).collect()
+}
+
+fn describe_reason(reason: SkipReason) -> &'static str {
+    match reason {
+        SkipReason::Recreated => {
+            "controllers recreate these objects; select them by name to restore them"
+        }
+        SkipReason::Finished => {
+            "these pods or jobs had finished; select them by name to restore them"
+        }
+        SkipReason::Transient => {
+            "events and leases are short-lived; select them by name to restore them"
+        }
+        SkipReason::WasTerminating => "these objects were being deleted at the restore point",
+        SkipReason::IsTerminating => {
+            "these objects are being deleted now; run the command again afterwards"
+        }
+        SkipReason::Unreadable => "these objects cannot be fully decoded",
+    }
+}
+
+/// State of a plan's execution.
+struct PlanExecutor<'a> {
+    api: KubeClient,
+    request: ObjectRestore<'a>,
+    current: BTreeMap<ObjectKey, Object>,
+    written: usize,
+    /// The objects that were not written, each with the reason.
+    skipped: Vec<String>,
+}
+
+impl PlanExecutor<'_> {
+    fn execute(
+        mut self,
+        context: &Context,
+        steps: &[ObjectStep],
+        todo: usize,
+    ) -> Result<(), Failure> {
+        for step in steps {
+            let written = self.write(step).map_err(|failure| {
+                let progress_note = format!(
+                    "restored {} of {todo} objects; run the command again to restore the rest",
+                    self.written
+                );
+                match failure.code {
+                    Code::Interrupted => {
+                        Failure::new(Code::Interrupted, format!("interrupted: {progress_note}"))
+                    }
+                    _ => failure.append(&progress_note),
+                }
+            })?;
+            let name = format_object_key(&step.key);
+            match written {
+                None => {}
+                Some(WriteOutcome::Done(object)) => {
+                    print_restored_name(context, &name);
+                    self.written += 1;
+                    self.current.insert(step.key.clone(), object);
+                }
+                Some(WriteOutcome::Conflict) => {
+                    self.skipped.push(format!(
+                        "{name}: modified in the cluster after the plan was created"
+                    ));
+                }
+                Some(WriteOutcome::Rejected(message)) => {
+                    self.skipped.push(format!("{name}: {message}"))
+                }
+            }
+        }
+        context.info(format!("restored {} of {todo} objects", self.written));
+        if self.skipped.is_empty() {
+            return Ok(());
+        }
+        let what = format!("these objects were not restored:\n  {}", self.skipped.join("\n  "));
+        Err(Failure::new(Code::Failed, what)
+            .remedy("run the command again to create a new plan for the remaining objects"))
+    }
+
+    fn write(&self, step: &ObjectStep) -> Result<Option<WriteOutcome>, Failure> {
+        let (key, version) = (&step.key, &step.object.api_version);
+        let uid =
+            |(key, object): (&ObjectKey, &Object)| Some((key.clone(), object.uid()?.to_owned()));
+        let uids = self.current.iter().filter_map(uid).collect();
+        let live = self.current.get(key);
+        let written = match (&step.action, live) {
+            (ObjectAction::Create, _) => {
+                self.api.create(key, version, &self.request.with_owner_uids(step, &uids))?
+            }
+            (ObjectAction::Update(_), Some(live)) => {
+                self.api.patch(key, version, &self.request.patch(step, live, &uids))?
+            }
+            (ObjectAction::RestoreManagers, Some(live)) => WriteOutcome::Done(live.clone()),
+            _ => return Ok(None),
+        };
+        // The write made Rekindle the manager of every field, which would cause conflicts in
+        // `kubectl apply`.
+        let managers = match &written {
+            WriteOutcome::Done(object) => managers_patch(step, object),
+            _ => None,
+        };
+        let Some(managers) = managers else { return Ok(Some(written)) };
+        match self.api.patch(key, version, &managers)? {
+            // A controller modified the object first, but the object is restored.
+            WriteOutcome::Conflict => Ok(Some(written)),
+            finished => Ok(Some(finished)),
+        }
+    }
+}

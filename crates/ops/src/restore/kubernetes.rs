@@ -1,0 +1,32 @@
+//! Whether a source holds the keyspace of a Kubernetes cluster, whose revision a restore must bump.
+
+use crate::error::Failure;
+use crate::source::{Source, SourceKind};
+use rekindle_etcd::restore::Records;
+use rekindle_etcd::{Backend, read_record, schema};
+
+/// Number of records that are sampled from an archive. An API server writes its bootstrap objects first.
+const SAMPLED_RECORDS: usize = 1000;
+
+pub(crate) fn is_kubernetes(source: &Source, backend: &Backend<&Source>) -> Result<bool, Failure> {
+    match &source.kind {
+        // Earlier releases marked a base backup only by its keys, and so missed another `--etcd-prefix`.
+        SourceKind::Base(base) => Ok(base.base.is_kubernetes || has_kubernetes_records(source)),
+        _ => {
+            backend.holds_kubernetes().map_err(|error| Failure::from(error).with_path(&source.path))
+        }
+    }
+}
+
+/// Whether any of the first [`SAMPLED_RECORDS`] records is a Kubernetes object. Read errors are
+/// ignored here, because the restore reports them.
+fn has_kubernetes_records(source: &Source) -> bool {
+    let Ok(Some(mut records)) = source.records() else { return false };
+    for _ in 0..SAMPLED_RECORDS {
+        let Ok(Some(pair)) = Records::next_record(&mut records) else { break };
+        if read_record(pair).is_ok_and(|(_, kv)| schema::is_kubernetes_record(&kv)) {
+            return true;
+        }
+    }
+    false
+}

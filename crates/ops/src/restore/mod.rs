@@ -1,0 +1,262 @@
+//! Creates the data directories of a new cluster from a backup.
+
+mod highest_revision;
+mod history;
+mod kubernetes;
+mod options;
+mod peers;
+mod prepared;
+pub mod quota;
+mod report;
+pub mod rosters;
+mod separate_hosts;
+mod target;
+#[cfg(test)]
+mod tests;
+
+use crate::access::manifest::Manifest;
+use crate::access::spool::Spool;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
+use crate::time::{self, format_time, now};
+pub use history::{CompactedSource, KeepHistory};
+pub(crate) use kubernetes::is_kubernetes;
+pub use options::RestoreOptions;
+use prepared::PreparedRestore;
+pub use prepared::{max_database_size, page_layout};
+use quota::Quota;
+use rekindle_archive::JournalEntry;
+use rekindle_capture::archive_journals;
+use rekindle_datadir::{Place, RealDisk, check_resume, plan_roll_back, resume, roll_back};
+use rekindle_etcd::Changed;
+use rekindle_etcd::restore::SourceFacts;
+use report::PlanFormatter;
+pub use report::format_key_sample;
+pub use rosters::{distinct_voters, rosters};
+use std::path::Path;
+use target::{RestoreSettings, TargetDirectories};
+pub use target::{real_path, resolve_directories};
+
+/// Maximum number of attempts if the restore point is pruned or replaced during the restore.
+const MAX_ATTEMPTS: usize = 3;
+/// Age in milliseconds after which a journaled change that is missing from the archive no longer
+/// counts as being uploaded.
+const UPLOAD_GRACE_MS: i64 = 60_000;
+
+/// Restores a backup, or resumes or rolls back an earlier restore. Prints the plan and the result.
+///
+/// # Errors
+/// The options conflict, the source is unusable, a safety check refuses the restore, the user
+/// declines it, or the new directories cannot be written.
+pub fn restore(context: &Context, options: &RestoreOptions) -> Result<(), Failure> {
+    let manifest = options.from_manifest.as_deref().map(Manifest::read).transpose()?;
+    let settings = RestoreSettings::new(context, options, manifest.as_ref())?;
+    if options.rollback || options.resume {
+        return resume_or_roll_back(context, options, &settings);
+    }
+    let mut attempts_left = MAX_ATTEMPTS;
+    loop {
+        let source = open_source(context, options)?;
+        attempts_left -= 1;
+        match restore_from(context, options, &source, &settings) {
+            Err(failure) if attempts_left > 0 && source.is_removed_from_archive() => {
+                context.warn(&failure.message);
+                context.info(
+                    "the restore point was pruned or replaced during the restore; planning \
+                           the restore again",
+                );
+            }
+            result => {
+                return result.map_err(|failure| source.suggest_intact_point(context, failure));
+            }
+        }
+    }
+}
+
+fn open_source(context: &Context, options: &RestoreOptions) -> Result<Source, Failure> {
+    let path = options.store.source_path(options.source.as_deref())?;
+    let access = SourceOptions {
+        store: &options.store,
+        spool: options.spool.as_deref(),
+        keys: &options.keys,
+        point: Some(&options.point),
+        auth_policy: AuthPolicy::Enforce(options.accept_auth_from),
+    };
+    Source::open_any(context, &path, options.source_wal_dir.as_deref(), &access)
+}
+
+/// Checks that this host can read the source, and that the result is expected to fit the quota.
+///
+/// # Errors
+/// The source is unusable, the options conflict, or the database would exceed the quota.
+pub fn check_source(context: &Context, options: &RestoreOptions) -> Result<(), Failure> {
+    let source = open_source(context, options)?;
+    let (backend, settings) = (source.backend()?, RestoreSettings::new(context, options, None)?);
+    let facts = backend.facts()?;
+    let (highest, kubernetes) = (facts.revision(), is_kubernetes(&source, &backend)?);
+    let own = SourceFacts { facts: &facts, kubernetes, highest };
+    let keep = if settings.bump.amount(&own).is_some() {
+        KeepHistory::LiveOnly
+    } else {
+        settings.keep_history
+    };
+    let history = CompactedSource::new(context, &source, keep.compact_revision(&source, &facts)?);
+    Quota::for_source(settings.quota, &source, &facts).check_estimate(&history)
+}
+
+fn restore_from(
+    context: &Context,
+    options: &RestoreOptions,
+    source: &Source,
+    settings: &RestoreSettings,
+) -> Result<(), Failure> {
+    let now = time::filename_timestamp();
+    separate_hosts::check(options, source, settings)?;
+    let prepared = PreparedRestore::new(context, options, source, settings)?;
+    let changed = match &source.kind {
+        SourceKind::Base(base) => base.changed_since().map_err(|error| error.to_string()),
+        _ => Ok(Some(Changed::default())),
+    };
+    let downloads = match &source.kind {
+        SourceKind::Base(base) => Some(base.describe_downloads()?),
+        _ => None,
+    };
+    let formatter = PlanFormatter {
+        source,
+        facts: &prepared.facts,
+        settings,
+        plan: &prepared.plan,
+        targets: &prepared.targets,
+        replaced: &prepared.replaced,
+        time: &now,
+        checks_digest: prepared.checks_digest,
+        changed,
+        downloads,
+        history: &prepared.history,
+        quota: prepared.quota,
+    };
+    context.print(&formatter.render())?;
+    let has_newer = warn_if_journal_is_newer(context, options, source);
+    if let Some(refusal) = prepared.refusal {
+        return Err(refusal);
+    }
+    if !options.allow_live_peers {
+        let reuses_ids = report::reuses_ids(&prepared.facts, &prepared.plan);
+        peers::check(&prepared.plan.cluster, reuses_ids, &prepared.targets, settings, source)?;
+    }
+    if options.dry_run {
+        return Ok(());
+    }
+    if prepared.replaced.contains(&true) && !options.yes {
+        context.confirm(
+            "The existing data directory will be renamed and replaced with the restored data.",
+        )?;
+    } else if has_newer && !options.yes {
+        context.confirm("Changes that exist only in this host's journal will not be restored.")?;
+    }
+    let restored = prepared.execute(context, source, &now)?;
+    context.print(&report::result_text(source, &prepared.plan, &prepared.targets, &restored))
+}
+
+/// Warns if this host's journal has newer changes than the archive, as happens if the archive was
+/// unreachable when the cluster was lost. Returns whether the user must confirm leaving them out.
+fn warn_if_journal_is_newer(context: &Context, options: &RestoreOptions, source: &Source) -> bool {
+    let (SourceKind::Base(base), Ok(spool)) =
+        (&source.kind, Spool::new(context, options.spool.as_deref(), "any"))
+    else {
+        return false;
+    };
+    let cluster = base.entry.header.facts.cluster;
+    let is_newer = |journal: &JournalEntry| {
+        journal.source.cluster == cluster && journal.last > base.revision()
+    };
+    let journals = archive_journals(spool.directory(), base.archive.id(), now()).into_iter();
+    let unarchived = journals.filter(is_newer).max_by_key(|journal| journal.last);
+    let unarchived = unarchived.filter(|_| base.describe_later_changes().is_none());
+    if let Some(newest) = &unarchived {
+        context.warn(format!(
+            "this host's journal has changes up to revision {} ({}) that were not yet \
+             uploaded to the archive. To include them, run rekindle capture --archive {} before \
+             you restore. That command works even if the cluster is down",
+            newest.last,
+            format_time(newest.state_at),
+            base.archive.store().location()
+        ));
+    }
+    // Very recent changes may still be uploading, and need no confirmation.
+    unarchived.is_some_and(|journal| now().0.saturating_sub(journal.state_at.0) > UPLOAD_GRACE_MS)
+}
+
+/// Restores a single-member cluster for a drill, with a private peer URL and no printed plan.
+/// Returns the database size in bytes.
+pub(crate) fn restore_for_drill(
+    context: &Context,
+    history: &CompactedSource<'_>,
+    quota: u64,
+    data_dir: &Path,
+    peer: &str,
+) -> Result<u64, Failure> {
+    let source = history.source;
+    let options = RestoreOptions {
+        name: Some("drill".to_owned()),
+        initial_cluster: Some(format!("drill={peer}")),
+        data_dir: Some(data_dir.to_owned()),
+        skip_hash_check: !matches!(source.kind, SourceKind::Snapshot(_)),
+        bump_revision: Some(0),
+        compact_revision: Some(history.compact_revision.unwrap_or_default().get()),
+        quota_backend_bytes: Some(quota),
+        ..RestoreOptions::default()
+    };
+    let settings = RestoreSettings::new(context, &options, None)?;
+    let prepared = PreparedRestore::new(context, &options, source, &settings)?;
+    match prepared.refusal {
+        Some(refusal) => Err(refusal),
+        None => Ok(prepared.execute(context, source, &time::filename_timestamp())?.size),
+    }
+}
+
+/// Runs `--resume` or `--rollback` on an earlier restore.
+fn resume_or_roll_back(
+    context: &Context,
+    options: &RestoreOptions,
+    settings: &RestoreSettings,
+) -> Result<(), Failure> {
+    let TargetDirectories::One { data_dir, wal_dir, .. } = &settings.directories else {
+        return Err(Failure::usage(
+            "--resume and --rollback apply to a single data directory; specify it with --data-dir",
+        ));
+    };
+    let place = resolve_directories(data_dir, wal_dir.as_deref())?;
+    let now = unused_suffix(&place, &time::filename_timestamp());
+    if options.resume {
+        if options.dry_run {
+            check_resume(&RealDisk, &place)?;
+            return context.print(&report::resume_plan(&place));
+        }
+        let ended = resume(&RealDisk, &place)?;
+        return context.print(&report::completion_text(&place, &ended));
+    }
+    let undo = plan_roll_back(&RealDisk, &place)?;
+    context.print(&report::rollback_plan(&place, &undo, &now))?;
+    if options.dry_run {
+        return Ok(());
+    }
+    if !options.yes {
+        context.confirm("The current data directory will be moved aside.")?;
+    }
+    let ended = roll_back(&RealDisk, &place, &now)?;
+    context.print(&report::completion_text(&place, &ended))
+}
+
+/// A timestamp suffix that no rolled-back directory uses yet. Two rollbacks can happen within one
+/// second.
+fn unused_suffix(place: &Place, now: &str) -> String {
+    let mut name = now.to_owned();
+    let mut number = 2;
+    while place.undone(&name).exists() {
+        name = format!("{now}-{number}");
+        number += 1;
+    }
+    name
+}

@@ -1,0 +1,461 @@
+//! Formats a restore's plan and result for display.
+
+use super::highest_revision::served_revision;
+use super::history::CompactedSource;
+use super::quota::Quota;
+use super::separate_hosts::is_placeholder;
+use super::target::RestoreSettings;
+use crate::source::{MAX_CHANGE_SCAN_BYTES, Source, SourceKind};
+use crate::status::{alarm_name, compatibility_line};
+use crate::text;
+use crate::text::group_digits;
+use crate::time::format_time;
+use rekindle_datadir::{Ended, Place, Restored, Target, Undo};
+use rekindle_etcd::restore::{AlarmFate, BumpRequest, LeaseFate, Plan, UNKNOWN_LEASE_S};
+use rekindle_etcd::{Changed, Facts, Revision};
+use std::collections::BTreeSet;
+
+/// Maximum number of key names listed for each kind of change.
+const MAX_KEYS_SHOWN: usize = 10;
+
+/// The inputs for formatting a restore plan.
+pub(crate) struct PlanFormatter<'a> {
+    pub source: &'a Source,
+    pub facts: &'a Facts,
+    pub settings: &'a RestoreSettings,
+    pub plan: &'a Plan,
+    pub targets: &'a [Target],
+    /// For each target, whether its data directory has contents that will be moved aside.
+    pub replaced: &'a [bool],
+    pub time: &'a str,
+    pub checks_digest: bool,
+    /// The keys that changed after the restore point; `Ok(None)` if the change log is too large to
+    /// read.
+    pub changed: Result<Option<Changed>, String>,
+    /// Describes the objects to download, if the source is an archive.
+    pub downloads: Option<String>,
+    pub history: &'a CompactedSource<'a>,
+    pub quota: Quota,
+}
+
+impl PlanFormatter<'_> {
+    pub(crate) fn render(&self) -> String {
+        let plan = self.plan;
+        let mut rows = vec![
+            ("source", self.source_line()),
+            ("revision", self.revision_line()),
+            ("etcd", compatibility_line(self.facts)),
+            ("cluster", format!("{} with token {}", plan.cluster.id, plan.cluster.token)),
+            ("members", self.member_lines()),
+            ("target", self.target_lines()),
+        ];
+        if let Some(reads) = &self.downloads {
+            rows.insert(1, ("download", reads.clone()));
+        }
+        if let SourceKind::Base(base) = &self.source.kind {
+            let own = base.describe_later_changes().map(|own| own + &self.key_change_lines());
+            let left_out: Vec<_> = own.into_iter().chain(base.describe_successors()).collect();
+            if !left_out.is_empty() {
+                rows.insert(3, ("not restored", left_out.join("\n")));
+            }
+        }
+        if let SourceKind::Base(base) = &self.source.kind
+            && let Some(at) = base.auth_time
+        {
+            let users = format!(
+                "users, roles and passwords will be restored as of {}, because the change log \
+                 does not record them",
+                format_time(at)
+            );
+            rows.insert(3, ("users", users));
+        }
+        if let Some(revision) = self.history.compact_revision {
+            rows.push((
+                "history",
+                match self.history.is_live_only() {
+                    true => "only the current version of each key will be restored".to_owned(),
+                    false => format!(
+                        "will start at revision {revision}, because the cluster had compacted \
+                         older revisions"
+                    ),
+                },
+            ));
+        }
+        match plan.leases {
+            LeaseFate::Restore => {}
+            LeaseFate::Expire => {
+                rows.push((
+                    "leases",
+                    "will expire within seconds after etcd starts, and their keys will be deleted"
+                        .to_owned(),
+                ));
+            }
+            LeaseFate::Detach => {
+                rows.push((
+                    "leases",
+                    "will be removed; the keys attached to them will be kept".to_owned(),
+                ));
+            }
+        }
+        let warnings = self.warnings();
+        if !warnings.is_empty() {
+            rows.push(("warning", warnings.join("\n")));
+        }
+        format!("Restore plan\n{}", text::key_value_lines(&rows))
+    }
+
+    /// Describes the keys that were created, deleted or modified after the restore point, one line
+    /// for each kind.
+    fn key_change_lines(&self) -> String {
+        let changed = match &self.changed {
+            Ok(Some(changed)) if changed.is_empty() => return String::new(),
+            Ok(Some(changed)) => changed,
+            Ok(None) => {
+                let most = text::format_bytes(MAX_CHANGE_SCAN_BYTES);
+                return format!(
+                    "\nthe affected keys are not listed, because the change log after this \
+                     restore point is larger than {most}"
+                );
+            }
+            Err(error) => return format!("\ncannot list the affected keys: {error}"),
+        };
+        let mut text = format!("\nlater changes in the change log, up to revision {}:", changed.to);
+        let sorts = [
+            ("were created later and will be missing", &changed.created),
+            ("were deleted later and will be restored", &changed.deleted),
+        ];
+        for (fate, names) in sorts.into_iter().filter(|(_, names)| !names.is_empty()) {
+            text += &format!(
+                "\n  {} keys {fate}: {}",
+                group_digits(names.len()),
+                format_key_sample(names)
+            );
+        }
+        if changed.written > 0 {
+            text += &format!(
+                "\n  {} keys were modified later and will revert to their earlier values",
+                group_digits(changed.written)
+            );
+        }
+        text
+    }
+
+    fn source_line(&self) -> String {
+        let digest = match (&self.source.kind, self.checks_digest) {
+            (_, true) => ", SHA-256 will be verified during the restore",
+            (SourceKind::Snapshot(_), false) => {
+                ", SHA-256 will not be verified (--skip-hash-check)"
+            }
+            _ => "",
+        };
+        format!("{}: {}{digest}", self.source.path.display(), self.source.describe())
+    }
+
+    fn revision_line(&self) -> String {
+        let plan = self.plan;
+        match plan.bump {
+            None => plan.revision.to_string(),
+            Some(bump) => format!(
+                "{}, will be bumped by {} to {}; all earlier revisions will be marked as \
+                 compacted{}",
+                plan.revision,
+                group_digits(bump.amount),
+                bump.to,
+                match self.settings.bump {
+                    BumpRequest::IfKubernetes =>
+                        ",\nso that Kubernetes clients reload their caches (disable with \
+                         --bump-revision 0)",
+                    _ => "",
+                }
+            ),
+        }
+    }
+
+    fn member_lines(&self) -> String {
+        let member = |member: &rekindle_etcd::Member| {
+            format!("{} {} {}", member.id, member.name, member.peer_urls.join(","))
+        };
+        self.plan.cluster.members.iter().map(member).collect::<Vec<_>>().join("\n")
+    }
+
+    fn target_lines(&self) -> String {
+        let mut lines = Vec::new();
+        for (target, replaced) in self.targets.iter().zip(self.replaced) {
+            let place = &target.place;
+            let mut line =
+                format!("{} for member {}", place.data_dir.display(), target.member.name);
+            if let Some(wal) = &place.wal {
+                line += &format!(", with the WAL in {}", wal.wal_dir.display());
+            }
+            if *replaced {
+                let at = served_revision(&place.data_dir).map(|at| format!(" (revision {at})"));
+                let (at, before) = (at.unwrap_or_default(), place.before(self.time));
+                line += &format!("\n  the existing data{at} will be moved to {}", before.display());
+                if let Some(wal) = &place.wal {
+                    line += &format!(" and {}", wal.before(self.time).display());
+                }
+            }
+            lines.push(line);
+        }
+        lines.join("\n")
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let plan = self.plan;
+        let mut warnings = Vec::new();
+        warnings.extend(self.membership_warning());
+        if let Some(highest) = plan.not_above {
+            warnings.push(format!(
+                "the cluster had already reached revision {highest}: clients that saw this \
+                 revision will miss changes until the restored cluster reaches it. Use a larger \
+                 --bump-revision to prevent this"
+            ));
+        }
+        if let Some((data_dir, seen)) = self.newer_data_dir() {
+            warnings.push(format!(
+                "{data_dir} is at revision {seen}, which is newer than this backup (revision {}). \
+                 If etcd can still start on that directory, you can keep the newer data; check it \
+                 with rekindle status {data_dir}",
+                plan.revision
+            ));
+        }
+        if reuses_ids(self.facts, plan) {
+            warnings.push(
+                "the restored members will reuse their old member IDs, so members of the old \
+                 cluster could accept them as peers. Omit --initial-cluster-token, or use a new \
+                 token"
+                    .into(),
+            );
+        }
+        for fate in &plan.alarms {
+            warnings.push(match fate {
+                AlarmFate::Cleared(alarm) => format!(
+                    "the backup's {} alarm will be cleared if the database fits the quota of {}",
+                    alarm_name(alarm.kind),
+                    text::format_bytes(self.quota.bytes())
+                ),
+                AlarmFate::Kept(alarm) => format!(
+                    "the {} alarm will stay active and block the cluster; after you fix its \
+                     cause, run etcdctl alarm disarm",
+                    alarm_name(alarm.kind)
+                ),
+            });
+        }
+        warnings.extend(self.quota.warning(self.facts, self.history));
+        if let Some(target) = &plan.downgrade_dropped {
+            warnings.push(format!(
+                "the backup's unfinished downgrade to etcd {target} will be cancelled"
+            ));
+        }
+        if self.facts.auth.enabled {
+            warnings.push(
+                "authentication is enabled: the restored cluster will use the users and passwords \
+                 from the backup"
+                    .into(),
+            );
+        }
+        if let SourceKind::Database = &self.source.kind {
+            warnings.push(
+                "this db file has no checksum, so its integrity cannot be verified. It is not a \
+                 valid backup if it is truncated, or if it was copied while etcd was running"
+                    .into(),
+            );
+        }
+        warnings.extend(self.wal_loss_warnings());
+        warnings
+    }
+
+    /// A warning if the new cluster has other members than the source's.
+    fn membership_warning(&self) -> Option<String> {
+        let new = &self.plan.cluster.members;
+        // A backup can lack the name of a promoted learner.
+        let name = |member: &rekindle_etcd::Member| {
+            let same = new.iter().find(|new| new.peer_urls == member.peer_urls);
+            match (member.name.is_empty() || is_placeholder(&member.name), same) {
+                (true, Some(same)) => same.name.clone(),
+                (true, None) => member.peer_urls.join(","),
+                (false, _) => member.name.clone(),
+            }
+        };
+        let names = |members: &[rekindle_etcd::Member]| {
+            let names: BTreeSet<_> = members.iter().map(name).collect();
+            Vec::from_iter(names).join(", ")
+        };
+        let (old, new) = (names(&self.facts.members), names(new));
+        (!old.is_empty() && old != new).then(|| {
+            format!(
+                "the member list will change from {old} (in the backup) to {new}; check that \
+                 --initial-cluster lists all members"
+            )
+        })
+    }
+
+    /// The path and revision of a replaced data directory that is newer than the backup. `None` if
+    /// the user deliberately selected an earlier restore point.
+    fn newer_data_dir(&self) -> Option<(String, Revision)> {
+        let replaced = self.targets.iter().zip(self.replaced).filter(|(_, replaced)| **replaced);
+        let seen = replaced.filter_map(|(target, _)| {
+            let data_dir = &target.place.data_dir;
+            Some((data_dir.display().to_string(), served_revision(data_dir)?))
+        });
+        let newest = seen.max_by_key(|(_, seen)| *seen)?;
+        // Evaluated last, because it reads from the archive.
+        let is_earlier = || matches!(&self.source.kind, SourceKind::Base(base) if base.describe_later_changes().is_some());
+        Some(newest).filter(|(_, seen)| *seen > self.plan.revision && !is_earlier())
+    }
+
+    /// Warnings about writes that are in the source member's WAL but not in its database.
+    fn wal_loss_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let SourceKind::DataDir(log) = &self.source.kind {
+            let applied = self.facts.consistent_index.unwrap_or_default();
+            let beyond = log.state.beyond(applied);
+            if log.segments == 0 || log.damage.is_some() {
+                warnings.push(
+                    "the member's WAL is missing or could not be read completely, so writes that \
+                     are only in the WAL will be lost. If the WAL is in another directory, set \
+                     --source-wal-dir"
+                        .into(),
+                );
+            }
+            if beyond > 0 {
+                warnings.push(format!(
+                    "{} entries are in the member's WAL but not in its database. They will be \
+                     lost, and may include acknowledged writes. To keep them, start etcd on that \
+                     directory once if possible, then stop it",
+                    group_digits(beyond)
+                ));
+            }
+        }
+        warnings
+    }
+}
+
+/// Formats the first [`MAX_KEYS_SHOWN`] keys and the number of remaining ones.
+pub fn format_key_sample(keys: &[Vec<u8>]) -> String {
+    let shown = keys.iter().take(MAX_KEYS_SHOWN);
+    let shown = shown.map(|key| String::from_utf8_lossy(key).escape_debug().to_string());
+    let more = match keys.len().saturating_sub(MAX_KEYS_SHOWN) {
+        0 => String::new(),
+        more => format!(" and {} more", group_digits(more)),
+    };
+    shown.collect::<Vec<_>>().join(", ") + &more
+}
+
+/// Whether a new member has the ID of a member in the source, which means that the cluster token
+/// was reused.
+pub(crate) fn reuses_ids(facts: &Facts, plan: &Plan) -> bool {
+    let old = |id| facts.members.iter().any(|member| member.id == id);
+    plan.cluster.members.iter().any(|member| old(member.id))
+}
+
+/// Formats the result of a restore and the next steps.
+pub fn result_text(
+    source: &Source,
+    plan: &Plan,
+    targets: &[Target],
+    restored: &Restored,
+) -> String {
+    let mut lines = vec![format!(
+        "restored {} key versions up to revision {}; database size is {} per member",
+        group_digits(restored.records),
+        plan.final_revision(),
+        text::format_bytes(restored.size)
+    )];
+    for (target, aside) in targets.iter().zip(&restored.set_aside) {
+        lines.push(format!("{}: {}", target.member.name, target.place.data_dir.display()));
+        if let Some(aside) = aside {
+            let back = rollback_command(&target.place);
+            lines.push(format!(
+                "  old data moved to {}; to roll back, run: {back}",
+                aside.display()
+            ));
+        }
+    }
+    if restored.unknown_leases > 0 {
+        lines.push(format!(
+            "{} lease(s) have no recorded TTL. Unless they are renewed, they will expire \
+             {UNKNOWN_LEASE_S} s after etcd starts, and their keys will be deleted",
+            group_digits(restored.unknown_leases)
+        ));
+    }
+    if !restored.mended.is_empty() {
+        lines.push(format!(
+            "the source database had {} errors in its page metadata; the restored database does \
+             not have them",
+            restored.mended.len()
+        ));
+        lines.push(match restored.mended.iter().any(|damage| damage.page.0 < 2) {
+            true => "one error was in a database header (meta page), so the newest transaction \
+                     may be missing"
+                .to_owned(),
+            false => "these errors caused no data loss".to_owned(),
+        });
+    }
+    let others = plan.cluster.members.len() - targets.len();
+    if others > 0 {
+        let hosts = if others == 1 { "host".to_owned() } else { format!("{others} hosts") };
+        let point = match &source.kind {
+            // A relative time or `latest` could select a different restore point on each host.
+            SourceKind::Base(base) => {
+                format!("{} (use this exact restore point)", base.exact_argument())
+            }
+            _ => "the same source".to_owned(),
+        };
+        lines.push(format!(
+            "next: on the other {hosts}, restore {point} with the same flags and check that the \
+             plan shows cluster {}; then start etcd on all hosts",
+            plan.cluster.id
+        ));
+    } else {
+        lines.push("next: start etcd".to_owned());
+    }
+    lines.join("\n") + "\n"
+}
+
+/// The command that rolls back a restore of `place`.
+fn rollback_command(place: &Place) -> String {
+    let mut command =
+        format!("rekindle restore --rollback --data-dir {}", place.data_dir.display());
+    if let Some(wal) = &place.wal {
+        command += &format!(" --wal-dir {}", wal.wal_dir.display());
+    }
+    command
+}
+
+/// Formats the plan of `--resume`.
+pub(crate) fn resume_plan(place: &Place) -> String {
+    format!("will finish the interrupted restore of {}\n", place.data_dir.display())
+}
+
+/// Formats the plan of `--rollback`.
+pub(crate) fn rollback_plan(place: &Place, undo: &Undo, now: &str) -> String {
+    let data_dir = place.data_dir.display();
+    match undo {
+        Undo::Interrupted => format!("will roll back the interrupted restore of {data_dir}\n"),
+        Undo::Finished { before, time } => format!(
+            "will put back {}, which was moved aside at {time}\nthe current contents of \
+             {data_dir} will be moved to {}\nroll back either all members or none; then restart \
+             API servers and controllers, because clients that watched the restored cluster will \
+             miss changes until they restart\n",
+            before.display(),
+            place.undone(now).display()
+        ),
+    }
+}
+
+/// Formats the result of `--resume` or `--rollback`.
+pub(crate) fn completion_text(place: &Place, ended: &Ended) -> String {
+    let data_dir = place.data_dir.display();
+    match ended {
+        Ended::Completed => format!("finished the restore of {data_dir}\n"),
+        Ended::TakenBack => {
+            format!("rolled back {data_dir} to its state before the interrupted restore\n")
+        }
+        Ended::RolledBack { undone } => format!(
+            "rolled back {data_dir} to its state before the restore; the restored data was moved \
+             to {}\n",
+            undone.display()
+        ),
+    }
+}

@@ -1,0 +1,623 @@
+//! Takes a snapshot of a running cluster, and verifies it before it becomes visible as a file, an
+//! object or a base backup.
+
+mod base;
+mod encrypted;
+mod mounts;
+mod object;
+mod previous;
+mod publish;
+mod report;
+#[cfg(test)]
+mod tests;
+
+use crate::access::archive::try_open_archive;
+use crate::access::cluster::{connect, explain};
+use crate::access::discovery::single_cluster_client;
+use crate::access::key_pin::KeyPin;
+use crate::access::spool::Spool;
+use crate::calls::CallRunner;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{ConnectOptions, EncryptOptions, StorageOptions, WriteKeyOptions};
+use crate::outcome::Outcome;
+use crate::snapshots::Storage;
+use crate::time::now;
+
+use previous::PreviousSnapshot;
+use publish::UnpublishedSnapshot;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::{EncryptedHeader, Recipient, SnapshotOrigin};
+use rekindle_capture::snapshot::{
+    self, NoMemberError, ReceiveError, ReceivedSnapshot, Sinks, next_batch, query_statuses,
+    receive, status_errors,
+};
+use rekindle_client::{Client, Error, Member, Status as MemberStatus};
+use rekindle_datadir::{Disk, FileSource, NewSnapshot, RealDisk};
+use rekindle_etcd::{Backend, ClusterId, Facts, KeyCount, MemberId, Status, Version, advisories};
+use rekindle_protocol::exit::Code;
+use report::SavedSnapshot;
+use std::fs::File;
+use std::io::{ErrorKind, Read};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+/// The inputs of [`save`].
+#[derive(Clone, Debug, Default)]
+pub struct SaveOptions {
+    /// A file, a URL or an archive; may contain date fields. Without it, `store` names the target.
+    pub target: Option<String>,
+    /// The staging directory for a snapshot that is encrypted, uploaded or added to an archive.
+    pub spool: Option<PathBuf>,
+    /// Settings for a target in object storage.
+    pub store: StorageOptions,
+    /// Writes a base backup that shares no data with older restore points.
+    pub full: bool,
+    /// Saves from a member even if the cluster has no quorum.
+    pub without_quorum: bool,
+    /// Replaces the previous snapshot even if it has revisions that the cluster no longer has.
+    pub allow_history_loss: bool,
+    /// The public keys to which a file or object is encrypted.
+    pub encryption: EncryptOptions,
+    /// Keys for writing to an archive.
+    pub keys: WriteKeyOptions,
+    /// The connection to the cluster.
+    pub connect: ConnectOptions,
+}
+
+/// Saves a snapshot from the best member, and tries the next one if a member fails. The status is
+/// an error if the snapshot was saved but conflicts with the archive.
+///
+/// # Errors
+/// The target is unusable, or no member supplies an intact and current snapshot.
+pub fn save(context: &Context, options: &SaveOptions) -> Result<Outcome, Failure> {
+    let pattern = options.store.location(options.target.as_deref())?;
+    let recipients = encrypted::recipients(context, options, &pattern)?;
+    let target = SaveTarget::new(context, options, pattern.clone(), &recipients)?;
+    let connection = connect(context, &options.connect)?;
+    let previous = target.previous(context, &pattern, options)?;
+    let calls = context.calls()?;
+    let client = calls.wait(single_cluster_client(context, connection.client))?;
+    let client = match connection.all_members {
+        true => calls.wait(discover_members(context, client))?,
+        false => client,
+    };
+    let timeout = options.connect.command_timeout.unwrap_or(Duration::from_secs(5));
+    let mut candidates =
+        calls.wait(select_members(context, &client, options.without_quorum, timeout))?;
+    loop {
+        let member = candidates.members.remove(0);
+        let attempt = SaveAttempt {
+            context,
+            target: &target,
+            recipients: &recipients,
+            previous: previous.as_ref(),
+            min_revision: candidates.min_revision,
+            calls: &calls,
+        };
+        match attempt.save(member) {
+            // Another member may be reachable, or have intact data.
+            Err(failure)
+                if matches!(failure.code, Code::Transient | Code::BadData)
+                    && !candidates.members.is_empty() =>
+            {
+                context.warn(&failure.message);
+            }
+            result => return result?,
+        }
+    }
+}
+
+/// The destination of a snapshot.
+enum SaveTarget {
+    File {
+        path: PathBuf,
+        /// The directory in which known mount points are recorded.
+        known: PathBuf,
+        /// Holds the plaintext if the file is encrypted.
+        spool: Option<Spool>,
+    },
+    /// A base backup in an archive.
+    Archive(Box<base::ArchiveTarget>),
+    /// A single object in object storage.
+    Object(Box<object::ObjectTarget>),
+}
+
+impl SaveTarget {
+    fn new(
+        context: &Context,
+        options: &SaveOptions,
+        mut pattern: String,
+        recipients: &[Recipient],
+    ) -> Result<Self, Failure> {
+        if options.target.is_none() {
+            // etcdbrctl's flags name a folder.
+            pattern.push('/');
+        }
+        let is_url = pattern.contains("://");
+        let text = if is_url { expand_date_patterns(&pattern)? } else { pattern.clone() };
+        if let Some(archive) = try_open_archive(context, &text, &options.store)? {
+            if !recipients.is_empty() {
+                let message = format!(
+                    "cannot set recipients for {text}: it is an archive, and an archive's \
+                     encryption is set when it is created"
+                );
+                return Err(
+                    Failure::usage(message).remedy("remove --recipient and --recipients-file")
+                );
+            }
+            rekindle_os::fs::set_private_umask();
+            return Ok(Self::Archive(Box::new(base::ArchiveTarget::new(
+                context, archive, options,
+            )?)));
+        }
+        if let Some((place, point)) = text.rsplit_once('@')
+            && !point.contains('/')
+            && try_open_archive(context, place, &options.store)?.is_some()
+        {
+            let message =
+                format!("cannot save to {text}: it names a restore point of archive {place}");
+            return Err(Failure::usage(message)
+                .remedy(format!("specify the archive without a restore point: {place}")));
+        }
+        let spool = Spool::new(context, options.spool.as_deref(), "any")?;
+        KeyPin::ensure_not_pinned(spool.directory(), &text)?;
+        if options.keys.fingerprint.is_some() || options.keys.signing_key.is_some() {
+            return Err(Failure::usage(format!(
+                "{text} is not an archive, so it has no key fingerprint or signing key"
+            ))
+            .remedy("remove --fingerprint and --signing-key"));
+        }
+        let spool = (!recipients.is_empty())
+            .then(|| object::spool_for(context, &pattern, options))
+            .transpose()?;
+        match text.strip_prefix("file://") {
+            Some(path) => Self::for_file(context, path, spool, options),
+            None if is_url => {
+                rekindle_os::fs::set_private_umask();
+                Ok(Self::Object(Box::new(object::ObjectTarget::new(
+                    context, &text, &pattern, options,
+                )?)))
+            }
+            None => Self::for_file(context, &text, spool, options),
+        }
+    }
+
+    fn for_file(
+        context: &Context,
+        text: &str,
+        spool: Option<Spool>,
+        options: &SaveOptions,
+    ) -> Result<Self, Failure> {
+        let file = resolve_target_file(text)?;
+        let known = Spool::new(context, options.spool.as_deref(), "any")?.directory().to_owned();
+        mounts::check(&known, &file)?;
+        Ok(Self::File { path: file, known, spool })
+    }
+
+    /// The snapshot with which the new one is compared: the one it replaces, or else the newest
+    /// of the pattern.
+    fn previous(
+        &self,
+        context: &Context,
+        pattern: &str,
+        options: &SaveOptions,
+    ) -> Result<Option<PreviousSnapshot>, Failure> {
+        let (storage, name) = match self {
+            Self::File { path: file, .. } => (Storage::Files, file.display().to_string()),
+            Self::Object(object) => (Storage::Objects(object.store.clone()), object.name.clone()),
+            Self::Archive(_) => return Ok(None),
+        };
+        if options.allow_history_loss {
+            return Ok(None);
+        }
+        Ok(PreviousSnapshot::replaced_by(context, storage, &name)?
+            .or_else(|| PreviousSnapshot::newest_in_series(context, pattern, &options.store)))
+    }
+
+    /// The file that receives the stream.
+    fn staging_file(&self) -> &Path {
+        match self {
+            Self::File { path: file, spool: None, .. } => file,
+            _ => self.spool().map_or(Path::new(""), |spool| &spool.file),
+        }
+    }
+
+    /// The staging file, unless the snapshot is written directly to its destination.
+    fn spool(&self) -> Option<&Spool> {
+        match self {
+            Self::File { spool, .. } => spool.as_ref(),
+            Self::Archive(place) => Some(&place.spool),
+            Self::Object(object) => Some(&object.spool),
+        }
+    }
+}
+
+/// Expands the date fields in a name.
+fn expand_date_patterns(text: &str) -> Result<String, Failure> {
+    rekindle_config::fill_pattern(text, jiff::Timestamp::now()).map_err(|fault| {
+        Failure::usage(format!("invalid date pattern in \"{text}\": {fault}")).remedy(
+            "use % only to start a date field such as %Y, and write %% for a literal percent sign",
+        )
+    })
+}
+
+/// The file that marks a directory as an archive.
+const ARCHIVE_MARKER: &str = "archive.json";
+
+/// Expands the date fields in a file name. Refuses a directory, and an existing file that must not
+/// be overwritten.
+fn resolve_target_file(text: &str) -> Result<PathBuf, Failure> {
+    if text.is_empty() || text == "-" {
+        return Err(Failure::usage(format!("invalid snapshot file name \"{text}\"")).remedy(
+            "specify a file name; a snapshot cannot be written to standard output, because it is \
+             verified before it is published",
+        ));
+    }
+    let filled = expand_date_patterns(text)?;
+    let path = PathBuf::from(&filled);
+    if filled.ends_with('/') || path.is_dir() || path.file_name().is_none() {
+        return Err(Failure::usage(format!("{filled} is a directory, but not an archive")).remedy(
+            "specify a file name, for example DIR/etcd-%Y%m%dT%H%M%SZ.db, or create an archive in \
+             an empty directory with `rekindle archive init`",
+        ));
+    }
+    let folder = path.parent().unwrap_or(Path::new("."));
+    if folder.join(ARCHIVE_MARKER).exists() {
+        let message = format!("cannot save a snapshot file inside archive {}", folder.display());
+        return Err(Failure::usage(message)
+            .remedy("specify the archive itself, or a file outside the archive"));
+    }
+    ensure_replaceable(&path)?;
+    if path.exists() && !is_snapshot_or_empty(&path)? {
+        let message = format!("refusing to overwrite {filled}: the file is not an etcd snapshot");
+        return Err(Failure::refused(message)
+            .remedy("choose another file name, or remove the existing file first"));
+    }
+    Ok(path)
+}
+
+/// Whether a file is empty, starts with bbolt's magic number (`common/meta.go`), or is a snapshot
+/// that `save` encrypted.
+fn is_snapshot_or_empty(path: &Path) -> Result<bool, Failure> {
+    const MAGIC_AT: usize = 16;
+    const MAGIC: [u8; 4] = 0xed0c_daed_u32.to_le_bytes();
+    let mut start = Vec::new();
+    let read = File::open(path)
+        .and_then(|file| file.take(EncryptedHeader::BYTES as u64).read_to_end(&mut start));
+    read.map_err(|error| Failure::io("reading", path, &error))?;
+    let is_encrypted =
+        EncryptedHeader::parse(&start).is_some_and(|header| header.lineage.is_some());
+    Ok(start.is_empty()
+        || is_encrypted
+        || start.get(MAGIC_AT..MAGIC_AT + MAGIC.len()) == Some(&MAGIC))
+}
+
+/// Refuses anything but a regular file, and a locked file, such as the database of a running etcd.
+///
+/// # Errors
+/// The file must not be replaced, or cannot be inspected.
+pub fn ensure_replaceable(path: &Path) -> Result<(), Failure> {
+    let found = match std::fs::symlink_metadata(path) {
+        Ok(found) => found.file_type(),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            return Ok(());
+        }
+        Err(error) => return Err(Failure::io("inspecting", path, &error)),
+    };
+    let refused = |message: &str| Failure::refused(format!("{} is {message}", path.display()));
+    if found.is_symlink() {
+        return Err(refused("a symbolic link, which the snapshot would replace")
+            .remedy("specify the link's target instead"));
+    }
+    if !found.is_file() {
+        return Err(refused("not a regular file (it is a device, FIFO or socket)")
+            .remedy("specify a regular file"));
+    }
+    match RealDisk.is_locked(path) {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(refused("locked by another process, possibly a running etcd")
+            .remedy("choose another file name")),
+        Err(error) => Err(Failure::io("inspecting", path, &error)),
+    }
+}
+
+/// The missing parent directories of a file, outermost first.
+pub fn missing_directories(target: &Path) -> Vec<&Path> {
+    let above = target.ancestors().skip(1).filter(|path| !path.as_os_str().is_empty());
+    let mut missing: Vec<_> = above.take_while(|path| !path.exists()).collect();
+    missing.reverse();
+    missing
+}
+
+/// A client for all members. Falls back to the given endpoints if the members cannot be listed.
+async fn discover_members(context: &Context, client: Client) -> Result<Client, Failure> {
+    Ok(match client.of_all_members().await {
+        Ok(all) => all,
+        Err(error) => {
+            context.warn(format!(
+                "cannot get the member list, so only the given endpoints are used: \
+                       {error}"
+            ));
+            client
+        }
+    })
+}
+
+/// The members that a snapshot can be taken from, best first.
+struct SnapshotCandidates {
+    members: Vec<(Member, MemberStatus)>,
+    /// The snapshot must not be older than this revision.
+    min_revision: i64,
+}
+
+async fn select_members(
+    context: &Context,
+    client: &Client,
+    without_quorum: bool,
+    timeout: Duration,
+) -> Result<SnapshotCandidates, Failure> {
+    let min_revision = match client.linearizable_revision().await {
+        Ok(revision) => revision,
+        Err(error) if without_quorum => {
+            context.warn(format!(
+                "the snapshot may be out of date, because a linearizable read failed: \
+                 {error}"
+            ));
+            0
+        }
+        Err(error) => return Err(explain(error)),
+    };
+    let candidates = query_statuses(client).await;
+    for error in status_errors(&candidates) {
+        context.warn(format!("{error}"));
+    }
+    let picked = snapshot::pick(client, candidates, min_revision, timeout).await;
+    let members = picked.map_err(|error| match error {
+        NoMemberError::Lagging { .. } => Failure::new(Code::Transient, error.to_string())
+            .remedy("list more members in --endpoints, or add --cluster to use all members"),
+        NoMemberError::MixedClusters(_) => Failure::usage(error.to_string()),
+        NoMemberError::NoneEligible { .. } => Failure::new(Code::Failed, error.to_string()),
+    })?;
+    Ok(SnapshotCandidates { members, min_revision })
+}
+
+/// One attempt to save, from one member.
+struct SaveAttempt<'a> {
+    context: &'a Context,
+    target: &'a SaveTarget,
+    /// Public keys to encrypt a file or object to; empty for no encryption.
+    recipients: &'a [Recipient],
+    previous: Option<&'a PreviousSnapshot>,
+    min_revision: i64,
+    calls: &'a CallRunner,
+}
+
+impl SaveAttempt<'_> {
+    /// The outer error is a problem with the member, so another member may succeed. The inner error
+    /// is any other problem.
+    fn save(
+        &self,
+        (member, member_status): (Member, MemberStatus),
+    ) -> Result<Result<Outcome, Failure>, Failure> {
+        let role = match member_status.leader == member_status.header.member_id {
+            true => "leader",
+            false => "follower",
+        };
+        let version = &member_status.version;
+        self.context.info(format!("saving from {} ({role}, etcd {version})", member.endpoint()));
+        warn_of_version(self.context, version);
+        if let Some(spool) = self.target.spool()
+            && let Err(failure) = spool.check_space(member_status.db_size)
+        {
+            return Ok(Err(failure));
+        }
+        let started = Instant::now();
+        let mut snapshot = match self.create_file() {
+            Ok(snapshot) => snapshot,
+            Err(failure) => return Ok(Err(failure)),
+        };
+        let mut upload = match self.target {
+            SaveTarget::Object(object) if self.recipients.is_empty() => Some(object.start_upload()),
+            _ => None,
+        };
+        let received = AtomicU64::new(0);
+        let sinks = Sinks { snapshot: &mut snapshot, upload: upload.as_mut() };
+        let ReceivedSnapshot { digest, crc, state_time } =
+            match self.receive(&member, sinks, &received)? {
+                Ok(received) => received,
+                Err(failure) => return Ok(Err(failure)),
+            };
+        let stream_duration = started.elapsed();
+        snapshot.flush()?;
+        let stream_info = StreamInfo { status: &member_status, crc, taken_at: state_time };
+        let (checked, base) = match self.target {
+            SaveTarget::Archive(place) => {
+                match self.add_to_archive(place, snapshot.part(), &stream_info)? {
+                    Ok((checked, base)) => (checked, Some(base)),
+                    Err(failure) => return Ok(Err(failure)),
+                }
+            }
+            _ => (self.check(&mut snapshot)?, None),
+        };
+        if base.is_none() {
+            self.calls.check_interrupted()?;
+        }
+        let endpoint = member.endpoint().to_string();
+        let version = member_status.version;
+        let size = received.into_inner();
+        let saved =
+            SavedSnapshot { digest, checked, size, stream_duration, endpoint, role, version };
+        Ok(match base {
+            Some(base) => Ok(Outcome {
+                report: base.output(&saved),
+                status: base.contradiction().map_or(Ok(()), Err),
+            }),
+            None => self.publish(UnpublishedSnapshot { snapshot, upload, crc }, saved),
+        })
+    }
+
+    /// Streams the member's snapshot into `sinks`, and counts its bytes in `received`. The nested
+    /// errors are as in [`Self::save`].
+    fn receive(
+        &self,
+        member: &Member,
+        sinks: Sinks<'_, '_>,
+        received: &AtomicU64,
+    ) -> Result<Result<ReceivedSnapshot, Failure>, Failure> {
+        let work = || {
+            let mut stream = self.calls.wait(member.snapshot())?;
+            let next = move || self.calls.wait(next_batch(&mut stream));
+            match receive(next, now, sinks, received) {
+                // Another member would not help with a storage failure.
+                Err(ReceiveError::Store(error)) => Ok(Err(error.into())),
+                result => Ok(Ok(result?)),
+            }
+        };
+        self.context.with_progress("saving", None, || received.load(Ordering::Relaxed), work)
+    }
+
+    /// Creates the file and its parent directories.
+    fn create_file(&self) -> Result<NewSnapshot<'static>, Failure> {
+        let missing = missing_directories(self.target.staging_file());
+        let begin = match self.target.spool() {
+            None => NewSnapshot::create,
+            Some(_) => NewSnapshot::passing,
+        };
+        let snapshot = begin(&RealDisk, self.target.staging_file())?;
+        for directory in missing {
+            self.context.info(format!("created directory {}", directory.display()));
+        }
+        Ok(snapshot)
+    }
+
+    /// Stores the file as a base backup. The nested errors are as in [`Self::save`].
+    fn add_to_archive<'p>(
+        &self,
+        place: &'p base::ArchiveTarget,
+        part: &Path,
+        stream_info: &StreamInfo<'_>,
+    ) -> Result<Result<(CheckedSnapshot, base::SavedBase<'p>), Failure>, Failure> {
+        let header = &stream_info.status.header;
+        let origin = SnapshotOrigin {
+            cluster: ClusterId(header.cluster_id),
+            member: MemberId(header.member_id),
+            etcd_version: stream_info.status.version.clone(),
+            state_at: stream_info.taken_at,
+            is_linearizable: self.min_revision > 0,
+        };
+        let validate = |checked: &CheckedSnapshot| self.validate(checked);
+        place.add_base(self.context, part, &origin, stream_info.crc, &validate, self.calls.stop())
+    }
+
+    /// Verifies the entire file while it is synced to disk.
+    fn check(&self, snapshot: &mut NewSnapshot<'_>) -> Result<CheckedSnapshot, Failure> {
+        let part = snapshot.part().to_owned();
+        let (checked, synced) = std::thread::scope(|threads| {
+            let checked = threads.spawn(|| check_snapshot_file(&part));
+            let synced = match self.target.spool() {
+                None => snapshot.sync(),
+                // A staging file needs no sync, because it is removed once the backup is stored.
+                Some(_) => Ok(()),
+            };
+            let panicked = |_| {
+                Err(Failure::new(
+                    Code::Failed,
+                    "internal error: the thread that verifies the snapshot panicked",
+                ))
+            };
+            (checked.join().unwrap_or_else(panicked), synced)
+        });
+        synced?;
+        let checked = checked.map_err(member_failure)?;
+        self.validate(&checked)?;
+        Ok(checked)
+    }
+
+    /// Checks that the snapshot is recent enough and not corrupt.
+    fn validate(&self, CheckedSnapshot { status, facts }: &CheckedSnapshot) -> Result<(), Failure> {
+        let revision = facts.revision();
+        if revision.get() < self.min_revision {
+            let message = format!(
+                "the snapshot is out of date: it has revision {revision}, but the cluster had \
+                 already reached revision {}",
+                self.min_revision
+            );
+            return Err(Failure::new(Code::Transient, message));
+        }
+        if status.report.content_damage > 0 || status.record_damage_total > 0 {
+            let findings = status.report.findings.iter().map(ToString::to_string);
+            let records = status.record_damage.iter().map(ToString::to_string);
+            let first = findings.chain(records).next().unwrap_or_default();
+            return Err(corrupt_member_error(&first));
+        }
+        Ok(())
+    }
+}
+
+/// The facts about a snapshot that come from the member and the stream.
+struct StreamInfo<'a> {
+    status: &'a MemberStatus,
+    /// CRC-32C of the received bytes.
+    crc: u32,
+    taken_at: Moment,
+}
+
+/// The results of verifying a snapshot.
+struct CheckedSnapshot {
+    status: Status,
+    facts: Facts,
+}
+
+/// Attributes corruption in a snapshot to the member's database.
+fn member_failure(failure: Failure) -> Failure {
+    match failure.code {
+        Code::BadData => corrupt_member_error(&failure.message),
+        _ => failure,
+    }
+}
+
+fn corrupt_member_error(first: &str) -> Failure {
+    let message = format!("the member's database is corrupt, and so is its snapshot: {first}");
+    Failure::new(Code::BadData, message).remedy(
+        "save from another member (--endpoints), and replace the corrupt member; the snapshot was \
+         discarded",
+    )
+}
+
+fn check_snapshot_file(part: &Path) -> Result<CheckedSnapshot, Failure> {
+    let source = FileSource::open(part)
+        .map_err(|error| Failure::io("opening", part, &error))?
+        .reading_ahead();
+    let backend = Backend::open(source)?;
+    // Computing the key count this way needs constant memory.
+    Ok(CheckedSnapshot { status: backend.status(KeyCount::Reckoned)?, facts: backend.facts()? })
+}
+
+fn warn_of_version(context: &Context, version: &str) {
+    for advisory in Version::parse(version).into_iter().flat_map(advisories) {
+        context.warn(format!("etcd {version}: {} ({})", advisory.text, advisory.reference));
+    }
+}
+
+impl From<ReceiveError<Self>> for Failure {
+    fn from(fault: ReceiveError<Self>) -> Self {
+        match fault {
+            ReceiveError::Stream(failure) => failure,
+            ReceiveError::File(error) => error.into(),
+            ReceiveError::Store(fault) => fault.into(),
+            fault @ (ReceiveError::Corrupt(_) | ReceiveError::Stalled(_)) => {
+                Self::new(Code::Transient, fault.to_string())
+            }
+            fault @ ReceiveError::Panicked => Self::new(Code::Failed, fault.to_string()),
+        }
+    }
+}
+
+/// Adds an exit code and a remedy to an error of the etcd client.
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        explain(error)
+    }
+}

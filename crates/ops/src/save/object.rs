@@ -1,0 +1,66 @@
+//! Saves a snapshot as one object in object storage.
+//!
+//! The snapshot is uploaded in parts while it is received, and is also written to the staging
+//! directory for verification. The object becomes visible only after verification succeeds.
+
+use super::SaveOptions;
+use crate::access::spool::Spool;
+use crate::context::Context;
+use crate::error::Failure;
+use rekindle_archive::{Location, Store, Upload};
+
+/// Maximum length of a staging file's name, without the extension.
+const MAX_SPOOL_NAME_LEN: usize = 100;
+
+/// The destination object.
+pub(super) struct ObjectTarget {
+    pub store: Store,
+    pub name: String,
+    /// The object's full URL.
+    pub url: String,
+    /// The staging file in which the snapshot is verified.
+    pub spool: Spool,
+}
+
+/// The spool file for a target. Its name is stable, so the next run replaces what a killed run left.
+pub(super) fn spool_for(
+    context: &Context,
+    pattern: &str,
+    options: &SaveOptions,
+) -> Result<Spool, Failure> {
+    let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
+    let spooled: String = pattern.chars().map(plain).take(MAX_SPOOL_NAME_LEN).collect();
+    Spool::new(context, options.spool.as_deref(), &format!("{spooled}.db"))
+}
+
+impl ObjectTarget {
+    /// `pattern` is the URL as given, and `text` is the URL with its date fields expanded.
+    pub(super) fn new(
+        context: &Context,
+        text: &str,
+        pattern: &str,
+        options: &SaveOptions,
+    ) -> Result<Self, Failure> {
+        let place = Location::parse(text)?;
+        let folder = text.ends_with('/');
+        let (place, name) = place.split_object().filter(|_| !folder).ok_or_else(|| {
+            let message = format!(
+                "{} is not an archive, and the URL has no object name for a snapshot",
+                text.trim_end_matches('/')
+            );
+            Failure::usage(message).remedy(
+                "add an object name, for example PREFIX/etcd-%Y%m%dT%H%M%SZ.db, or create an \
+                 archive at an empty prefix with `rekindle archive init`",
+            )
+        })?;
+        let store = options.store.open(context, &place)?;
+        let spool = spool_for(context, pattern, options)?;
+        let url = store.full_name(&name);
+        Ok(Self { store, name, url, spool })
+    }
+
+    /// Starts the upload. An upload that is dropped before completion leaves nothing behind.
+    pub(super) fn start_upload(&self) -> Upload {
+        self.store.upload(&self.name)
+    }
+}

@@ -1,0 +1,87 @@
+//! The last step of saving to a file or an object: the checked snapshot gets its name.
+
+use super::encrypted::SpooledSnapshot;
+use super::report::SavedSnapshot;
+use super::{SaveAttempt, SaveTarget, mounts};
+use crate::error::Failure;
+use crate::outcome::Outcome;
+use crate::snapshots::Encryption;
+use rekindle_archive::Upload;
+use rekindle_datadir::{FileSource, NewSnapshot, RealDisk};
+use rekindle_etcd::{Backend, Lineage};
+use rekindle_protocol::exit::Code;
+use std::path::Path;
+
+/// A snapshot that was received and checked, but is not visible yet.
+pub(super) struct UnpublishedSnapshot {
+    pub snapshot: NewSnapshot<'static>,
+    /// The upload that ran while an unencrypted snapshot was received.
+    pub upload: Option<Upload>,
+    /// CRC-32C of the bytes that the member sent.
+    pub crc: u32,
+}
+
+impl SaveAttempt<'_> {
+    /// Encrypts the snapshot if there are recipients, protects the previous one, and gives the
+    /// new one its name.
+    pub(super) fn publish(
+        &self,
+        new: UnpublishedSnapshot,
+        mut saved: SavedSnapshot,
+    ) -> Result<Outcome, Failure> {
+        let UnpublishedSnapshot { mut snapshot, upload, crc } = new;
+        let part = snapshot.part().to_owned();
+        let lineage = self.lineage(&part)?;
+        let spooled = SpooledSnapshot { path: &part, crc };
+        let encryption = Encryption { recipients: self.recipients, lineage: &lineage };
+        let is_encrypted = !self.recipients.is_empty();
+        let keep_previous = || match self.previous {
+            Some(previous) => previous.keep_if_abandoned(self.context, &lineage, self.recipients),
+            None => Ok(None),
+        };
+        let (location, kept) = match self.target {
+            SaveTarget::File { path: file, known, .. } => {
+                if is_encrypted {
+                    let mut encrypted = NewSnapshot::create(&RealDisk, file)?;
+                    let write = |bytes| Ok(encrypted.write(&[bytes])?);
+                    saved.size = spooled.encrypt(encryption, self.calls, write)?;
+                    snapshot = encrypted;
+                }
+                let kept = keep_previous()?;
+                snapshot.publish()?;
+                mounts::remember(self.context, known, file);
+                (file.display().to_string(), kept)
+            }
+            SaveTarget::Object(object) => {
+                let mut upload = upload.unwrap_or_else(|| object.start_upload());
+                let kept = self.context.with_traffic("uploading", || {
+                    if is_encrypted {
+                        let write = |bytes| Ok(upload.write(bytes)?);
+                        saved.size = spooled.encrypt(encryption, self.calls, write)?;
+                    }
+                    let kept = keep_previous()?;
+                    upload.complete()?;
+                    Ok::<_, Failure>(kept)
+                })?;
+                (object.url.clone(), kept)
+            }
+            SaveTarget::Archive(_) => {
+                return Err(Failure::new(
+                    Code::Failed,
+                    "internal error: no base backup was written to the archive",
+                ));
+            }
+        };
+        if is_encrypted {
+            let recipients: Vec<_> = self.recipients.iter().map(ToString::to_string).collect();
+            self.context.info(format!("encrypted to {}", recipients.join(", ")));
+        }
+        Ok(Outcome { report: saved.output(location, is_encrypted, kept), status: Ok(()) })
+    }
+
+    fn lineage(&self, part: &Path) -> Result<Lineage, Failure> {
+        let file = FileSource::open(part).map_err(|error| Failure::io("opening", part, &error))?;
+        let earlier = self.previous.and_then(super::previous::PreviousSnapshot::lineage);
+        Ok(Lineage::of(&Backend::open(file)?, earlier)?)
+    }
+}

@@ -1,0 +1,12 @@
+//! Single snapshots in a directory or an object store, as `save` and `prune-snapshots` both see them.
+
+mod encrypt;
+mod retention;
+mod series;
+mod storage;
+
+pub use encrypt::is_encrypted;
+pub(crate) use encrypt::{Encryption, configured_identities};
+pub(crate) use retention::{MarkerChanges, keep_abandoned_histories};
+pub(crate) use series::{DatedSnapshot, ListingScope, Series};
+pub(crate) use storage::{SnapshotMetadata, Storage};

@@ -1,0 +1,167 @@
+//! Finds the snapshots whose names match a date pattern.
+
+use super::Storage;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::StorageOptions;
+use rekindle_archive::Location;
+use rekindle_archive::format::header::Moment;
+use rekindle_config::parse_date_from_name;
+use std::path::{Path, PathBuf};
+
+/// Maximum number of objects in a bounded listing.
+const MAX_LISTED_OBJECTS: usize = 20_000;
+
+/// A snapshot with a date in its name.
+pub(crate) struct DatedSnapshot {
+    /// The name in its [`Storage`].
+    pub name: String,
+    /// Size in bytes.
+    pub bytes: u64,
+    /// The date in the name.
+    pub at: Moment,
+}
+
+/// How much of an object store is listed.
+#[derive(Clone, Copy)]
+pub(crate) enum ListingScope {
+    /// The whole folder.
+    Complete,
+    /// A limited number of objects. If there are more, no snapshot is found.
+    Bounded,
+}
+
+/// The snapshots of one date pattern.
+pub(crate) struct Series {
+    /// Where the snapshots are stored.
+    pub storage: Storage,
+    /// Newest first.
+    pub snapshots: Vec<DatedSnapshot>,
+    /// Files of saves that are running or were killed. An object store has none.
+    pub partial_files: Vec<String>,
+}
+
+impl Series {
+    /// Finds all files or objects whose full name matches the pattern.
+    pub(crate) fn find(
+        context: &Context,
+        pattern: &str,
+        store: &StorageOptions,
+        listing: ListingScope,
+    ) -> Result<Self, Failure> {
+        let mut series =
+            Self { storage: Storage::Files, snapshots: Vec::new(), partial_files: Vec::new() };
+        if let Some((scheme, _)) = pattern.split_once("://").filter(|(scheme, _)| *scheme != "file")
+        {
+            let fixed = fixed_prefix(pattern);
+            let location = Location::parse(fixed.trim_end_matches('/'))?;
+            let (store, root) = (store.open(context, &location)?, location.to_string());
+            let rest = pattern.strip_prefix(&format!("{root}/")).ok_or_else(|| {
+                Failure::usage(format!(
+                    "invalid snapshot pattern {pattern}: expected {scheme}://BUCKET/PREFIX/NAME \
+                     with date fields in NAME"
+                ))
+            })?;
+            let prefix = rest.split('%').next().unwrap_or_default();
+            let listed = match listing {
+                ListingScope::Complete => store.list("")?,
+                ListingScope::Bounded => {
+                    store.list_prefix(prefix, MAX_LISTED_OBJECTS)?.unwrap_or_default()
+                }
+            };
+            series.snapshots.extend(listed.into_iter().filter_map(|object| {
+                let at = date_of(rest, &object.name)?;
+                Some(DatedSnapshot { name: object.name, bytes: object.bytes, at })
+            }));
+            series.storage = Storage::Objects(store);
+        } else {
+            // Refuses a mistyped URL.
+            Location::parse(pattern)?;
+            let pattern = pattern.strip_prefix("file://").unwrap_or(pattern);
+            walk(Path::new(fixed_prefix(pattern)), pattern, &mut series)?;
+        }
+        series.snapshots.sort_by(|a, b| (b.at, &b.name).cmp(&(a.at, &a.name)));
+        Ok(series)
+    }
+}
+
+/// The leading directories of a pattern that contain no date field.
+fn fixed_prefix(pattern: &str) -> &str {
+    let date = pattern.find('%').unwrap_or(pattern.len());
+    let end = pattern.get(..date).and_then(|fixed| fixed.rfind('/')).map_or(0, |slash| slash + 1);
+    match pattern.get(..end).unwrap_or_default() {
+        "" => ".",
+        fixed => fixed,
+    }
+}
+
+fn walk(folder: &Path, pattern: &str, series: &mut Series) -> Result<(), Failure> {
+    let failure = |error| Failure::io("reading directory", folder, &error);
+    let entries = match std::fs::read_dir(folder) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(failure)?,
+    };
+    let depth = |path: &Path| {
+        path.components().filter(|it| !matches!(it, std::path::Component::CurDir)).count()
+    };
+    for entry in entries {
+        let entry = entry.map_err(failure)?;
+        let (path, kind) = (entry.path(), entry.file_type().map_err(failure)?);
+        if kind.is_dir() && depth(&path) < depth(Path::new(pattern)) {
+            walk(&path, pattern, series)?;
+        } else if kind.is_file() {
+            let name = match path.strip_prefix(".") {
+                Ok(rest) if !pattern.starts_with("./") => rest.to_owned(),
+                _ => PathBuf::from(&path),
+            };
+            let name = name.display().to_string();
+            if let Some(at) = date_of(pattern, &name) {
+                let bytes = entry.metadata().map_err(failure)?.len();
+                series.snapshots.push(DatedSnapshot { name, bytes, at });
+            } else if name.strip_suffix(".part").is_some_and(|it| date_of(pattern, it).is_some()) {
+                series.partial_files.push(name);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Parses the date in a name that matches the pattern.
+fn date_of(pattern: &str, name: &str) -> Option<Moment> {
+    parse_date_from_name(pattern, name).map(|at| Moment(at.as_millisecond()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::time::format_time;
+
+    #[test]
+    fn finds_only_names_matching_the_pattern() {
+        let date = |pattern, name| date_of(pattern, name).map(format_time);
+        let pattern = "/b/etcd-%Y%m%dT%H%M%SZ.db";
+        let found = date(pattern, "/b/etcd-20261120T090503Z.db");
+        assert_eq!(found.as_deref(), Some("2026-11-20T09:05:03.000Z"));
+        for other in [
+            "/b/etcd-20261120T090503Z.db.part",
+            "/b/etcd-2026.db",
+            "/b/notes",
+            "/b/etcd-20261320T000000Z.db",
+        ] {
+            assert_eq!(date(pattern, other), None, "{other}");
+        }
+        let daily = date("/b/%Y/%m/%d.db", "/b/2026/11/20.db");
+        assert_eq!(daily.as_deref(), Some("2026-11-20T00:00:00.000Z"));
+        assert_eq!(date("/b/%Y-%j.db", "/b/2026-999.db"), None);
+        assert_eq!(date("/b/%s.db", "/b/60.db").as_deref(), Some("1970-01-01T00:01:00.000Z"));
+        assert_eq!(date("/b/%H.db", "/b/09.db"), None);
+    }
+
+    #[test]
+    fn fixed_prefix_ends_before_date_pattern() {
+        assert_eq!(fixed_prefix("/b/%Y/%m.db"), "/b/");
+        assert_eq!(fixed_prefix("/b/x-%Y.db"), "/b/");
+        assert_eq!(fixed_prefix("x-%Y.db"), ".");
+        assert_eq!(fixed_prefix("s3://bucket/a/x-%Y.db"), "s3://bucket/a/");
+    }
+}

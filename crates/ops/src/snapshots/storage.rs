@@ -1,0 +1,197 @@
+//! Operations on stored snapshots that work alike for files and objects.
+
+use super::Encryption;
+use crate::error::Failure;
+use bytes::Bytes;
+use jiff::Timestamp;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::{EncryptedHeader, Recipient, Store, StoreErrorKind};
+use rekindle_bolt::ReadAt;
+use rekindle_datadir::FileSource;
+use rekindle_etcd::{Backend, Lineage};
+use rekindle_protocol::exit::Code;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+/// Content of a marker. Only its modification time is read.
+const MARKER_TEXT: &str = "The cluster was rolled back after the snapshot of this name was taken.\nrekindle \
+     prune-snapshots uses this file to keep that snapshot.\n";
+
+/// Where snapshots are stored. A name is a path for files, and is relative to the store for objects.
+#[derive(Clone)]
+pub(crate) enum Storage {
+    /// The local file system.
+    Files,
+    /// A folder in an object store.
+    Objects(Store),
+}
+
+/// The properties of a stored snapshot that are readable without a private key.
+pub(crate) struct SnapshotMetadata {
+    /// When the file or object was written.
+    pub modified: Moment,
+    /// Whether it is encrypted with age.
+    pub is_encrypted: bool,
+    /// `None` if the snapshot is corrupt, compressed, or was encrypted by another program.
+    pub lineage: Option<Lineage>,
+}
+
+impl Storage {
+    /// The path or URL of a name.
+    pub(crate) fn location(&self, name: &str) -> String {
+        match self {
+            Self::Files => name.to_owned(),
+            Self::Objects(store) => store.full_name(name),
+        }
+    }
+
+    /// Reads the lineage of a snapshot; `earlier` is as for [`Lineage::of`]. Returns `None` if there is no such snapshot.
+    pub(crate) fn inspect(
+        &self,
+        name: &str,
+        earlier: Option<&Lineage>,
+    ) -> Result<Option<SnapshotMetadata>, Failure> {
+        let path = Path::new(name);
+        let Self::Objects(store) = self else {
+            let Some(modified) = self.modified(name)? else { return Ok(None) };
+            return match FileSource::open(path) {
+                Ok(file) => read_metadata(&file, path, modified, earlier).map(Some),
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+                Err(error) => Err(Failure::io("opening", path, &error)),
+            };
+        };
+        let Some(object) = store.open_ranged(name)? else { return Ok(None) };
+        let stored = read_metadata(&object, path, object.modified(), earlier);
+        match object.take_error() {
+            Some(error) if error.kind == StoreErrorKind::NotFound => Ok(None),
+            Some(error) => Err(error.into()),
+            None => stored.map(Some),
+        }
+    }
+
+    /// When a file or object was written. Returns `None` if it does not exist.
+    fn modified(&self, name: &str) -> Result<Option<Moment>, Failure> {
+        if let Self::Objects(store) = self {
+            return Ok(store.open_ranged(name)?.map(|object| object.modified()));
+        }
+        match fs::metadata(name).and_then(|found| found.modified()) {
+            Ok(time) => {
+                Ok(Some(Moment(Timestamp::try_from(time).unwrap_or_default().as_millisecond())))
+            }
+            Err(error)
+                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(Failure::io("inspecting", Path::new(name), &error)),
+        }
+    }
+
+    /// The time at which a snapshot was marked as the last one before a rollback.
+    pub(crate) fn marked_at(&self, name: &str) -> Result<Option<Moment>, Failure> {
+        self.modified(&marker_name(name))
+    }
+
+    /// Marks a snapshot as the last one before a rollback. The marker outlives the evidence, which
+    /// is in later snapshots that may be pruned.
+    pub(crate) fn mark(&self, name: &str) -> Result<(), Failure> {
+        if self.marked_at(name)?.is_some() {
+            return Ok(());
+        }
+        let marker = marker_name(name);
+        let Self::Objects(store) = self else {
+            let path = Path::new(&marker);
+            let written = fs::write(path, MARKER_TEXT).and_then(|()| sync_parent(path));
+            return written.map_err(|error| Failure::io("writing", path, &error));
+        };
+        let mut upload = store.upload(&marker);
+        upload.write(Bytes::from_static(MARKER_TEXT.as_bytes()))?;
+        Ok(upload.complete()?)
+    }
+
+    /// Removes a snapshot's marker.
+    pub(crate) fn unmark(&self, name: &str) -> Result<(), String> {
+        self.remove(&marker_name(name))
+    }
+
+    /// Removes a file or object. One that does not exist counts as removed.
+    pub(crate) fn remove(&self, name: &str) -> Result<(), String> {
+        match self {
+            Self::Files => match fs::remove_file(name) {
+                Err(error) if error.kind() != ErrorKind::NotFound => Err(error.to_string()),
+                _ => Ok(()),
+            },
+            Self::Objects(store) => store.remove(name).map_err(|error| error.to_string()),
+        }
+    }
+
+    /// Keeps a snapshot that is about to be replaced under a second name, and returns that name. The name depends only on
+    /// `stored`, so a retry or another host makes no further copy. With `recipients`, no plaintext is uploaded.
+    pub(crate) fn preserve(
+        &self,
+        name: &str,
+        stored: &SnapshotMetadata,
+        recipients: &[Recipient],
+    ) -> Result<String, Failure> {
+        let time = Timestamp::from_millisecond(stored.modified.0).unwrap_or_default();
+        let revision = stored.lineage.as_ref().map(|lineage| format!("-r{}", lineage.revision()));
+        let time = time.strftime("%Y%m%dT%H%M%SZ");
+        let copy = format!("{name}.kept-{time}{}", revision.unwrap_or_default());
+        if self.modified(&copy)?.is_some() {
+            return Ok(copy);
+        }
+        let Self::Objects(store) = self else {
+            // Some network file systems have no hard links.
+            let linked = fs::hard_link(name, &copy).or_else(|_| fs::rename(name, &copy));
+            let synced = linked.and_then(|()| sync_parent(Path::new(name)));
+            synced.map_err(|error| Failure::io("creating", Path::new(&copy), &error))?;
+            return Ok(copy);
+        };
+        let mut pieces = store.reader(name)?.map(|piece| piece.map_err(Failure::from));
+        let mut upload = store.upload(&copy);
+        let mut write = |bytes| upload.write(bytes).map_err(Failure::from);
+        match &stored.lineage {
+            Some(lineage) if !stored.is_encrypted && !recipients.is_empty() => {
+                Encryption { recipients, lineage }.encrypt(pieces, write)?;
+            }
+            _ => pieces.try_for_each(|piece| write(piece?))?,
+        }
+        upload.complete()?;
+        Ok(copy)
+    }
+}
+
+/// The marker is a hidden file, so that a script which looks for the newest snapshot does not find it.
+fn marker_name(name: &str) -> String {
+    match name.rsplit_once('/') {
+        Some((folder, file)) => format!("{folder}/.{file}.keep"),
+        None => format!(".{name}.keep"),
+    }
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+}
+
+fn read_metadata(
+    source: &impl ReadAt,
+    path: &Path,
+    modified: Moment,
+    earlier: Option<&Lineage>,
+) -> Result<SnapshotMetadata, Failure> {
+    let size = usize::try_from(source.size()).unwrap_or(usize::MAX);
+    let mut start = vec![0; size.min(EncryptedHeader::BYTES)];
+    source.read_exact_at(&mut start, 0).map_err(|error| Failure::io("reading", path, &error))?;
+    if let Some(EncryptedHeader { lineage }) = EncryptedHeader::parse(&start) {
+        return Ok(SnapshotMetadata { modified, is_encrypted: true, lineage });
+    }
+    let lineage = Backend::open(source).and_then(|backend| Lineage::of(&backend, earlier));
+    let lineage = match lineage.map_err(Failure::from) {
+        Ok(lineage) => Some(lineage),
+        Err(failure) if failure.code == Code::BadData => None,
+        Err(failure) => return Err(failure.with_path(path)),
+    };
+    Ok(SnapshotMetadata { modified, is_encrypted: false, lineage })
+}

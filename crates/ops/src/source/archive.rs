@@ -1,0 +1,582 @@
+//! Opens a restore point of an archive: a base backup, the change log after it, and the users and
+//! roles to restore.
+
+use super::alternatives::suggest_intact_point;
+use super::auth::{AuthPolicy, apply_policy, base_before, newer_bases};
+use super::conflicts::check_one_history;
+use super::disputes::{check_auth_changes_in_log, ensure_undisputed};
+use super::lineage::{ClusterSpan, predecessor_of, successors_of};
+use super::point::{PointSpec, ResolvedPoint};
+use super::staleness::{
+    check_no_longer_timeline, ensure_no_later_data_missing, point_argument,
+    remedy_before_corruption,
+};
+use crate::context::Context;
+use crate::error::Failure;
+use crate::text;
+use crate::text::group_digits;
+use crate::time::{format_time, now};
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use rekindle_archive::format::base::Base;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::{
+    Archive, BaseEntry, Error, Listing, StoreErrorKind, Tail, TruncatedBase, objects_to_read,
+    read_base,
+};
+use rekindle_etcd::{Changed, ClusterId, Revision};
+use rekindle_protocol::exit::Code;
+use std::collections::BTreeSet;
+
+/// Maximum bytes of change log that are read to list the changes after a restore point.
+pub(crate) const MAX_CHANGE_SCAN_BYTES: u64 = 64 << 20;
+/// Tolerated clock difference between hosts, in milliseconds.
+const MAX_CLOCK_SKEW_MS: i64 = 5 * 60_000;
+
+/// An opened restore point of an archive. Its database holds only the small buckets; the key
+/// versions are read separately.
+#[derive(Debug)]
+pub struct ArchivePoint {
+    /// The unlocked archive.
+    pub archive: Archive,
+    /// The base backup that is read.
+    pub entry: BaseEntry,
+    /// The base backup's contents, updated with the last record of `tail` if there is one.
+    pub base: Base,
+    /// The change log from the base backup to the restore point.
+    pub tail: Option<Tail>,
+    /// The base backup's own revision, set only if the restore point is earlier than that.
+    pub base_revision: Option<Revision>,
+    /// Whether the restore point's time is estimated rather than observed.
+    pub is_time_estimated: bool,
+    /// Whether the restore point's time is known only to be earlier than the base backup's.
+    pub is_before_base_time: bool,
+    /// The first revision after the last base backup that recorded all leases. `None` if the
+    /// restore point is the base backup itself, or if no earlier base backup exists.
+    pub unknown_leases_from: Option<Revision>,
+    /// The cluster's newest base backup, on any timeline.
+    newest: BaseEntry,
+    /// The clusters that succeeded this one in the archive.
+    successors: Vec<ClusterSpan>,
+    /// The time of the restored users, roles and passwords, if they may differ from those at the
+    /// restore point.
+    pub auth_time: Option<Moment>,
+    /// `BASE:REVISION`, set if the timeline holds two histories and only the base backup's name identifies this point.
+    pub pinned_spec: Option<String>,
+}
+
+/// The newest base backup of the cluster that `base` belongs to, on any timeline.
+fn newest_base<'a>(listing: &'a Listing, base: &'a BaseEntry) -> &'a BaseEntry {
+    let same = |other: &&BaseEntry| other.header.facts.cluster == base.header.facts.cluster;
+    // The listing is already in chronological order, and that order does not depend on a clock that
+    // was once wrong.
+    listing.bases.iter().rfind(same).unwrap_or(base)
+}
+
+/// If `failure` concerns a corrupt change log segment, adds a remedy that names the last restore
+/// point before it.
+fn suggest_earlier_point(failure: Failure, archive: &Archive, entry: &BaseEntry) -> Failure {
+    match remedy_before_corruption(&failure, archive, entry) {
+        Some(remedy) => failure.remedy(remedy),
+        None => failure,
+    }
+}
+
+/// Warns if `archive forget` erased data from the restore point.
+fn warn_of_erased_data(context: &Context, base: &Base, tail: Option<&Tail>, revision: Revision) {
+    if tail.is_some_and(|tail| tail.has_erased) {
+        context.warn(
+            "some key versions in the change log before this restore point were erased \
+             by archive forget",
+        );
+    }
+    if base.erased > 0 {
+        context.warn(format!(
+            "{} key versions were erased by archive forget, so this restore point does \
+             not contain all data that the cluster had at revision {revision}",
+            group_digits(base.erased)
+        ));
+    }
+}
+
+/// Names of the base backups that the last verification found corrupt. Empty for a signed archive,
+/// because verification results are unsigned.
+fn known_corrupt_bases(archive: &Archive) -> BTreeSet<String> {
+    let verified = if archive.signers().is_empty() { archive.verified().ok() } else { None };
+    let lost = verified.unwrap_or_default().into_iter().filter(|(_, found)| found.level.is_none());
+    lost.map(|(name, _)| name).collect()
+}
+
+/// Finds another base backup that provides the same revision on the same timeline, to replace a
+/// corrupt one: an earlier one plus the change log, or a later one that still contains the
+/// revision.
+fn find_fallback_base(
+    context: &Context,
+    archive: &Archive,
+    (listing, lost): (&Listing, &BTreeSet<String>),
+    point: &PointSpec,
+    resolved: &ResolvedPoint,
+) -> Option<(ResolvedPoint, Base)> {
+    if matches!(point, PointSpec::FromBase(..))
+        || matches!(point.unscoped(), PointSpec::BaseName(_))
+    {
+        return None;
+    }
+    let facts = &resolved.entry.header.facts;
+    let revision = resolved.target.unwrap_or(facts.last);
+    let is_good =
+        |base: &&BaseEntry| base.name != resolved.entry.name && !lost.contains(&base.name);
+    let bases = listing.bases.iter().filter(is_good).cloned().collect();
+    let others = Listing { bases, unreadable: Vec::new() };
+    let same = PointSpec::InTimeline(facts.timeline, Box::new(PointSpec::Revision(revision)));
+    let other = same.resolve(context, archive, &others).ok()?;
+    let base = read_base(archive, &other.entry).ok()?;
+    context.warn(format!(
+        "base backup {} is corrupt; using {} instead, which also provides revision \
+         {revision}",
+        resolved.entry.name, other.entry.name
+    ));
+    Some((ResolvedPoint { uncertain_until: resolved.uncertain_until, ..other }, base))
+}
+
+/// Resolves `point` and reads its base backup. Also returns the listing that was used.
+fn resolve_and_read(
+    context: &Context,
+    archive: &Archive,
+    point: &PointSpec,
+) -> Result<(Listing, ResolvedPoint, Base), Failure> {
+    let lost = known_corrupt_bases(archive);
+    loop {
+        let listing = archive.list()?;
+        let resolved = point.resolve(context, archive, &listing)?;
+        let entry = &resolved.entry;
+        let (resolved, base) = match read_base(archive, entry) {
+            // A concurrent prune deleted the base backup, so resolve the restore point again.
+            Err(Error::Store(error))
+                if error.kind == StoreErrorKind::NotFound
+                    && !archive.list()?.bases.contains(entry) =>
+            {
+                continue;
+            }
+            // A storage error does not mean that the base backup is corrupt, so do not substitute
+            // another.
+            Err(error @ Error::Store(_)) => {
+                return Err(suggest_intact_point(context, error.into(), archive, entry));
+            }
+            Ok(base) if !lost.contains(&entry.name) => (resolved, base),
+            read => {
+                match (
+                    find_fallback_base(context, archive, (&listing, &lost), point, &resolved),
+                    read,
+                ) {
+                    (Some(other), _) => other,
+                    (None, Ok(base)) => (resolved, base),
+                    (None, Err(error)) => {
+                        return Err(suggest_intact_point(context, error.into(), archive, entry));
+                    }
+                }
+            }
+        };
+        return Ok((listing, resolved, base));
+    }
+}
+
+/// A base backup, extended or cut back to the requested revision.
+struct AdjustedBase {
+    entry: BaseEntry,
+    base: Base,
+    tail: Option<Tail>,
+    is_time_estimated: bool,
+    is_before_base_time: bool,
+    unknown_leases_from: Option<Revision>,
+    /// The time of the users and roles, if it is not the restore point's. The change log does not
+    /// record them.
+    auth_time: Option<Moment>,
+}
+
+impl AdjustedBase {
+    /// Extends or cuts back `base` to revision `to`. With `None`, uses the base backup unchanged.
+    fn at_revision(
+        context: &Context,
+        archive: &Archive,
+        listing: &Listing,
+        entry: BaseEntry,
+        base: Base,
+        to: Option<Revision>,
+    ) -> Result<Self, Failure> {
+        let own_revision = entry.header.facts.last;
+        let Some(to) = to else {
+            return Ok(Self {
+                entry,
+                base,
+                tail: None,
+                is_time_estimated: false,
+                is_before_base_time: false,
+                unknown_leases_from: None,
+                auth_time: None,
+            });
+        };
+        if to >= own_revision {
+            let (base, tail) = archive.log_after(&entry)?.plan_restore(base, to)?;
+            let (is_time_estimated, unknown_leases_from) = (tail.is_estimated, Some(tail.from));
+            let auth_time = Some(entry.header.facts.state_at);
+            return Ok(Self {
+                entry,
+                base,
+                tail: Some(tail),
+                is_time_estimated,
+                is_before_base_time: false,
+                unknown_leases_from,
+                auth_time,
+            });
+        }
+        let before = base_before(context, archive, listing, &entry, to)?;
+        if before.is_none() {
+            context.warn(format!(
+                "users, roles and passwords are taken from the later revision \
+                       {own_revision}, because there is no earlier base backup"
+            ));
+        }
+        let unknown_leases_from = before.and_then(|before| before.header.facts.last.later(1));
+        let (compact, own_state) = (entry.header.facts.compact, entry.header.facts.state_at);
+        let auth_time = Some(before.map_or(own_state, |before| before.header.facts.state_at));
+        let earlier =
+            archive.truncate_base(&entry, base, to, before).map_err(|error| match error {
+                // Some etcd versions keep no trace of the compacted revision if it was a deletion.
+                Error::LogMissing { .. } if Some(to) == compact => Failure::new(
+                    Code::NotFound,
+                    format!("revision {to} is not in the archive"),
+                )
+                .remedy(
+                    "use the next higher revision, because compaction removed the requested \
+                     revision",
+                ),
+                error => error.into(),
+            });
+        let TruncatedBase { entry, base, is_estimated: is_time_estimated } = earlier?;
+        let is_before =
+            is_time_estimated && before.is_none() && entry.header.facts.state_at == own_state;
+        Ok(Self {
+            entry,
+            base,
+            tail: None,
+            is_time_estimated,
+            is_before_base_time: is_before,
+            unknown_leases_from,
+            auth_time,
+        })
+    }
+}
+
+impl ArchivePoint {
+    /// Resolves `point` in the archive, and checks that it is safe to use.
+    pub(super) fn open(
+        context: &Context,
+        archive: Archive,
+        point: &PointSpec,
+        policy: AuthPolicy,
+    ) -> Result<Self, Failure> {
+        if let PointSpec::Time(requested) = point.unscoped()
+            && requested.0 > now().0.saturating_add(MAX_CLOCK_SKEW_MS)
+        {
+            let message =
+                format!("the requested time {} is in the future", format_time(*requested));
+            let remedy = "use --latest to select the newest restore point";
+            return Err(point.explain_time(Failure::usage(message).remedy(remedy)));
+        }
+        let (listing, resolved, base) = resolve_and_read(context, &archive, point)?;
+        let pinned_spec = check_one_history(context, &archive, &listing, point, &resolved)?;
+        let ResolvedPoint { entry, target: to, uncertain_until } = resolved;
+        let own_revision = entry.header.facts.last;
+        let adjusted =
+            AdjustedBase::at_revision(context, &archive, &listing, entry.clone(), base, to)
+                .map_err(|failure| suggest_earlier_point(failure, &archive, &entry))?;
+        let AdjustedBase { entry, base, tail, .. } = adjusted;
+        let base_revision = Some(own_revision).filter(|own| *own > entry.header.facts.last);
+        warn_of_erased_data(context, &base, tail.as_ref(), entry.header.facts.last);
+        if *point.unscoped() == PointSpec::Latest && !point.selects_timeline() {
+            let last = tail.as_ref().map_or(entry.header.facts.last, |tail| tail.to);
+            ensure_no_later_data_missing(context, &archive, &entry, last)?;
+            check_no_longer_timeline(context, &archive, &listing, &entry, last, policy)?;
+        }
+        if let Some(tail) = &tail {
+            ensure_undisputed(context, &archive, &listing, tail, point, policy)?;
+        }
+        let newest = newest_base(&listing, &entry).clone();
+        let successors = successors_of(&listing, entry.header.facts.cluster);
+        let newer = newer_bases(&listing, &entry, base_revision.is_some(), &successors);
+        let (base, later_auth_time) = apply_policy(context, &archive, base, &entry, newer, policy)?;
+        check_auth_changes_in_log(context, &archive, &listing, &entry, &base, policy)?;
+        let opened = Self {
+            archive,
+            entry,
+            base,
+            tail,
+            base_revision,
+            is_time_estimated: adjusted.is_time_estimated,
+            is_before_base_time: adjusted.is_before_base_time,
+            unknown_leases_from: adjusted.unknown_leases_from,
+            newest,
+            successors,
+            auth_time: later_auth_time.or(adjusted.auth_time),
+            pinned_spec,
+        };
+        if let PointSpec::Time(requested) = point.unscoped() {
+            opened.report_time_match(context, *requested, uncertain_until, &listing)?;
+            opened.warn_of_longer_timeline(context, &listing)?;
+        }
+        Ok(opened)
+    }
+
+    /// Reports how closely the selected revision matches the requested time.
+    fn report_time_match(
+        &self,
+        context: &Context,
+        requested: Moment,
+        uncertain_until: Option<Revision>,
+        listing: &Listing,
+    ) -> Result<(), Error> {
+        let uncertain_until =
+            uncertain_until.filter(|uncertain_until| *uncertain_until > self.revision());
+        let unknown = self.unknown_revision_warning(requested, listing)?;
+        let is_certain = uncertain_until.is_none() && unknown.is_none() && !self.is_time_estimated;
+        context.info(self.describe_time_gap(requested, is_certain));
+        if let Some(uncertain_until) = uncertain_until {
+            context.warn(self.uncertain_revisions_warning(uncertain_until));
+        }
+        if let Some(warning) = unknown {
+            context.warn(warning);
+        }
+        Ok(())
+    }
+
+    /// Warns if the restore point is on the newest timeline and an older timeline reached a higher
+    /// revision. At the requested time, etcd may already have been empty.
+    fn warn_of_longer_timeline(&self, context: &Context, listing: &Listing) -> Result<(), Failure> {
+        if self.newest.header.facts.timeline != self.entry.header.facts.timeline {
+            return Ok(());
+        }
+        let last = self.archive.log_after(&self.newest)?.last();
+        check_no_longer_timeline(
+            context,
+            &self.archive,
+            listing,
+            &self.entry,
+            last,
+            AuthPolicy::Warn,
+        )
+    }
+
+    /// The `ARCHIVE@POINT` argument that selects exactly this data on another host. A bare revision
+    /// or a time could resolve differently there.
+    pub(crate) fn exact_argument(&self) -> String {
+        match self.base_revision {
+            // Every host resolves this timeline and revision to the same later base backup.
+            Some(_) if self.pinned_spec.is_none() => {
+                point_argument(&self.archive, &self.entry, self.revision())
+            }
+            _ => {
+                let base = self.entry.name.rsplit('/').next().unwrap_or_default();
+                format!("{}@{base}:{}", self.archive.store().location(), self.revision())
+            }
+        }
+    }
+
+    /// Describes the cluster's changes after this restore point; `None` if the archive has none.
+    pub(crate) fn describe_later_changes(&self) -> Option<String> {
+        let facts = &self.newest.header.facts;
+        // Unreadable later data must not block an earlier restore point.
+        let newest_in_log = self.archive.log_after(&self.newest).and_then(|log| log.newest());
+        let newest_in_log = newest_in_log.ok().flatten().map(|it| (it.revision, it.at));
+        let (revision, at) = newest_in_log.unwrap_or((facts.last, facts.state_at));
+        if facts.timeline != self.entry.header.facts.timeline {
+            return Some(format!(
+                "all changes on the cluster's newer timeline {}, which diverged from this \
+                 timeline and reaches revision {revision} ({})",
+                facts.timeline,
+                format_time(at)
+            ));
+        }
+        let count = revision.get().abs_diff(self.revision().get());
+        let since = SignedDuration::from_millis(at.0.saturating_sub(self.time().0).max(0));
+        let time =
+            if self.is_before_base_time { String::new() } else { format!(" (spanning {since:#})") };
+        let noun = if count == 1 { "revision" } else { "revisions" };
+        (revision > self.revision()).then(|| {
+            format!(
+                "{} later {noun}{time}; the archive reaches revision {revision} ({})",
+                group_digits(count),
+                format_time(at)
+            )
+        })
+    }
+
+    /// Describes each successor cluster. None of their data is in this restore point.
+    pub(crate) fn describe_successors(&self) -> impl Iterator<Item = String> {
+        self.successors.iter().map(|span| {
+            let (cluster, until) = (span.cluster, format_time(span.last_seen));
+            format!(
+                "all data of the later cluster {cluster}, whose newest base backup is from {until}"
+            )
+        })
+    }
+
+    /// The ID of the predecessor cluster. A host that is restored after the others must use that
+    /// cluster's backup, as they did.
+    pub(crate) fn predecessor(&self) -> Option<ClusterId> {
+        predecessor_of(&self.archive.list().ok()?, self.entry.header.facts.cluster)
+    }
+
+    /// Formats the restore point's time, with a qualifier if it is not exact.
+    pub fn describe_time(&self) -> String {
+        let certainty = match (self.is_before_base_time, self.is_time_estimated) {
+            (true, _) => "some time before ",
+            (false, true) => "about ",
+            (false, false) => "",
+        };
+        certainty.to_owned() + &format_time(self.time())
+    }
+
+    /// Describes the number and size of the objects that a restore downloads.
+    pub(crate) fn describe_downloads(&self) -> Result<String, Error> {
+        let objects = objects_to_read(&self.archive, &self.entry, &self.base, self.tail.as_ref())?;
+        let bytes = objects.iter().map(|object| object.bytes).sum();
+        let noun = if objects.len() == 1 { "object" } else { "objects" };
+        Ok(format!(
+            "{} {noun} from the archive, at most {}",
+            group_digits(objects.len()),
+            text::format_bytes(bytes)
+        ))
+    }
+
+    /// The keys that changed after this restore point; `None` if more than [`MAX_CHANGE_SCAN_BYTES`]
+    /// would have to be read.
+    pub fn changed_since(&self) -> Result<Option<Changed>, Error> {
+        let following = self.archive.log_after(&self.entry)?;
+        following.changes_after(self.revision(), MAX_CHANGE_SCAN_BYTES)
+    }
+
+    /// Whether the restore point is exactly the base backup, neither extended nor cut back.
+    pub fn is_exactly_base(&self) -> bool {
+        self.tail.is_none() && self.base_revision.is_none()
+    }
+
+    /// The revision of the restore point.
+    pub fn revision(&self) -> Revision {
+        self.tail.as_ref().map_or(self.entry.header.facts.last, |tail| tail.to)
+    }
+
+    /// The time at which the cluster was at this restore point.
+    pub fn time(&self) -> Moment {
+        self.tail.as_ref().map_or(self.entry.header.facts.state_at, |tail| tail.at)
+    }
+
+    /// Upper bounds of the number of key versions and of their total size in bytes.
+    pub(crate) fn max_size(&self) -> (u64, u64) {
+        let facts = &self.entry.header.facts;
+        let (records, bytes) = self.tail.as_ref().map_or((0, 0), |tail| (tail.records, tail.bytes));
+        (facts.records.saturating_add(records), facts.logical_bytes.saturating_add(bytes))
+    }
+
+    /// A warning if the archive does not determine the cluster's revision at the requested time.
+    fn unknown_revision_warning(
+        &self,
+        requested: Moment,
+        listing: &Listing,
+    ) -> Result<Option<String>, Error> {
+        let following = self.archive.log_after(&self.entry)?;
+        let revision = self.revision();
+        // Later data already shows when this revision was current and when it was superseded.
+        if self.base_revision.is_some() || following.last() > revision {
+            return Ok(None);
+        }
+        let (until, in_log) = following.end_time_and_gap()?;
+        if until.is_some_and(|until| requested <= until) || requested <= self.time() {
+            return Ok(None);
+        }
+        let timeline = self.entry.header.facts.timeline;
+        let bases = listing.bases.iter().map(|base| &base.header.facts);
+        let later = bases.filter(|facts| facts.timeline == timeline && facts.last > revision);
+        let next = later.map(|facts| facts.last).chain(in_log).min();
+        Ok(Some(match next {
+            // The next known revision follows directly, so this one was current until then.
+            Some(next) if Some(next) == revision.later(1) => return Ok(None),
+            Some(next) => format!(
+                "the archive has no timestamps between revisions {revision} and {next}, and the \
+                 requested time falls in this range. You may be able to restore one of these \
+                 revisions with --to-revision"
+            ),
+            None => {
+                let until = format_time(until.unwrap_or(self.time()).max(self.time()));
+                let next = self.successor_overlap_note(requested, listing).unwrap_or_default();
+                format!("the archive has no data for this timeline after {until}{next}")
+            }
+        }))
+    }
+
+    /// A note that the successor cluster may have revisions from before the requested time.
+    fn successor_overlap_note(&self, requested: Moment, listing: &Listing) -> Option<String> {
+        let next = self.successors.iter().find(|span| span.first_seen > requested)?.cluster;
+        let bases = listing.bases.iter().map(|base| &base.header.facts);
+        let first = bases.filter(|it| it.cluster == next).min_by_key(|it| it.state_at)?;
+        Some(format!(
+            "; the next cluster is {next}, and its first base backup is at revision {} ({}). The \
+             earlier revisions of that cluster have no timestamps, and some may be older than the \
+             requested time. Use @{next}:REVISION to select any of them that was not compacted",
+            first.last,
+            format_time(first.state_at)
+        ))
+    }
+
+    /// A warning that later revisions, up to `uncertain_until`, may also precede the requested time.
+    fn uncertain_revisions_warning(&self, uncertain_until: Revision) -> String {
+        let next = self.revision().later(1).unwrap_or(uncertain_until);
+        format!(
+            "the timestamps of revisions {next} to {uncertain_until} are uncertain, so some of these \
+                 revisions may also have been written before the requested time. Use \
+                 --to-revision to select one of them"
+        )
+    }
+
+    /// Describes how the selected revision relates to the requested time. `is_certain` means that
+    /// nothing was written between the two.
+    fn describe_time_gap(&self, requested: Moment, is_certain: bool) -> String {
+        let (revision, at) = (self.revision(), self.time());
+        let before = SignedDuration::from_millis(requested.0.saturating_sub(at.0));
+        let when = match (before.is_positive(), is_certain) {
+            (true, true) => format!(
+                "the cluster's revision at that time (no writes in the preceding {before:#})"
+            ),
+            (true, false) => {
+                let about = if self.is_time_estimated { "about " } else { "" };
+                format!("written {about}{before:#} earlier")
+            }
+            (false, _) => "the cluster's revision at that time".to_owned(),
+        };
+        let requested = with_local_time(requested, &TimeZone::system());
+        format!("requested time {requested}: selected revision {revision}, {when}")
+    }
+}
+
+/// Formats a time in UTC and in `zone`, so that the user can check how their input was interpreted.
+fn with_local_time(moment: Moment, zone: &TimeZone) -> String {
+    let local = Timestamp::from_millisecond(moment.0).map(|it| it.to_zoned(zone.clone()));
+    match local.ok().filter(|local| !local.offset().is_zero()) {
+        Some(local) => {
+            format!("{} ({} on this host)", format_time(moment), local.strftime("%F %T %Z"))
+        }
+        None => format_time(moment),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_time_in_local_zone() {
+        let formatted = with_local_time(Moment(0), &TimeZone::posix("CET-1").unwrap());
+        assert_eq!(formatted, "1970-01-01T00:00:00.000Z (1970-01-01 01:00:00 CET on this host)");
+        assert_eq!(with_local_time(Moment(0), &TimeZone::UTC), "1970-01-01T00:00:00.000Z");
+    }
+}

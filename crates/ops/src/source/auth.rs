@@ -1,0 +1,222 @@
+//! Chooses the users, roles and passwords of a restore point, so that a restore does not bring back
+//! access that was revoked.
+
+use super::lineage::ClusterSpan;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::time::format_time;
+use rekindle_archive::format::TimelineId;
+use rekindle_archive::format::base::Base;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::{
+    Archive, BaseEntry, Error, Listing, StoreErrorKind, UsersDrift, UsersSource, read_base,
+};
+use rekindle_etcd::{ClusterId, Revision};
+use rekindle_protocol::exit::Code;
+use std::collections::BTreeSet;
+
+/// How to handle users, roles and passwords that changed after the restore point.
+#[derive(Clone, Copy, Debug)]
+pub enum AuthPolicy {
+    /// Use those of the restore point without checks. For commands whose result never serves
+    /// clients.
+    Unchecked,
+    /// Use those of the restore point, and warn if they grant access that was later revoked. For
+    /// results that may serve clients later.
+    Warn,
+    /// Use the given `--accept-auth-from` choice. Without one, use those of the restore point, and
+    /// refuse if they grant access that was later revoked.
+    Enforce(Option<UsersSource>),
+}
+
+/// Applies `policy` to the users and roles of `base`. Also returns their time if they come from a
+/// later backup.
+pub(super) fn apply_policy(
+    context: &Context,
+    archive: &Archive,
+    base: Base,
+    entry: &BaseEntry,
+    newer: Vec<&BaseEntry>,
+    policy: AuthPolicy,
+) -> Result<(Base, Option<Moment>), Failure> {
+    match policy {
+        AuthPolicy::Unchecked => Ok((base, None)),
+        AuthPolicy::Warn => {
+            warn_of_revoked_access(context, archive, base.clone(), entry, newer)?;
+            Ok((base, None))
+        }
+        AuthPolicy::Enforce(accepted) => {
+            apply_auth_choice(context, archive, base, entry, newer, accepted)
+        }
+    }
+}
+
+/// Warns if the restore point's users grant access that was later revoked.
+fn warn_of_revoked_access(
+    context: &Context,
+    archive: &Archive,
+    base: Base,
+    entry: &BaseEntry,
+    newer: Vec<&BaseEntry>,
+) -> Result<(), Failure> {
+    match apply_auth_choice(context, archive, base, entry, newer, None) {
+        Err(Failure { code: Code::Refused, message, remedy, .. }) => {
+            context.warn(format!("{message}; {}", remedy.unwrap_or_default()));
+            Ok(())
+        }
+        applied => applied.map(drop),
+    }
+}
+
+/// The base backups after a restore point, from its cluster and from successor clusters, newest
+/// first. Includes `base` itself if the restore point is earlier than it (`is_before`).
+pub(super) fn newer_bases<'a>(
+    listing: &'a Listing,
+    base: &BaseEntry,
+    is_before: bool,
+    after: &[ClusterSpan],
+) -> Vec<&'a BaseEntry> {
+    let position = listing.bases.iter().position(|other| other.name == base.name);
+    let is_newer = |(at, other): &(usize, &BaseEntry)| {
+        let cluster = other.header.facts.cluster;
+        after.iter().any(|span| span.cluster == cluster)
+            || cluster == base.header.facts.cluster
+                && (Some(*at) > position || is_before && Some(*at) == position)
+    };
+    let newer = listing.bases.iter().enumerate().rev().filter(is_newer);
+    newer.map(|(_, other)| other).collect()
+}
+
+/// The newest readable base backup at or before revision `to` on the timeline of `base`.
+pub(super) fn base_before<'a>(
+    context: &Context,
+    archive: &Archive,
+    listing: &'a Listing,
+    base: &BaseEntry,
+    to: Revision,
+) -> Result<Option<&'a BaseEntry>, Failure> {
+    let timeline = base.header.facts.timeline;
+    let position = |base: &&BaseEntry| (base.header.facts.last, base.header.facts.index);
+    let own = listing.bases.iter().filter(|it| it.header.facts.timeline == timeline);
+    let mut before: Vec<_> = own.filter(|it| it.header.facts.last <= to).collect();
+    before.sort_by_key(position);
+    for base in before.into_iter().rev() {
+        match read_base(archive, base) {
+            Ok(_) => return Ok(Some(base)),
+            Err(Error::Store(error)) if error.kind != StoreErrorKind::NotFound => {
+                return Err(error.into());
+            }
+            Err(error) => context.warn(format!(
+                "cannot read users and roles from base backup {}, so it is skipped: \
+                 {error}",
+                base.name
+            )),
+        }
+    }
+    Ok(None)
+}
+
+/// The newest readable base backup in `newer` whose users can be compared with the restore point's;
+/// `None` if there is none.
+fn newest_auth_base<'a>(
+    context: &Context,
+    archive: &Archive,
+    (base, own): (&Base, TimelineId),
+    newer: Vec<&'a BaseEntry>,
+    accepted: Option<UsersSource>,
+) -> Result<Option<(&'a BaseEntry, Base)>, Failure> {
+    let (mut without_auth, mut unread) = (BTreeSet::new(), None);
+    for entry in newer {
+        let timeline = entry.header.facts.timeline;
+        if without_auth.contains(&timeline) {
+            continue;
+        }
+        match read_base(archive, entry) {
+            // An etcd that was started empty creates a timeline without authentication, whatever
+            // its IDs. That does not revoke any access.
+            Ok(later) if timeline != own && !later.is_auth_enabled()? => {
+                without_auth.insert(timeline);
+            }
+            Ok(later) => return Ok(Some((entry, later))),
+            Err(Error::Store(error)) if error.kind != StoreErrorKind::NotFound => {
+                return Err(error.into());
+            }
+            Err(error) if accepted == Some(UsersSource::Latest) => return Err(error.into()),
+            Err(error) => {
+                context.warn(format!(
+                    "cannot compare users and passwords with a later base backup: {error}"
+                ));
+                unread = Some(error);
+            }
+        }
+    }
+    match unread {
+        // If the restore point has no users, unreadable later backups must not block the restore.
+        Some(error) if accepted.is_none() && base.has_users()? => {
+            let message = format!(
+                "cannot check whether this restore would grant access that was later revoked, \
+                 because no later base backup is readable: {error}"
+            );
+            Err(Failure::refused(message).remedy(
+                "add --accept-auth-from point to restore the users of this restore point anyway, \
+                 or repair the archive from a copy with rekindle archive repair",
+            ))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Applies the `accepted` choice of users, roles and passwords to `base`. Without a choice, refuses
+/// if the restore point grants access that a `newer` base backup has revoked. Also returns the time
+/// of the users if they come from a later backup.
+fn apply_auth_choice(
+    context: &Context,
+    archive: &Archive,
+    base: Base,
+    entry: &BaseEntry,
+    newer: Vec<&BaseEntry>,
+    accepted: Option<UsersSource>,
+) -> Result<(Base, Option<Moment>), Failure> {
+    let own = &entry.header.facts;
+    let Some((newest, later)) =
+        newest_auth_base(context, archive, (&base, own.timeline), newer, accepted)?
+    else {
+        return Ok((base, None));
+    };
+    match (base.users_drift(&later)?, accepted) {
+        (_, Some(UsersSource::Latest)) => {
+            let auth_time = newest.header.facts.state_at;
+            Ok((base.with_users(UsersSource::Latest, &later)?, Some(auth_time)))
+        }
+        (_, Some(UsersSource::Point)) | (None, None) => {
+            Ok((base.with_users(UsersSource::Point, &later)?, None))
+        }
+        (Some(drift), None) => Err(revoked_access_error(&drift, own.cluster, newest)),
+    }
+}
+
+/// The refusal for a restore point that grants more access than the `newest` base backup.
+fn revoked_access_error(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) -> Failure {
+    let message = match drift.disables_auth {
+        true => {
+            "authentication was disabled at this restore point and enabled later: any client that \
+             can reach the restored cluster could read and change all data"
+                .to_owned()
+        }
+        false => format!(
+            "this restore would reinstate users or roles that were later removed or changed, \
+             including passwords and permissions that may have been revoked: {}",
+            drift.reverted.join(", ")
+        ),
+    };
+    let facts = &newest.header.facts;
+    let of = match facts.cluster == own {
+        true => String::new(),
+        false => format!(" in the later cluster {}", facts.cluster),
+    };
+    Failure::refused(message).remedy(format!(
+        "add --accept-auth-from latest to restore the users, roles and passwords as of {}{of}, or \
+         --accept-auth-from point to use those of this restore point anyway",
+        format_time(facts.state_at)
+    ))
+}

@@ -1,0 +1,222 @@
+//! Finds, downloads, decompresses and decrypts other tools' backups.
+
+use crate::access::key_files::load_identities;
+use crate::access::spool::{Spool, free_space};
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::StorageOptions;
+use crate::snapshots::configured_identities;
+use crate::source::SourceOptions;
+use crate::source::download::unnamed_file;
+use crate::text;
+use rekindle_archive::{Location, ObjectReader, Store, decrypt_stream};
+use rekindle_bolt::ReadAt;
+use rekindle_datadir::FileSource;
+use rekindle_import::{DeltaChange, DeltaReader, SnapshotName};
+use rekindle_protocol::exit::Code;
+use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::path::Path;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+
+/// Number of changes per batch sent by the reader thread. At most `MAX_QUEUED_BATCHES` batches are queued.
+const BATCH_SIZE: usize = 256;
+const MAX_QUEUED_BATCHES: usize = 8;
+/// Bytes that must stay free on the spool's file system.
+const SPACE_MARGIN: u64 = 64 << 20;
+
+/// A location that contains etcdbrctl backups, with their parsed names.
+#[derive(Debug)]
+pub(crate) struct BrctlBackups {
+    /// The location.
+    pub store: Store,
+    /// The full and delta snapshots.
+    pub names: Vec<SnapshotName>,
+}
+
+impl BrctlBackups {
+    /// Lists the etcdbrctl backups at `location`; `None` if there are none.
+    pub(crate) fn find(
+        context: &Context,
+        location: &Location,
+        store: &StorageOptions,
+    ) -> Result<Option<Self>, Failure> {
+        let is_candidate = match location {
+            Location::Directory(path) => looks_like_brctl_directory(path),
+            // A name with a file extension is a single snapshot.
+            Location::Bucket { prefix, .. } => {
+                !prefix.rsplit('/').next().is_some_and(|it| it.contains('.'))
+            }
+        };
+        if !is_candidate {
+            return Ok(None);
+        }
+        let store = store.clone().read_only().open(context, location)?;
+        let listed = store.list("")?;
+        let names: Vec<_> = listed.iter().filter_map(|it| SnapshotName::parse(&it.name)).collect();
+        Ok((!names.is_empty()).then_some(Self { store, names }))
+    }
+}
+
+/// Checks whether the top level of `path` looks like etcdbrctl's, so that a mistyped path does not
+/// cause a recursive listing of a whole disk.
+fn looks_like_brctl_directory(path: &Path) -> bool {
+    let entries = std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok);
+    entries.filter_map(|entry| entry.file_name().into_string().ok()).any(|name| {
+        let is_folder = name == "v1" || name == "v2" || name.starts_with("Backup-");
+        is_folder || SnapshotName::parse(&name).is_some()
+    })
+}
+
+/// Adapts an object's downloaded chunks to [`Read`].
+struct ChunkReader {
+    reader: ObjectReader,
+    chunk: io::Cursor<Vec<u8>>,
+}
+
+impl Read for ChunkReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.fill_buf()?.is_empty() {
+            match self.reader.next() {
+                Some(piece) => {
+                    self.chunk = io::Cursor::new(piece.map_err(io::Error::other)?.into());
+                }
+                None => return Ok(0),
+            }
+        }
+        self.chunk.read(buffer)
+    }
+}
+
+fn open_object(store: &Store, object: &SnapshotName) -> Result<Box<dyn Read + Send>, Failure> {
+    let reader = store.reader(&object.name)?;
+    let pieces = BufReader::new(ChunkReader { reader, chunk: io::Cursor::default() });
+    object
+        .codec
+        .decompress(pieces)
+        .map_err(|error| bad_object_error(store, object, &error.to_string()))
+}
+
+fn bad_object_error(store: &Store, object: &SnapshotName, error: &str) -> Failure {
+    let message = format!("{}: {error}", store.full_name(&object.name));
+    Failure::new(Code::BadData, message)
+        .remedy("set --to-revision to a revision before this snapshot")
+}
+
+/// Downloads and decompresses a full snapshot into an unnamed spool file, which disappears when it
+/// is closed.
+pub(crate) fn fetch_full_snapshot(
+    store: &Store,
+    object: &SnapshotName,
+    spool: &Spool,
+) -> Result<FileSource, Failure> {
+    let mut file = unnamed_file(spool)?;
+    let max_bytes = available_space(spool)?;
+    let mut input = open_object(store, object)?.take(max_bytes.saturating_add(1));
+    let copied = io::copy(&mut input, &mut file);
+    let copied = copied.map_err(|error| bad_object_error(store, object, &error.to_string()))?;
+    if copied > max_bytes {
+        return Err(too_large_error(&store.full_name(&object.name), max_bytes));
+    }
+    FileSource::of(file).map_err(|error| Failure::io("opening", &spool.file, &error))
+}
+
+/// Bytes that may be written to the spool.
+pub(crate) fn available_space(spool: &Spool) -> Result<u64, Failure> {
+    Ok(free_space(spool.directory())?.saturating_sub(SPACE_MARGIN))
+}
+
+/// The refusal for a file that needs more than `max_bytes` in the spool when decompressed.
+pub(crate) fn too_large_error(name: &str, max_bytes: u64) -> Failure {
+    let message = format!(
+        "not enough free space in the staging directory: {name} needs more than the available {} \
+         when decompressed",
+        text::format_bytes(max_bytes)
+    );
+    Failure::refused(message)
+        .remedy("use --spool to choose a staging directory with more free space")
+}
+
+/// The magic bytes at the start of an age-encrypted file.
+const AGE_MAGIC: &[u8; 21] = b"age-encryption.org/v1";
+
+/// Decrypts an age-encrypted file, such as talos-backup writes, into the spool. Returns `None` if
+/// the file is not encrypted.
+pub(crate) fn decrypt_to_spool(
+    context: &Context,
+    encrypted: &FileSource,
+    path: &Path,
+    options: &SourceOptions<'_>,
+) -> Result<Option<FileSource>, Failure> {
+    let mut head = [0; AGE_MAGIC.len()];
+    if encrypted.read_exact_at(&mut head, 0).is_err() || head != *AGE_MAGIC {
+        return Ok(None);
+    }
+    let name = path.display().to_string();
+    if options.keys.fingerprint.is_some() {
+        let message = format!("--fingerprint requires an archive, but {name} is not an archive");
+        return Err(Failure::usage(message).remedy("remove --fingerprint"));
+    }
+    let identities = load_identities(&name, options.keys, configured_identities(context))?;
+    let failed = |error: &str| {
+        Failure::new(Code::BadData, format!("{name}: {error}")).remedy(
+            "set --identity to the private key that this snapshot was encrypted for, or use \
+             another copy of the snapshot",
+        )
+    };
+    let mut input = encrypted.file();
+    input.rewind().map_err(|error| Failure::io("reading", path, &error))?;
+    let opened = decrypt_stream(&identities, BufReader::new(input)).map_err(failed)?;
+    let spool = Spool::new(context, options.spool, &format!("unseal-{}.db", std::process::id()))?;
+    spool.check_space(encrypted.size())?;
+    let mut file = unnamed_file(&spool)?;
+    io::copy(&mut BufReader::new(opened), &mut file).map_err(|error| match error.kind() {
+        io::ErrorKind::StorageFull => Failure::io("writing to", spool.directory(), &error),
+        _ => failed(&error.to_string()),
+    })?;
+    let file = FileSource::of(file);
+    file.map(Some).map_err(|error| Failure::io("opening", &spool.file, &error))
+}
+
+/// Reads delta snapshots on a separate thread and sends their changes in batches. An empty batch
+/// marks the end of each delta snapshot.
+pub(crate) fn stream_changes(
+    store: &Store,
+    objects: &[SnapshotName],
+) -> Receiver<Result<Vec<DeltaChange>, Failure>> {
+    let (to, changes) = sync_channel(MAX_QUEUED_BATCHES);
+    let (store, objects) = (store.clone(), objects.to_vec());
+    std::thread::spawn(move || {
+        for object in &objects {
+            if let Err(failure) = read_delta(&store, object, &to) {
+                // A send error only means that the receiver has stopped.
+                let _ = to.send(Err(failure));
+                return;
+            }
+        }
+    });
+    changes
+}
+
+fn read_delta(
+    store: &Store,
+    object: &SnapshotName,
+    to: &SyncSender<Result<Vec<DeltaChange>, Failure>>,
+) -> Result<(), Failure> {
+    let mut changes = DeltaReader::new(open_object(store, object)?);
+    let mut batch = Vec::with_capacity(BATCH_SIZE);
+    loop {
+        let change =
+            changes.next_change().map_err(|it| bad_object_error(store, object, &it.to_string()))?;
+        let is_end = change.is_none();
+        batch.extend(change);
+        let is_full = is_end && !batch.is_empty() || batch.len() == BATCH_SIZE;
+        if is_full && to.send(Ok(std::mem::take(&mut batch))).is_err() {
+            return Ok(());
+        }
+        if is_end {
+            // A send error only means that the receiver has stopped.
+            let _ = to.send(Ok(batch));
+            return Ok(());
+        }
+    }
+}

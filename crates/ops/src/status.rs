@@ -1,0 +1,516 @@
+//! Reports a source's contents and checks its integrity.
+
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{ReadKeyOptions, StorageOptions};
+use crate::outcome::Outcome;
+use crate::report::{Output, Tone};
+use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions, WalSummary};
+use crate::text::{self, group_digits};
+use rekindle_bolt::Usage;
+use rekindle_etcd::digest::Sha256Digest;
+use rekindle_etcd::{AlarmKind, Boots, BucketUse, Error, Facts, KeyCount, Line, Member, Status};
+use rekindle_protocol::exit::Code;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+
+/// The inputs of [`status`].
+#[derive(Clone, Debug, Default)]
+pub struct StatusOptions {
+    /// A snapshot, a db file, a data directory or `ARCHIVE[@POINT]`. Without it, `store` names the
+    /// source.
+    pub source: Option<PathBuf>,
+    /// The staging directory for downloads.
+    pub spool: Option<PathBuf>,
+    /// Settings for a source in object storage.
+    pub store: StorageOptions,
+    /// Also verifies a snapshot's SHA-256.
+    pub verify_hash: bool,
+    /// The source's WAL directory, if it is outside the data directory.
+    pub wal_dir: Option<PathBuf>,
+    /// Keys for an encrypted source.
+    pub keys: ReadKeyOptions,
+}
+
+/// The etcd release series for which compatibility is reported.
+const RELEASE_LINES: [Line; 4] = [Line::V3_4, Line::V3_5, Line::V3_6, Line::V3_7];
+
+/// The integrity check's result text if it finds no problem.
+pub(crate) const INTACT_MESSAGE: &str = "OK: no corruption found in pages or key versions";
+
+/// Checks and describes a source. The status is an error if the source is corrupt.
+///
+/// # Errors
+/// The source cannot be opened or read.
+pub fn status(context: &Context, options: &StatusOptions) -> Result<Outcome, Failure> {
+    let path = options.store.source_path(options.source.as_deref())?;
+    let (store, keys) = (&options.store, &options.keys);
+    let access = SourceOptions {
+        store,
+        spool: options.spool.as_deref(),
+        keys,
+        point: None,
+        auth_policy: AuthPolicy::Unchecked,
+    };
+    let source =
+        Source::open_any(context, &path, options.wal_dir.as_deref(), &access)?.with_read_ahead();
+    if options.verify_hash && matches!(source.kind, SourceKind::DataDir(_)) {
+        let message =
+            format!("{} is a data directory, which has no SHA-256 to verify", path.display());
+        return Err(Failure::usage(message).remedy("run the command without --verify-hash"));
+    }
+    let digest = verify_hash(&source, options.verify_hash);
+    let backend = source.backend()?;
+    let at = |error: Error| Failure::from(error).with_path(&source.path);
+    let status = match source.records()? {
+        Some(mut records) => backend.status_of(&mut records, KeyCount::Remembered)?,
+        None => backend.status(KeyCount::Remembered).map_err(at)?,
+    };
+    // Unreadable metadata buckets are one more finding; the rest of the report is still useful.
+    let facts = backend.facts();
+    let truncation = source.describe_truncation(backend.db().page_size());
+    let report = StatusReport {
+        source: &source,
+        status: &status,
+        facts: &facts,
+        digest: &digest,
+        truncation,
+    };
+    Ok(Outcome { report: report.output(), status: report.ensure_intact() })
+}
+
+/// The result of the hash check, if it was requested. A missing hash is a failure. A
+/// base backup has digests of its own.
+fn verify_hash(source: &Source, is_requested: bool) -> Option<Result<Sha256Digest, Failure>> {
+    if is_requested && source.require_hash().is_err() {
+        let message = "cannot verify the SHA-256 checksum, because the file has none: it is a db file or a \
+             truncated snapshot";
+        return Some(Err(Failure::new(Code::BadData, message)));
+    }
+    let is_snapshot = matches!(source.kind, SourceKind::Snapshot(_));
+    (is_requested && is_snapshot).then(|| source.verify_digest(&AtomicBool::new(false)))
+}
+
+/// Fails if the integrity check finds any corruption in `source`.
+pub fn ensure_intact(source: &Source) -> Result<(), Failure> {
+    let backend = source.backend()?;
+    let status = backend.status(KeyCount::Reckoned);
+    let status = status.map_err(|error| Failure::from(error).with_path(&source.path))?;
+    let (facts, truncation) =
+        (backend.facts(), source.describe_truncation(backend.db().page_size()));
+    StatusReport { source, status: &status, facts: &facts, digest: &None, truncation }
+        .ensure_intact()
+}
+
+struct StatusReport<'a> {
+    source: &'a Source,
+    status: &'a Status,
+    facts: &'a Result<Facts, Error>,
+    digest: &'a Option<Result<Sha256Digest, Failure>>,
+    /// Describes the truncation, if the file is truncated.
+    truncation: Option<String>,
+}
+
+impl StatusReport<'_> {
+    /// All problems found, one line each.
+    fn findings(&self) -> Vec<String> {
+        let status = self.status;
+        let mut findings: Vec<_> = self.truncation.iter().cloned().collect();
+        findings.extend(status.report.findings.iter().map(ToString::to_string));
+        findings.extend(status.record_damage.iter().map(ToString::to_string));
+        findings.extend(self.facts.as_ref().err().map(ToString::to_string));
+        if let Some(Err(failure)) = self.digest {
+            findings.push(failure.message.clone());
+        }
+        findings
+    }
+
+    /// Fails with [`Code::BadData`] if any corruption was found.
+    fn ensure_intact(&self) -> Result<(), Failure> {
+        let count = self.status.report.findings_total
+            + self.status.record_damage_total
+            + u64::from(self.truncation.is_some())
+            + u64::from(self.facts.is_err())
+            + u64::from(matches!(self.digest, Some(Err(_))));
+        if count == 0 {
+            return Ok(());
+        }
+        let first = self.findings().into_iter().next().unwrap_or_default();
+        let message = format!(
+            "the database is corrupt (problems found: {}); first problem: {first}",
+            group_digits(count)
+        );
+        let failure = Failure::new(Code::BadData, message).with_path(&self.source.path);
+        let is_lossless = self.status.report.content_damage == 0
+            && self.status.record_damage_total == 0
+            && self.truncation.is_none()
+            && self.facts.is_ok()
+            && !matches!(self.digest, Some(Err(_)));
+        Err(if is_lossless {
+            failure.remedy(
+                "restore from this backup as usual: all its keys and values are readable, and the \
+                 restore builds a valid database",
+            )
+        } else if count == 1 && self.digest.is_some() && self.source.require_hash().is_err() {
+            Failure::new(Code::BadData, first).with_path(&self.source.path).remedy(
+                "fetch the snapshot again; to check only the structure of a db file, omit --verify-hash",
+            )
+        } else {
+            failure.remedy("take a new backup, and do not rely on this one")
+        })
+    }
+
+    fn output(&self) -> Output {
+        let status = self.status;
+        let version = self.version();
+        // A base backup has no file and no pages.
+        let usage = (!self.is_base()).then_some(&status.report.usage);
+        let size = usage.map_or_else(|| "-".to_owned(), |_| text::format_bytes(status.total_size));
+        let (hash, revision) = (status.hash, status.revision.get());
+        let mut out = Output {
+            simple: format!("{hash:08x}, {revision}, {}, {size}, {version}", self.live_keys()),
+            ..Output::default()
+        };
+        out.add("hash", "Hash", hash);
+        out.add("revision", "Revision", revision);
+        out.add("totalKey", "Keys", status.live_keys);
+        out.add("totalSize", "Size", usage.map(|_| status.total_size));
+        out.add("version", "Version", version.clone());
+        out.add("records", "Records", status.records);
+        if let SourceKind::Base(base) = &self.source.kind
+            && base.base.erased > 0
+        {
+            out.add("erasedRecords", "Erased records", base.base.erased);
+        }
+        out.add("tombstones", "Tombstones", status.tombstones);
+        out.add("pairs", "Pairs in all buckets", status.pairs());
+        out.add("pageSize", "Page size", usage.map(|usage| usage.page_size));
+        out.add("inUse", "Bytes in use", usage.map(Usage::in_use_bytes));
+        out.add("free", "Bytes free", usage.map(Usage::free_bytes));
+        out.add("kubernetesKeys", "Kubernetes keys", status.kubernetes.live_keys);
+        out.add("kubernetesBytes", "Kubernetes bytes", status.kubernetes.bytes);
+        out.add("source", "Source", self.source_field());
+        if let Some(entry) = &self.source.bundle_entry {
+            out.add("entry", "Entry", entry.clone());
+        }
+        self.add_digest(&mut out);
+        if let Ok(facts) = self.facts {
+            add_facts(&mut out, facts);
+        }
+        if let SourceKind::DataDir(log) = &self.source.kind {
+            self.add_wal(&mut out, log);
+        }
+        let findings = self.findings();
+        out.add("sound", "Sound", findings.is_empty());
+        out.json.insert("findings".to_owned(), json!(findings));
+        out.json.insert("buckets".to_owned(), status.buckets.iter().map(bucket_json).collect());
+        out.text = self.text(&version, &size);
+        out.highlight("OK", Tone::Good);
+        out.highlight("CORRUPT", Tone::Bad);
+        out
+    }
+
+    fn is_base(&self) -> bool {
+        matches!(self.source.kind, SourceKind::Base(_))
+    }
+
+    /// The storage version, as etcdutl prints it.
+    fn version(&self) -> String {
+        let storage = self.facts.as_ref().ok().and_then(|facts| facts.marks.storage);
+        storage.map(|version| version.to_string()).unwrap_or_default()
+    }
+
+    fn add_digest(&self, out: &mut Output) {
+        let state = match (&self.source.kind, self.digest) {
+            (SourceKind::Snapshot(_), None) => "not compared",
+            (SourceKind::Snapshot(_), Some(Ok(_))) => "good",
+            (SourceKind::Snapshot(_), Some(Err(_))) => "bad",
+            _ => "none",
+        };
+        out.add("sha256", "SHA-256", state);
+        out.add("sha256Compared", "SHA-256 compared", matches!(state, "good" | "bad"));
+    }
+
+    fn add_wal(&self, out: &mut Output, log: &WalSummary) {
+        let state = &log.state;
+        // The values are null if the WAL is in another directory.
+        let mut add = |json: &str, field: &str, number: u64| {
+            out.add(json, field, (log.segments > 0).then_some(number));
+        };
+        add("walSegments", "WAL segments", log.segments as u64);
+        add("walTerm", "WAL term", state.hard_state.term.0);
+        add("walCommit", "WAL commit", state.hard_state.commit.0);
+        add("walBeyond", "Entries not in the db", self.unapplied_entries(log));
+    }
+
+    fn unapplied_entries(&self, log: &WalSummary) -> u64 {
+        let applied = self.facts.as_ref().ok().and_then(|facts| facts.consistent_index);
+        log.state.beyond(applied.unwrap_or_default())
+    }
+
+    fn text(&self, version: &str, size: &str) -> String {
+        let status = self.status;
+        let header = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
+        let row = vec![
+            format!("{:08x}", status.hash),
+            status.revision.to_string(),
+            self.live_keys().to_string(),
+            size.to_owned(),
+            version.to_owned(),
+        ];
+        let mut rows = vec![
+            ("source", self.source_line()),
+            ("integrity", self.checker_lines()),
+            ("size", self.size_line(size)),
+            (
+                "key versions",
+                format!(
+                    "{} ({} deletions)",
+                    group_digits(status.records),
+                    group_digits(status.tombstones)
+                ),
+            ),
+        ];
+        if status.kubernetes.records > 0 {
+            rows.push(("kubernetes", self.kubernetes_line()));
+        }
+        if let Ok(facts) = self.facts {
+            rows.extend(fact_lines(facts));
+        }
+        if let SourceKind::DataDir(log) = &self.source.kind {
+            rows.push(("WAL", self.wal_line(log)));
+        }
+        let buckets: Vec<_> = status
+            .buckets
+            .iter()
+            .map(|bucket| {
+                let name = String::from_utf8_lossy(&bucket.name).into_owned();
+                vec![name, group_digits(bucket.pairs), text::format_bytes(bucket.bytes)]
+            })
+            .collect();
+        text::table(&header, &[row])
+            + &text::key_value_lines(&rows)
+            + &text::table(&["BUCKET", "ENTRIES", "SIZE"], &buckets)
+    }
+
+    fn size_line(&self, size: &str) -> String {
+        if let SourceKind::Base(base) = &self.source.kind {
+            let bytes = text::format_bytes(base.max_size().1);
+            let at_most = if !base.is_exactly_base() { "at most " } else { "" };
+            return format!("{at_most}{bytes} of key versions");
+        }
+        let usage = &self.status.report.usage;
+        format!(
+            "{size}: {} in use, {} free, page size {} bytes",
+            text::format_bytes(usage.in_use_bytes()),
+            text::format_bytes(usage.free_bytes()),
+            usage.page_size
+        )
+    }
+
+    /// The `source` value in output for programs, which must not change.
+    fn source_field(&self) -> String {
+        match self.truncation {
+            Some(_) => "snapshot or db file that was cut".to_owned(),
+            None => self.source.status_field(),
+        }
+    }
+
+    fn source_line(&self) -> String {
+        if self.truncation.is_some() {
+            return "truncated snapshot or db file".to_owned();
+        }
+        let digest = match (&self.source.kind, self.digest) {
+            (SourceKind::Snapshot(_), None) => {
+                ", SHA-256 present but not verified (use --verify-hash)"
+            }
+            (SourceKind::Snapshot(_), Some(Ok(_))) => ", SHA-256 verified",
+            (SourceKind::Snapshot(_), Some(Err(_))) => ", SHA-256 MISMATCH",
+            (SourceKind::Database, _) => {
+                "\nwarning: the integrity of this file cannot be verified; it is not a valid \
+                 backup if it was copied while etcd was running"
+            }
+            (SourceKind::DataDir(_) | SourceKind::Base(_), _) => "",
+        };
+        format!("{}{digest}", self.source.describe())
+    }
+
+    fn checker_lines(&self) -> String {
+        let findings = self.findings();
+        if findings.is_empty() {
+            // The checker validates the page structure, not the contents of values.
+            let unproven = match (&self.source.kind, self.digest) {
+                (SourceKind::Snapshot(_), None) => {
+                    "\nthe contents of values are verified only with --verify-hash"
+                }
+                _ => "",
+            };
+            if self.is_base() {
+                return "OK: no corruption found in key versions, and all data matches its checksums"
+                    .to_owned();
+            }
+            return format!("{INTACT_MESSAGE}{unproven}");
+        }
+        let shown = 10;
+        let mut lines = vec![format!("CORRUPT: {} problem(s) found", group_digits(findings.len()))];
+        lines.extend(findings.iter().take(shown).cloned());
+        if findings.len() > shown {
+            lines
+                .push(format!("and {} more; use -w json to list them all", findings.len() - shown));
+        }
+        lines.join("\n")
+    }
+
+    /// Number of live keys. Reports that are printed use `KeyCount::Remembered`, which always
+    /// provides it.
+    fn live_keys(&self) -> u64 {
+        self.status.live_keys.unwrap_or_default()
+    }
+
+    fn kubernetes_line(&self) -> String {
+        let share = &self.status.kubernetes;
+        let records = self.status.records.max(1);
+        format!(
+            "{} keys, {} key versions ({} %), {}",
+            group_digits(share.live_keys.unwrap_or_default()),
+            group_digits(share.records),
+            share.records * 100 / records,
+            text::format_bytes(share.bytes)
+        )
+    }
+
+    fn wal_line(&self, log: &WalSummary) -> String {
+        if log.segments == 0 {
+            return "not found in this directory; set --wal-dir".to_owned();
+        }
+        let state = &log.state;
+        let mut line = format!(
+            "{} files, term {}, committed up to index {}",
+            log.segments, state.hard_state.term, state.hard_state.commit
+        );
+        match self.unapplied_entries(log) {
+            0 => line += "; all entries are applied to the database",
+            beyond => {
+                line += &format!(
+                    "\nwarning: {} WAL entries are not in the database and may include \
+                     acknowledged writes; etcd would apply them at startup, but a restore from \
+                     this directory would lose them",
+                    group_digits(beyond)
+                );
+            }
+        }
+        if let Some(damage) = &log.damage {
+            line += &format!("\nwarning: cannot read the rest of the WAL: {damage}");
+        }
+        line
+    }
+}
+
+fn bucket_json(bucket: &BucketUse) -> Value {
+    let name = String::from_utf8_lossy(&bucket.name);
+    json!({ "name": name, "pairs": bucket.pairs, "bytes": bucket.bytes })
+}
+
+/// The revision, or -1 if there is none, as etcd reports it.
+fn revision_or_minus_one(revision: Option<rekindle_etcd::Revision>) -> i64 {
+    revision.map_or(-1, rekindle_etcd::Revision::get)
+}
+
+fn add_facts(out: &mut Output, facts: &Facts) {
+    let compaction = facts.compaction;
+    out.add("compactRevision", "Compact revision", revision_or_minus_one(compaction.revision()));
+    out.add(
+        "scheduledCompactRevision",
+        "Scheduled compaction",
+        revision_or_minus_one(compaction.scheduled),
+    );
+    out.add(
+        "finishedCompactRevision",
+        "Finished compaction",
+        revision_or_minus_one(compaction.finished),
+    );
+    out.add("consistentIndex", "Raft index", facts.consistent_index.map(|index| index.0));
+    out.add("term", "Raft term", facts.term.map(|term| term.0));
+    let cluster = facts.marks.cluster.map(|version| version.to_string());
+    out.add("clusterVersion", "Cluster version", cluster);
+    out.add("authEnabled", "Auth enabled", facts.auth.enabled);
+    let boots = RELEASE_LINES.iter().filter(|line| facts.marks.boots_on(**line) == Boots::Yes);
+    let boots = boots.map(|line| Value::from(line.to_string()));
+    out.json.insert("bootsOn".to_owned(), boots.collect());
+    let member = |member: &Member| {
+        json!({
+            "id": member.id.to_string(),
+            "name": member.name,
+            "peerURLs": member.peer_urls,
+            "clientURLs": member.client_urls,
+            "isLearner": member.is_learner,
+        })
+    };
+    out.json.insert("members".to_owned(), facts.members.iter().map(member).collect());
+    let alarms = facts.alarms.iter().map(
+        |alarm| json!({ "memberID": alarm.member.to_string(), "alarm": alarm_name(alarm.kind) }),
+    );
+    out.json.insert("alarms".to_owned(), alarms.collect());
+}
+
+/// The name under which etcd reports an alarm.
+pub(crate) fn alarm_name(kind: AlarmKind) -> String {
+    match kind {
+        AlarmKind::NoSpace => "NOSPACE".to_owned(),
+        AlarmKind::Corrupt => "CORRUPT".to_owned(),
+        AlarmKind::Other(other) => other.to_string(),
+    }
+}
+
+/// Describes which etcd version wrote the source, and which versions can start on it.
+pub(crate) fn compatibility_line(facts: &Facts) -> String {
+    let on = |boots| {
+        let lines = RELEASE_LINES.iter().filter(|line| facts.marks.boots_on(**line) == boots);
+        lines.map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    };
+    let mut line = format!("written by {}; starts on {}", facts.marks.written_by(), on(Boots::Yes));
+    let refused = on(Boots::No);
+    if !refused.is_empty() {
+        line += &format!("; does not start on {refused}");
+    }
+    line
+}
+
+fn fact_lines(facts: &Facts) -> Vec<(&'static str, String)> {
+    let compaction = match (facts.compaction.revision(), facts.compaction.finished) {
+        (None, _) => "never".to_owned(),
+        (Some(compact), finished) if finished == Some(compact) => {
+            format!("up to revision {compact}")
+        }
+        (Some(compact), _) => format!("up to revision {compact} (unfinished)"),
+    };
+    let mut rows = vec![("etcd", compatibility_line(facts)), ("compacted", compaction)];
+    if let Some(index) = facts.consistent_index {
+        let term = facts.term.map(|term| format!(", term {term}")).unwrap_or_default();
+        rows.push(("raft", format!("index {index}{term}")));
+    }
+    let member = |member: &Member| {
+        let learner = if member.is_learner { " (learner)" } else { "" };
+        format!("{} {} {}{learner}", member.id, member.name, member.peer_urls.join(","))
+    };
+    let members: Vec<_> = facts.members.iter().map(member).collect();
+    if !members.is_empty() {
+        rows.push(("members", members.join("\n")));
+    }
+    if facts.auth.enabled {
+        rows.push(("auth", "enabled".to_owned()));
+    }
+    let alarms: Vec<_> = facts
+        .alarms
+        .iter()
+        .map(|alarm| format!("{} on member {}", alarm_name(alarm.kind), alarm.member))
+        .collect();
+    if !alarms.is_empty() {
+        rows.push(("alarms", alarms.join("\n")));
+    }
+    if let Some(downgrade) = facts.downgrade.as_ref().filter(|downgrade| downgrade.enabled) {
+        rows.push(("downgrade", format!("in progress, to etcd {}", downgrade.target)));
+    }
+    rows
+}

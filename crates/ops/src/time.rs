@@ -1,0 +1,219 @@
+//! Parses the times that people type, and formats times for names.
+
+use crate::error::Failure;
+use jiff::civil::{Date, DateTime, Time};
+use jiff::fmt::temporal::DateTimeParser;
+use jiff::tz::{Disambiguation, TimeZone};
+use jiff::{Span, Timestamp, Zoned};
+use rekindle_archive::format::header::Moment;
+use rekindle_config::parse_duration;
+
+/// The current time as it is written in directory names: `20261120T100000Z`.
+pub fn filename_timestamp() -> String {
+    Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string()
+}
+
+/// Parses an absolute or relative time. A time without a zone is in this host's zone.
+pub fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp, Failure> {
+    parse_in(text, &now.to_zoned(TimeZone::system()))
+}
+
+/// States which zone a time without a zone is in. For errors about a time.
+pub(crate) fn assumed_zone(at: Timestamp) -> String {
+    zone_note(&at.to_zoned(TimeZone::system()))
+}
+
+fn zone_note(at: &Zoned) -> String {
+    let zone = match at.time_zone().iana_name() {
+        Some("UTC" | "Etc/UTC") => "UTC".to_owned(),
+        Some(name) => format!("{name} (UTC{})", at.strftime("%:z")),
+        None => format!("UTC{}", at.strftime("%:z")),
+    };
+    format!("times without a zone are read as {zone}")
+}
+
+fn parse_in(text: &str, now: &Zoned) -> Result<Timestamp, Failure> {
+    let text = text.trim();
+    let parsed = parse_rfc3339(text)
+        .or_else(|| parse_calendar(text, now))
+        .or_else(|| parse_relative(text, now).map(Ok));
+    let cause = match parsed {
+        Some(Ok(time)) => return Ok(time),
+        Some(Err(cause)) => format!(": {cause}"),
+        None => String::new(),
+    };
+    Err(Failure::usage(format!("invalid time {text:?}{cause}; {}", zone_note(now))).remedy(
+        "use a time such as \"10 minutes ago\", yesterday, \"2026-11-20 10:00\", \
+         \"2026-11-20 10:00 UTC\" or 2026-11-20T10:00:00+01:00",
+    ))
+}
+
+/// RFC 3339, optionally with a zone name in brackets.
+fn parse_rfc3339(text: &str) -> Option<Result<Timestamp, String>> {
+    if let Ok(time) = text.parse() {
+        return Some(Ok(time));
+    }
+    let parser = DateTimeParser::new().disambiguation(Disambiguation::Reject);
+    let zoned = text.contains('[').then(|| parser.parse_zoned(text))?;
+    Some(zoned.map(|zoned| zoned.timestamp()).map_err(|error| error.to_string()))
+}
+
+/// `now`, `10m`, `10 minutes ago` or `an hour ago`.
+fn parse_relative(text: &str, now: &Zoned) -> Option<Timestamp> {
+    let text = text.to_ascii_lowercase();
+    if text == "now" {
+        return Some(now.timestamp());
+    }
+    let length = text.strip_suffix(" ago").unwrap_or(&text).trim_end();
+    let one = length.strip_prefix("a ").or_else(|| length.strip_prefix("an "));
+    let length = one.map_or_else(|| length.to_owned(), |unit| format!("1 {unit}"));
+    let time = match parse_duration(&length) {
+        Ok(duration) => now.timestamp().checked_sub(duration).ok()?,
+        // Months and years have no fixed length.
+        Err(_) if text.ends_with(" ago") => {
+            now.checked_sub(length.parse::<Span>().ok()?).ok()?.timestamp()
+        }
+        Err(_) => return None,
+    };
+    (time < now.timestamp()).then_some(time)
+}
+
+/// `[WEEKDAY] DAY [TIME] [ZONE]`, as systemd, Go and `date` print it. DAY is a date, `today` or
+/// `yesterday`. A day without a time means its start, as in journalctl.
+fn parse_calendar(text: &str, now: &Zoned) -> Option<Result<Timestamp, String>> {
+    let mut words: Vec<_> = text.split_whitespace().collect();
+    if ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"].contains(words.first()?) {
+        words.remove(0);
+    }
+    let is_zone = |word: &&str| !word.starts_with(|c: char| c.is_ascii_digit());
+    let zone_at = words.iter().skip(1).position(is_zone).map_or(words.len(), |index| index + 1);
+    let (zone, named) = match words.split_off(zone_at)[..] {
+        [] => (Some(now.time_zone().clone()), None),
+        [name] => (parse_zone(name), Some(name)),
+        // Go prints both: "+0100 CET".
+        [offset, _] if offset.starts_with(['+', '-']) => (Some(parse_zone(offset)?), None),
+        _ => return None,
+    };
+    let today = now.with_time_zone(zone.clone().unwrap_or(now.time_zone().clone())).date();
+    let day = |word: &str| match &*word.to_ascii_lowercase() {
+        "today" => Some(today),
+        "yesterday" => today.yesterday().ok(),
+        // Eight digits alone are a revision.
+        _ => word.parse::<Date>().ok().filter(|_| word.len() == "2026-11-20".len()),
+    };
+    // jiff's civil types would silently drop an offset.
+    let is_plain = |time: &str| time.chars().all(|c| c.is_ascii_digit() || ":.,".contains(c));
+    let at = |date: &str, time: &str| {
+        Some(day(date)?.to_datetime(time.parse::<Time>().ok().filter(|_| is_plain(time))?))
+    };
+    let civil = match words[..] {
+        [date, time] => at(date, time)?,
+        [word] => match (day(word), &zone) {
+            (Some(day), Some(zone)) => {
+                return Some(Ok(day.to_zoned(zone.clone()).ok()?.timestamp()));
+            }
+            (Some(day), None) => day.into(),
+            (None, _) => word.split_once(['T', 't']).and_then(|(date, time)| at(date, time))?,
+        },
+        _ => return None,
+    };
+    Some(match zone {
+        Some(zone) => zone.to_ambiguous_timestamp(civil).unambiguous().map_err(|_| {
+            "the clocks changed then, so this local time occurred twice or not at all".to_owned()
+        }),
+        None => in_local_zone(civil, named?, now.time_zone()),
+    })
+}
+
+/// `UTC`, an offset such as `+0100`, or an IANA name such as `Europe/Berlin`.
+fn parse_zone(name: &str) -> Option<TimeZone> {
+    if ["UTC", "GMT", "Z"].iter().any(|utc| name.eq_ignore_ascii_case(utc)) {
+        return Some(TimeZone::UTC);
+    }
+    let is_exact = name.starts_with(['+', '-']) || name.contains('/');
+    DateTimeParser::new().parse_time_zone(name).ok().filter(|_| is_exact)
+}
+
+/// Abbreviations such as `CST` have several meanings, so only those of the host's zone are accepted.
+fn in_local_zone(civil: DateTime, name: &str, zone: &TimeZone) -> Result<Timestamp, String> {
+    let times = zone.to_ambiguous_timestamp(civil);
+    let candidates = [times.earlier(), times.later()].into_iter().flatten();
+    let mut matching = candidates.filter(|time| zone.to_offset_info(*time).abbreviation() == name);
+    matching.next().ok_or_else(|| format!("unknown time zone {name:?}"))
+}
+
+/// Formats a time as RFC 3339 in UTC. It keeps the milliseconds, so that the printed time selects
+/// the same restore point.
+pub fn format_time(moment: Moment) -> String {
+    let at = Timestamp::from_millisecond(moment.0).unwrap_or_default();
+    at.strftime("%Y-%m-%dT%H:%M:%S%.3fZ").to_string()
+}
+
+/// The current time, for object headers.
+pub fn now() -> Moment {
+    Moment(Timestamp::now().as_millisecond())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str) -> Result<String, Failure> {
+        let now: Zoned = "2026-07-20T14:00[Europe/Berlin]".parse().unwrap();
+        parse_in(text, &now).map(|time| time.to_string())
+    }
+
+    #[test]
+    fn parses_common_time_formats() {
+        for (expected, texts) in [
+            ("2026-07-20T12:00:00Z", &["now", "Now", "2026-07-20 14:00", "today 14:00"][..]),
+            ("2026-07-20T11:50:00Z", &["10m", "10 minutes ago", "10m ago", "10 min ago"]),
+            ("2026-07-20T11:00:00Z", &["an hour ago", "1 hour ago", " 1H AGO "]),
+            ("2026-06-20T12:00:00Z", &["1 month ago"]),
+            ("2026-07-18T22:00:00Z", &["yesterday", "2026-07-19"]),
+            ("2026-07-19T00:00:00Z", &["2026-07-19 UTC", "yesterday UTC"]),
+            (
+                "2026-07-19T10:00:00Z",
+                &[
+                    "yesterday 12:00",
+                    "2026-07-19T12:00",
+                    "2026-07-19 10:00 UTC",
+                    "2026-07-19T10:00:00 utc",
+                    "2026-07-19 10:00:00+0000",
+                    "2026-07-19 10:00:00 +0000",
+                    "2026-07-19 05:00:00 -05:00",
+                    "2026-07-19 10:00:00 +0000 UTC",
+                    "Sun 2026-07-19 12:00:00 CEST",
+                    "2026-07-19 19:00 Asia/Tokyo",
+                    "2026-07-19T19:00[Asia/Tokyo]",
+                ],
+            ),
+            ("2026-10-25T01:30:00Z", &["2026-10-25 02:30 CET"]),
+        ] {
+            for text in texts {
+                assert_eq!(parse(text).unwrap(), expected, "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_unclear_time_is_an_error_that_names_the_assumed_zone() {
+        for text in [
+            "",
+            "tomorrow",
+            "0s",
+            "-10m",
+            "2026-02-30",
+            "2026-10-25 02:30",
+            "2026-03-29 02:30",
+            "2026-07-19 12:00 PST",
+            "2026-07-19 12:00 pm",
+            "yesterday 12:00+09:00",
+            "2026-07-20T12:00[Nowhere/Else]",
+            "99999999999 years ago",
+        ] {
+            let failure = parse(text).unwrap_err();
+            assert!(failure.message.contains("Europe/Berlin (UTC+02:00)"), "{text}: {failure:?}");
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Checks a cluster's health, once or repeatedly.
+
+mod recorded_hashes;
+
+use crate::health::{
+    Finding, Health, HealthHistory, Membership, ObservedCluster, Thresholds, Verdict, evaluate,
+    observe_with,
+};
+use crate::health_report::{health_json, health_report, member_prefix};
+use crate::{next_action, participant};
+use rekindle_client::Client;
+use rekindle_ops::access::cluster::connect;
+use rekindle_ops::access::discovery;
+use rekindle_ops::calls::CallRunner;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::report::Output;
+use rekindle_os::fs::{Durability, write_atomic};
+use rekindle_protocol::exit::Code;
+use rekindle_protocol::health::HealthReport;
+use rekindle_protocol::unattended::{Phase, Standing};
+use serde_json::Value;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The options of [`check`] and [`watch`].
+#[derive(Clone, Debug)]
+pub struct CheckOptions {
+    /// Also compare the HashKV of all members.
+    pub deep: bool,
+    /// Also report the member hashes that the first archive has recorded. [`watch`] ignores it.
+    pub witnesses: bool,
+    /// Timeout for the responses of all members.
+    pub timeout: Duration,
+    /// The file that keeps the results between runs. [`watch`] ignores it.
+    pub state: Option<PathBuf>,
+    /// The numbers of consecutive checks that change a member's state.
+    pub thresholds: Thresholds,
+    /// The connection to the cluster.
+    pub connect: ConnectOptions,
+}
+
+/// The result of [`check`].
+#[derive(Debug)]
+pub struct CheckResult {
+    /// The report in every output format.
+    pub report: Output,
+    health: Health,
+}
+
+/// Checks every member once. An unhealthy cluster is a result, and not an error.
+///
+/// # Errors
+/// The connection settings are invalid, the state file or the archive is inaccessible, or the user
+/// interrupts.
+pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckResult, Failure> {
+    let calls = context.calls()?;
+    let client = connect(context, &options.connect)?.client;
+    let mut history = options.state.as_deref().map(read_state).transpose()?;
+    let membership = match &mut history {
+        Some(history) => &mut history.membership,
+        None => &mut discovery::cached_members(context),
+    };
+    let (observed, mut health) = check_once(options, &calls, &client, membership)?;
+    if let (Some(history), Some(path)) = (&mut history, &options.state) {
+        history.record(&observed, &mut health, options.thresholds);
+        write_state(path, history)?;
+    }
+    let mut report = build_report(context, options, &observed, &health, history.as_ref());
+    if options.witnesses {
+        recorded_hashes::add_recorded_hashes(context, &mut report, &observed)?;
+    }
+    Ok(CheckResult { report: report.into_output(), health })
+}
+
+/// A report under construction, whose JSON is still typed.
+struct Report {
+    output: Output,
+    json: HealthReport,
+}
+
+impl Report {
+    fn into_output(self) -> Output {
+        match serde_json::to_value(self.json) {
+            Ok(Value::Object(json)) => Output { json, ..self.output },
+            _ => self.output,
+        }
+    }
+}
+
+/// Builds the report. With a history of checks, the report also recommends a next step.
+fn build_report(
+    context: &Context,
+    options: &CheckOptions,
+    observed: &ObservedCluster,
+    health: &Health,
+    history: Option<&HealthHistory>,
+) -> Report {
+    let mut output = health_report(observed, health, history);
+    let mut json = health_json(observed, health, history);
+    if let Some(history) = history {
+        let next = next_action::recommend(
+            context,
+            &options.connect,
+            observed,
+            health,
+            history,
+            options.thresholds,
+        );
+        output.text += &next.text();
+        json.next = Some(next.json());
+    }
+    if let Some(standing) = participant::read_status(context) {
+        output.text += &format_recovery_status(&standing);
+        json.unattended = Some(standing);
+    }
+    Report { output, json }
+}
+
+/// Formats the automatic recovery status that this host's agent last published.
+fn format_recovery_status(standing: &Standing) -> String {
+    let what = match standing.phase {
+        Phase::Ready => "Automatic recovery is ready",
+        Phase::NotReady => "Automatic recovery is not ready",
+        Phase::AtWork => "Automatic recovery is in progress",
+        Phase::Asks => "Automatic recovery needs an administrator",
+    };
+    let remedy = standing.remedy.as_ref().map(|remedy| format!("   what to do: {remedy}\n"));
+    format!("{what}: {}\n{}", standing.what, remedy.unwrap_or_default())
+}
+
+fn check_once(
+    options: &CheckOptions,
+    calls: &CallRunner,
+    client: &Client,
+    membership: &mut Membership,
+) -> Result<(ObservedCluster, Health), Failure> {
+    let observation = observe_with(client, membership, options.timeout, options.deep);
+    let observed = calls.wait(async { Ok::<_, Failure>(observation.await) })?;
+    observed.remember(client, membership);
+    let health = evaluate(&observed);
+    Ok((observed, health))
+}
+
+/// Repeats the check until interrupted. Whenever the verdict, the leader or the set of findings
+/// changes, prints the time and passes the report to `on_change`.
+///
+/// # Errors
+/// The connection settings are invalid, or the output cannot be written.
+pub fn watch(
+    context: &Context,
+    options: &CheckOptions,
+    interval: Duration,
+    mut on_change: impl FnMut(&Output) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let calls = context.calls()?;
+    let client = connect(context, &options.connect)?.client;
+    let mut history = HealthHistory::default();
+    history.membership = discovery::cached_members(context);
+    let mut before: Option<Health> = None;
+    loop {
+        let (observed, mut health) = check_once(options, &calls, &client, &mut history.membership)?;
+        history.record(&observed, &mut health, options.thresholds);
+        let is_new = before.as_ref().is_none_or(|before| {
+            let summary = |health: &Health| {
+                let identify = |finding: &Finding| (finding.name, finding.member.clone());
+                (
+                    health.verdict,
+                    health.leader,
+                    health.findings.iter().map(identify).collect::<Vec<_>>(),
+                )
+            };
+            summary(before) != summary(&health)
+        });
+        if is_new {
+            context.print(&format!("{}\n", observed.at.strftime("%Y-%m-%dT%H:%M:%SZ")))?;
+            on_change(
+                &build_report(context, options, &observed, &health, Some(&history)).into_output(),
+            )?;
+        }
+        before = Some(health);
+        let wait = async {
+            tokio::time::sleep(interval).await;
+            Ok::<_, Failure>(())
+        };
+        match calls.wait(wait) {
+            Err(failure) if failure.code == Code::Interrupted => return Ok(()),
+            waited => waited?,
+        }
+    }
+}
+
+fn read_state(path: &Path) -> Result<HealthHistory, Failure> {
+    match std::fs::read(path) {
+        // An unreadable state file is discarded. Losing the check history is harmless.
+        Ok(bytes) => Ok(HealthHistory::parse(&bytes).unwrap_or_default()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(HealthHistory::default()),
+        Err(error) => Err(Failure::io("reading", path, &error)),
+    }
+}
+
+fn write_state(path: &Path, history: &HealthHistory) -> Result<(), Failure> {
+    write_atomic(path, history.to_bytes(), 0o666, Durability::Cached)
+        .map_err(|error| Failure::io("writing", path, &error))
+}
+
+impl CheckResult {
+    /// Maps the verdict to the command's exit code.
+    ///
+    /// # Errors
+    /// The cluster is not healthy. The message is the most severe finding.
+    pub fn exit_status(&self) -> Result<(), Failure> {
+        let health = &self.health;
+        let code = match health.verdict {
+            Verdict::Healthy => return Ok(()),
+            Verdict::Degraded => Code::Degraded,
+            Verdict::NoQuorum => Code::NoQuorum,
+            Verdict::Unreached => Code::Unreachable,
+        };
+        let Some(worst) = health.findings.first() else {
+            return Err(Failure::new(
+                code,
+                "a member failed recently and has not yet passed enough consecutive checks \
+             (--success-threshold)",
+            ));
+        };
+        let member = member_prefix(worst);
+        Err(Failure::new(code, format!("{member}{}", worst.what)).remedy(worst.remedy))
+    }
+}

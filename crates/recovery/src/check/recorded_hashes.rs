@@ -1,0 +1,102 @@
+//! Shows the latest member hashes that an archive has recorded, without querying the members.
+
+use super::Report;
+use crate::health::ObservedCluster;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::{Archive, Identity};
+use rekindle_etcd::Revision;
+use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::time::{format_time, now};
+use rekindle_protocol::health;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+/// Number of most recent member hashes to read.
+const WITNESSES_READ_MAX: usize = 50;
+
+/// The latest recorded HashKV of one member.
+struct RecordedHash {
+    revision: Revision,
+    at: Moment,
+    /// Whether all hashes of this revision match. `None` if no other member reported one, or if the
+    /// hashes cannot be decrypted.
+    is_equal: Option<bool>,
+}
+
+/// Adds each member's latest recorded hash to the report.
+pub(super) fn add_recorded_hashes(
+    context: &Context,
+    report: &mut Report,
+    observed: &ObservedCluster,
+) -> Result<(), Failure> {
+    let archive = context.cluster().and_then(|cluster| cluster.archives.first());
+    let archive = archive.ok_or_else(|| {
+        Failure::usage("--show-recorded-hashes requires a configured archive")
+            .remedy("add --config FILE with a configuration that lists the cluster's archives")
+    })?;
+    let latest = latest_hashes(&open_unlocked(archive)?)?;
+    for (member, json) in observed.members.iter().zip(&mut report.json.members) {
+        let hash = member.id.and_then(|id| latest.get(&id));
+        json.witness = Some(hash.map(RecordedHash::json));
+        let text =
+            hash.map_or("no HashKV is recorded for this member".to_owned(), RecordedHash::text);
+        report.output.text += &format!("{}: {text}\n", member.label());
+    }
+    Ok(())
+}
+
+/// Opens the archive, and unlocks it with the configured private keys if possible.
+fn open_unlocked(archive: &rekindle_config::Archive) -> Result<Archive, Failure> {
+    let opened = open_configured(archive)?;
+    let read = |path: &PathBuf| Identity::parse_file(&std::fs::read_to_string(path).ok()?).ok();
+    let identities: Vec<_> = archive.identities.iter().filter_map(read).flatten().collect();
+    let unlocked = (!identities.is_empty())
+        .then(|| opened.clone().with_identities(&identities).ok())
+        .flatten();
+    Ok(unlocked.unwrap_or(opened))
+}
+
+fn latest_hashes(archive: &Archive) -> Result<BTreeMap<u64, RecordedHash>, Failure> {
+    let mut witnesses = archive.witnesses()?;
+    witnesses.sort_by_key(|entry| entry.facts.state_at);
+    let older = witnesses.len().saturating_sub(WITNESSES_READ_MAX);
+    let newest = witnesses.split_off(older);
+    let mut hashes: BTreeMap<_, Vec<Option<u32>>> = BTreeMap::new();
+    for entry in &newest {
+        let facts = &entry.facts;
+        let hash = archive.read_witness(entry).ok().map(|witness| witness.hash);
+        hashes.entry((facts.timeline, facts.last, facts.compact)).or_default().push(hash);
+    }
+    let mut latest = BTreeMap::new();
+    for entry in newest {
+        let facts = entry.facts;
+        let all = &hashes[&(facts.timeline, facts.last, facts.compact)];
+        let is_known = all.len() > 1 && all.iter().all(Option::is_some);
+        let is_equal = is_known.then(|| all.iter().all(|hash| *hash == all[0]));
+        let last = RecordedHash { revision: facts.last, at: facts.state_at, is_equal };
+        latest.insert(facts.member.0, last);
+    }
+    Ok(latest)
+}
+
+impl RecordedHash {
+    fn json(&self) -> health::RecordedHash {
+        health::RecordedHash {
+            revision: self.revision.get(),
+            time: format_time(self.at),
+            equal: self.is_equal,
+        }
+    }
+
+    fn text(&self) -> String {
+        let comparison = match self.is_equal {
+            Some(true) => " (matches the other members)",
+            Some(false) => " (differs from another member)",
+            None => "",
+        };
+        let minutes = now().0.saturating_sub(self.at.0) / 60_000;
+        format!("HashKV of revision {}{comparison} was recorded {minutes} min ago", self.revision)
+    }
+}

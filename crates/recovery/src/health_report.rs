@@ -1,0 +1,213 @@
+//! Formats the result of a health check.
+
+use crate::health::{
+    DebouncedState, Finding, Health, HealthHistory, ObservedCluster, ObservedMember, Severity,
+    Verdict,
+};
+use rekindle_ops::report::{Output, Tone};
+use rekindle_ops::text;
+use rekindle_protocol::health::{self as json, HealthReport, MemberHealth};
+
+const COLUMNS: [&str; 10] = [
+    "MEMBER",
+    "ENDPOINT",
+    "LATENCY",
+    "VERSION",
+    "ROLE",
+    "TERM",
+    "APPLIED",
+    "LAG",
+    "DB",
+    "CERT EXPIRY",
+];
+
+fn verdict_label(verdict: Verdict) -> &'static str {
+    match verdict {
+        Verdict::Healthy => "healthy",
+        Verdict::Degraded => "degraded",
+        Verdict::NoQuorum => "no quorum",
+        Verdict::Unreached => "unreached",
+    }
+}
+
+/// Colours the signs that mark critical findings and warnings.
+pub(crate) fn highlight_findings(out: &mut Output) {
+    out.highlight("!!", Tone::Bad);
+    out.highlight("!", Tone::Warning);
+}
+
+/// The sign that starts a finding's line.
+pub(crate) fn finding_sign(finding: &Finding) -> &'static str {
+    if finding.severity == Severity::Urgent { "!!" } else { "! " }
+}
+
+/// `NAME: ` for a finding about one member, else empty.
+pub(crate) fn member_prefix(finding: &Finding) -> String {
+    finding.member.as_ref().map(|member| format!("{member}: ")).unwrap_or_default()
+}
+
+/// The members, findings and verdict of a check. `history` adds which members count as failed.
+/// The JSON holds only the summary: [`health_json`] builds the full object.
+pub(crate) fn health_report(
+    observed: &ObservedCluster,
+    health: &Health,
+    history: Option<&HealthHistory>,
+) -> Output {
+    let Health { verdict, voters, serving, quorum, leader, findings } = health;
+    let verdict = verdict_label(*verdict);
+    let mut out = Output { simple: format!("{verdict}, {serving}, {voters}"), ..Output::default() };
+    out.add("verdict", "Verdict", verdict);
+    out.add("cluster", "Cluster", observed.cluster.map(|id| format!("{id:x}")));
+    out.add("voters", "Voters", *voters);
+    out.add("serving", "Serving", *serving);
+    out.add("quorum", "Quorum", *quorum);
+    out.add("leader", "Leader", leader.map(|id| format!("{id:x}")));
+    let rows: Vec<_> =
+        observed.members.iter().map(|member| member_row(member, *leader, history)).collect();
+    out.text = text::table(&COLUMNS, &rows);
+    highlight_findings(&mut out);
+    let tone = match health.verdict {
+        Verdict::Healthy => Tone::Good,
+        Verdict::Degraded => Tone::Warning,
+        Verdict::NoQuorum | Verdict::Unreached => Tone::Bad,
+    };
+    out.highlight(verdict, tone);
+    out.highlight("unreachable", Tone::Bad);
+    for finding in findings {
+        let (sign, member) = (finding_sign(finding), member_prefix(finding));
+        out.text +=
+            &format!("{sign} {member}{}\n   what to do: {}\n", finding.what, finding.remedy);
+    }
+    for member in observed.members.iter().filter(|member| member.is_unchecked) {
+        out.text += &format!(
+            "note: {} was not checked, because it cannot be reached at {} from this host ({}). To check it, add one of its \
+             endpoints to --endpoints or to the configuration.\n",
+            member.label(),
+            member.client_urls.join(", "),
+            member
+                .probes
+                .iter()
+                .find_map(|probe| probe.status.as_ref().err())
+                .map_or("", String::as_str)
+        );
+    }
+    let unchecked =
+        observed.members.iter().filter(|member| member.is_unchecked && member.is_voter).count();
+    out.text += &match health.verdict {
+        Verdict::Unreached => {
+            "unreachable: cannot get the member list from any endpoint\n".to_owned()
+        }
+        _ if unchecked > 0 => format!(
+            "{verdict}: {serving} of {voters} voting members are available, and {unchecked} were not checked (quorum: {quorum})\n"
+        ),
+        _ => format!(
+            "{verdict}: {serving} of {voters} voting members are available (quorum: {quorum})\n"
+        ),
+    };
+    out
+}
+
+fn member_row(
+    member: &ObservedMember,
+    leader: Option<u64>,
+    history: Option<&HealthHistory>,
+) -> Vec<String> {
+    let best = member.best_probe();
+    let status = member.status();
+    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+    let latency = match best.map(|probe| &probe.read) {
+        Some(Ok(duration)) => format!("{:.0} ms", duration.as_secs_f64() * 1000.0),
+        _ if member.is_unchecked => "unknown".to_owned(),
+        _ => "unavailable".to_owned(),
+    };
+    let failing = history.map(|history| history.streak(&member.label()));
+    let latency = match failing.filter(|streak| streak.fate == DebouncedState::Fails) {
+        Some(_) => format!("{latency}, marked as failed"),
+        None => latency,
+    };
+    let role = match (member.is_voter, member.id.is_some() && member.id == leader) {
+        (false, _) if !member.is_listed() && !status.is_some_and(|status| status.is_learner) => "-",
+        (false, _) => "learner",
+        (true, true) => "leader",
+        (true, false) => "follower",
+    };
+    vec![
+        member.label(),
+        or_dash(best.map(|probe| probe.endpoint.clone())),
+        latency,
+        or_dash(status.map(|status| status.version.clone())),
+        role.to_owned(),
+        or_dash(status.map(|status| status.raft_term.to_string())),
+        or_dash(status.map(|status| status.raft_applied_index.to_string())),
+        or_dash(
+            status.map(|status| {
+                status.raft_index.saturating_sub(status.raft_applied_index).to_string()
+            }),
+        ),
+        or_dash(status.map(|status| text::format_bytes(status.db_size))),
+        or_dash(best.and_then(|probe| Some(probe.cert_expiry?.strftime("%Y-%m-%d").to_string()))),
+    ]
+}
+
+/// The result of a check as it is printed in JSON, without the optional parts.
+pub(crate) fn health_json(
+    observed: &ObservedCluster,
+    health: &Health,
+    history: Option<&HealthHistory>,
+) -> HealthReport {
+    HealthReport {
+        verdict: verdict_label(health.verdict).to_owned(),
+        cluster: observed.cluster.map(|id| format!("{id:x}")),
+        voters: health.voters,
+        serving: health.serving,
+        quorum: health.quorum,
+        leader: health.leader.map(|id| format!("{id:x}")),
+        members: observed.members.iter().map(|member| member_json(member, history)).collect(),
+        findings: health.findings.iter().map(finding_json).collect(),
+        next: None,
+        unattended: None,
+    }
+}
+
+fn finding_json(finding: &Finding) -> json::Finding {
+    let severity = match finding.severity {
+        Severity::Warning => "warning",
+        Severity::Urgent => "urgent",
+    };
+    json::Finding {
+        name: finding.name.to_owned(),
+        severity: severity.to_owned(),
+        member: finding.member.clone(),
+        what: finding.what.clone(),
+        remedy: finding.remedy.to_owned(),
+    }
+}
+
+fn member_json(member: &ObservedMember, history: Option<&HealthHistory>) -> MemberHealth {
+    let best = member.best_probe();
+    let status = member.status();
+    MemberHealth {
+        name: member.name.clone(),
+        id: member.id.map(|id| format!("{id:x}")),
+        endpoint: best.map(|probe| probe.endpoint.clone()),
+        serves: member.is_serving(),
+        unchecked: member.is_unchecked,
+        votes: member.is_voter,
+        read_seconds: best.and_then(|probe| Some(probe.read.as_ref().ok()?.as_secs_f64())),
+        error: best
+            .and_then(|probe| probe.status.as_ref().err().or(probe.read.as_ref().err()).cloned()),
+        version: status.map(|status| status.version.clone()),
+        term: status.map(|status| status.raft_term),
+        revision: status.map(|status| status.header.revision),
+        raft_index: status.map(|status| status.raft_index),
+        applied_index: status.map(|status| status.raft_applied_index),
+        db_size: status.map(|status| status.db_size),
+        db_size_in_use: status.map(|status| status.db_size_in_use),
+        db_size_quota: status.map(|status| status.db_size_quota),
+        certificate_expires: best.and_then(|probe| probe.cert_expiry),
+        clock_ahead_seconds: best.and_then(|probe| Some(probe.clock_skew?.as_secs_f64())),
+        hash: best.and_then(|probe| Some(probe.fetch_hash.clone()?.ok()?.hash)),
+        fails: history.map(|history| history.streak(&member.label()).fate == DebouncedState::Fails),
+        witness: None,
+    }
+}

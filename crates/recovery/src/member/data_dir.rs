@@ -1,0 +1,273 @@
+//! Inspects a member's data directory, also while etcd is running.
+
+use super::voters::VoterSets;
+use crate::plan::recover::{MemberData, Voter};
+use crate::plan::replace::DataDirState;
+use rekindle_datadir::{Disk, Place, RealDisk, fence_at};
+use rekindle_etcd::raft::Metadata;
+use rekindle_etcd::wal::{Chain, Record, SegmentName, SegmentReader};
+use rekindle_etcd::{Backend, Changed, KeyCount, Revision, kind_of};
+use rekindle_ops::error::Failure;
+use rekindle_ops::source::{Source, SourceKind};
+use rekindle_protocol::exit::Code;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::BufReader;
+use std::path::{Path, PathBuf};
+
+/// Number of attempts to read data that a running etcd may be changing.
+const READ_ATTEMPTS_MAX: usize = 3;
+
+/// The member's WAL directory.
+pub(crate) fn wal_directory(place: &Place) -> PathBuf {
+    let own = place.wal.as_ref().map(|wal| wal.wal_dir.clone());
+    own.unwrap_or_else(|| place.data_dir.join("member/wal"))
+}
+
+/// The default WAL directory inside a `member` directory.
+pub(crate) fn default_wal_directory(member: &Path) -> PathBuf {
+    member.join("wal")
+}
+
+/// Whether etcd is running, judged by the lock on its database.
+pub(crate) fn is_running(place: &Place) -> Result<bool, Failure> {
+    let database = place.data_dir.join("member/snap/db");
+    RealDisk.is_locked(&database).map_err(|error| Failure::io("locking", &database, &error))
+}
+
+/// Classifies the contents of the data directory.
+pub(crate) fn classify(place: &Place) -> Result<DataDirState, Failure> {
+    if fence_at(&RealDisk, place)?.is_some() {
+        return Ok(DataDirState::Fenced);
+    }
+    if !has_member_data(place)? {
+        return Ok(DataDirState::Empty);
+    }
+    Ok(match wal_metadata(&wal_directory(place)) {
+        Some(found) => DataDirState::Member(found.member.0),
+        None => DataDirState::Unreadable,
+    })
+}
+
+/// Whether the `member` directory exists and is not empty.
+pub(crate) fn has_member_data(place: &Place) -> Result<bool, Failure> {
+    let member = place.data_dir.join("member");
+    match std::fs::read_dir(&member) {
+        Ok(mut entries) => Ok(entries.next().is_some()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(Failure::io("inspecting", &member, &error)),
+    }
+}
+
+/// Whether `path` is below a mount point in `/etc/fstab` that is not mounted. The visible directory
+/// is then not the real one.
+pub(crate) fn is_mount_missing(path: &Path) -> bool {
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    is_unmounted(path, &read("/etc/fstab"), &read("/proc/self/mounts"))
+}
+
+fn is_unmounted(path: &Path, fstab: &str, mounts: &str) -> bool {
+    // Both files have the mount point in the second field, with spaces escaped as \040 (fstab(5)).
+    let places = |text: &str| -> Vec<PathBuf> {
+        let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let places = lines.filter_map(|line| line.split_whitespace().nth(1));
+        places.map(|place| place.replace("\\040", " ").into()).collect()
+    };
+    let mounted = places(mounts);
+    places(fstab).iter().any(|place| path.starts_with(place) && !mounted.contains(place))
+}
+
+/// Reads the cluster ID and member ID from the start of the first WAL segment.
+pub(crate) fn wal_metadata(directory: &Path) -> Option<Metadata> {
+    let entries = std::fs::read_dir(directory).ok()?;
+    let names = entries.flatten().filter_map(|it| SegmentName::parse(it.file_name().to_str()?));
+    let first = names.min()?.to_string();
+    let file = BufReader::new(File::open(directory.join(&first)).ok()?);
+    let mut reader = SegmentReader::new(file, first, Chain::start());
+    while let Ok(Some(record)) = reader.next_record() {
+        if let Record::Metadata(metadata) = record {
+            return Some(metadata);
+        }
+    }
+    None
+}
+
+/// The database's revision, if it is readable. It never exceeds what the cluster has committed.
+pub fn revision(place: &Place) -> Option<i64> {
+    let database = Source::open(&place.data_dir.join("member/snap/db"), None).ok()?;
+    Some(database.backend().ok()?.facts().ok()?.revision().get())
+}
+
+/// The serializable form of [`MemberData`], which hosts exchange.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MemberDataReport {
+    cluster: u64,
+    member: u64,
+    changes: usize,
+    first: u64,
+    prints: BTreeMap<u64, u32>,
+    last_term: u64,
+    last_index: u64,
+    applied: u64,
+    /// Number of WAL entries that are not in the database.
+    pub beyond: u64,
+    /// The revision of the database.
+    pub revision: i64,
+    sound: bool,
+    /// The voters according to its database and its WAL.
+    pub members: Vec<Voter>,
+    /// Other sets of voters that the evidence allows. `None` from an older binary, whose `members` can lack promoted learners.
+    #[serde(default)]
+    pub alternatives: Option<Vec<Vec<Voter>>>,
+    /// Keys changed after the requested revision.
+    pub newer: Option<NewerKeyCounts>,
+}
+
+/// Counts of the keys that changed after a revision.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NewerKeyCounts {
+    /// Number of keys that were created.
+    pub created: u64,
+    /// Number of keys that were deleted.
+    pub deleted: u64,
+    /// Number of keys that were modified.
+    pub written: u64,
+    /// Created and deleted keys, counted by Kubernetes kind.
+    pub kinds: BTreeMap<String, u64>,
+}
+
+impl From<Changed> for NewerKeyCounts {
+    fn from(changed: Changed) -> Self {
+        let mut kinds = BTreeMap::new();
+        for key in changed.created.iter().chain(&changed.deleted) {
+            *kinds.entry(kind_of(key)).or_default() += 1;
+        }
+        kinds.remove("");
+        Self {
+            created: changed.created.len() as u64,
+            deleted: changed.deleted.len() as u64,
+            written: changed.written,
+            kinds,
+        }
+    }
+}
+
+impl MemberDataReport {
+    pub(crate) fn to_facts(&self) -> MemberData {
+        MemberData {
+            cluster: self.cluster,
+            member: self.member,
+            voters: self.members.iter().map(|voter| voter.id).collect(),
+            pending_conf_changes: self.changes,
+            last_entry: (self.last_term, self.last_index),
+            applied_index: self.applied,
+            unapplied_entries: self.beyond,
+            revision: self.revision,
+            is_intact: self.sound,
+            fingerprints: self.prints.clone(),
+            first_index: self.first,
+        }
+    }
+}
+
+/// Inspects a stopped member's data directory. Returns its facts, including the changes after
+/// `since`, and a description of any corruption.
+pub fn facts(
+    data: &Path,
+    wal: Option<&Path>,
+    since: Option<Revision>,
+) -> Result<(MemberDataReport, Option<String>), Failure> {
+    inspect_source(Source::open(data, wal)?, since)
+}
+
+/// Like [`facts`], while etcd may be running. An etcd without a quorum rarely writes, but a
+/// concurrent write looks like corruption, so a failed read is retried.
+pub(crate) fn inspect_running(
+    data: &Path,
+    wal: Option<&Path>,
+    since: Option<Revision>,
+) -> Result<(MemberDataReport, Option<String>), Failure> {
+    let inspect = || inspect_source(Source::open_unlocked(data, wal)?, since);
+    let is_good = |result: &Result<_, Failure>| matches!(result, Ok((_, None)));
+    let first = inspect();
+    match is_good(&first) {
+        true => first,
+        false => (1..READ_ATTEMPTS_MAX).map(|_| inspect()).find(is_good).unwrap_or(first),
+    }
+}
+
+fn inspect_source(
+    source: Source,
+    since: Option<Revision>,
+) -> Result<(MemberDataReport, Option<String>), Failure> {
+    let source = source.with_read_ahead();
+    let SourceKind::DataDir(log) = &source.kind else {
+        return Err(Failure::new(Code::BadData, "the path is not an etcd data directory"));
+    };
+    let Some(metadata) = log.state.metadata else {
+        return Err(Failure::new(Code::BadData, "the WAL has no cluster ID or member ID"));
+    };
+    let backend = Backend::open(&source).map_err(Failure::from)?;
+    let status = backend.status(KeyCount::Reckoned).map_err(Failure::from)?;
+    let facts = backend.facts().map_err(Failure::from)?;
+    let (term, index) = log.state.last_entry.unwrap_or_default();
+    let fault = match (status.is_sound(), log.corruption()) {
+        (false, _) => Some("the database is corrupt".to_owned()),
+        (true, Some(damage)) => Some(format!("the WAL is corrupt: {damage}")),
+        (true, None) => None,
+    };
+    // A member that has never written to its database has applied no entries.
+    let applied = facts.consistent_index.unwrap_or_default();
+    let revision = facts.revision();
+    let newer = since.filter(|since| *since <= revision && fault.is_none());
+    let newer = newer.map(|since| backend.changed_behind(since)).transpose();
+    let newer = newer.map_err(Failure::from)?.map(NewerKeyCounts::from);
+    let roster = backend.roster_with_log(&log.state, applied).map_err(Failure::from)?;
+    let VoterSets { likely: members, alternatives } = VoterSets::from_roster(&roster);
+    let data = MemberDataReport {
+        cluster: metadata.cluster.0,
+        member: metadata.member.0,
+        changes: roster.pending_changes,
+        first: log.state.first_entry.unwrap_or_default().0,
+        prints: log.state.prints().map(|(index, print)| (index.0, print)).collect(),
+        last_term: term.0,
+        last_index: index.0,
+        applied: applied.0,
+        beyond: log.state.beyond(applied),
+        revision: revision.get(),
+        sound: fault.is_none(),
+        members,
+        alternatives: Some(alternatives),
+        newer,
+    };
+    Ok((data, fault))
+}
+
+/// Fails if the member's database or WAL is corrupt.
+pub(crate) fn verify_data(place: &Place) -> Result<(), Failure> {
+    let wal = place.wal.as_ref().map(|wal| wal.wal_dir.as_path());
+    match facts(&place.data_dir, wal, None)? {
+        (_, Some(fault)) => Err(Failure::new(Code::BadData, fault)),
+        (_, None) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The empty directory under a missing mount must not trigger a member replacement.
+    #[test]
+    fn unmounted_disk_does_not_count_as_lost() {
+        let fstab = "# device place\nUUID=1 / ext4 defaults 0 1\nUUID=2 /var/lib/etcd\\040data xfs defaults 0 0\n\
+                     /swap none swap sw 0 0\n";
+        let path = Path::new("/var/lib/etcd data/member");
+        assert!(is_unmounted(path, fstab, "/dev/a / ext4 rw 0 0\n"));
+        let all = "/dev/a / ext4 rw 0 0\n/dev/b /var/lib/etcd\\040data xfs rw 0 0\n";
+        assert!(!is_unmounted(path, fstab, all));
+        assert!(!is_unmounted(Path::new("/var/lib/other"), fstab, "/dev/a / ext4 rw 0 0\n"));
+    }
+}

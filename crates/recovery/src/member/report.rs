@@ -1,0 +1,157 @@
+//! The state that a host reports before and during a cluster recovery.
+
+use super::LocalMember;
+use super::data_dir::{self, MemberDataReport};
+use super::steps::{WAS_RUNNING, data_paths, source_label_path, was_running_path};
+use crate::health::{ObservedMember, observe};
+use rekindle_datadir::{Fence, RealDisk, fence_at};
+use rekindle_etcd::Revision;
+use rekindle_ops::access::cluster::connect;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::ConnectOptions;
+use rekindle_os::exec::find_in_path;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// Timeout for the cluster query that a host makes.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The cluster's availability, as seen from a host on which etcd is running.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Availability {
+    /// No member serves a linearizable read.
+    Silent,
+    /// The cluster is available at this revision.
+    Serves(i64),
+    /// The query was rejected for this reason, so availability is unknown.
+    Barred(String),
+}
+
+/// A host's reply to `on-host look`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HostReport {
+    /// The member's name.
+    pub name: String,
+    /// The member's peer URLs.
+    pub peer_urls: Vec<String>,
+    /// The member's data directory.
+    pub data_dir: PathBuf,
+    /// Description of how etcd is stopped on the host.
+    pub stops: String,
+    /// Description of how etcd is started on the host.
+    pub starts: String,
+    /// Whether etcd is running.
+    pub runs: bool,
+    /// Whether etcd was running when this recovery stopped it. `None` if this recovery has not
+    /// changed the host.
+    pub ran: Option<bool>,
+    /// The cluster's availability from this host. `None` if etcd is not running.
+    pub asked: Option<Availability>,
+    /// Label of the source that this recovery has already restored on the host.
+    pub restored_from: Option<String>,
+    /// Whether the restored data has been moved into place.
+    pub opened: bool,
+    /// ID of another operation's fence on this host.
+    pub fenced_by: Option<String>,
+    /// The member's data. `None` if it is missing, unreadable or was not inspected.
+    pub data: Option<MemberDataReport>,
+    /// etcd flags that should be equal on all hosts. `None` if the flags are unknown.
+    pub flags: Option<BTreeMap<String, String>>,
+    /// An etcd binary on the host that can apply entries that are only in the WAL.
+    pub etcd: Option<PathBuf>,
+    /// Why the member's data is unreadable or corrupt.
+    pub fault: Option<String>,
+    /// Why the host cannot be recovered as configured: etcd's own settings name another member or
+    /// data directory.
+    pub unfit: Option<String>,
+    /// Whether the host's `restore` accepts `--compact` and `--compact-revision`. The first release does not.
+    #[serde(default)]
+    pub compacts: bool,
+}
+
+/// Options for inspecting a host.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct InspectOptions<'a> {
+    /// ID of the recovery.
+    pub id: &'a str,
+    /// Count the keys that changed after this revision.
+    pub since: Option<Revision>,
+    /// Inspect the data even if etcd is running.
+    pub allow_running: bool,
+}
+
+pub(super) fn inspect_host(
+    local: &LocalMember,
+    options: InspectOptions<'_>,
+) -> Result<HostReport, Failure> {
+    let InspectOptions { id, since, allow_running } = options;
+    let fence = Fence::new(&local.paths, id)?;
+    let (stops, starts) = local.host.describe_actions();
+    let runs = data_dir::is_running(&local.paths)?;
+    let restored_from = std::fs::read_to_string(source_label_path(&fence)).ok();
+    let fenced_by = fence_at(&RealDisk, &local.paths)?;
+    let opened = restored_from.is_some() && fenced_by.is_none();
+    let facts = if runs { data_dir::inspect_running } else { data_dir::facts };
+    let found = match runs && !opened && !allow_running {
+        true => Err("the data was not inspected, because etcd is running".to_owned()),
+        false => data_paths(local, &fence)
+            .and_then(|(data, wal)| facts(&data, wal.as_deref(), since))
+            .map_err(|failure| failure.message),
+    };
+    let (data, fault) = match found {
+        Ok((data, fault)) => (Some(data), fault),
+        Err(fault) => (None, Some(fault)),
+    };
+    Ok(HostReport {
+        name: local.name.clone(),
+        peer_urls: local.peer_urls.clone(),
+        data_dir: local.paths.data_dir.clone(),
+        stops,
+        starts,
+        runs,
+        ran: std::fs::read_to_string(was_running_path(&fence)).ok().map(|text| text == WAS_RUNNING),
+        asked: None,
+        restored_from,
+        opened,
+        fenced_by: fenced_by.filter(|other| other != id),
+        data,
+        unfit: local.ensure_settings_match().err().map(|failure| failure.message),
+        flags: local.cluster_wide_flags(),
+        etcd: find_in_path(Path::new("etcd")),
+        fault,
+        compacts: true,
+    })
+}
+
+/// Queries the cluster from this host, because the coordinating host may be cut off from a healthy
+/// cluster.
+pub(super) fn query_availability(
+    context: &Context,
+    options: &ConnectOptions,
+) -> Result<Availability, Failure> {
+    let client = match connect(context, options) {
+        Ok(connection) => connection.client,
+        Err(failure) => return Ok(Availability::Barred(failure.message)),
+    };
+    let calls = context.calls()?;
+    let observed = observe(&client, QUERY_TIMEOUT, false);
+    let observed = calls.wait(async { Ok::<_, Failure>(observed.await) })?;
+    let serving = observed.members.iter().filter(|member| member.is_serving());
+    if let Some(revision) = serving.filter_map(|it| Some(it.status()?.header.revision)).max() {
+        return Ok(Availability::Serves(revision));
+    }
+    if observed.members.iter().any(ObservedMember::is_serving) {
+        return Ok(Availability::Barred(
+            "the cluster is available, but requires a user and password to report its status"
+                .to_owned(),
+        ));
+    }
+    let mut probes = observed.members.iter().flat_map(|it| &it.probes);
+    let rejection = probes.find(|it| it.is_rejected).and_then(|it| it.read.clone().err());
+    Ok(rejection.map_or(Availability::Silent, Availability::Barred))
+}

@@ -1,0 +1,152 @@
+//! Checks around the start of this host's etcd: before it, that it can be given its settings; after it, that it is the expected member.
+//!
+//! An etcd that starts without its data or its settings forms a healthy, empty cluster at the clients' address. The founding member of
+//! a cluster even gets the old cluster ID that way, so the member ID and the data directory are checked too.
+
+use super::{LocalMember, data_dir, etcd_processes};
+use crate::host::{ServiceManager, StartSettings, forces_new_cluster};
+use rekindle_client::{AtPeerUrl, Timeouts, TlsFiles, at_peer_url};
+use rekindle_etcd::InitialCluster;
+use rekindle_etcd::raft::Metadata;
+use rekindle_ops::calls::CallRunner;
+use rekindle_ops::error::Failure;
+use rekindle_protocol::exit::Code;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Timeout of the request to the peer URL. An etcd that is still loading its database does not answer.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The IDs of a member and of its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberIdentity {
+    /// The cluster ID.
+    pub cluster: u64,
+    /// The member ID.
+    pub member: u64,
+}
+
+impl From<Metadata> for MemberIdentity {
+    fn from(metadata: Metadata) -> Self {
+        Self { cluster: metadata.cluster.0, member: metadata.member.0 }
+    }
+}
+
+impl fmt::Display for MemberIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "member {:x} of cluster {:x}", self.member, self.cluster)
+    }
+}
+
+impl LocalMember {
+    /// The identity in the data directory's WAL.
+    pub fn identity(&self) -> Option<MemberIdentity> {
+        data_dir::wal_metadata(&data_dir::wal_directory(&self.paths)).map(MemberIdentity::from)
+    }
+
+    /// Refuses if etcd could not be started on restored data. Returns the lines of its unit or manifest that `settings` change.
+    pub(crate) fn ensure_can_start(
+        &self,
+        settings: &StartSettings,
+    ) -> Result<Vec<String>, Failure> {
+        let has_several =
+            |members: &String| InitialCluster::parse(members).is_ok_and(|it| it.iter().count() > 1);
+        if let Some(configured) = self.configured_flags()
+            && forces_new_cluster(&configured.flags)
+            && settings.get("initial-cluster").is_some_and(has_several)
+        {
+            let message = format!(
+                "{}: etcd has --force-new-cluster in {}, so it would drop all other members when it starts",
+                self.name, configured.description
+            );
+            return Err(
+                Failure::refused(message).remedy("remove that flag, and run this command again")
+            );
+        }
+        let difference = self.host.settings_diff(settings)?;
+        if let (ServiceManager::StaticPod { .. }, Some(manifest)) = (&self.host, &self.manifest) {
+            manifest.ensure_patch_applies(settings)?;
+        }
+        Ok(difference)
+    }
+
+    /// Refuses if an etcd without data would not use the settings that make it join the cluster.
+    pub(crate) fn ensure_can_join(&self) -> Result<(), Failure> {
+        if let (ServiceManager::StaticPod { .. }, Some(manifest)) = (&self.host, &self.manifest) {
+            manifest.ensure_takes_flags()?;
+        }
+        Ok(self.host.ensure_accepts_settings()?)
+    }
+
+    /// Whether etcd runs on this data directory as `expected`. If it has started as anything else, it is stopped and this fails.
+    pub(crate) fn is_running_as(&self, expected: MemberIdentity) -> Result<bool, Failure> {
+        // In this order: etcd locks its database before it answers its peers.
+        let answers_as = self.cluster_at_peer_url()?;
+        let runs = data_dir::is_running(&self.paths)?;
+        let is_elsewhere = || {
+            let own = etcd_processes()
+                .into_iter()
+                .find(|process| process.advertises_any(&self.peer_urls));
+            own.is_some_and(|process| process.has_other_data_than(&self.paths.data_dir))
+        };
+        let actual = match (self.identity(), answers_as) {
+            (Some(found), _) if found != expected => found.to_string(),
+            (_, Some(cluster)) if cluster != expected.cluster => {
+                format!("a member of cluster {cluster:x}")
+            }
+            (Some(_), _) if runs => return Ok(true),
+            _ if !runs && is_elsewhere() => "a member with another data directory".to_owned(),
+            // One that has just crashed also answered without holding the lock, but does not answer again.
+            (_, Some(_)) if !runs && self.is_serving_other_data()? => {
+                "a member with another data directory".to_owned()
+            }
+            _ => return Ok(false),
+        };
+        let message = format!("{}: etcd started as {actual} instead of {expected}", self.name);
+        Err(self.stop_after_failure(Failure::new(Code::Failed, message).remedy(
+            "make sure that etcd is started with this data directory and with the given \
+             --initial-cluster and --initial-cluster-state. A start command receives these values \
+             as ETCD_INITIAL_CLUSTER and ETCD_INITIAL_CLUSTER_STATE. Then run this command again",
+        )))
+    }
+
+    /// Adds to the failure of a start that timed out. If something listens at the peer URL, its identity is unknown, so it is stopped.
+    pub(crate) fn stop_if_unidentified(&self, failure: Failure) -> Failure {
+        match self.is_listening() && !data_dir::is_running(&self.paths).unwrap_or(false) {
+            true => self.stop_after_failure(failure),
+            false => failure,
+        }
+    }
+
+    fn stop_after_failure(&self, failure: Failure) -> Failure {
+        match self.host.stop() {
+            Ok(()) => {
+                self.wait_for_peer_urls_closed();
+                failure.append("etcd was stopped again, so that no client can use it")
+            }
+            Err(error) => failure.append(&format!(
+                "stop this etcd manually now, because Rekindle could not stop it: {error}"
+            )),
+        }
+    }
+
+    fn is_serving_other_data(&self) -> Result<bool, Failure> {
+        Ok(self.cluster_at_peer_url()?.is_some() && !data_dir::is_running(&self.paths)?)
+    }
+
+    /// `None` if nothing answers there, or if it requires a certificate that is not known here.
+    fn cluster_at_peer_url(&self) -> Result<Option<u64>, Failure> {
+        let Some(url) = self.peer_urls.first() else { return Ok(None) };
+        let file = |flag| self.manifest.as_ref()?.path_flag(flag);
+        let (cert, key) = (file("peer-cert-file"), file("peer-key-file"));
+        let timeouts =
+            Timeouts { dial: PEER_TIMEOUT, command: PEER_TIMEOUT, ..Timeouts::default() };
+        let request = at_peer_url(url, TlsFiles { cert, key, ..TlsFiles::default() }, &timeouts);
+        match CallRunner::new(Arc::default())?.wait(async { Ok::<_, Failure>(request.await) })? {
+            Ok(AtPeerUrl::Cluster { id, .. }) => Ok(Some(id)),
+            Ok(AtPeerUrl::Nobody | AtPeerUrl::Unknown(_)) | Err(_) => Ok(None),
+        }
+    }
+}

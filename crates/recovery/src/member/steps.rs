@@ -1,0 +1,441 @@
+//! The steps of a cluster recovery that run on one host. Each step is safe to repeat. The
+//! coordinating host runs them on all hosts over the user's ssh.
+
+use super::wal_replay::replay;
+use super::{LocalMember, data_dir};
+use crate::host::StartSettings;
+use crate::plan::replace::DataDirState;
+use rekindle_datadir::{Fence, Fenced, Place, RealDisk};
+use rekindle_etcd::digest::SnapshotDigest;
+use rekindle_etcd::restore::DEFAULT_QUOTA;
+use rekindle_etcd::{Backend, HashRequest, Revision};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::restore::{RestoreOptions, restore};
+use rekindle_ops::source::Source;
+use rekindle_protocol::exit::Code;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io::{BufReader, Read, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// How long an undo waits to check the identity of a member that it has started. The caller waits until the cluster serves.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Buffer size for sending and receiving a database.
+const TRANSFER_BYTES: usize = 1 << 20;
+
+/// The state that etcd is left in after its old data is back in place.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StateAfterUndo {
+    /// Start etcd only if it was running before the recovery
+    #[default]
+    AsBefore,
+    /// Start etcd
+    Started,
+    /// Keep etcd stopped, and prevent it from starting
+    Stopped,
+}
+
+impl StateAfterUndo {
+    /// The value of `--then` for this variant.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::AsBefore => "as-before",
+            Self::Started => "started",
+            Self::Stopped => "stopped",
+        }
+    }
+}
+
+/// Moves the restored data into place and starts etcd.
+pub(crate) fn activate(
+    local: &LocalMember,
+    id: &str,
+    initial_cluster: &str,
+    ready_timeout: Duration,
+) -> Result<(), Failure> {
+    Fence::new(&local.paths, id)?.open(&RealDisk)?;
+    clear_excluded_marker(&local.paths)?;
+    start(local, &existing_cluster_settings(initial_cluster), ready_timeout)
+}
+
+/// Startup settings of a member that was restored together with all other members.
+pub(crate) fn existing_cluster_settings(initial_cluster: &str) -> StartSettings {
+    StartSettings::from([
+        ("initial-cluster", initial_cluster.to_owned()),
+        ("initial-cluster-state", "existing".to_owned()),
+    ])
+}
+
+/// The member's data directory and WAL directory: in place, or where this recovery moved them.
+pub(crate) fn data_paths(
+    local: &LocalMember,
+    fence: &Fence<'_>,
+) -> Result<(PathBuf, Option<PathBuf>), Failure> {
+    Ok(match fence.state(&RealDisk)? {
+        Fenced::No => {
+            (local.paths.data_dir.clone(), local.paths.wal.as_ref().map(|wal| wal.wal_dir.clone()))
+        }
+        Fenced::Yes | Fenced::Opened => (fence.set_aside(), fence.set_aside_wal()),
+    })
+}
+
+/// Summary of the data restored on one host. It must be equal on all hosts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct StagedSummary {
+    /// The revision of the restored data.
+    pub revision: i64,
+    /// The compact revision, or -1 if nothing is compacted, as etcd reports it.
+    pub compact_revision: i64,
+    /// The HashKV that etcd will report for the restored data.
+    pub hash: u32,
+    /// Number of keys by Kubernetes kind.
+    pub kinds: BTreeMap<String, u64>,
+}
+
+/// Stops etcd and fences its data directory. `why` is written into the fence for administrators.
+pub fn fence(local: &LocalMember, id: &str, why: &str) -> Result<(), Failure> {
+    let fence = Fence::new(&local.paths, id)?;
+    match fence.state(&RealDisk)? {
+        Fenced::Opened => Ok(()),
+        Fenced::No | Fenced::Yes => {
+            let note = was_running_path(&fence);
+            if !note.exists() {
+                let runs = match local.host.should_be_running()? {
+                    Some(runs) => runs,
+                    None => data_dir::is_running(&local.paths)?,
+                };
+                std::fs::write(&note, if runs { WAS_RUNNING } else { "" })
+                    .map_err(|error| Failure::io("writing", &note, &error))?;
+            }
+            create_missing_dirs(local)?;
+            local.fence(id, why)
+        }
+    }
+}
+
+/// Creates empty directories in place of missing ones. Otherwise a rollback would take the restored
+/// data for the original data, and keep it.
+fn create_missing_dirs(local: &LocalMember) -> Result<(), Failure> {
+    let wal = local.paths.wal.as_ref().map(|wal| wal.wal_dir.as_path());
+    for path in std::iter::once(local.paths.exchanged()).chain(wal) {
+        if !path.exists() {
+            let mut directory = std::fs::DirBuilder::new();
+            std::os::unix::fs::DirBuilderExt::mode(directory.recursive(true), 0o700);
+            directory.create(path).map_err(|error| Failure::io("creating", path, &error))?;
+            local.host.chown_to_etcd(path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Path of the marker file for a member that was left stopped because its data has a different
+/// history from the cluster's.
+pub(crate) fn excluded_marker_path(paths: &Place) -> PathBuf {
+    paths.exchanged().with_added_extension("left-out")
+}
+
+pub(crate) fn clear_excluded_marker(paths: &Place) -> Result<(), Failure> {
+    remove_if_exists(&excluded_marker_path(paths))
+}
+
+fn remove_if_exists(path: &Path) -> Result<(), Failure> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(Failure::io("removing", path, &error))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Path of the file that records whether etcd was running before the recovery. It contains [`WAS_RUNNING`]
+/// if so, and is empty otherwise.
+pub(super) fn was_running_path(fence: &Fence<'_>) -> PathBuf {
+    fence.staged_data_dir().with_added_extension("ran")
+}
+
+pub(super) const WAS_RUNNING: &str = "it ran";
+
+/// Path of the file that holds the [`StagedSummary`].
+fn summary_path(fence: &Fence<'_>) -> PathBuf {
+    fence.staged_data_dir().with_added_extension("proof")
+}
+
+/// Path of the file that holds the label of the restore source.
+pub(super) fn source_label_path(fence: &Fence<'_>) -> PathBuf {
+    fence.staged_data_dir().with_added_extension("from")
+}
+
+/// Path of a database received from the coordinating host.
+fn received_db_path(fence: &Fence<'_>) -> PathBuf {
+    fence.staged_data_dir().with_added_extension("db")
+}
+
+/// Writes the database to `output` with a SHA-256 trailer, like a snapshot, so that the
+/// receiver can detect a bad transfer.
+pub(super) fn send(
+    context: &Context,
+    local: &LocalMember,
+    id: &str,
+    etcd: Option<&Path>,
+    ready_timeout: Duration,
+    mut output: impl Write,
+) -> Result<(), Failure> {
+    let fence = Fence::new(&local.paths, id)?;
+    let (data, wal) = data_paths(local, &fence)?;
+    let replayed = etcd.map(|etcd| replay(context, &data, wal.as_deref(), etcd, ready_timeout));
+    let replayed = replayed.transpose()?;
+    let path = data.join("member/snap/db");
+    let path = if path.exists() { path } else { data.join("snap/db") };
+    let path = replayed.as_ref().map_or(path, |replayed| replayed.database.clone());
+    let mut file =
+        std::fs::File::open(&path).map_err(|error| Failure::io("opening", &path, &error))?;
+    let (mut digest, mut bytes) = (SnapshotDigest::new(), vec![0; TRANSFER_BYTES]);
+    let failed = |error| Failure::io("sending", &path, &error);
+    loop {
+        match file.read(&mut bytes).map_err(failed)? {
+            0 => break,
+            read => {
+                digest.update(&bytes[..read]);
+                output.write_all(&bytes[..read]).map_err(failed)?;
+            }
+        }
+    }
+    output.write_all(&digest.of_all().0).and_then(|()| output.flush()).map_err(failed)
+}
+
+/// Stores the database from `input` for [`stage`].
+pub(super) fn receive(local: &LocalMember, id: &str, input: impl Read) -> Result<(), Failure> {
+    let path = received_db_path(&Fence::new(&local.paths, id)?);
+    let failed = |error| Failure::io("writing", &path, &error);
+    let mut options = std::fs::OpenOptions::new();
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let mut file = options.write(true).create(true).truncate(true).open(&path).map_err(failed)?;
+    std::io::copy(&mut BufReader::with_capacity(TRANSFER_BYTES, input), &mut file)
+        .map_err(failed)?;
+    file.sync_all().map_err(failed)
+}
+
+/// The summary of the staged data, if it was restored from the source labelled `from`.
+pub(crate) fn staged_from(
+    local: &LocalMember,
+    id: &str,
+    from: &str,
+) -> Result<Option<StagedSummary>, Failure> {
+    let fence = Fence::new(&local.paths, id)?;
+    let is_same_source =
+        std::fs::read_to_string(source_label_path(&fence)).is_ok_and(|text| text == from);
+    Ok(std::fs::read(summary_path(&fence))
+        .ok()
+        .filter(|_| is_same_source)
+        .and_then(|text| serde_json::from_slice(&text).ok()))
+}
+
+/// Restores the member next to its fenced data directory. Without a source in `options`, the
+/// received database is restored. `from` labels the source, so that a resumed recovery can compare
+/// it.
+pub fn stage(
+    context: &Context,
+    local: &LocalMember,
+    id: &str,
+    from: &str,
+    initial_cluster: &str,
+    options: &RestoreOptions,
+) -> Result<StagedSummary, Failure> {
+    let fence = Fence::new(&local.paths, id)?;
+    if fence.state(&RealDisk)? == Fenced::Opened {
+        let path = summary_path(&fence);
+        let summary =
+            std::fs::read(&path).map_err(|error| Failure::io("reading", &path, &error))?;
+        return serde_json::from_slice(&summary)
+            .map_err(|error| Failure::new(Code::BadData, format!("{}: {error}", path.display())));
+    }
+    // Remove the source label first, so that partial data never counts as staged.
+    let _ = std::fs::remove_file(source_label_path(&fence));
+    fence.clear_staged(&RealDisk)?;
+    let received = received_db_path(&fence);
+    let options = RestoreOptions {
+        source: Some(options.source.clone().unwrap_or_else(|| received.clone())),
+        name: Some(local.name.clone()),
+        initial_cluster: Some(initial_cluster.to_owned()),
+        initial_cluster_token: Some(id.to_owned()),
+        data_dir: Some(fence.staged_data_dir()),
+        wal_dir: fence.staged_wal_dir(),
+        members: None,
+        ..with_host_defaults(local, options)
+    };
+    restore(context, &options)?;
+    if !fence.set_aside().exists() {
+        local.host.chown_to_etcd(&fence.staged_data_dir())?;
+        fence.staged_wal_dir().map(|wal| local.host.chown_to_etcd(&wal)).transpose()?;
+    }
+    let staged = summarize_staged(&fence)?;
+    let text = serde_json::to_string(&staged).unwrap_or_default() + "\n";
+    // The source label is written last, because it marks the restore as complete.
+    for (path, text) in [(summary_path(&fence), &*text), (source_label_path(&fence), from)] {
+        std::fs::write(&path, text).map_err(|error| Failure::io("writing", &path, &error))?;
+    }
+    let _ = std::fs::remove_file(received);
+    Ok(staged)
+}
+
+/// Completes a coordinator's restore options with this host's quota.
+pub(super) fn with_host_defaults(local: &LocalMember, options: &RestoreOptions) -> RestoreOptions {
+    let default_quota = local.cluster_wide_flags().map(|_| DEFAULT_QUOTA);
+    RestoreOptions {
+        // A quota in etcd's own settings takes precedence.
+        quota_backend_bytes: local.quota().or(options.quota_backend_bytes).or(default_quota),
+        // All hosts must restore the same history, and older hosts do not compact.
+        compact_revision: options.compact_revision.or(Some(0)),
+        ..options.clone()
+    }
+}
+
+/// Reads the staged data as etcd would, and summarises it.
+fn summarize_staged(fence: &Fence<'_>) -> Result<StagedSummary, Failure> {
+    let source = Source::open(&fence.staged_data_dir(), fence.staged_wal_dir().as_deref())?;
+    let source = source.with_read_ahead();
+    let backend = Backend::open(&source).map_err(Failure::from)?;
+    let hash = source.hash_kv(&HashRequest::default())?;
+    Ok(StagedSummary {
+        revision: hash.revision.get(),
+        compact_revision: hash.compact_revision.map_or(-1, Revision::get),
+        hash: hash.hash,
+        kinds: backend.keys_by_kind().map_err(Failure::from)?,
+    })
+}
+
+fn start(local: &LocalMember, settings: &StartSettings, timeout: Duration) -> Result<(), Failure> {
+    if data_dir::is_running(&local.paths)? {
+        return Ok(());
+    }
+    if start_and_identify(local, settings, timeout)? {
+        return Ok(());
+    }
+    let message = format!("{}: etcd did not start within {timeout:?}", local.name);
+    Err(local.stop_if_unidentified(
+        Failure::new(Code::Failed, message).remedy("check etcd's log on that host"),
+    ))
+}
+
+/// Starts etcd, and returns whether it runs in time as the member that its data directory holds.
+fn start_and_identify(
+    local: &LocalMember,
+    settings: &StartSettings,
+    timeout: Duration,
+) -> Result<bool, Failure> {
+    let expected = local.identity();
+    local.host.start(settings)?;
+    let deadline = Instant::now() + timeout;
+    while !expected
+        .map_or_else(|| data_dir::is_running(&local.paths), |it| local.is_running_as(it))?
+    {
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(true)
+}
+
+/// Starts etcd with its existing data, if that data is intact and belongs to the cluster.
+pub fn restart(local: &LocalMember, timeout: Duration) -> Result<(), Failure> {
+    match data_dir::classify(&local.paths)? {
+        DataDirState::Member(_) => {}
+        DataDirState::Empty | DataDirState::Unreadable | DataDirState::Fenced => {
+            return Err(Failure::refused(format!(
+                "{}: cannot start etcd, because the data directory has no usable member data",
+                local.name
+            )));
+        }
+    }
+    if excluded_marker_path(&local.paths).exists() {
+        let message = format!(
+            "{}: cannot start etcd, because the member's data has a different history from the \
+             cluster's",
+            local.name
+        );
+        return Err(Failure::refused(message).remedy("run `rekindle replace` on this host"));
+    }
+    if !data_dir::is_running(&local.paths)? {
+        data_dir::verify_data(&local.paths)?;
+    }
+    start(local, &StartSettings::new(), timeout)
+}
+
+/// Restarts the components that were stopped together with etcd.
+pub fn finish(local: &LocalMember, id: &str) -> Result<(), Failure> {
+    // Fails if another operation has fenced this member.
+    Fence::new(&local.paths, id)?.state(&RealDisk)?;
+    Ok(local.host.finish()?)
+}
+
+/// Moves the old data back into place, and leaves etcd in the state `then`.
+pub fn undo(
+    context: &Context,
+    local: &LocalMember,
+    id: &str,
+    then: StateAfterUndo,
+) -> Result<(), Failure> {
+    let fence = Fence::new(&local.paths, id)?;
+    let ran_note = was_running_path(&fence);
+    let ran = std::fs::read_to_string(&ran_note).ok().map(|text| text == WAS_RUNNING);
+    match fence.state(&RealDisk)? {
+        // etcd is running on the restored data.
+        Fenced::Opened => local.stop_then(|| fence.undo(&RealDisk))?,
+        Fenced::No | Fenced::Yes => fence.undo(&RealDisk)?,
+    }
+    for path in [source_label_path(&fence), summary_path(&fence), received_db_path(&fence)] {
+        let _ = std::fs::remove_file(path);
+    }
+    let runs = match (then, ran) {
+        (StateAfterUndo::Started, _) | (StateAfterUndo::AsBefore, Some(true)) => true,
+        (StateAfterUndo::Stopped, _) => {
+            local.host.stop()?;
+            let path = excluded_marker_path(&local.paths);
+            let why = "Rekindle left this member stopped, because its data has a different history from \
+                 the cluster's.\nRun `rekindle replace` on this host to add the member to the \
+                 cluster again.\n";
+            std::fs::write(&path, why).map_err(|error| Failure::io("writing", &path, &error))?;
+            false
+        }
+        (StateAfterUndo::AsBefore, Some(false)) => {
+            local.host.unblock_start()?;
+            false
+        }
+        // This recovery changed nothing on this host.
+        (StateAfterUndo::AsBefore, None) => return Ok(()),
+    };
+    local.host.restore_settings()?;
+    let has_data = matches!(
+        data_dir::classify(&local.paths)?,
+        DataDirState::Member(_) | DataDirState::Unreadable
+    );
+    if runs && has_data {
+        clear_excluded_marker(&local.paths)?;
+        match then {
+            StateAfterUndo::Started => {
+                _ = start_and_identify(local, &StartSettings::new(), IDENTIFY_TIMEOUT)?
+            }
+            // The original unit or manifest is back, so no identity check is needed.
+            StateAfterUndo::AsBefore | StateAfterUndo::Stopped => {
+                local.host.start(&StartSettings::new())?
+            }
+        }
+        local.host.finish()?;
+    } else if runs {
+        // Without data, etcd would form a new cluster, unless `rekindle reconfigure` guards its
+        // start.
+        local.host.unblock_start()?;
+        let (_, starts) = local.host.describe_actions();
+        context.info(format!(
+            "{} was not started, because it has no data. To start it later: {starts}",
+            local.name
+        ));
+    }
+    // Removed last, because this file marks that there is something to roll back.
+    remove_if_exists(&ran_note)
+}

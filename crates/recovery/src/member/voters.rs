@@ -1,0 +1,57 @@
+//! The voting members according to a backup or a data directory.
+
+use crate::plan::recover::Voter;
+use rekindle_etcd::{Member, Revision, Roster};
+use rekindle_ops::error::Failure;
+use rekindle_ops::restore::{distinct_voters, rosters};
+use rekindle_ops::source::Source;
+
+/// The sets of voters that one database allows.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct VoterSets {
+    /// The best-supported set.
+    pub likely: Vec<Voter>,
+    /// Other sets, if the evidence conflicts.
+    pub alternatives: Vec<Vec<Voter>>,
+}
+
+/// The voters that a cluster had at a revision.
+#[derive(Clone, Debug)]
+pub(crate) struct VotersAt {
+    /// The revision of the database that lists the voters.
+    pub revision: i64,
+    /// The voters.
+    pub voters: VoterSets,
+}
+
+impl VoterSets {
+    pub(crate) fn from_roster(roster: &Roster) -> Self {
+        let alternatives = roster.alternatives.iter().map(|members| to_voters(members)).collect();
+        Self { likely: to_voters(&roster.members), alternatives }
+    }
+
+    /// All sets, the likely one first.
+    pub(crate) fn sets(&self) -> impl Iterator<Item = &[Voter]> {
+        std::iter::once(&self.likely).chain(&self.alternatives).map(Vec::as_slice)
+    }
+}
+
+impl VotersAt {
+    /// The voters at the restore point and, for an archive, at its newest base backup.
+    pub(crate) fn from_source(source: &Source) -> Result<Vec<Self>, Failure> {
+        let voters_at = |(revision, roster): (Revision, Roster)| Self {
+            revision: revision.get(),
+            voters: VoterSets::from_roster(&roster),
+        };
+        Ok(rosters(source)?.into_iter().map(voters_at).collect())
+    }
+}
+
+fn to_voters(members: &[Member]) -> Vec<Voter> {
+    let voter = |member: &Member| Voter {
+        id: member.id.0,
+        name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
+    };
+    distinct_voters(members).into_iter().map(voter).collect()
+}

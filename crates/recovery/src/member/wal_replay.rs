@@ -1,0 +1,202 @@
+//! Applies the WAL entries that a database lacks, by starting etcd once on a copy of the data.
+
+use super::data_dir::default_wal_directory;
+use rekindle_etcd::raft::HardState;
+use rekindle_ops::access::cluster::connect;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::source::read_wal;
+use rekindle_os::child::command_tied_to_parent;
+use rekindle_protocol::exit::Code;
+use std::fs::File;
+use std::io::{Seek, SeekFrom, Write};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+/// Minimum timeout for etcd to apply the entries. The caller may allow more.
+const REPLAY_TIMEOUT_MIN: Duration = Duration::from_secs(300);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A temporary copy of a data directory whose database includes all WAL entries.
+#[derive(Debug)]
+pub struct ReplayedCopy {
+    _directory: TempDir,
+    /// Path of the copy's database.
+    pub database: PathBuf,
+}
+
+struct EtcdChild(Child);
+
+impl Drop for EtcdChild {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Copies `data` into a sibling directory, and runs `etcd` on the copy to apply the WAL.
+pub fn replay(
+    context: &Context,
+    data: &Path,
+    wal: Option<&Path>,
+    etcd: &Path,
+    ready_timeout: Duration,
+) -> Result<ReplayedCopy, Failure> {
+    let parent = data.parent().unwrap_or(Path::new("/"));
+    let directory = tempfile::Builder::new().prefix("rekindle-replay-").tempdir_in(parent);
+    let directory =
+        directory.map_err(|error| Failure::io("creating a directory in", parent, &error))?;
+    let member = if data.join("member").is_dir() { data.join("member") } else { data.to_owned() };
+    let copy = directory.path().join("data");
+    copy_files(&member.join("snap"), &copy.join("member/snap"))?;
+    copy_files(
+        &wal.map_or_else(|| default_wal_directory(&member), Path::to_owned),
+        &copy.join("member/wal"),
+    )?;
+    commit_all(&copy.join("member/wal"))?;
+    let (mut child, client_port) = start(etcd, &copy, directory.path())?;
+    let deadline = Instant::now() + ready_timeout.max(REPLAY_TIMEOUT_MIN);
+    wait_until_serving(context, &mut child, client_port, directory.path(), deadline)?;
+    terminate(&mut child)?;
+    Ok(ReplayedCopy { database: copy.join("member/snap/db"), _directory: directory })
+}
+
+/// Marks all WAL entries as committed. The cluster may have acknowledged entries that this member
+/// never saw committed, and `--force-new-cluster` would drop them.
+fn commit_all(directory: &Path) -> Result<(), Failure> {
+    let log = read_wal(directory)?;
+    let (Some((segment, end)), Some((term, last))) = (log.end, log.state.last_entry) else {
+        return Ok(());
+    };
+    if log.corruption().is_some() || end.offset == 0 {
+        return Ok(());
+    }
+    let term = term.max(log.state.hard_state.term);
+    let state = HardState { term, commit: last, ..log.state.hard_state };
+    let path = directory.join(segment.to_string());
+    let write = || {
+        let mut file = File::options().write(true).open(&path)?;
+        file.set_len(end.offset)?;
+        file.seek(SeekFrom::End(0))?;
+        file.write_all(&end.with_state(state))
+    };
+    write().map_err(|error| Failure::io("writing", &path, &error))
+}
+
+fn copy_files(from: &Path, to: &Path) -> Result<(), Failure> {
+    std::fs::create_dir_all(to).map_err(|error| Failure::io("creating", to, &error))?;
+    let entries = std::fs::read_dir(from).map_err(|error| Failure::io("listing", from, &error))?;
+    for entry in entries {
+        let path = entry.map_err(|error| Failure::io("listing", from, &error))?.path();
+        if path.is_file()
+            && let Some(name) = path.file_name()
+        {
+            std::fs::copy(&path, to.join(name))
+                .map_err(|error| Failure::io("copying", &path, &error))?;
+        }
+    }
+    Ok(())
+}
+
+fn free_port() -> Result<u16, Failure> {
+    let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
+    let port = port.map(|address| address.port());
+    port.map_err(|error| {
+        Failure::new(Code::Failed, format!("cannot find a free local port: {error}"))
+    })
+}
+
+/// Starts etcd on free loopback ports, and returns its client port.
+fn start(etcd: &Path, data: &Path, directory: &Path) -> Result<(EtcdChild, u16), Failure> {
+    let ports = [free_port()?, free_port()?];
+    let [client, peer] = ports.map(|port| format!("http://127.0.0.1:{port}"));
+    let path = directory.join("log");
+    let log = File::create(&path).map_err(|error| Failure::io("creating", &path, &error))?;
+    let mut command = command_tied_to_parent(etcd);
+    // etcd exits if an inherited `ETCD_*` variable conflicts with a flag.
+    command.env_clear();
+    command.args(["--name=replay", "--force-new-cluster", "--data-dir"]).arg(data);
+    command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+    command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+    command.args(["--initial-cluster", &format!("replay={peer}")]);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+    let child = command.spawn().map_err(|error| Failure::io("starting", etcd, &error))?;
+    Ok((EtcdChild(child), ports[0]))
+}
+
+fn wait_until_serving(
+    context: &Context,
+    etcd: &mut EtcdChild,
+    port: u16,
+    directory: &Path,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    let calls = context.calls()?;
+    let endpoints = Some(format!("http://127.0.0.1:{port}"));
+    let client =
+        connect(context, &ConnectOptions { endpoints, ..ConnectOptions::default() })?.client;
+    loop {
+        let response =
+            calls.wait(async { Ok::<_, Failure>(client.linearizable_revision().await) })?;
+        match response {
+            Ok(_) => return Ok(()),
+            // etcd is ready, and rejects the request because authentication is enabled.
+            Err(error) if !error.is_transient() => return Ok(()),
+            Err(_) => {}
+        }
+        if let Ok(Some(status)) = etcd.0.try_wait() {
+            let etcd_log = std::fs::read_to_string(directory.join("log")).unwrap_or_default();
+            let last = etcd_log.lines().last().unwrap_or_default().to_owned();
+            return Err(Failure::new(
+                Code::Failed,
+                format!(
+                    "cannot apply the WAL: etcd failed to start on a copy of the data ({status}): \
+                     {last}"
+                ),
+            )
+            .remedy(
+                "add --etcd FILE with an etcd binary of the cluster's version. Without an \
+                     etcd binary, only the database can be restored, without the WAL entries",
+            ));
+        }
+        if Instant::now() >= deadline {
+            return Err(Failure::new(
+                Code::Failed,
+                "cannot apply the WAL: timed out waiting for etcd to become ready on a copy of \
+                 the data",
+            ));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Stops etcd with SIGTERM, so that it flushes the applied entries to the database.
+fn terminate(etcd: &mut EtcdChild) -> Result<(), Failure> {
+    let failed = |error: std::io::Error| {
+        Failure::new(
+            Code::Failed,
+            format!("cannot stop the temporary etcd that applied the WAL: {error}"),
+        )
+    };
+    let pid = i32::try_from(etcd.0.id()).ok().and_then(rustix::process::Pid::from_raw);
+    if let Some(pid) = pid {
+        let signalled = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
+        signalled.map_err(|error| failed(error.into()))?;
+    }
+    let deadline = Instant::now() + EXIT_TIMEOUT;
+    while etcd.0.try_wait().map_err(failed)?.is_none() {
+        if Instant::now() >= deadline {
+            return Err(Failure::new(
+                Code::Failed,
+                "the temporary etcd that applied the WAL did not stop in time",
+            ));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}

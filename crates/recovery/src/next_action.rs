@@ -1,0 +1,278 @@
+//! Recommends the next repair step from repeated health checks and the state of this host's member.
+
+use crate::health::{
+    DebouncedState, Health, HealthHistory, ObservedCluster, ObservedMember, Thresholds,
+};
+use crate::member::steps::excluded_marker_path;
+use crate::member::{LocalMember, MemberOptions, data_dir};
+use crate::plan::decide::{
+    MemberFacts, MemberState, RepairDecision, RepairInputs, RepairPolicy, RepairStep, decide,
+};
+use crate::plan::replace::DataDirState;
+use rekindle_datadir::{RealDisk, fence_at};
+use rekindle_ops::context::Context;
+use rekindle_ops::options::ConnectOptions;
+use rekindle_protocol::exit::Code;
+use rekindle_protocol::health::Next;
+use std::collections::BTreeSet;
+
+/// Prefix of the fence IDs that `rekindle replace` creates.
+const REPLACE_FENCE_PREFIX: &str = "replace-";
+/// Restart limit for the decision. `check` always reports zero restarts, because the agent that
+/// performs them keeps the count.
+const RESTARTS_MAX: u32 = 1;
+
+/// The recommended next step, printable as text or JSON.
+pub(crate) struct Recommendation {
+    decision: RepairDecision,
+    /// Whether the step concerns this host's member.
+    is_local: bool,
+}
+
+/// Decides the next step, assuming that every repair that loses no data may run automatically.
+pub(crate) fn recommend(
+    context: &Context,
+    connect: &ConnectOptions,
+    observed: &ObservedCluster,
+    health: &Health,
+    history: &HealthHistory,
+    thresholds: Thresholds,
+) -> Recommendation {
+    if observed.may_serve_undetected() {
+        let why = "no member is reachable from this host, but the cluster may still be available. Run \
+             `rekindle check` on another member's host";
+        return Recommendation { decision: RepairDecision::Wait(why), is_local: false };
+    }
+    // While no member answers, the member list comes from the cache and may be outdated, so it
+    // does not justify acting on this host's member.
+    let local = MemberOptions::default()
+        .resolve_paths(context, connect)
+        .ok()
+        .filter(|_| !observed.is_unreachable());
+    let has_finding = |name: &str| health.findings.iter().any(|finding| finding.name == name);
+    let mut members = listed_member_facts(observed, health, history, thresholds, local.as_ref());
+    members
+        .extend(local.as_ref().and_then(|local| removed_local_member(local, observed, thresholds)));
+    let versions: BTreeSet<_> =
+        observed.members.iter().filter_map(|member| Some(&member.status()?.version)).collect();
+    let inputs = RepairInputs {
+        members,
+        is_upgrading: versions.len() > 1,
+        has_clock_skew: has_finding("Clock"),
+        has_unstable_leader: has_finding("Elections"),
+        ..RepairInputs::default()
+    };
+    let policy = RepairPolicy {
+        is_automatic: true,
+        failure_threshold: thresholds.failures,
+        restarts_max: RESTARTS_MAX,
+    };
+    let decision = decide(&inputs, policy);
+    let subject = match &decision {
+        RepairDecision::Execute(step) | RepairDecision::NeedsApproval(_, step) => step_member(step),
+        RepairDecision::NoAction | RepairDecision::Wait(_) => None,
+    };
+    let is_local = local.is_some_and(|local| subject.is_some_and(|name| name == local.name));
+    Recommendation { decision, is_local }
+}
+
+/// The state of each member in the member list.
+fn listed_member_facts(
+    observed: &ObservedCluster,
+    health: &Health,
+    history: &HealthHistory,
+    thresholds: Thresholds,
+    local: Option<&LocalMember>,
+) -> Vec<MemberFacts> {
+    // An endpoint that belongs to no listed member is a configuration error, and not a member to
+    // repair.
+    let has_list = observed.members.iter().any(ObservedMember::is_listed);
+    let listed = || observed.members.iter().filter(|member| member.is_listed() || !has_list);
+    let all_checked_serve = listed().all(|member| member.is_serving() || member.is_unchecked);
+    // A linearizable read needs a quorum, so members that do not answer here are running.
+    let quorum_is_hidden = (1..health.quorum).contains(&health.serving);
+    let members = listed().map(|member| {
+        let streak = history.streak(&member.label());
+        let checks = match streak.fate {
+            DebouncedState::Fails => thresholds.failures,
+            DebouncedState::Well => streak.against,
+        };
+        let is_confirmed = checks >= thresholds.failures;
+        let own = local.filter(|local| is_local_member(local, member));
+        let state = match member_state(member, health, own.filter(|_| is_confirmed)) {
+            MemberState::Unresponsive if member.is_unchecked && all_checked_serve => {
+                MemberState::Serving
+            }
+            MemberState::Unresponsive if member.is_unchecked || quorum_is_hidden => {
+                MemberState::UnreachableFromHere
+            }
+            state => state,
+        };
+        MemberFacts {
+            name: member.label(),
+            is_voter: member.is_voter,
+            state,
+            consecutive_checks: checks,
+        }
+    });
+    members.collect()
+}
+
+fn is_local_member(local: &LocalMember, member: &ObservedMember) -> bool {
+    member.peer_urls.iter().any(|url| local.peer_urls.contains(url))
+}
+
+/// Returns this host's member if a replacement was interrupted after removing it and before adding
+/// it again, so that the member list lacks it.
+fn removed_local_member(
+    local: &LocalMember,
+    observed: &ObservedCluster,
+    thresholds: Thresholds,
+) -> Option<MemberFacts> {
+    let fence = fence_at(&RealDisk, &local.paths).ok().flatten();
+    let is_replacing = fence.is_some_and(|id| id.starts_with(REPLACE_FENCE_PREFIX));
+    let is_listed = observed.members.iter().any(|member| is_local_member(local, member));
+    let was_removed = is_replacing && !is_listed && observed.list_error.is_none();
+    let (name, checks) = (local.name.clone(), thresholds.failures);
+    was_removed.then_some(MemberFacts {
+        name,
+        is_voter: true,
+        state: MemberState::DataLost,
+        consecutive_checks: checks,
+    })
+}
+
+fn member_state(
+    member: &ObservedMember,
+    health: &Health,
+    own: Option<&LocalMember>,
+) -> MemberState {
+    let label = member.label();
+    let has_finding = |name: &str| {
+        let mut findings = health.findings.iter();
+        findings.any(|finding| finding.name == name && finding.member.as_ref() == Some(&label))
+    };
+    let own = || own.and_then(local_state);
+    match member.is_serving() {
+        _ if has_finding("Corrupt") => MemberState::Corrupt,
+        true if has_finding("Slow") => MemberState::Slow,
+        true => MemberState::Serving,
+        false if has_finding("NotStarted") => own().unwrap_or(MemberState::NeverStarted),
+        false => own().unwrap_or(MemberState::Unresponsive),
+    }
+}
+
+/// The member's state according to its local data. `None` if etcd is running or an administrator
+/// seems to be working on the host.
+fn local_state(local: &LocalMember) -> Option<MemberState> {
+    if data_dir::is_running(&local.paths).ok()? {
+        return None;
+    }
+    let state = data_dir::classify(&local.paths).ok()?;
+    if excluded_marker_path(&local.paths).exists() {
+        return Some(MemberState::DataLost);
+    }
+    // A manual stop or an unmounted disk is deliberate, so it must not trigger a repair.
+    if state != DataDirState::Fenced
+        && (local.host.is_stopped_manually().ok()?
+            || data_dir::is_mount_missing(&local.paths.data_dir))
+    {
+        return None;
+    }
+    Some(match state {
+        DataDirState::Member(_) => match data_dir::verify_data(&local.paths) {
+            Ok(()) => MemberState::Crashed { here: Some(0) },
+            Err(failure) if failure.code == Code::BadData => MemberState::DataLost,
+            // For example, etcd has started in the meantime.
+            Err(_) => return None,
+        },
+        DataDirState::Unreadable | DataDirState::Empty => MemberState::DataLost,
+        // Only a replacement's fence counts as lost data. Other fences belong to other operations.
+        DataDirState::Fenced => {
+            let fence = fence_at(&RealDisk, &local.paths).ok()??;
+            fence.starts_with(REPLACE_FENCE_PREFIX).then_some(MemberState::DataLost)?
+        }
+    })
+}
+
+fn step_member(step: &RepairStep) -> Option<&str> {
+    match step {
+        RepairStep::Restart(name)
+        | RepairStep::Replace(name)
+        | RepairStep::FinishReplacement(name)
+        | RepairStep::Remove(name)
+        | RepairStep::Compare(name) => Some(name),
+        RepairStep::Recover => None,
+    }
+}
+
+impl Recommendation {
+    /// The recommendation as `check` prints it in JSON.
+    pub(crate) fn json(&self) -> Next {
+        let (decision, why, step) = match &self.decision {
+            RepairDecision::NoAction => ("nothing", None, None),
+            RepairDecision::Wait(why) => ("wait", Some(*why), None),
+            RepairDecision::Execute(step) => ("do", None, Some(step)),
+            RepairDecision::NeedsApproval(why, step) => ("ask", Some(*why), Some(step)),
+        };
+        let verb = step.map(|step| match step {
+            RepairStep::Restart(_) => "restart",
+            RepairStep::Replace(_) | RepairStep::FinishReplacement(_) => "replace",
+            RepairStep::Remove(_) => "remove",
+            RepairStep::Compare(_) => "compare",
+            RepairStep::Recover => "recover",
+        });
+        Next {
+            decision: decision.to_owned(),
+            why: why.map(str::to_owned),
+            step: verb.map(str::to_owned),
+            member: step.and_then(step_member).map(str::to_owned),
+            here: self.is_local,
+            command: step.map(|step| self.command(step)),
+        }
+    }
+
+    /// Describes the command for `step` and the host to run it on.
+    fn command(&self, step: &RepairStep) -> String {
+        let on = |name: &str| match self.is_local {
+            true => "on this host: ".to_owned(),
+            false => format!("on the host of {name}: "),
+        };
+        match step {
+            RepairStep::Restart(name) => {
+                format!("{}restart etcd with its existing data", on(name))
+            }
+            RepairStep::Replace(name) | RepairStep::FinishReplacement(name) => {
+                format!("{}rekindle replace", on(name))
+            }
+            RepairStep::Remove(name) => {
+                format!(
+                    "run `etcdctl member remove ID`, with the ID of {name} from `rekindle check \
+                     -w json`"
+                )
+            }
+            RepairStep::Compare(name) => format!(
+                "run `rekindle save FILE` with only the endpoint of {name}, then `rekindle diff \
+                 ARCHIVE FILE`. Replace the member only if the comparison shows that the member \
+                 is missing data"
+            ),
+            RepairStep::Recover => {
+                "run `rekindle recover ARCHIVE --host ...` (add --dry-run to see the data loss \
+                 first)"
+                    .to_owned()
+            }
+        }
+    }
+
+    /// Formats the recommendation. Empty if no action is needed.
+    pub(crate) fn text(&self) -> String {
+        match &self.decision {
+            RepairDecision::NoAction => String::new(),
+            RepairDecision::Wait(why) => format!("no action yet: {why}\n"),
+            RepairDecision::Execute(step) => format!("next step: {}\n", self.command(step)),
+            RepairDecision::NeedsApproval(why, step) => {
+                format!("your decision is needed: {why}\nsuggested step: {}\n", self.command(step))
+            }
+        }
+    }
+}

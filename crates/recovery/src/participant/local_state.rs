@@ -1,0 +1,123 @@
+//! This host's settings, locks and durable state for automatic recovery.
+
+use rekindle_config::{Cluster, Unattended};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_os::fs::{Durability, write_atomic};
+use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+const STATE_FILE: &str = "unattended.json";
+const PROCESS_LOCK_FILE: &str = "unattended.lock";
+const ACTION_LOCK_FILE: &str = "unattended.hand";
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
+
+/// The state that survives crashes and restarts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct DurableState {
+    /// ID of the ledger that this state refers to.
+    pub ledger: Option<String>,
+    pub fenced: Option<FencePromise>,
+    /// The last open epoch in which the cluster had a leader.
+    pub served: Option<u16>,
+    /// The open epoch in which etcd was last restarted after a decision without a restore. This
+    /// limits such restarts to one per epoch.
+    pub resumed: Option<u16>,
+    /// ID of a lifted fence. The components stopped with etcd must be restarted once the cluster
+    /// has a leader.
+    pub unfinished: Option<String>,
+    /// When the data's marker was last seen, in milliseconds since the Unix epoch. If the marker is
+    /// missing later, the data was replaced.
+    pub marked_at: Option<i64>,
+    /// When etcd was started on an emptied directory, in milliseconds since the Unix epoch.
+    pub emptied: Option<i64>,
+    /// Describes a membership change or upgrade that was in progress when the cluster last had a
+    /// leader.
+    pub unrest: Option<String>,
+}
+
+/// This host's promise to keep etcd stopped until the epoch is decided.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct FencePromise {
+    pub epoch: u16,
+    /// Whether the epoch is decided and etcd is being started.
+    pub is_kept: bool,
+}
+
+pub(super) fn not_configured() -> Failure {
+    Failure::usage("automatic recovery is not configured")
+        .remedy("add --config FILE with a configuration that has `autoRecovery`")
+}
+
+/// The selected cluster and its automatic recovery settings, if it has any.
+pub(super) fn auto_recovery(context: &Context) -> Option<(&Cluster, &Unattended)> {
+    let cluster = context.cluster()?;
+    Some((cluster, cluster.unattended.as_ref()?))
+}
+
+pub(super) fn state_dir(context: &Context) -> Result<PathBuf, Failure> {
+    context.state_dir().ok_or_else(not_configured)
+}
+
+impl DurableState {
+    pub(super) fn load(context: &Context) -> Result<Self, Failure> {
+        let path = state_dir(context)?.join(STATE_FILE);
+        match std::fs::read(&path) {
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
+                Failure::refused(format!("cannot parse {}: {error}", path.display())).remedy(
+                    "restore this file from a backup of the host, or run `rekindle doctor`. The \
+                     file records whether etcd may start on this host",
+                )
+            }),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(Failure::io("reading", &path, &error)),
+        }
+    }
+
+    /// Writes the state durably. Call this before any action that depends on the state.
+    pub(super) fn save(&self, context: &Context) -> Result<(), Failure> {
+        let bytes = serde_json::to_vec(self).unwrap_or_default();
+        write_durably(&state_dir(context)?.join(STATE_FILE), &bytes)
+    }
+}
+
+/// Replaces a file atomically and durably.
+pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+    write_atomic(path, bytes, 0o666, Durability::Synced)
+        .map_err(|error| Failure::io("writing", path, &error))
+}
+
+/// Takes the lock that allows one automatic recovery process per host.
+pub(super) fn lock_process(context: &Context) -> Result<File, Failure> {
+    let file = open_lock_file(context, PROCESS_LOCK_FILE)?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(_) => Err(Failure::refused(
+            "another `rekindle unattended` process is already running on this host",
+        )
+        .remedy(
+            "do not run this command manually while the agent is running, because the agent \
+                 starts it",
+        )),
+    }
+}
+
+/// Opens the lock file that guards lifting fences and starting etcd on this host. Automatic
+/// recovery holds it for one step, and a manual command for its whole run.
+pub(super) fn open_action_lock(context: &Context) -> Result<File, Failure> {
+    open_lock_file(context, ACTION_LOCK_FILE)
+}
+
+fn open_lock_file(context: &Context, name: &str) -> Result<File, Failure> {
+    let directory = state_dir(context)?;
+    let path = directory.join(name);
+    let created = std::fs::create_dir_all(&directory).and_then(|()| File::create(&path));
+    created.map_err(|error| Failure::io("opening", &path, &error))
+}
+
+/// The kernel's ID of the current boot. Empty if it cannot be read.
+pub(super) fn boot_id() -> String {
+    std::fs::read_to_string(BOOT_ID_PATH).unwrap_or_default().trim().to_owned()
+}

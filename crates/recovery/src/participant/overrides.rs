@@ -1,0 +1,217 @@
+//! Manual overrides for automatic recovery.
+
+use super::ledger::Ledger;
+use super::local_state::{DurableState, auto_recovery, not_configured};
+use super::messages::{
+    Adoption, ClusterOrigin, DeadDeclaration, DecisionRecord, LedgerContents, LivenessCall,
+    Succession,
+};
+use super::{empty_start, local_member};
+use crate::plan::unattended::Epoch;
+use rekindle_config::{Unattended, UnattendedHost};
+use rekindle_ops::access::cluster::connect;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::ConnectOptions;
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::{Duration, Instant};
+
+const SWITCH_OFF_FIRST: &str =
+    "switch the host off first. A host that is declared dead must not accept any more writes";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for an agent's reply. An idle agent reads the ledger once a minute.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(130);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reads the ledger. Also returns the settings and the open epoch.
+fn open_ledger(context: &Context) -> Result<(&Unattended, Ledger, LedgerContents, Epoch), Failure> {
+    let (cluster, settings) = auto_recovery(context).ok_or_else(not_configured)?;
+    let mut ledger = Ledger::open(cluster, settings)?;
+    let contents = ledger.read()?;
+    let open = contents.to_view(&settings.hosts, None)?.open_epoch();
+    Ok((settings, ledger, contents, open))
+}
+
+/// `rekindle recover --declare-dead`: votes on behalf of hosts that are permanently off.
+pub fn declare_dead(
+    context: &Context,
+    names: &[String],
+    reason: &str,
+    yes: bool,
+) -> Result<(), Failure> {
+    let (settings, mut ledger, contents, epoch) = open_ledger(context)?;
+    if reason.trim().is_empty() {
+        return Err(Failure::usage("--reason must not be empty").remedy(
+            "use --reason to explain to other administrators why these hosts are declared dead",
+        ));
+    }
+    for name in names {
+        let host = settings.hosts.iter().find(|host| host.name == *name);
+        let host = host.ok_or_else(|| {
+            Failure::usage(format!(
+                "unknown host {name}: it is not in autoRecovery.hosts in the configuration"
+            ))
+        })?;
+        if contents.epoch(epoch).is_some_and(|records| records.has_voted(name)) {
+            return Err(Failure::refused(format!(
+                "cannot declare {name} dead: it has already reported its data in this recovery \
+                 attempt"
+            )));
+        }
+        ensure_unreachable(host)?;
+    }
+    ensure_no_agent_replies(context, names, settings, &mut ledger, epoch)?;
+    let hosts = names.join(", ");
+    context.print(&format!(
+        "The data on {hosts} will be abandoned, and the cluster will continue without it. etcd must \
+         never start with that data again. Unless `rekindle reconfigure` runs before every start \
+         of etcd, erase the data before you switch these hosts on.\n"
+    ))?;
+    if !yes {
+        context.confirm(&format!("{hosts} will be declared dead (permanently switched off)."))?;
+    }
+    for name in names {
+        ledger.publish(
+            &format!("{:05}/dead/{name}", epoch.0),
+            &DeadDeclaration { reason: reason.to_owned() },
+        )?;
+    }
+    context.print(&format!("Declared {hosts} dead in recovery attempt {}.\n", epoch.0))
+}
+
+fn ensure_unreachable(host: &UnattendedHost) -> Result<(), Failure> {
+    for url in &host.peer_urls {
+        let address = url.split_once("://").map_or(&**url, |(_, rest)| rest);
+        let mut addresses = address.trim_end_matches('/').to_socket_addrs().map_err(|error| {
+            Failure::refused(format!(
+                "cannot check whether {} is off: cannot resolve {url}: {error}",
+                host.name
+            ))
+            .remedy("fix name resolution, or use the host's IP address in the configuration")
+        })?;
+        if addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok()) {
+            return Err(Failure::refused(format!(
+                "cannot declare {} dead: {url} still accepts connections",
+                host.name
+            ))
+            .remedy(SWITCH_OFF_FIRST));
+        }
+    }
+    Ok(())
+}
+
+/// Calls the hosts through the ledger and refuses if an agent replies. A direct probe is not
+/// enough, because this host may be cut off.
+fn ensure_no_agent_replies(
+    context: &Context,
+    names: &[String],
+    settings: &Unattended,
+    ledger: &mut Ledger,
+    epoch: Epoch,
+) -> Result<(), Failure> {
+    let contents = ledger.read()?;
+    let last_call = |contents: &LedgerContents, name: &str| {
+        contents.epoch(epoch).and_then(|records| records.last_call(name))
+    };
+    for name in names {
+        let number = last_call(&contents, name).map_or(0, |(number, _)| number + 1);
+        ledger.publish(&format!("{:05}/called/{name}/{number:05}", epoch.0), &LivenessCall {})?;
+    }
+    let timeout = REPLY_TIMEOUT.min(settings.within.0);
+    context.info(format!(
+        "waiting up to {} s to see whether the agents on these hosts respond through the \
+         archive's storage",
+        timeout.as_secs()
+    ));
+    let until = Instant::now() + timeout;
+    while Instant::now() < until {
+        std::thread::sleep(POLL_INTERVAL);
+        let contents = ledger.read()?;
+        let answers =
+            |name: &&String| last_call(&contents, name).is_some_and(|(_, answered)| answered);
+        if let Some(name) = names.iter().find(answers) {
+            return Err(Failure::refused(format!(
+                "cannot declare {name} dead: its agent still responds"
+            ))
+            .remedy(SWITCH_OFF_FIRST));
+        }
+    }
+    Ok(())
+}
+
+/// Registers a manually recovered cluster for automatic recovery. A failure is only a warning.
+pub(crate) fn adopt_or_warn(context: &Context, options: &ConnectOptions) {
+    if auto_recovery(context).is_none() {
+        return;
+    }
+    if let Err(failure) = adopt(context, options) {
+        context.warn(format!(
+            "cannot register the recovered cluster for automatic recovery: {}. Run \
+             `rekindle unattended --adopt` on a host with a healthy member",
+            failure.message
+        ));
+    }
+}
+
+/// `rekindle unattended --adopt`: registers the running cluster as the current one.
+pub fn adopt(context: &Context, options: &ConnectOptions) -> Result<(), Failure> {
+    let (settings, ledger, contents, epoch) = open_ledger(context)?;
+    let local = local_member(context, options)?;
+    let client = connect(context, options)?.client;
+    let calls = context.calls()?;
+    calls.wait(client.linearizable_revision())?;
+    let cluster = calls.wait(client.member_list())?.header.cluster_id;
+    let is_newest = match contents.successions().next() {
+        Some((_, newest)) => newest.cluster == cluster,
+        None => contents.clusters().contains(&cluster),
+    };
+    if is_newest {
+        // If etcd started on an empty directory, the administrator now confirms that this was
+        // intended.
+        empty_start::accept_data(&local.paths.data_dir)?;
+        return context.print(&format!(
+            "Cluster {cluster:x} is already registered for automatic recovery.\n"
+        ));
+    }
+    // A cluster that started empty may reuse the ID of an earlier cluster.
+    let is_emptied = DurableState::load(context)?.emptied.is_some();
+    let is_known = contents.origin(cluster) != ClusterOrigin::Unknown;
+    if is_known && !is_emptied && contents.successions().next().is_some() {
+        return Err(Failure::refused(format!(
+            "cannot adopt cluster {cluster:x}: a recovery has replaced it with a newer cluster"
+        ))
+        .remedy(
+            "stop the members of the old cluster (`rekindle check` lists them), then run \
+                 `rekindle replace` on their hosts to join the current cluster",
+        ));
+    }
+    let is_fenced = |host: &UnattendedHost| {
+        contents.epoch(epoch).is_some_and(|records| records.has_voted(&host.name))
+    };
+    if let Some(host) = settings.hosts.iter().find(|host| is_fenced(host)) {
+        return Err(Failure::refused(format!(
+            "cannot adopt the cluster: {} is already taking part in an automatic recovery attempt",
+            host.name
+        ))
+        .remedy(super::DO_NOT_INTERVENE));
+    }
+    let mut replaces = contents.clusters();
+    replaces.remove(&cluster);
+    let members = settings.hosts.iter().map(|host| host.name.clone()).collect();
+    let adopted = Adoption { members, succession: Succession { cluster, replaces } };
+    match ledger.publish(&format!("{:05}/decision", epoch.0), &DecisionRecord::Adopted(adopted))? {
+        true => {
+            empty_start::accept_data(&local.paths.data_dir)?;
+            context.print(&format!(
+                "{}: registered cluster {cluster:x} for automatic recovery (recovery attempt \
+                 {}).\n",
+                local.name, epoch.0
+            ))
+        }
+        false => Err(Failure::refused(
+            "cannot adopt the cluster: another host has just recorded a different recovery \
+             decision",
+        )
+        .remedy("run `rekindle check` to see the current state")),
+    }
+}

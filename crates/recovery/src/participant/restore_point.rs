@@ -1,0 +1,173 @@
+//! Finds the newest restore point for automatic recovery, and saves a member's data to an archive.
+
+use super::messages::{DiskSummary, LedgerContents, LedgerPoint};
+use crate::member::{LocalMember, data_dir, steps, wal_replay};
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::{BaseComparison, BaseRequest, SnapshotOrigin, WriteProgress, prepare_base};
+use rekindle_config::Cluster;
+use rekindle_datadir::Fence;
+use rekindle_etcd::{ClusterId, MemberId};
+use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::access::key_files::with_signing_key;
+use rekindle_ops::access::spool::Spool;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::{ReadKeyOptions, StorageOptions, WriteKeyOptions};
+use rekindle_ops::source::{AuthPolicy, Source, SourceKind, SourceOptions};
+use rekindle_ops::time::{format_time, now};
+use rekindle_protocol::exit::Code;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+/// Timeout for etcd to apply the entries that are only in the WAL. A large WAL has tens of
+/// thousands of them.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The newest restore point in all archives, or the last one before `before`. Fails if any archive
+/// is unreachable, because it may have a newer point.
+pub(super) fn newest_point(
+    context: &Context,
+    cluster: &Cluster,
+    contents: &LedgerContents,
+    before: Option<Moment>,
+) -> Result<Option<LedgerPoint>, Failure> {
+    let mut points = Vec::new();
+    for archive in &cluster.archives {
+        points.extend(newest_point_in(context, archive, contents, before)?);
+    }
+    let current = contents.current_cluster();
+    Ok(points.into_iter().max_by_key(|point| (Some(point.cluster) == current, point.revision)))
+}
+
+fn newest_point_in(
+    context: &Context,
+    archive: &rekindle_config::Archive,
+    contents: &LedgerContents,
+    before: Option<Moment>,
+) -> Result<Option<LedgerPoint>, Failure> {
+    let listing = open_configured(archive)?.list()?;
+    if let (true, Some(error)) = (listing.bases.is_empty(), listing.unreadable.into_iter().next()) {
+        return Err(error.into());
+    }
+    let archived: BTreeSet<u64> =
+        listing.bases.iter().map(|base| base.header.facts.cluster.0).collect();
+    let wanted = match contents.successions().next() {
+        Some((_, succession)) if archived.contains(&succession.cluster) => Some(succession.cluster),
+        // The current cluster has no backup yet, so use the point that it was restored from.
+        Some((epoch, _)) => {
+            let origin = contents.plan(epoch).map(|planned| planned.point.clone());
+            return Ok(origin.filter(|point| point.place == archive.place));
+        }
+        None => match *archived.intersection(&contents.clusters()).collect::<Vec<_>>() {
+            [only] => Some(*only),
+            // The archive holds only other clusters.
+            [] if !archived.is_empty() && !contents.clusters().is_empty() => return Ok(None),
+            _ => None,
+        },
+    };
+    if archived.is_empty() {
+        return Ok(None);
+    }
+    let at = before.map_or_else(|| "latest".to_owned(), format_time);
+    let of_cluster = wanted.map(|cluster| format!("{}:", ClusterId(cluster))).unwrap_or_default();
+    let prefixes = match wanted.filter(|_| before.is_none() && is_created_by_plan(contents)) {
+        // Only a plan creates this cluster ID, so several timelines can only come from agents that
+        // began continuous backup at once. All are valid, and the longest contains the others.
+        Some(cluster) => {
+            let facts = listing.bases.iter().map(|base| &base.header.facts);
+            let own = facts.filter(|facts| facts.cluster.0 == cluster);
+            own.map(|facts| format!("{}:", facts.timeline)).collect()
+        }
+        None => BTreeSet::from([of_cluster]),
+    };
+    let points =
+        prefixes.iter().map(|prefix| resolve_point(context, archive, &format!("{prefix}{at}")));
+    let points = points.collect::<Result<Vec<_>, _>>()?;
+    Ok(points.into_iter().max_by_key(|point| point.revision))
+}
+
+/// Whether the current cluster was created by an automatic recovery plan, and not adopted.
+fn is_created_by_plan(contents: &LedgerContents) -> bool {
+    contents.successions().next().is_some_and(|(epoch, _)| contents.plan(epoch).is_some())
+}
+
+fn resolve_point(
+    context: &Context,
+    archive: &rekindle_config::Archive,
+    point: &str,
+) -> Result<LedgerPoint, Failure> {
+    let place = &archive.place;
+    let (store, keys) = (StorageOptions::default(), ReadKeyOptions::default());
+    let auth_policy = AuthPolicy::Enforce(None);
+    let access =
+        SourceOptions { store: &store, spool: None, keys: &keys, point: None, auth_policy };
+    let source = Source::open_any(context, Path::new(&format!("{place}@{point}")), None, &access)?;
+    let SourceKind::Base(base) = source.kind else {
+        return Err(Failure::new(Code::BadData, format!("{place} is not an archive")));
+    };
+    let facts = &base.entry.header.facts;
+    Ok(LedgerPoint {
+        place: place.clone(),
+        timeline: facts.timeline.to_string(),
+        revision: base.revision().get(),
+        cluster: facts.cluster.0,
+    })
+}
+
+/// Saves this host's fenced data to the archive as a base backup, and returns its restore point.
+pub(super) fn publish(
+    context: &Context,
+    local: &LocalMember,
+    id: &str,
+    disk: &DiskSummary,
+    etcd: Option<&Path>,
+    archive: &rekindle_config::Archive,
+) -> Result<LedgerPoint, Failure> {
+    let (data, wal) = steps::data_paths(local, &Fence::new(&local.paths, id)?)?;
+    let wal_only = data_dir::facts(&data, wal.as_deref(), None)?.0.beyond;
+    let replayed = etcd
+        .filter(|_| wal_only > 0)
+        .map(|etcd| wal_replay::replay(context, &data, wal.as_deref(), etcd, REPLAY_TIMEOUT));
+    let replayed = replayed.transpose()?;
+    let own = ["member/snap/db", "snap/db"].map(|name| data.join(name));
+    let own = own.into_iter().find(|path| path.exists()).unwrap_or_else(|| data.clone());
+    let source = Source::open(replayed.as_ref().map_or(&own, |copy| &copy.database), None)?;
+    let backend = source.backend()?;
+    let archive =
+        with_signing_key(context, open_configured(archive)?, &WriteKeyOptions::default())?;
+    let spool = Spool::new(context, None, &format!("{id}.db"))?;
+    let origin = SnapshotOrigin {
+        cluster: ClusterId(disk.cluster),
+        member: MemberId(disk.member),
+        etcd_version: String::new(),
+        state_at: now(),
+        is_linearizable: true,
+    };
+    let (bytes_done, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let defaults = BaseRequest::new(
+        &archive,
+        &origin,
+        &now,
+        WriteProgress { bytes_done: &bytes_done, stop: &stop },
+    );
+    let request =
+        BaseRequest { table_dir: Some(spool.directory()), is_continuous: false, ..defaults };
+    let written = prepare_base(&request, &backend)?.publish(now())?;
+    if let BaseComparison::Contradicted { contradiction, .. } = &written.comparison {
+        let message = format!(
+            "the history of the last intact member conflicts with the archive: {contradiction}"
+        );
+        return Err(Failure::refused(message).remedy(
+            "compare the member's data with the archive. Then run `rekindle recover` with --from \
+             MEMBER, or with a restore point of the archive",
+        ));
+    }
+    Ok(LedgerPoint {
+        place: archive.store().location().to_owned(),
+        timeline: written.facts.timeline.to_string(),
+        revision: written.facts.last.get(),
+        cluster: disk.cluster,
+    })
+}

@@ -1,0 +1,170 @@
+//! Publishes the status of automatic recovery to the agent and to `rekindle check`.
+
+use super::local_state;
+use crate::plan::unattended::{Escalation, LedgerView, OwnState, Step};
+use jiff::{SignedDuration, Timestamp};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_protocol::exit::Code;
+use rekindle_protocol::unattended::{Phase, STATUS_FILE, Standing};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+const REPLACE_ADVICE: &str = "run `rekindle replace` on this host";
+
+/// Time within which hosts that start together are expected to have registered.
+const REGISTRATION_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
+
+pub(super) struct StatusPublisher {
+    context: Context,
+    path: PathBuf,
+    last: Option<Standing>,
+}
+
+/// The status that this host's automatic recovery process last published.
+pub(crate) fn read_status(context: &Context) -> Option<Standing> {
+    local_state::auto_recovery(context)?;
+    let text = std::fs::read_to_string(context.state_dir()?.join(STATUS_FILE)).ok()?;
+    Standing::parse(&text)
+}
+
+impl StatusPublisher {
+    pub(super) fn new(context: &Context) -> Result<Self, Failure> {
+        let path = local_state::state_dir(context)?.join(STATUS_FILE);
+        Ok(Self { context: context.clone(), path, last: None })
+    }
+
+    /// Whether the status is ready, or has been unchanged for so long that frequent polling is
+    /// pointless.
+    pub(super) fn is_settled(&self) -> bool {
+        self.last.as_ref().is_some_and(|last| {
+            let age = Timestamp::now().duration_since(last.since);
+            last.phase == Phase::Ready || age > REGISTRATION_TIMEOUT
+        })
+    }
+
+    /// Whether the last published status was a recovery in progress.
+    pub(super) fn is_recovering(&self) -> bool {
+        self.last.as_ref().is_some_and(|last| last.phase == Phase::AtWork)
+    }
+
+    pub(super) fn publish(&mut self, phase: Phase, message: &str, remedy: Option<&str>) {
+        let (message, remedy) = (message.to_owned(), remedy.map(str::to_owned));
+        let is_same =
+            |last: &Standing| (last.phase, &last.what, &last.remedy) == (phase, &message, &remedy);
+        if self.last.as_ref().is_some_and(is_same) {
+            return;
+        }
+        tracing::debug!(?phase, "{message}");
+        let standing = Standing { phase, what: message, remedy, since: Timestamp::now() };
+        let text = standing.to_json();
+        // A closed pipe to the agent must not stop the recovery.
+        let _ = self.context.print(&format!("{text}\n"));
+        if let Err(failure) = local_state::write_durably(&self.path, text.as_bytes()) {
+            self.context.warn(&failure.message);
+        }
+        self.last = Some(standing);
+    }
+
+    /// Publishes a failure. The caller retries the step.
+    pub(super) fn publish_failure(&mut self, failure: &Failure, is_idle: bool) {
+        let phase = match (failure.code, is_idle) {
+            (_, true) => Phase::NotReady,
+            (Code::Refused | Code::BadData | Code::Usage, false) => Phase::Asks,
+            _ => Phase::AtWork,
+        };
+        self.publish(
+            phase,
+            &format!("the last step failed and will be retried: {}", failure.message),
+            failure.remedy.as_deref(),
+        );
+    }
+
+    /// Publishes the status that corresponds to the next step.
+    pub(super) fn publish_step(
+        &mut self,
+        step: &Step<String>,
+        own: &OwnState<String>,
+        view: &LedgerView<String>,
+        blocker: Option<&str>,
+    ) {
+        match step {
+            Step::Escalate(Escalation::NoLeaderAfterRestart) => self.publish(
+                Phase::Asks,
+                "the cluster still has no leader, although a quorum of members has intact data \
+                 and was restarted",
+                Some(
+                    "check certificates, addresses and the network: run `rekindle doctor` on \
+                      each host",
+                ),
+            ),
+            Step::Escalate(Escalation::MissingHosts(missing)) => {
+                self.alert_missing_hosts(missing, own)
+            }
+            Step::Join
+                if own.next_fenced_step.is_none()
+                    && own.is_stuck
+                    && !view.unreported_hosts().is_empty() =>
+            {
+                self.alert_missing_hosts(&view.unreported_hosts(), own);
+            }
+            Step::Escalate(Escalation::NoUsableSource) => self.publish(
+                Phase::Asks,
+                "no usable data or backup was found, or the cluster has members that are not in \
+                 autoRecovery.hosts",
+                Some(
+                    "run `rekindle agent pause`, then `rekindle recover` with --from or with a \
+                      restore point of an archive",
+                ),
+            ),
+            Step::Join => self.publish(
+                Phase::Asks,
+                "the cluster was recovered without this host's member",
+                Some(REPLACE_ADVICE),
+            ),
+            Step::Wait if own.next_fenced_step.is_none() && !own.is_stuck => match blocker {
+                Some(why) => self.publish(Phase::NotReady, why, None),
+                None => self.publish(
+                    Phase::Ready,
+                    "the cluster has a leader, and all hosts are registered for automatic recovery",
+                    None,
+                ),
+            },
+            _ => {
+                let open = view.open_epoch();
+                let round = view.rounds.get(usize::from(open.0));
+                let count_or_zero = |count: Option<usize>| count.unwrap_or_default();
+                let message = format!(
+                    "recovering the cluster (attempt {}). Hosts: {}, reporting no leader: {}, \
+                     voted for recovery: {}",
+                    open.0,
+                    view.required_hosts().len(),
+                    count_or_zero(round.map(|round| round.suspects.len())),
+                    count_or_zero(round.map(|round| round.votes.len())),
+                );
+                self.publish(Phase::AtWork, &message, None);
+            }
+        }
+    }
+
+    /// Alerts an administrator about hosts that have not reported. They are either off, or serving
+    /// without this host.
+    fn alert_missing_hosts(&mut self, missing: &BTreeSet<String>, own: &OwnState<String>) {
+        let names: Vec<_> = missing.iter().map(String::as_str).collect();
+        let mut remedy = format!(
+            "make sure that `rekindle agent` is running on those hosts. If they are permanently \
+             off, run `rekindle recover --declare-dead {} --reason TEXT`",
+            names.join(",")
+        );
+        if own.data.is_none() {
+            remedy += &format!(
+                ". If they are healthy and only this host cannot reach them, {REPLACE_ADVICE}"
+            );
+        }
+        let message = format!(
+            "the cluster has no leader, and these hosts have not reported their state: {}",
+            names.join(", ")
+        );
+        self.publish(Phase::Asks, &message, Some(&remedy));
+    }
+}

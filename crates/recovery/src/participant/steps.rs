@@ -1,0 +1,504 @@
+//! Executes the steps of automatic recovery on this host. Each step is safe to repeat after a
+//! crash.
+//!
+//! Invariants: a host votes only while it is fenced. A fence is lifted only after the ledger allows
+//! it. etcd starts on restored data only after the ledger records that start.
+
+use super::local_state::FencePromise;
+use super::messages::{
+    BeginRecord, ClusterOrigin, DecisionRecord, DiskSummary, EpochRecords, LedgerContents,
+    LedgerPoint, PlanRecord, Succession, Suspicion, Vote, invalid_object, origin_only,
+};
+use super::{Participant, empty_start, restore_point};
+use crate::member::steps::{self, StateAfterUndo};
+use crate::member::{StagedSummary, data_dir};
+use crate::plan::recover::Voter;
+use crate::plan::unattended::{
+    Decision, Epoch, FENCE_PREFIX, Plan, PlanSource, RestoreMark, Step, VoteData,
+};
+use rekindle_datadir::{Fence, RealDisk, fence_at};
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::{MomentOptions, PointOptions};
+use rekindle_ops::restore::RestoreOptions;
+use rekindle_os::exec::find_in_path;
+use rekindle_protocol::exit::Code;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// The explanation that is written into the fence for administrators.
+const FENCE_REASON: &str = "The Rekindle agents are recovering this cluster automatically. Do not change this data \
+     directory. Run `rekindle check` to see their progress and whether they need help.";
+/// Timeout for the etcd process to start. It does not include becoming available.
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Marker file that identifies one copy of the data, and is lost together with it.
+pub(super) const MARKER_FILE: &str = "member/rekindle-mark";
+
+impl Participant<'_> {
+    /// The fence ID of an epoch, which is also the token of the cluster that the epoch creates.
+    pub(super) fn fence_id(&self, epoch: Epoch) -> String {
+        format!("{FENCE_PREFIX}{}-{}", self.durable.ledger.as_deref().unwrap_or_default(), epoch.0)
+    }
+
+    /// The ID of the fence on this host, with its epoch if this ledger's recovery created it.
+    pub(super) fn current_fence(&self) -> Result<Option<(String, Option<Epoch>)>, Failure> {
+        let id = fence_at(&RealDisk, &self.local.paths)?;
+        Ok(id.map(|id| {
+            let own = id.strip_prefix(self.fence_id(Epoch(0)).trim_end_matches('0'));
+            let epoch = own.and_then(|epoch| epoch.parse().ok()).map(Epoch);
+            (id, epoch)
+        }))
+    }
+
+    /// Reconciles the fence with the saved promise. A missing fence is recreated unless the promise
+    /// is already fulfilled.
+    pub(super) fn reconcile_fence(&mut self, contents: &LedgerContents) -> Result<(), Failure> {
+        let fence = self.current_fence()?;
+        match (self.durable.fenced, &fence) {
+            // The saved state was lost, but the fence still exists.
+            (None, Some((_, Some(epoch)))) => self.save_promise(*epoch),
+            (Some(FencePromise { is_kept: false, .. }), Some((_, Some(_)))) => Ok(()),
+            (Some(FencePromise { epoch, is_kept: false }), None) => {
+                let records = contents.epoch(Epoch(epoch));
+                let decision = records.and_then(|records| records.decision.as_ref());
+                if let Some(DecisionRecord::Resume | DecisionRecord::GiveUp) = decision {
+                    // The next step releases the promise.
+                    return Ok(());
+                }
+                // The member was replaced in the meantime, and belongs to the current cluster.
+                let newest = contents.current_cluster();
+                if newest.is_some() && self.data_cluster_id() == newest {
+                    self.durable.fenced = None;
+                    return self.durable.save(self.context);
+                }
+                steps::fence(&self.local, &self.fence_id(Epoch(epoch)), FENCE_REASON)
+            }
+            (Some(FencePromise { epoch, is_kept: true }), None) => {
+                self.finish_release(Epoch(epoch), contents)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Completes a release that was interrupted after the fence was lifted, when etcd may not have
+    /// been started yet.
+    fn finish_release(&mut self, epoch: Epoch, contents: &LedgerContents) -> Result<(), Failure> {
+        let newest = contents.current_cluster();
+        let own = self.data_cluster_id();
+        if own.is_some() && (newest.is_none() || own == newest) {
+            steps::restart(&self.local, START_TIMEOUT)?;
+            self.observation.reset_leaderless();
+            self.durable.unfinished = Some(self.fence_id(epoch));
+        }
+        self.durable.fenced = None;
+        self.durable.save(self.context)
+    }
+
+    fn save_promise(&mut self, epoch: Epoch) -> Result<(), Failure> {
+        self.durable.fenced = Some(FencePromise { epoch: epoch.0, is_kept: false });
+        self.durable.save(self.context)
+    }
+
+    /// Marks the promise as fulfilled, runs `start`, and then clears the promise.
+    fn fulfill_promise(
+        &mut self,
+        start: impl FnOnce(&Self) -> Result<(), Failure>,
+        id: String,
+    ) -> Result<(), Failure> {
+        if let Some(promise) = &mut self.durable.fenced {
+            promise.is_kept = true;
+            self.durable.save(self.context)?;
+        }
+        start(self)?;
+        self.observation.reset_leaderless();
+        (self.durable.fenced, self.durable.unfinished) = (None, Some(id));
+        self.durable.save(self.context)
+    }
+
+    /// Waits for the etcd process, so that the next step does not start it a second time.
+    fn wait_until_running(&self) -> Result<(), Failure> {
+        let until = Instant::now() + START_TIMEOUT;
+        let has_data = self.data_cluster_id().is_some();
+        while has_data && !data_dir::is_running(&self.local.paths)? && Instant::now() < until {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// The origin of this host's data, and the marker of the restore that created it.
+    pub(super) fn local_data(
+        &self,
+        contents: &LedgerContents,
+    ) -> Result<(Option<VoteData<String>>, Option<RestoreMark>), Failure> {
+        let (data, wal) = self.data_paths()?;
+        let mark = read_mark(&data);
+        if self.durable.emptied.is_some() && mark.is_none() {
+            return Ok((None, None));
+        }
+        let Some(found) = data_dir::wal_metadata(&wal) else { return Ok((None, None)) };
+        let ClusterOrigin::Plan(plan) = contents.origin(found.cluster.0) else {
+            return Err(super::messages::unknown_cluster(&self.local.name, found.cluster.0));
+        };
+        Ok((Some(origin_only(plan)), Some(mark.unwrap_or_default())))
+    }
+
+    pub(super) fn data_cluster_id(&self) -> Option<u64> {
+        let (_, wal) = self.data_paths().ok()?;
+        data_dir::wal_metadata(&wal).map(|found| found.cluster.0)
+    }
+
+    /// The relevant data directory and its WAL: staged data if it is complete, else the data that a
+    /// fence moved aside, else the data in place.
+    fn data_paths(&self) -> Result<(PathBuf, PathBuf), Failure> {
+        let paths = &self.local.paths;
+        let Some((id, _)) = self.current_fence()? else {
+            return Ok((paths.data_dir.clone(), data_dir::wal_directory(paths)));
+        };
+        let fence = Fence::new(paths, &id)?;
+        let staged = fence.staged_data_dir();
+        if read_mark(&staged).is_some() {
+            let wal_dir = fence.staged_wal_dir().unwrap_or_else(|| staged.join("member/wal"));
+            return Ok((staged, wal_dir));
+        }
+        let (data, wal) = steps::data_paths(&self.local, &fence)?;
+        let member_dir =
+            if data.join("member").is_dir() { data.join("member") } else { data.clone() };
+        Ok((data, wal.unwrap_or_else(|| member_dir.join("wal"))))
+    }
+
+    /// Executes a step. Returns a log message, or `None` if the step requires no action.
+    pub(super) fn run_step(
+        &mut self,
+        step: &Step<String>,
+        contents: &LedgerContents,
+    ) -> Result<Option<String>, Failure> {
+        let own = self.local.name.clone();
+        let done = match step {
+            Step::Wait | Step::Join | Step::Escalate(_) => return Ok(None),
+            Step::Suspect(epoch) | Step::Withdraw(epoch) => {
+                let stuck = matches!(step, Step::Suspect(_));
+                let number = contents.next_suspicion(*epoch, &own);
+                self.ledger.publish(
+                    &format!("{:05}/suspects/{own}/{number:05}", epoch.0),
+                    &Suspicion { stuck },
+                )?;
+                if stuck { "the cluster has no leader" } else { "the cluster has a leader again" }
+                    .to_owned()
+            }
+            Step::Fence(epoch) => {
+                self.save_promise(*epoch)?;
+                steps::fence(&self.local, &self.fence_id(*epoch), FENCE_REASON)?;
+                "stopped etcd and fenced its data directory".to_owned()
+            }
+            Step::Vote(epoch) => self.vote(*epoch)?,
+            Step::Publish(epoch) => self.publish(*epoch, contents)?,
+            Step::Decide(epoch, decision) => match self.decide(*epoch, decision, contents) {
+                // Give up on a plan that cannot be restored, because no other point can be restored
+                // manually while all members are fenced.
+                Err(failure)
+                    if matches!(decision, Decision::Plan(_))
+                        && failure.code != Code::Interrupted
+                        && self.has_wait_expired() =>
+                {
+                    self.context.info(format!(
+                        "recovery attempt {}: cannot restore the cluster: {}",
+                        epoch.0, failure.message
+                    ));
+                    self.decide(*epoch, &Decision::GiveUp, contents)?
+                }
+                decided => decided?,
+            },
+            Step::Release => self.release()?,
+            Step::Restore(epoch) => self.restore(*epoch, contents)?,
+            Step::Begin(epoch) => {
+                let mark = read_mark(&self.data_paths()?.0).unwrap_or_default();
+                self.ledger.publish(
+                    &format!("{:05}/begun/{own}", epoch.0),
+                    &BeginRecord { mark: mark.0 },
+                )?;
+                "registered this member in the restored cluster".to_owned()
+            }
+            Step::Start => {
+                let epoch = self.durable.fenced.map_or(Epoch(0), |promise| Epoch(promise.epoch));
+                let cluster = require_plan(contents, epoch)?.initial_cluster.clone();
+                let id = self.fence_id(epoch);
+                // Clear this first, so that the restored data never counts as emptied after a crash.
+                self.durable.emptied = None;
+                self.fulfill_promise(
+                    |host| steps::activate(&host.local, &id, &cluster, START_TIMEOUT),
+                    id.clone(),
+                )?;
+                "started etcd in the restored cluster".to_owned()
+            }
+        };
+        Ok(Some(done))
+    }
+
+    fn release(&mut self) -> Result<String, Failure> {
+        let epoch = self.durable.fenced.map_or(Epoch(0), |promise| Epoch(promise.epoch));
+        if self.current_fence()?.is_none() && data_dir::is_running(&self.local.paths)? {
+            // etcd was never stopped.
+            self.durable.fenced = None;
+            self.durable.save(self.context)?;
+            return Ok("etcd was not stopped, and keeps running with its existing data".to_owned());
+        }
+        let id = self.fence_id(epoch);
+        self.durable.resumed = Some(epoch.0 + 1);
+        let start = |host: &Self| {
+            steps::undo(host.context, &host.local, &id, StateAfterUndo::Started)?;
+            host.wait_until_running()
+        };
+        self.fulfill_promise(start, id.clone())?;
+        Ok("started etcd with its existing data".to_owned())
+    }
+
+    fn vote(&mut self, epoch: Epoch) -> Result<String, Failure> {
+        let fence = self.fence_id(epoch);
+        let (data, wal) = steps::data_paths(&self.local, &Fence::new(&self.local.paths, &fence)?)?;
+        // etcd may have started on an empty directory just before it was fenced.
+        let wal_dir = wal.clone().unwrap_or_else(|| data.join("member/wal"));
+        self.update_emptied_state(&data, data_dir::wal_metadata(&wal_dir).is_some())?;
+        let vote = match data_dir::facts(&data, wal.as_deref(), None) {
+            _ if self.durable.emptied.is_some() => Vote {
+                data: None,
+                fault: Some("etcd was started on an empty data directory".to_owned()),
+            },
+            Ok((found, None)) => Vote { data: Some(self.disk_summary(&found)), fault: None },
+            Ok((_, Some(fault))) => Vote { data: None, fault: Some(fault) },
+            // A vote is final, so a disk with a temporary error must not be reported as lost.
+            Err(failure) if is_transient(&failure) && !self.has_wait_expired() => {
+                return Err(failure);
+            }
+            Err(failure) => Vote { data: None, fault: Some(failure.message) },
+        };
+        let message = match &vote.data {
+            Some(disk) => format!("this member's data is intact up to revision {}", disk.revision),
+            None => {
+                format!(
+                    "this member has no usable data: {}",
+                    vote.fault.as_deref().unwrap_or_default()
+                )
+            }
+        };
+        self.ledger.publish(&format!("{:05}/votes/{}", epoch.0, self.local.name), &vote)?;
+        Ok(message)
+    }
+
+    fn disk_summary(&self, found: &data_dir::MemberDataReport) -> DiskSummary {
+        let facts = found.to_facts();
+        let mut memberships = BTreeSet::from([self.host_names(&found.members)]);
+        memberships
+            .extend(found.alternatives.iter().flatten().map(|voters| self.host_names(voters)));
+        if facts.pending_conf_changes > 0 {
+            // The result of pending membership changes is unknown. This placeholder matches no
+            // host, so an administrator must decide.
+            memberships.insert(BTreeSet::from(["a member that was being changed".to_owned()]));
+        }
+        let wal_only = i64::try_from(found.beyond).unwrap_or(i64::MAX);
+        DiskSummary {
+            cluster: facts.cluster,
+            member: facts.member,
+            term: facts.last_entry.0,
+            index: facts.last_entry.1,
+            revision: found.revision.saturating_add(wal_only),
+            memberships,
+        }
+    }
+
+    /// Maps voters to the names of configured hosts. A voter without a host gets a name that
+    /// matches no host.
+    fn host_names(&self, members: &[Voter]) -> BTreeSet<String> {
+        let host = |voter: &Voter| {
+            let has = |urls: &[String]| urls.iter().any(|url| voter.peer_urls.contains(url));
+            let hosts = &self.settings.hosts;
+            let known = hosts.iter().find(|host| has(&host.peer_urls) || host.name == voter.name);
+            known.map_or_else(
+                || format!("{}, which is on no host", voter.label()),
+                |host| host.name.clone(),
+            )
+        };
+        members.iter().map(host).collect()
+    }
+
+    fn publish(&mut self, epoch: Epoch, contents: &LedgerContents) -> Result<String, Failure> {
+        let own = &self.local.name;
+        let records = contents.epoch(epoch);
+        let disk = records.and_then(|records| records.disk(own)).ok_or_else(|| {
+            invalid_object(
+                "this host's vote",
+                "the vote does not describe any etcd data on this host",
+            )
+        })?;
+        let archive =
+            self.cluster.archives.iter().find(|archive| archive.name == self.settings.archive);
+        let archive = archive.ok_or_else(|| {
+            Failure::usage("autoRecovery.archive does not name a configured archive")
+        })?;
+        let etcd = self.settings.etcd.clone().or_else(|| find_in_path(Path::new("etcd")));
+        let point = restore_point::publish(
+            self.context,
+            &self.local,
+            &self.fence_id(epoch),
+            disk,
+            etcd.as_deref(),
+            archive,
+        )?;
+        self.ledger.publish(&format!("{:05}/published/{own}", epoch.0), &point)?;
+        Ok(format!(
+            "saved this member's data to {}, up to revision {}",
+            point.place, point.revision
+        ))
+    }
+
+    fn decide(
+        &mut self,
+        epoch: Epoch,
+        decision: &Decision<String>,
+        contents: &LedgerContents,
+    ) -> Result<String, Failure> {
+        let (decided, message) = match decision {
+            Decision::Resume => (
+                DecisionRecord::Resume,
+                "a quorum of members has intact data, so all members will start with their \
+                 existing data"
+                    .to_owned(),
+            ),
+            Decision::GiveUp => (
+                DecisionRecord::GiveUp,
+                "the recovery timed out, so all members will start with their existing data"
+                    .to_owned(),
+            ),
+            Decision::Plan(plan) => {
+                let planned = self.plan(epoch, plan, contents)?;
+                let LedgerPoint { place, revision, .. } = &planned.point;
+                let message =
+                    format!("all members will be restored from revision {revision} of {place}");
+                (DecisionRecord::Plan(planned), message)
+            }
+        };
+        match self.ledger.publish(&format!("{:05}/decision", epoch.0), &decided)? {
+            true => Ok(format!("decision: {message}")),
+            false => Ok("another host recorded the decision first".to_owned()),
+        }
+    }
+
+    /// Builds the plan and restores it locally first, so that only a restorable plan is ever
+    /// decided.
+    fn plan(
+        &mut self,
+        epoch: Epoch,
+        plan: &Plan<String>,
+        contents: &LedgerContents,
+    ) -> Result<PlanRecord, Failure> {
+        let (member, point) = match &plan.source {
+            PlanSource::Member(name) => {
+                let records: Option<&EpochRecords> = contents.epoch(epoch);
+                (
+                    Some(name.clone()),
+                    records.and_then(|records| records.published.get(name)).cloned(),
+                )
+            }
+            PlanSource::Archive | PlanSource::Manual => (None, self.newest_point.clone()),
+        };
+        let point = point
+            .ok_or_else(|| invalid_object("the recovery plan", "no restore point is available"))?;
+        // If that member's WAL could not be applied, the archive may have a newer point.
+        let is_newer =
+            |other: &LedgerPoint| other.cluster == point.cluster && other.revision > point.revision;
+        let (member, point) = match self.newest_point.clone().filter(is_newer) {
+            Some(newer) => (None, newer),
+            None => (member, point),
+        };
+        let members = self.settings.hosts.iter().filter(|host| plan.members.contains(&host.name));
+        let pairs = members
+            .flat_map(|host| host.peer_urls.iter().map(|url| format!("{}={url}", host.name)));
+        let initial_cluster = pairs.collect::<Vec<_>>().join(",");
+        let revision_bump = contents.revision_bump(epoch, &point);
+        let restored = self.stage(epoch, &point, revision_bump, &initial_cluster, false)?;
+        let fence = self.fence_id(epoch);
+        let fence = Fence::new(&self.local.paths, &fence)?;
+        let wal_dir =
+            fence.staged_wal_dir().unwrap_or_else(|| fence.staged_data_dir().join("member/wal"));
+        let found = data_dir::wal_metadata(&wal_dir)
+            .ok_or_else(|| invalid_object("the restored data", "the WAL is missing"))?;
+        let mut replaces = contents.clusters();
+        replaces.insert(point.cluster);
+        let succession = Succession { cluster: found.cluster.0, replaces };
+        let members = plan.members.clone();
+        Ok(PlanRecord { point, member, members, initial_cluster, succession, restored })
+    }
+
+    /// Restores `point` into the staging directory. After the decision, live peers are allowed:
+    /// they can only be hosts that finished earlier, because all others are fenced.
+    fn stage(
+        &self,
+        epoch: Epoch,
+        point: &LedgerPoint,
+        revision_bump: u64,
+        initial_cluster: &str,
+        is_decided: bool,
+    ) -> Result<StagedSummary, Failure> {
+        let id = self.fence_id(epoch);
+        let LedgerPoint { place, timeline, revision, .. } = point;
+        let from = format!("{place}@{revision} of timeline {timeline} as {initial_cluster}");
+        if let Some(staged) = steps::staged_from(&self.local, &id, &from)? {
+            return Ok(staged);
+        }
+        let options = RestoreOptions {
+            source: Some(place.into()),
+            point: PointOptions {
+                moment: MomentOptions {
+                    to_revision: Some(revision.to_string()),
+                    ..MomentOptions::default()
+                },
+                timeline: Some(timeline.clone()),
+            },
+            // Watchers of the old cluster have seen later revisions than the restore point.
+            bump_revision: Some(revision_bump),
+            mark_compacted: true,
+            allow_live_peers: is_decided,
+            ..RestoreOptions::default()
+        };
+        steps::stage(self.context, &self.local, &id, &from, initial_cluster, &options)
+    }
+
+    fn restore(&mut self, epoch: Epoch, contents: &LedgerContents) -> Result<String, Failure> {
+        let planned = require_plan(contents, epoch)?;
+        if self.durable.fenced.is_none() {
+            self.save_promise(epoch)?;
+            steps::fence(&self.local, &self.fence_id(epoch), FENCE_REASON)?;
+        }
+        let revision_bump = contents.revision_bump(epoch, &planned.point);
+        let restored =
+            self.stage(epoch, &planned.point, revision_bump, &planned.initial_cluster, true)?;
+        if restored != planned.restored {
+            return Err(Failure::new(
+                Code::BadData,
+                "the data restored on this host differs from the data restored on the other hosts",
+            )
+            .remedy(
+                "run `rekindle archive verify` to check the archive for corruption. etcd was \
+                     not started on this host",
+            ));
+        }
+        let fence = self.fence_id(epoch);
+        empty_start::write_marker(&Fence::new(&self.local.paths, &fence)?.staged_data_dir())?;
+        Ok(format!("restored revision {} into a staging directory", restored.revision))
+    }
+}
+
+fn require_plan(contents: &LedgerContents, epoch: Epoch) -> Result<&PlanRecord, Failure> {
+    contents.plan(epoch).ok_or_else(|| {
+        invalid_object(&format!("recovery attempt {}", epoch.0), "no recovery plan is recorded")
+    })
+}
+
+fn is_transient(failure: &Failure) -> bool {
+    !matches!(failure.code, Code::BadData | Code::NotFound)
+}
+
+pub(super) fn read_mark(data: &Path) -> Option<RestoreMark> {
+    let text = std::fs::read_to_string(data.join(MARKER_FILE)).ok()?;
+    u64::from_str_radix(text.trim(), 16).ok().map(RestoreMark)
+}

@@ -1,0 +1,305 @@
+//! `rekindle reconfigure`: decides before each start how this host's etcd must start.
+
+mod rendezvous;
+#[cfg(test)]
+mod tests;
+
+use crate::health::{ObservedCluster, ObservedMember, observe};
+use crate::host::env_var_name;
+use crate::member::restore_source::{exact_point, storage_for_restore};
+use crate::member::{LocalMember, MemberOptions, data_dir};
+use crate::participant;
+use crate::plan::reconfigure::{
+    ArchiveState, ClusterAnswer, LocalData, NoteState, StartDecision, decide_start,
+    describe_if_ahead,
+};
+use crate::plan::replace::ListedMember;
+use rekindle_datadir::{RealDisk, fence_at};
+use rekindle_etcd::InitialCluster;
+use rekindle_ops::access::cluster::connect;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
+use rekindle_ops::restore::{RestoreOptions, restore};
+use rekindle_os::fs::{Durability, write_atomic};
+use rekindle_protocol::exit::Code;
+use rendezvous::{CandidateArchives, NewestPoint, Rendezvous};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The inputs of [`reconfigure`].
+#[derive(Clone, Debug)]
+#[cfg_attr(test, derive(Default))]
+pub struct ReconfigureOptions {
+    /// The archive to restore from. `None` means all configured archives.
+    pub archive: Option<String>,
+    /// All members of a new or restored cluster, as `NAME=PEER-URL,...`.
+    pub initial_cluster: String,
+    /// The environment file that receives etcd's startup settings.
+    pub environment: Option<PathBuf>,
+    /// Allows a new, empty cluster although no archive is configured.
+    pub allow_fresh: bool,
+    /// Restores only the current version of each key.
+    pub compact: bool,
+    /// The quota in bytes, for a host whose manifest or unit sets none.
+    pub quota_backend_bytes: Option<u64>,
+    /// Timeout for the responses of the other members.
+    pub answer_within: Duration,
+    /// This host's member.
+    pub member: MemberOptions,
+    /// Settings for object storage.
+    pub store: StorageOptions,
+    /// Keys for an encrypted backup.
+    pub keys: ReadKeyOptions,
+    /// How to reach the cluster.
+    pub connect: ConnectOptions,
+}
+
+impl ReconfigureOptions {
+    fn archives(&self, context: &Context, rendezvous: Rendezvous) -> CandidateArchives {
+        let configured = context.cluster().into_iter().flat_map(|cluster| &cluster.archives);
+        let locations = match &self.archive {
+            Some(location) => vec![location.clone()],
+            None => configured.map(|archive| archive.place.clone()).collect(),
+        };
+        CandidateArchives {
+            context: context.clone(),
+            locations,
+            rendezvous,
+            store: self.store.clone(),
+            keys: self.keys.clone(),
+        }
+    }
+
+    /// Startup settings of a member that starts together with all other members.
+    fn bootstrap_settings(&self, state: &str) -> Vec<(&'static str, String)> {
+        let cluster = ("initial-cluster", self.initial_cluster.clone());
+        vec![cluster, ("initial-cluster-state", state.to_owned())]
+    }
+}
+
+/// Decides how this host's etcd must start, restores its data if necessary, and writes its startup
+/// settings.
+///
+/// # Errors
+/// etcd must not start: the failure is transient if the next attempt may succeed.
+pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<(), Failure> {
+    let local = options.member.resolve_paths(context, &options.connect)?;
+    participant::ensure_may_start(context, &local)?;
+    let invalid = |error| Failure::usage(format!("invalid --initial-cluster: {error}"));
+    let cluster = InitialCluster::parse(&options.initial_cluster).map_err(invalid)?;
+    if cluster.peer_urls(&local.name).is_none() {
+        return Err(Failure::usage(format!(
+            "member {} is missing from --initial-cluster",
+            local.name
+        )));
+    }
+    let archives = options.archives(context, Rendezvous::new(&cluster).map_err(invalid)?);
+    let local_data = inspect_data_dir(&local)?;
+    let mut answer = query_cluster(context, options)?;
+    if is_ahead(&local_data, &answer) {
+        // Members that have just started may have reported a stale revision. They have since served
+        // a linearizable read, so a second query is current.
+        answer = query_cluster(context, options)?;
+    }
+    let needs_archives = (&local_data, &answer) == (&LocalData::Empty, &ClusterAnswer::Unavailable);
+    let (archive_state, point) = match needs_archives {
+        // The archives do not affect the decision in this case.
+        false => (ArchiveState::NoArchive, None),
+        true => archives.find_prior_cluster(&local.name)?,
+    };
+    let start =
+        decide_start(&local_data, &answer, &archive_state, &local.peer_urls, options.allow_fresh);
+    let (outcome, settings) = match start {
+        StartDecision::Bootstrap => {
+            participant::ensure_no_prior_cluster(context, &local)?;
+            ("fresh", options.bootstrap_settings("new"))
+        }
+        StartDecision::Restart => {
+            if let LocalData::Member { cluster, .. } = local_data {
+                archives.report_data_present(&local.name, cluster);
+            }
+            ("restart", Vec::new())
+        }
+        StartDecision::Join => {
+            if let ClusterAnswer::Serving { cluster, .. } = answer {
+                archives.report_join(&local.name, cluster);
+            }
+            participant::record_join(context, &local)?;
+            ("join", join_settings(&local, &answer))
+        }
+        StartDecision::Restore => {
+            participant::ensure_no_auto_recovery(context, &local)?;
+            restore_member(context, options, &local, &archives.rendezvous, point.as_ref())?;
+            ("restore", options.bootstrap_settings("existing"))
+        }
+        StartDecision::Wait(why) => {
+            let message = format!("{}: {why}", local.name);
+            return Err(Failure::new(Code::Transient, message).remedy(
+                "wait for the next start of etcd, which repeats this check. If the other \
+                         hosts will not return, run `rekindle recover`",
+            ));
+        }
+        StartDecision::Refuse(why, remedy) => {
+            return Err(Failure::refused(format!("{}: {why}", local.name)).remedy(remedy));
+        }
+    };
+    if let Some(path) = &options.environment {
+        write_environment(path, &settings)?;
+    }
+    context.print(&format!("{}: {outcome}\n", local.name))
+}
+
+fn inspect_data_dir(local: &LocalMember) -> Result<LocalData, Failure> {
+    if let Some(id) = fence_at(&RealDisk, &local.paths)? {
+        return Ok(LocalData::Fenced(id));
+    }
+    if !data_dir::has_member_data(&local.paths)? {
+        return Ok(LocalData::Empty);
+    }
+    let database = local.paths.data_dir.join("member/snap/db");
+    let has_database = database.try_exists();
+    let has_database =
+        has_database.map_err(|error| Failure::io("inspecting", &database, &error))?;
+    let metadata =
+        data_dir::wal_metadata(&data_dir::wal_directory(&local.paths)).filter(|_| has_database);
+    let revision = data_dir::revision(&local.paths);
+    Ok(metadata.map_or(LocalData::Unreadable, |found| LocalData::Member {
+        cluster: found.cluster.0,
+        id: found.member.0,
+        revision,
+    }))
+}
+
+/// Whether the local data has a higher revision than the running cluster.
+fn is_ahead(local_data: &LocalData, answer: &ClusterAnswer) -> bool {
+    match (local_data, answer) {
+        (LocalData::Member { revision: own, .. }, ClusterAnswer::Serving { revision, .. }) => {
+            describe_if_ahead(*own, *revision).is_some()
+        }
+        _ => false,
+    }
+}
+
+/// Queries the cluster. Only an available cluster counts, because the member list is unreliable
+/// without a quorum.
+fn query_cluster(
+    context: &Context,
+    options: &ReconfigureOptions,
+) -> Result<ClusterAnswer, Failure> {
+    let calls = context.calls()?;
+    let client = connect(context, &options.connect)?.client;
+    let query = || {
+        let observed = observe(&client, options.answer_within, false);
+        calls.wait(async { Ok::<_, Failure>(observed.await) })
+    };
+    let serves = |it: &ObservedCluster| it.members.iter().any(ObservedMember::is_serving);
+    let mut observed = query()?;
+    if serves(&observed) && observed.list_error.is_some() {
+        // The cluster became available between two requests, so the member list can be read now.
+        observed = query()?;
+    }
+    if let (true, Some(cluster)) = (serves(&observed), observed.cluster) {
+        let revision = observed.revision();
+        let listed = observed.members.into_iter().filter(|member| !member.peer_urls.is_empty());
+        let member = |it: ObservedMember| ListedMember {
+            id: it.id.unwrap_or_default(),
+            has_started: !it.client_urls.is_empty(),
+            name: it.name,
+            peer_urls: it.peer_urls,
+            is_voter: it.is_voter,
+        };
+        return Ok(ClusterAnswer::Serving {
+            cluster,
+            revision,
+            members: listed.map(member).collect(),
+        });
+    }
+    if let (true, Some(why)) = (serves(&observed), &observed.list_error) {
+        let message =
+            format!("cannot get the member list, although the cluster is available: {why}");
+        return Err(Failure::refused(message).remedy(
+            "add --user with the name and password of an etcd user that may list members, or set \
+             both in the configuration",
+        ));
+    }
+    // An endpoint that rejects our credentials is still a cluster, and must not count as absent.
+    let rejected =
+        observed.members.iter().flat_map(|member| &member.probes).find(|it| it.is_rejected);
+    match rejected.and_then(|it| it.read.as_ref().err().map(|why| (&it.endpoint, why))) {
+        Some((endpoint, why)) => Err(Failure::refused(format!(
+            "cannot determine whether the cluster is available: {endpoint} rejected the request: \
+             {why}"
+        ))
+        .remedy(
+            "check --cacert, --cert, --key and --user, or the same settings in the configuration",
+        )),
+        None => Ok(ClusterAnswer::Unavailable),
+    }
+}
+
+/// Restores the member from the newest point. All hosts compute the same plan, and so the same
+/// cluster.
+fn restore_member(
+    context: &Context,
+    options: &ReconfigureOptions,
+    local: &LocalMember,
+    rendezvous: &Rendezvous,
+    point: Option<&NewestPoint>,
+) -> Result<(), Failure> {
+    let Some(point) = point else {
+        return Err(Failure::usage("no archive was given to restore from"));
+    };
+    let restore_options = RestoreOptions {
+        source: Some(point.archive.store().location().into()),
+        point: exact_point(point.revision, point.timeline),
+        // Fix the highest revision, because each host could otherwise find a different one.
+        highest_revision: Some(point.revision),
+        name: Some(local.name.clone()),
+        initial_cluster: Some(options.initial_cluster.clone()),
+        data_dir: Some(local.paths.data_dir.clone()),
+        wal_dir: local.paths.wal.as_ref().map(|wal| wal.wal_dir.clone()),
+        store: storage_for_restore(&options.store),
+        keys: options.keys.clone(),
+        compact: options.compact,
+        quota_backend_bytes: local.quota().or(options.quota_backend_bytes),
+        yes: true,
+        ..RestoreOptions::default()
+    };
+    // `Restoring` allows a retry after a failure. `Restored` prevents a second restore from the
+    // same point.
+    rendezvous.publish_note(&point.archive, &local.name, NoteState::Restoring(point.revision))?;
+    restore(context, &restore_options)?;
+    let LocalData::Member { cluster, .. } = inspect_data_dir(local)? else {
+        return Err(Failure::new(
+            Code::Failed,
+            format!("{}: the data directory has no member data after the restore", local.name),
+        ));
+    };
+    let note_state = NoteState::Restored { revision: point.revision, cluster };
+    Ok(rendezvous.publish_note(&point.archive, &local.name, note_state)?)
+}
+
+fn join_settings(local: &LocalMember, answer: &ClusterAnswer) -> Vec<(&'static str, String)> {
+    let ClusterAnswer::Serving { members, .. } = answer else { return Vec::new() };
+    let pairs = members.iter().flat_map(|it| {
+        let own = it.peer_urls.iter().any(|url| local.peer_urls.contains(url));
+        let name = match (own, &*it.name) {
+            (true, _) => local.name.clone(),
+            (false, "") => format!("m{:x}", it.id),
+            (false, name) => name.to_owned(),
+        };
+        it.peer_urls.iter().map(move |url| format!("{name}={url}"))
+    });
+    vec![
+        ("initial-cluster", pairs.collect::<Vec<_>>().join(",")),
+        ("initial-cluster-state", "existing".to_owned()),
+    ]
+}
+
+fn write_environment(path: &Path, settings: &[(&'static str, String)]) -> Result<(), Failure> {
+    let line = |(flag, value): &(&str, String)| format!("{}={value}\n", env_var_name(flag));
+    let text: String = settings.iter().map(line).collect();
+    write_atomic(path, text, 0o666, Durability::Synced)
+        .map_err(|error| Failure::io("writing", path, &error))
+}

@@ -1,0 +1,235 @@
+//! Queries archives for an earlier cluster before etcd starts, and exchanges notes between hosts
+//! through the archives' storage.
+
+use crate::plan::reconfigure::{
+    ArchiveState, HostNote, NoteState, correcting_note, count_lost_hosts, is_already_noted,
+    last_cluster,
+};
+use jiff::Timestamp;
+use rekindle_archive::format::TimelineId;
+use rekindle_archive::{Archive, StoreError, StoreErrorKind};
+use rekindle_etcd::{ClusterFault, ClusterId, InitialCluster};
+use rekindle_ops::access::archive::try_open_archive;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
+use rekindle_ops::source::{AuthPolicy, Source, SourceKind, SourceOptions};
+use std::path::Path;
+use std::sync::mpsc::channel;
+use std::time::Duration;
+
+/// Storage prefix of the notes that hosts exchange.
+const NOTES_PREFIX: &str = "recovery/starts";
+/// Storage prefix of an archive's timelines.
+const TIMELINES_PREFIX: &str = "timelines";
+/// Maximum time that storage may delay the start of an etcd with intact data.
+const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// All archives that may hold the cluster.
+#[derive(Clone, Debug)]
+pub(super) struct CandidateArchives {
+    pub context: Context,
+    pub locations: Vec<String>,
+    pub rendezvous: Rendezvous,
+    pub store: StorageOptions,
+    pub keys: ReadKeyOptions,
+}
+
+/// The hosts of one intended cluster. Hosts with a different member list would restore a different
+/// cluster, so they use a different directory.
+#[derive(Clone, Debug)]
+pub(super) struct Rendezvous {
+    /// Names of all members.
+    members: Vec<String>,
+    /// Storage directory in which the hosts record the state of their data.
+    directory: String,
+}
+
+/// The newest restore point found in an archive.
+pub(super) struct NewestPoint {
+    pub archive: Archive,
+    pub revision: i64,
+    pub timeline: TimelineId,
+    /// Whether the point belongs to the cluster that these hosts were last part of.
+    is_from_last_cluster: bool,
+}
+
+impl Rendezvous {
+    pub(super) fn new(cluster: &InitialCluster) -> Result<Self, ClusterFault> {
+        // Derive the ID without a token, because every restored cluster gets a new token.
+        let id = cluster.with_token("")?.id;
+        let members = cluster.iter().map(|(name, _)| name.to_owned()).collect();
+        Ok(Self { members, directory: format!("{NOTES_PREFIX}/{id}") })
+    }
+
+    fn read_notes(&self, archive: &Archive) -> Result<Vec<HostNote>, StoreError> {
+        let listed = archive.store().list(&self.directory)?;
+        let name =
+            |it: &str| HostNote::parse(it.strip_prefix(&*self.directory)?.strip_prefix('/')?);
+        Ok(listed.iter().filter_map(|it| name(&it.name)).collect())
+    }
+
+    /// Publishes a note about `member` to all hosts that use this archive.
+    pub(super) fn publish_note(
+        &self,
+        archive: &Archive,
+        member: &str,
+        state: NoteState,
+    ) -> Result<(), StoreError> {
+        let note =
+            HostNote { member: member.to_owned(), at_ms: Timestamp::now().as_millisecond(), state };
+        let name = format!("{}/{}", self.directory, note.name());
+        match archive.store().create(&name, b"{}\n".to_vec()) {
+            Err(error) if error.kind == StoreErrorKind::Exists => Ok(()),
+            created => created,
+        }
+    }
+}
+
+impl CandidateArchives {
+    /// Looks for an earlier cluster in the archives. If one exists, records there that this host's
+    /// data is lost.
+    ///
+    /// A single unreachable archive makes the result [`ArchiveState::Unreachable`], because restoring from
+    /// another archive could lose newer writes.
+    pub(super) fn find_prior_cluster(
+        &self,
+        own_name: &str,
+    ) -> Result<(ArchiveState, Option<NewestPoint>), Failure> {
+        if self.locations.is_empty() {
+            return Ok((ArchiveState::NoArchive, None));
+        }
+        let point = match self.newest_point() {
+            (_, Some(unreachable)) => return Ok((ArchiveState::Unreachable(unreachable), None)),
+            (None, None) => return Ok((ArchiveState::Empty, None)),
+            (Some(point), None) => point,
+        };
+        // Only notes in the same archive count, because hosts that use different archives would
+        // restore different data.
+        let now = Timestamp::now().as_millisecond();
+        let (rendezvous, archive) = (&self.rendezvous, &point.archive);
+        if !is_already_noted(&rendezvous.read_notes(archive)?, own_name, NoteState::DataLost, now) {
+            rendezvous.publish_note(archive, own_name, NoteState::DataLost)?;
+        }
+        // List the notes after writing ours, so that two hosts that write at once see each other.
+        let all = &rendezvous.members;
+        let gone =
+            count_lost_hosts(&rendezvous.read_notes(archive)?, own_name, all, point.revision, now);
+        Ok((ArchiveState::Cluster { gone, all: all.len() }, Some(point)))
+    }
+
+    /// Returns the newest point of all archives, and the error of an archive that could not be
+    /// read.
+    fn newest_point(&self) -> (Option<NewestPoint>, Option<String>) {
+        let (mut newest, mut unreachable) = (None::<NewestPoint>, None);
+        for location in &self.locations {
+            match self.newest_point_in(location) {
+                Ok(Some(point)) => {
+                    // A recovered cluster may have a lower revision than its predecessor.
+                    let rank = |it: &NewestPoint| (it.is_from_last_cluster, it.revision);
+                    if newest.as_ref().is_none_or(|newest| rank(&point) > rank(newest)) {
+                        newest = Some(point);
+                    }
+                }
+                Ok(None) => {}
+                Err(why) => unreachable = Some(why),
+            }
+        }
+        (newest, unreachable)
+    }
+
+    /// Returns `None` only if the archive has never held a cluster. Unreadable contents are an
+    /// error.
+    fn newest_point_in(&self, location: &str) -> Result<Option<NewestPoint>, String> {
+        let archive = try_open_archive(&self.context, location, &self.store)
+            .map_err(|failure| failure.message)?;
+        let archive = archive.ok_or_else(|| format!("no archive found at {location}"))?;
+        let listing = archive.list().map_err(|error| error.to_string())?;
+        if listing.bases.is_empty() {
+            if let Some(error) = listing.unreadable.first() {
+                return Err(format!("cannot read the base backups in {location}: {error}"));
+            }
+            let others =
+                archive.store().list(TIMELINES_PREFIX).map_err(|error| error.to_string())?;
+            return match others.is_empty() {
+                true => Ok(None),
+                false => Err(format!(
+                    "archive {location} contains data from a cluster, but has no base backup to \
+                     restore from"
+                )),
+            };
+        }
+        let notes = self.rendezvous.read_notes(&archive).map_err(|error| error.to_string())?;
+        let last = last_cluster(&notes, &self.rendezvous.members).map(ClusterId);
+        let last =
+            last.filter(|last| listing.bases.iter().any(|it| it.header.facts.cluster == *last));
+        let point =
+            last.map_or_else(|| location.to_owned(), |last| format!("{location}@{last}:latest"));
+        let access = SourceOptions {
+            store: &self.store,
+            spool: None,
+            keys: &self.keys,
+            point: None,
+            auth_policy: AuthPolicy::Enforce(None),
+        };
+        let source = Source::open_any(&self.context, Path::new(&point), None, &access)
+            .map_err(|failure| failure.message)?;
+        let SourceKind::Base(base) = source.kind else {
+            return Err(format!("{location} is not an archive"));
+        };
+        Ok(Some(NewestPoint {
+            archive,
+            revision: base.revision().get(),
+            timeline: base.entry.header.facts.timeline,
+            is_from_last_cluster: last.is_some(),
+        }))
+    }
+
+    /// Records that this host joins `cluster`. A member that joins acknowledges writes, so it must
+    /// not be restored from the newest point later. Failures are ignored.
+    pub(super) fn report_join(&self, own_name: &str, cluster: u64) {
+        if let (Some(point), _) = self.newest_point() {
+            let state = NoteState::Restored { revision: point.revision, cluster };
+            let _ = self.rendezvous.publish_note(&point.archive, own_name, state);
+        }
+    }
+
+    /// Records that this host has data of `cluster`, which supersedes its earlier notes. Failures
+    /// only cause warnings, so they never prevent etcd from starting.
+    pub(super) fn report_data_present(&self, own_name: &str, cluster: u64) {
+        let (done, wait) = channel();
+        let (archives, own_name) = (self.clone(), own_name.to_owned());
+        std::thread::spawn(move || {
+            for location in &archives.locations {
+                if let Err(why) = archives.report_data_present_in(location, &own_name, cluster) {
+                    archives.context.warn(format!(
+                        "cannot record in archive {location} that this host has etcd data: \
+                         {why}"
+                    ));
+                }
+            }
+            // The receiver may have timed out.
+            let _ = done.send(());
+        });
+        if wait.recv_timeout(NOTE_TIMEOUT).is_err() {
+            self.context.warn(
+                "an archive did not respond in time. Its record of whether this \
+                       host has etcd data may be out of date",
+            );
+        }
+    }
+
+    fn report_data_present_in(
+        &self,
+        location: &str,
+        own_name: &str,
+        cluster: u64,
+    ) -> Result<(), String> {
+        let archive = try_open_archive(&self.context, location, &self.store)
+            .map_err(|failure| failure.message)?;
+        let Some(archive) = archive else { return Ok(()) };
+        let notes = self.rendezvous.read_notes(&archive).map_err(|error| error.to_string())?;
+        let Some(state) = correcting_note(&notes, own_name, cluster) else { return Ok(()) };
+        self.rendezvous.publish_note(&archive, own_name, state).map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,113 @@
+//! Refuses a restore while members on other hosts could form a quorum and keep accepting writes.
+
+use super::source::RecoveryBackup;
+use super::{Recovery, host_facts};
+use crate::member::{HostReport, MemberDataReport, VoterSets, VotersAt};
+use crate::plan::recover::{Voter, can_form_quorum, omitted_voters, startable_hosts};
+use rekindle_ops::error::Failure;
+use rekindle_os::exec::shell_quote;
+use std::collections::BTreeSet;
+
+impl Recovery<'_> {
+    /// Checks the running cluster's member list, before any etcd is stopped.
+    pub(super) fn check_listed_voters(&self, reports: &[HostReport]) -> Result<(), Failure> {
+        let (observed, _) = self.observe()?;
+        let listed = observed.members.into_iter().filter(|member| !member.peer_urls.is_empty());
+        let voters = listed.filter(|member| member.is_voter);
+        let voters = voters.map(|it| Voter {
+            id: it.id.unwrap_or_default(),
+            name: it.name,
+            peer_urls: it.peer_urls,
+        });
+        let voters = self.listed_voters.get_or_init(|| voters.collect());
+        self.check_voters(reports, std::slice::from_ref(voters)).map(drop)
+    }
+
+    /// Checks every set of voters that the hosts' data and the backup allow. Returns the labels of the voters that are left out.
+    pub(super) fn check_omitted_voters(
+        &self,
+        reports: &[HostReport],
+        backup: Option<&RecoveryBackup>,
+    ) -> Result<Vec<String>, Failure> {
+        let startable = startable_hosts(&host_facts(reports));
+        let good = startable.iter().filter_map(|at| reports.get(*at)?.data.as_ref());
+        let last =
+            good.filter(|data| !data.members.is_empty()).max_by_key(|it| it.to_facts().last_entry);
+        // The best data directory overrules only what is not newer: its host may have been emptied, or down for a long time.
+        let overrules_until = last.filter(|data| data.alternatives.is_some()).map(|it| it.revision);
+        let of_hosts = reports.iter().filter_map(|host| host.data.as_ref()).map(voters_of);
+        let of_backup = backup.into_iter().flat_map(|backup| backup.voters.iter().cloned());
+        let newer = of_hosts.chain(of_backup).filter(|at| Some(at.revision) > overrules_until);
+        let evidence: Vec<_> = last.map(voters_of).into_iter().chain(newer).collect();
+        let sets = evidence.iter().flat_map(|at| at.voters.sets());
+        let sets: Vec<_> = sets.map(|voters| self.with_listed_names(voters)).collect();
+        self.check_voters(reports, &sets)
+    }
+
+    /// Fills in the names that a database lacks and the running cluster has listed.
+    fn with_listed_names(&self, voters: &[Voter]) -> Vec<Voter> {
+        let named = |voter: &Voter| {
+            let listed =
+                self.listed_voters.get().into_iter().flatten().find(|it| it.id == voter.id);
+            listed.filter(|_| voter.name.is_empty()).unwrap_or(voter).clone()
+        };
+        voters.iter().map(named).collect()
+    }
+
+    fn check_voters(
+        &self,
+        reports: &[HostReport],
+        sets: &[Vec<Voter>],
+    ) -> Result<Vec<String>, Failure> {
+        let (hosts, mut labels) = (host_facts(reports), BTreeSet::new());
+        let is_excluded =
+            |voter: &Voter| self.options.without.iter().any(|name| voter.matches_name(name));
+        for voters in sets {
+            let mut running = omitted_voters(&hosts, voters);
+            labels.extend(running.iter().map(|voter| voter.label()));
+            running.retain(|voter| !is_excluded(voter));
+            if can_form_quorum(running.len(), voters.len()) {
+                let ids = |set: &[Voter]| set.iter().map(|it| it.id).collect::<BTreeSet<_>>();
+                let conflicts = sets.iter().any(|other| ids(other) != ids(voters));
+                return Err(self.split_brain_failure(&running, voters.len(), conflicts));
+            }
+        }
+        Ok(labels.into_iter().collect())
+    }
+
+    fn split_brain_failure(&self, running: &[&Voter], voters: usize, conflicts: bool) -> Failure {
+        let mut names: Vec<_> = running.iter().map(|voter| voter.label()).collect();
+        names.sort_unstable();
+        let mut failure = Failure::refused(format!(
+            "risk of two clusters: {} of {voters} voting members ({}) are not on the given hosts. \
+             If they are running or start again, they have a quorum and keep accepting writes",
+            running.len(),
+            names.join(", ")
+        ));
+        if conflicts {
+            failure = failure.append(
+                "the member list is uncertain: the data directories and the backup indicate \
+                      several possible lists. The recovery must be safe for all of them",
+            );
+        }
+        if !self.options.without.is_empty() && running.iter().any(|voter| voter.name.is_empty()) {
+            failure = failure.append(
+                "the database does not have the names of these members, so --exclude-member \
+                      needs their peer URLs or IDs",
+            );
+        }
+        let flags: Vec<_> =
+            names.iter().map(|name| format!("--exclude-member {}", shell_quote(name))).collect();
+        failure.remedy(format!(
+            "add the hosts of these members with --host. If those hosts are permanently switched \
+             off, add {}",
+            flags.join(" ")
+        ))
+    }
+}
+
+fn voters_of(data: &MemberDataReport) -> VotersAt {
+    let alternatives = data.alternatives.clone().unwrap_or_default();
+    let voters = VoterSets { likely: data.members.clone(), alternatives };
+    VotersAt { revision: data.revision, voters }
+}

@@ -1,0 +1,69 @@
+//! The restore options that make every host keep the same history and check the same quota.
+
+use super::RecoverOptions;
+use super::source::RecoveryBackup;
+use crate::member::HostReport;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::restore::RestoreOptions;
+use rekindle_os::exec::shell_quote;
+
+/// The options for restoring `backup` with the compaction and quota that the user asked for.
+pub(super) fn restore_options(options: &RecoverOptions, backup: &RecoveryBackup) -> RestoreOptions {
+    RestoreOptions {
+        compact: options.compact,
+        quota_backend_bytes: options.quota_backend_bytes,
+        ..backup.restore.clone()
+    }
+}
+
+/// The options for each host's restore. The recorded compaction applies only if all hosts support
+/// it, because all hosts must end up with the same HashKV.
+pub(super) fn host_restore_options(
+    options: &RecoverOptions,
+    hosts: &[HostReport],
+    backup: &RecoveryBackup,
+) -> RestoreOptions {
+    let recorded = backup.compact_revision.filter(|_| hosts.iter().all(|host| host.compacts));
+    RestoreOptions { compact_revision: recorded, ..restore_options(options, backup) }
+}
+
+/// Refuses `--compact`, or warns, if a host runs a release that cannot compact.
+pub(super) fn ensure_hosts_can_compact(
+    context: &Context,
+    options: &RecoverOptions,
+    hosts: &[HostReport],
+    backup: Option<&RecoveryBackup>,
+) -> Result<(), Failure> {
+    let old: Vec<_> = hosts.iter().filter(|host| !host.compacts).map(|host| &*host.name).collect();
+    if old.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "the rekindle version on the host of {} is too old to support --compact",
+        old.join(", ")
+    );
+    if options.compact {
+        return Err(Failure::refused(message)
+            .remedy("upgrade rekindle on those hosts, or remove --compact"));
+    }
+    if backup.is_some_and(|backup| backup.compact_revision.is_some()) {
+        context.warn(format!("{message}. All history since the base backup will be restored"));
+    }
+    Ok(())
+}
+
+/// `--compact` was given, but the members would only be started again.
+pub(super) fn compact_without_restore(hosts: &[HostReport]) -> Failure {
+    let intact = hosts.iter().filter(|host| host.fault.is_none());
+    let newest = intact.max_by_key(|host| host.data.as_ref().map(|data| data.revision));
+    let name = newest.map_or("backup", |host| &host.name);
+    Failure::refused(
+        "--compact has no effect: a quorum of members has intact data, so they would be \
+         restarted, not restored",
+    )
+    .remedy(format!(
+        "add --from={} to restore all members from that member's data, or remove --compact",
+        shell_quote(name)
+    ))
+}

@@ -1,0 +1,157 @@
+//! `recover --members`: creates a data directory for each host to copy manually, with instructions.
+
+use super::source::RecoveryBackup;
+use super::{RecoverOptions, compaction};
+use rekindle_etcd::InitialCluster;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::restore::{RestoreOptions, restore};
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+
+/// The data directory that the instructions use without `--data-dir`.
+const DEFAULT_DATA_DIR: &str = "/var/lib/etcd";
+
+/// Restores each member into a subdirectory of `directory`, and writes its instructions next to it.
+pub(super) fn write_member_dirs(
+    context: &Context,
+    options: &RecoverOptions,
+    directory: &Path,
+) -> Result<(), Failure> {
+    let initial_cluster = options.initial_cluster.as_deref().unwrap_or_default();
+    let cluster = InitialCluster::parse(initial_cluster).map_err(|error| {
+        Failure::usage(format!("invalid --initial-cluster: {error}"))
+            .remedy("list all members: --initial-cluster m1=https://10.0.0.1:2380,m2=...")
+    })?;
+    let backup = RecoveryBackup::open(
+        context,
+        options,
+        options.store.source_path(options.source.as_deref())?,
+    )?;
+    let (source, source_wal_dir) = match &backup.directory {
+        Some(data_dir) => (Some(data_dir.path.clone()), data_dir.wal.clone()),
+        None => {
+            let named = Some(PathBuf::from(&backup.name)).filter(|path| path.is_file());
+            (backup.restore.source.clone().or(named).or_else(|| backup.file.clone()), None)
+        }
+    };
+    let restore_options = RestoreOptions {
+        source,
+        source_wal_dir,
+        members: Some(directory.to_owned()),
+        initial_cluster: Some(initial_cluster.to_owned()),
+        dry_run: options.dry_run,
+        allow_live_peers: options.allow_live_peers,
+        ..compaction::restore_options(options, &backup)
+    };
+    restore(context, &restore_options)?;
+    if options.dry_run {
+        return Ok(());
+    }
+    let names: Vec<_> = cluster.iter().map(|(name, _)| name).collect();
+    for name in &names {
+        let path = directory.join(format!("{name}.txt"));
+        let text = instructions(options, directory, name, initial_cluster);
+        std::fs::write(&path, text).map_err(|error| Failure::io("writing", &path, &error))?;
+    }
+    let listed =
+        names.iter().map(|name| directory.join(format!("{name}.txt")).display().to_string());
+    context.print(&format!(
+        "The commands to run on each host are in: {}\n",
+        listed.collect::<Vec<_>>().join(", ")
+    ))
+}
+
+fn instructions(
+    options: &RecoverOptions,
+    directory: &Path,
+    name: &str,
+    initial_cluster: &str,
+) -> String {
+    let data = options.member.data_dir.as_deref().unwrap_or(Path::new(DEFAULT_DATA_DIR)).display();
+    let wal = options.member.wal_dir.as_deref().map(Path::display);
+    let mut text = format!(
+        "# Commands for the host of {name}. Finish each step on all hosts before you start the \
+         next.\n# Existing data is moved aside, and nothing is deleted.\n"
+    );
+    let mut add = |head: &str, lines: &[String]| {
+        let _ = writeln!(text, "\n# {head}");
+        for line in lines {
+            let _ = writeln!(text, "{line}");
+        }
+    };
+    let manifests = "/etc/kubernetes/manifests";
+    let pods = "etcd,kube-apiserver,kube-controller-manager,kube-scheduler";
+    add(
+        "1. Stop etcd and its clients. If etcd runs as a systemd unit:",
+        &["systemctl disable --now etcd".to_owned()],
+    );
+    add(
+        "   If etcd runs as a static pod (kube-apiserver takes about 30 seconds to stop):",
+        &[
+            "mkdir -p /etc/kubernetes/stopped".to_owned(),
+            format!("mv {manifests}/{{{pods}}}.yaml /etc/kubernetes/stopped/"),
+        ],
+    );
+    add(
+        "   Check that both have stopped. This command must print nothing:",
+        &["pgrep -x etcd; pgrep -x kube-apiserver".to_owned()],
+    );
+    add("2. Move any existing data aside.", &move_aside_commands(options));
+    let from = directory.join(name).join("member");
+    add(
+        "3. Copy the restored data to this host. Run this on the host where it was restored:",
+        &[format!("rsync -a {} root@HOST:{data}/", from.display())],
+    );
+    let mut ownership = vec![format!("chown -R --reference={data} {data}/member")];
+    if let Some(wal) = wal {
+        ownership.push(format!("mv {data}/member/wal/* {wal}/ && rmdir {data}/member/wal"));
+    }
+    add(
+        "   Make the owner of the data directory also own the copied files (if the directory is \
+         new, first run chown etcd:etcd on it):",
+        &ownership,
+    );
+    add(
+        "4. If etcd's unit or manifest sets these flags, they must have these values:",
+        &[
+            format!("--name={name}"),
+            format!("--initial-cluster={initial_cluster}"),
+            "--initial-cluster-state=existing".to_owned(),
+        ],
+    );
+    add(
+        "5. Start etcd on all hosts.",
+        &[
+            "systemctl enable --now etcd".to_owned(),
+            format!("mv /etc/kubernetes/stopped/etcd.yaml {manifests}/    # for a static pod"),
+        ],
+    );
+    add(
+        "6. Check that all members are healthy and have the same hash. Only then start the rest \
+         of Kubernetes.",
+        &[
+            "rekindle check --deep --endpoints ...".to_owned(),
+            format!("mv /etc/kubernetes/stopped/*.yaml {manifests}/"),
+        ],
+    );
+    text
+}
+
+fn move_aside_commands(options: &RecoverOptions) -> Vec<String> {
+    let data = options.member.data_dir.as_deref().unwrap_or(Path::new(DEFAULT_DATA_DIR)).display();
+    let wal = options.member.wal_dir.as_deref().map(Path::display);
+    // Stay inside the data directory, which may be a mount point.
+    let aside = format!("{data}/member.before");
+    let mut set_aside = vec![
+        format!("mkdir -p -m 700 {data}"),
+        format!("[ ! -e {data}/member ] || mv {data}/member {aside}"),
+    ];
+    set_aside.extend(wal.iter().flat_map(|wal| {
+        [
+            format!("mkdir -p -m 700 {wal}/before"),
+            format!("find {wal} -maxdepth 1 -name '*.wal' -exec mv {{}} {wal}/before/ ';'"),
+        ]
+    }));
+    set_aside
+}

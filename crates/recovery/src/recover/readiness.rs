@@ -1,0 +1,88 @@
+//! Determines whether the cluster is serving requests, as seen from this host and from each
+//! member's host.
+//!
+//! Invariant: a cluster never counts as unavailable only because this host cannot reach it.
+
+use super::Recovery;
+use super::source::RecoveryBackup;
+use crate::health::{ObservedCluster, ObservedMember};
+use crate::member::{Availability, HostReport};
+use rekindle_ops::error::Failure;
+
+impl Recovery<'_> {
+    /// The highest revision at which any host sees the cluster serve. `None` only if it certainly
+    /// does not serve.
+    pub(super) fn serving_revision(&self, reports: &[HostReport]) -> Result<Option<i64>, Failure> {
+        let (observed, _) = self.observe()?;
+        let from_hosts = reports.iter().filter_map(|report| match report.asked {
+            Some(Availability::Serves(revision)) => Some(revision),
+            _ => None,
+        });
+        match observed.revision().into_iter().chain(from_hosts).max() {
+            Some(revision) => Ok(Some(revision)),
+            None if observed.members.iter().any(ObservedMember::is_serving) => Err(Failure::refused(
+                "the cluster is serving requests, but its revision is unknown because it requires \
+                 authentication",
+            )
+            .remedy("add --user and the correct password, or set both in the configuration")),
+            None => ensure_queries_allowed(reports, &observed).map(|()| None),
+        }
+    }
+
+    pub(super) fn ensure_not_serving(
+        &self,
+        reports: &[HostReport],
+        backup: Option<&RecoveryBackup>,
+    ) -> Result<(), Failure> {
+        let begun = reports.iter().any(|report| report.restored_from.is_some());
+        if begun || self.options.although_it_serves {
+            return Ok(());
+        }
+        let Some(revision) = self.serving_revision(reports)? else { return Ok(()) };
+        Err(match backup.filter(|backup| backup.revision > revision) {
+            Some(backup) => Failure::refused(format!(
+                "the cluster is serving requests at revision {revision}, but the backup has \
+                 revision {}. The cluster was started empty or from older data",
+                backup.revision
+            ))
+            .remedy("add --allow-healthy-cluster to restore the cluster from the backup"),
+            None => {
+                Failure::refused(format!("the cluster is serving requests (revision {revision})"))
+                    .remedy(
+                        "run `rekindle replace` if only one member is lost. A replacement loses no \
+                     data. To restore from a backup anyway, add --allow-healthy-cluster",
+                    )
+            }
+        })
+    }
+}
+
+/// Refuses if a running member rejects our queries, because it may still serve other clients.
+fn ensure_queries_allowed(
+    reports: &[HostReport],
+    observed: &ObservedCluster,
+) -> Result<(), Failure> {
+    let has_answered = |report: &HostReport| {
+        let mut members = observed.members.iter();
+        members.any(|member| {
+            let answers =
+                member.probes.iter().any(|probe| probe.status.is_ok() && !probe.is_rejected);
+            answers && member.peer_urls.iter().any(|url| report.peer_urls.contains(url))
+        })
+    };
+    for report in reports.iter().filter(|report| report.runs && !has_answered(report)) {
+        if let Some(Availability::Barred(why)) = &report.asked {
+            return Err(Failure::refused(format!(
+                "cannot determine whether the cluster is serving requests: etcd is running on {}, \
+                 but the query failed: {why}",
+                report.name
+            ))
+            .remedy(
+                "check --cacert, --cert, --key and --user, here and in that host's \
+                     configuration (`rekindle doctor` gives details). If the cluster cannot be \
+                     queried at all, add --allow-healthy-cluster",
+            ));
+        }
+    }
+    Ok(())
+}

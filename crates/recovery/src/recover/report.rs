@@ -1,0 +1,344 @@
+//! Formats the plan and the result of a recovery.
+
+use super::source::RecoveryBackup;
+use super::transport::Transport;
+use super::verify::HashVerification;
+use super::wal_only::UnappliedWal;
+use crate::health::{Health, ObservedCluster};
+use crate::health_report::health_report;
+use crate::member::{HostReport, NewerKeyCounts, StagedSummary};
+use crate::plan::recover::RecoverySource;
+use rekindle_ops::restore::format_key_sample;
+use rekindle_ops::text;
+use rekindle_ops::text::group_digits;
+use rekindle_ops::time::now;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+/// Prefix of the source label for a member's data. Hosts store the label, and a resumed recovery
+/// compares it, so it must not change.
+pub(super) const MEMBER_LABEL_PREFIX: &str = "the data of ";
+/// Maximum number of Kubernetes kinds to list.
+const KINDS_SHOWN: usize = 6;
+
+pub(super) fn member_source_label(name: &str) -> String {
+    format!("{MEMBER_LABEL_PREFIX}{name}")
+}
+
+/// All members in the format of etcd's `--initial-cluster`.
+pub(super) fn initial_cluster(reports: &[HostReport]) -> String {
+    let pairs = reports
+        .iter()
+        .flat_map(|it| it.peer_urls.iter().map(move |url| format!("{}={url}", it.name)));
+    pairs.collect::<Vec<_>>().join(",")
+}
+
+/// The inputs for the text of a recovery plan.
+pub(super) struct RecoveryPlanText<'a> {
+    pub id: &'a str,
+    pub reports: &'a [HostReport],
+    pub hosts: &'a [Transport],
+    /// Indexes of the hosts whose data is intact and shares one history.
+    pub startable: &'a [usize],
+    /// For each host, the lines of its unit or manifest that will change.
+    pub changes: &'a [Vec<String>],
+    pub source: RecoverySource,
+    pub backup: Option<&'a RecoveryBackup>,
+    /// Entries that are only in the WAL of the restore source.
+    pub unapplied_wal: Option<UnappliedWal>,
+    /// Whether this is a dry run, which leaves running members running.
+    pub is_dry_run: bool,
+    /// Whether the data of every host is older than the backup.
+    pub is_older_than_backup: bool,
+    /// Voting members that are not on the given hosts.
+    pub omitted_voters: &'a [String],
+}
+
+impl RecoveryPlanText<'_> {
+    pub(super) fn render(&self) -> String {
+        let mut text = format!("Recovery plan ({}):\n", self.id);
+        for (report, host) in self.reports.iter().zip(self.hosts) {
+            let _ = writeln!(
+                text,
+                "  {} ({}, {}): {}",
+                report.name,
+                host.name(),
+                report.data_dir.display(),
+                format_host_state(report)
+            );
+        }
+        text += &self.running_note();
+        text += &self.backup_section();
+        for (flag, values) in differing_flags(self.reports) {
+            let _ = writeln!(text, "  warning: --{flag} differs between the hosts: {values}");
+        }
+        match self.source {
+            RecoverySource::Restart => return text + &self.start_section(),
+            RecoverySource::Host(at) => text += &self.host_section(at),
+            RecoverySource::BackupFacts => text += &self.data_loss(),
+        }
+        if !self.omitted_voters.is_empty() {
+            let _ = writeln!(
+                text,
+                "  excluded members: {}. Their data was not inspected, and etcd must never start \
+                 with that data again",
+                self.omitted_voters.join(", ")
+            );
+        }
+        for (at, report) in self.reports.iter().enumerate() {
+            let _ = writeln!(
+                text,
+                "  {}: will stop etcd ({}), move the data directory aside, restore, and start \
+                 etcd ({})",
+                report.name, report.stops, report.starts
+            );
+            for line in self.changes.get(at).into_iter().flatten() {
+                let _ = writeln!(text, "    {line}");
+            }
+        }
+        text
+    }
+
+    /// In a dry run, notes that running members will be stopped and inspected again.
+    fn running_note(&self) -> String {
+        let running = self.reports.iter().filter(|it| self.is_dry_run && it.runs && !it.opened);
+        let names: Vec<_> = running.map(|it| &*it.name).collect();
+        match names.is_empty() {
+            true => String::new(),
+            false => format!(
+                "  etcd is running on {}. It will be stopped first, and its data inspected again\n",
+                names.join(", ")
+            ),
+        }
+    }
+
+    fn backup_section(&self) -> String {
+        let Some(RecoveryBackup { name, revision, time, .. }) = self.backup else {
+            return String::new();
+        };
+        let age = time.map(|time| format_age(now().0.saturating_sub(time.0)));
+        let age = age.map(|age| format!(", {age} ago")).unwrap_or_default();
+        format!("  backup ({name}): revision {revision}{age}\n")
+    }
+
+    fn start_section(&self) -> String {
+        let mut text =
+            "The members with intact data form a quorum and will be started. No restore is \
+             needed, and no data will be lost.\n"
+                .to_owned();
+        let all = self.reports.iter().enumerate();
+        for (_, report) in all.filter(|(at, _)| !self.startable.contains(at)) {
+            if report.data.is_some() && report.fault.is_none() {
+                let _ = writeln!(
+                    text,
+                    "  {} will not be started: its data has a different history, because it was \
+                     started empty or from older data",
+                    report.name
+                );
+            }
+            let _ = writeln!(
+                text,
+                "  afterwards, run `rekindle replace` on the host of {}",
+                report.name
+            );
+        }
+        text
+    }
+
+    fn host_section(&self, at: usize) -> String {
+        let report = &self.reports[at];
+        let mut text =
+            format!("All members will be restored from {}.\n", member_source_label(&report.name));
+        text += &self.unapplied_wal.as_ref().map(UnappliedWal::text).unwrap_or_default();
+        text += "  any writes that the cluster committed but this member did not receive will be \
+             lost\n";
+        if let Some((backup, own)) = self.backup.zip(report.data.as_ref()) {
+            let lost = own.revision - backup.revision;
+            let _ = writeln!(
+                text,
+                "  restoring the backup instead would lose {lost} more revisions{}",
+                format_newer_keys(report)
+            );
+        }
+        text
+    }
+
+    /// Describes the known data loss of restoring the backup.
+    fn data_loss(&self) -> String {
+        let mut text = "All members will be restored from the backup.\n".to_owned();
+        let Some(backup) = self.backup else { return text };
+        text += &self.unapplied_wal.as_ref().map(UnappliedWal::text).unwrap_or_default();
+        if self.is_older_than_backup {
+            text += "  the hosts' data is older than the backup, so they were started empty or \
+                 restored from older data. Their data will be moved aside\n";
+        } else {
+            let newest = self.reports.iter().filter(|it| it.data.is_some());
+            let revision = |it: &&HostReport| it.data.as_ref().map_or(0, |data| data.revision);
+            match newest.max_by_key(revision) {
+                None if self.reports.iter().any(|it| it.runs) => {
+                    text += "  any writes after this backup will be lost. etcd is running, and its \
+                         data will be moved aside without inspection\n";
+                }
+                None => {
+                    text += "  any writes after this backup will be lost. Their number is unknown, \
+                         because no member has data left\n";
+                }
+                Some(report) if revision(&report) > backup.revision => {
+                    let lost = revision(&report) - backup.revision;
+                    let name = &report.name;
+                    let _ = writeln!(
+                        text,
+                        "  {lost} revisions on {name} will be lost{}",
+                        format_newer_keys(report)
+                    );
+                }
+                Some(_) => {}
+            }
+        }
+        if let Some(changed) = backup.later_changes.as_ref().filter(|changed| !changed.is_empty()) {
+            let to = changed.to;
+            let _ = writeln!(
+                text,
+                "  the archive has later changes, up to revision {to}, that will not be restored:"
+            );
+            let groups = [
+                ("were created later and will be missing", &changed.created),
+                ("were deleted later and will exist again", &changed.deleted),
+            ];
+            for (outcome, names) in groups.into_iter().filter(|(_, names)| !names.is_empty()) {
+                let count = group_digits(names.len());
+                let _ =
+                    writeln!(text, "    {count} key(s) {outcome}: {}", format_key_sample(names));
+            }
+            if changed.written > 0 {
+                let count = group_digits(changed.written);
+                let _ = writeln!(
+                    text,
+                    "    {count} keys were modified later and will have their earlier values"
+                );
+            }
+        }
+        text
+    }
+}
+
+/// Summarises the key changes that a host's data has and the backup lacks.
+fn format_newer_keys(report: &HostReport) -> String {
+    let newer = report.data.as_ref().and_then(|data| data.newer.as_ref());
+    let Some(NewerKeyCounts { created, deleted, written, kinds }) = newer else {
+        return String::new();
+    };
+    let counts = [(created, "created"), (deleted, "deleted"), (written, "modified")];
+    let counts = counts.into_iter().filter(|(count, _)| **count > 0);
+    let counts: Vec<_> =
+        counts.map(|(count, word)| format!("{} {word}", group_digits(*count))).collect();
+    let kinds = top_kinds(kinds);
+    match (counts.is_empty(), kinds.is_empty()) {
+        (true, _) => String::new(),
+        (false, true) => format!(" (keys: {})", counts.join(", ")),
+        (false, false) => {
+            format!(
+                " (keys: {}; Kubernetes objects created or deleted: {kinds})",
+                counts.join(", ")
+            )
+        }
+    }
+}
+
+/// Lists the kinds that have the most objects.
+fn top_kinds(kinds: &BTreeMap<String, u64>) -> String {
+    let mut most: Vec<_> = kinds.iter().filter(|(kind, _)| !kind.is_empty()).collect();
+    most.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
+    let shown = most
+        .iter()
+        .take(KINDS_SHOWN)
+        .map(|(kind, count)| format!("{} {kind}", group_digits(**count)));
+    let mut shown = shown.collect::<Vec<_>>().join(", ");
+    if most.len() > KINDS_SHOWN {
+        let _ = write!(shown, " and {} more kinds", most.len() - KINDS_SHOWN);
+    }
+    shown
+}
+
+fn format_age(milliseconds: i64) -> String {
+    let seconds = milliseconds / 1000;
+    match seconds {
+        ..120 => format!("{seconds} s"),
+        120..7200 => format!("{} min", seconds / 60),
+        7200..172_800 => format!("{} h", seconds / 3600),
+        _ => format!("{} days", seconds / 86400),
+    }
+}
+
+/// The flags that differ between hosts, each with the value on every host.
+fn differing_flags(reports: &[HostReport]) -> Vec<(&str, String)> {
+    let known: Vec<_> =
+        reports.iter().filter_map(|it| Some((it.flags.as_ref()?, &it.name))).collect();
+    let flags: std::collections::BTreeSet<_> =
+        known.iter().flat_map(|(flags, _)| flags.keys()).collect();
+    let mut found = Vec::new();
+    for flag in flags {
+        let values: Vec<_> = known.iter().map(|(flags, name)| (flags.get(flag), *name)).collect();
+        let differ = values.iter().any(|(value, _)| *value != values[0].0);
+        let by_host = values.iter().map(|(value, name)| {
+            format!("{name} {}", value.map_or("etcd's default", String::as_str))
+        });
+        if differ {
+            found.push((&**flag, by_host.collect::<Vec<_>>().join(", ")));
+        }
+    }
+    found
+}
+
+fn format_host_state(report: &HostReport) -> String {
+    let fault = report.fault.clone().unwrap_or_default();
+    match (report.opened, &report.data) {
+        (true, _) => "already restored and in place".to_owned(),
+        (false, Some(data)) if report.fault.is_none() => {
+            let facts = data.to_facts();
+            format!(
+                "intact data of cluster {:x} up to revision {}, WAL up to index {}",
+                facts.cluster, data.revision, facts.last_entry.1
+            )
+        }
+        (false, Some(data)) => format!("data up to revision {}, but {fault}", data.revision),
+        (false, None) => fault,
+    }
+}
+
+pub(super) fn format_result(
+    observed: &ObservedCluster,
+    health: &Health,
+    took: f64,
+    id: &str,
+) -> String {
+    let Health { serving, voters, .. } = health;
+    let text = health_report(observed, health, None).text;
+    format!(
+        "{text}Recovered in {took:.1} s: {serving} of {voters} members are available. Any \
+             replaced data was moved to *.fenced-{id}\n"
+    )
+}
+
+/// Describes the restored data and how many members verified it.
+pub(super) fn format_restored(staged: &StagedSummary, verification: &HashVerification) -> String {
+    let StagedSummary { revision, hash, kinds, .. } = staged;
+    let keys = group_digits(kinds.values().sum::<u64>());
+    let HashVerification { verified, unverified } = verification;
+    let all = verified + unverified.len();
+    let mut rows = vec![
+        ("restored", format!("{keys} keys, revision {revision}, HashKV {hash}")),
+        ("verified", format!("{verified} of {all} members report this HashKV")),
+    ];
+    rows.extend(unverified.iter().map(|why| ("not verified", why.clone())));
+    let mut text = text::key_value_lines(&rows);
+    let kinds: Vec<_> = kinds.iter().filter(|(kind, _)| !kind.is_empty()).collect();
+    if !kinds.is_empty() {
+        let rows: Vec<_> = kinds
+            .into_iter()
+            .map(|(kind, count)| vec![kind.clone(), group_digits(*count)])
+            .collect();
+        text = text::table(&["KIND", "OBJECTS"], &rows) + &text;
+    }
+    text
+}

@@ -1,0 +1,178 @@
+//! Restores all members step by step, and rolls back if a step fails on any host.
+
+use super::source::RecoveryBackup;
+use super::transport::Transport;
+use super::wal_only::UnappliedWal;
+use super::{Recovery, compaction, report};
+use crate::member::{HostReport, HostStep, ReplayedCopy, StagedSummary, wal_replay};
+use rekindle_etcd::restore::DEFAULT_BUMP;
+use rekindle_ops::error::Failure;
+use rekindle_ops::restore::RestoreOptions;
+use rekindle_protocol::exit::Code;
+use std::sync::atomic::Ordering;
+
+impl Recovery<'_> {
+    /// Fetches the database of the host at index `at` into a local temporary file.
+    pub(super) fn fetch_host_database(
+        &self,
+        reports: &[HostReport],
+        at: usize,
+        unapplied: Option<&UnappliedWal>,
+    ) -> Result<RecoveryBackup, Failure> {
+        let data = reports[at].data.as_ref();
+        self.fence()?;
+        let name = report::member_source_label(&reports[at].name);
+        let directory = self.options.spool.clone().unwrap_or_else(std::env::temp_dir);
+        // The directory may be shared, so the file has an unpredictable name and is private.
+        let file =
+            tempfile::Builder::new().prefix("recover-").suffix(".db").tempfile_in(&directory);
+        let file = file.map_err(|error| Failure::io("creating a file in", &directory, &error));
+        let file = self.roll_back_on_error(file)?.into_temp_path();
+        let send = HostStep::Send {
+            id: self.id.clone(),
+            etcd: unapplied.and_then(|unapplied| unapplied.etcd.clone()),
+            ready_timeout: self.options.serves_within,
+        };
+        let fetched = self.hosts[at].run_to_file(&send, &file);
+        self.roll_back_on_error(fetched)?;
+        Ok(RecoveryBackup::from_host(name, data.map_or(0, |data| data.revision), file))
+    }
+
+    /// Restores `backup` on all hosts and starts the members. `unapplied` applies if the backup is a data
+    /// directory.
+    pub(super) fn restore(
+        &self,
+        reports: &[HostReport],
+        backup: &RecoveryBackup,
+        unapplied: Option<&UnappliedWal>,
+    ) -> Result<StagedSummary, Failure> {
+        self.fence()?;
+        self.roll_back_on_error(self.calls.check_interrupted())?;
+        let replayed = self.roll_back_on_error(self.replay_source_wal(backup, unapplied))?;
+        let database = replayed.as_ref().map(|replayed| &replayed.database);
+        if let Some(file) = database.or(backup.file.as_ref()) {
+            let step = HostStep::Receive { id: self.id.clone() };
+            let receive = |_: usize, host: &Transport| host.run(&step, Some(file));
+            self.roll_back_on_error(
+                self.report_on_all("received the database to restore", receive),
+            )?;
+        }
+        let restore = RestoreOptions {
+            highest_revision: Some(highest_known_revision(reports, backup)),
+            // A member that answers at a peer URL now was started by this recovery before it was
+            // interrupted.
+            allow_live_peers: reports.iter().any(|host| host.opened),
+            ..compaction::host_restore_options(self.options, reports, backup)
+        };
+        self.stage_and_activate(reports, &backup.name, restore)
+    }
+
+    /// Restores on each host that has not done so yet, then starts the members.
+    pub(super) fn stage_and_activate(
+        &self,
+        reports: &[HostReport],
+        from: &str,
+        restore: RestoreOptions,
+    ) -> Result<StagedSummary, Failure> {
+        let initial_cluster = report::initial_cluster(reports);
+        let step = HostStep::Stage {
+            id: self.id.clone(),
+            from: from.to_owned(),
+            initial_cluster: initial_cluster.clone(),
+            restore: Box::new(restore),
+        };
+        let staged = self.report_on_all("restored the data into a staging directory", |_, host| {
+            host.run_json(&step)
+        });
+        let staged = self.roll_back_on_error(staged.and_then(ensure_identical))?;
+        self.roll_back_on_error(self.calls.check_interrupted())?;
+        // From here on, the restored cluster may accept writes.
+        self.is_activated.store(true, Ordering::Relaxed);
+        let ready_timeout = self.options.serves_within;
+        let step = HostStep::Open { id: self.id.clone(), initial_cluster, ready_timeout };
+        let open = |_: usize, host: &Transport| {
+            let printed = host.run(&step, None)?;
+            let last = printed.trim_ascii_end().rsplit(|byte| *byte == b'\n').next();
+            self.record_started(last.and_then(|line| serde_json::from_slice(line).ok()));
+            Ok(())
+        };
+        self.roll_back_on_error(
+            self.report_on_all("moved the restored data into place and started etcd", open),
+        )?;
+        Ok(staged)
+    }
+
+    /// Checks that every host can read the backup before anything is fenced. For example, a host
+    /// may lack the private key.
+    pub(super) fn ensure_all_can_read(
+        &self,
+        reports: &[HostReport],
+        backup: &RecoveryBackup,
+    ) -> Result<(), Failure> {
+        if backup.file.is_some() {
+            // The file is sent to the hosts.
+            return Ok(());
+        }
+        let restore = compaction::host_restore_options(self.options, reports, backup);
+        let step = HostStep::Read { restore: Box::new(restore) };
+        self.run_on_all(|_, host| host.run(&step, None)).map(drop)
+    }
+
+    /// Applies the WAL of a data directory source on this host.
+    fn replay_source_wal(
+        &self,
+        backup: &RecoveryBackup,
+        unapplied: Option<&UnappliedWal>,
+    ) -> Result<Option<ReplayedCopy>, Failure> {
+        let etcd = unapplied.and_then(|unapplied| unapplied.etcd.as_ref());
+        let Some((directory, etcd)) = backup.directory.as_ref().zip(etcd) else { return Ok(None) };
+        let wal = directory.wal.as_deref();
+        wal_replay::replay(self.context, &directory.path, wal, etcd, self.options.serves_within)
+            .map(Some)
+    }
+}
+
+/// The highest revision in the backup's archive or on any disk. All hosts get this value, so that
+/// they bump the revision by the same amount.
+fn highest_known_revision(reports: &[HostReport], backup: &RecoveryBackup) -> i64 {
+    let last = |opened: bool| {
+        let hosts = reports.iter().filter(|it| it.opened == opened);
+        hosts.filter_map(|it| it.data.as_ref().map(|data| data.revision)).max()
+    };
+    let before = last(false).unwrap_or_default().max(backup.highest_revision);
+    last(true).map_or(before, revision_before_bump)
+}
+
+/// Estimates the highest revision known before an interrupted recovery, from a member that is
+/// already in place. That member and the archive may have advanced since, but the remaining hosts
+/// must use the same bump.
+fn revision_before_bump(in_place: i64) -> i64 {
+    in_place.saturating_sub_unsigned(DEFAULT_BUMP).max(0)
+}
+
+/// Fails unless all hosts restored identical data.
+fn ensure_identical(staged: Vec<StagedSummary>) -> Result<StagedSummary, Failure> {
+    let first = staged.first().cloned();
+    match first.filter(|first| staged.iter().all(|it| it == first)) {
+        Some(first) => Ok(first),
+        None => Err(Failure::new(Code::BadData, "the restored data differs between the hosts")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rekindle_etcd::Revision;
+    use rekindle_etcd::restore::bump_above;
+
+    #[test]
+    fn resumed_hosts_get_the_same_revision_bump() {
+        let saved = Revision::new(42).unwrap();
+        for steps in 1..4 {
+            let raised_by = steps * DEFAULT_BUMP;
+            let in_place = saved.later(raised_by + 9000).unwrap();
+            let known = Revision::new(revision_before_bump(in_place.get())).unwrap();
+            assert_eq!(bump_above(saved, known), raised_by);
+        }
+    }
+}

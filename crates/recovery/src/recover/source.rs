@@ -1,0 +1,238 @@
+//! The backup that a cluster can be recovered from.
+
+use super::RecoverOptions;
+use crate::member::restore_source::{exact_point, storage_for_restore};
+use crate::member::{HostReport, VotersAt};
+use crate::plan::recover;
+use rekindle_archive::format::header::Moment;
+use rekindle_etcd::{Changed, Revision};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::PointOptions;
+use rekindle_ops::restore::{KeepHistory, RestoreOptions};
+use rekindle_ops::source::point::{PointSpec, parse_source};
+use rekindle_ops::source::{
+    ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions, find_database,
+};
+use rekindle_ops::time::format_time;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tempfile::TempPath;
+
+/// A restore source, with the options that make each host restore it.
+#[derive(Clone, Debug)]
+pub(super) struct RecoveryBackup {
+    pub name: String,
+    pub revision: i64,
+    /// The highest revision known to the source's archive, or the source's own revision.
+    pub highest_revision: i64,
+    /// Whether the user selected this exact source, so that it takes precedence over the hosts'
+    /// data.
+    pub is_explicit: bool,
+    /// Time of the restore point. Only an archive has one.
+    pub time: Option<Moment>,
+    /// Later changes in the archive. `None` if there are too many to scan, or if the source is not
+    /// an archive.
+    pub later_changes: Option<Changed>,
+    /// The compact revision that the change log has recorded for it, if that is above its base backup's.
+    pub compact_revision: Option<i64>,
+    /// The options that select this backup. They have no source if `file` is sent to the hosts.
+    pub restore: RestoreOptions,
+    /// The voters at the restore point, and at the archive's newest base backup.
+    pub voters: Vec<VotersAt>,
+    /// A local file that must be sent to the other hosts.
+    pub file: Option<PathBuf>,
+    /// The data directory that contains `file`, if the source is a data directory.
+    pub directory: Option<SourceDataDir>,
+    /// Keeps `file` alive.
+    _file_guard: Option<Arc<FileGuard>>,
+}
+
+/// A file that exists only as long as this value does.
+#[derive(Debug)]
+#[expect(dead_code, reason = "only held to keep the file alive")]
+enum FileGuard {
+    /// A temporary file fetched from a host.
+    Fetched(TempPath),
+    /// The open source file. It has no path if it was unpacked, decrypted or downloaded.
+    Opened(File),
+}
+
+/// A stopped member's data directory, such as one that a fence moved aside.
+#[derive(Clone, Debug)]
+pub(super) struct SourceDataDir {
+    pub path: PathBuf,
+    pub wal: Option<PathBuf>,
+    /// Number of WAL entries that are not in the database.
+    pub unapplied_entries: u64,
+}
+
+/// Whether the options select a restore point other than the latest.
+pub(super) fn selects_point(context: &Context, options: &RecoverOptions) -> Result<bool, Failure> {
+    if options.source.is_none() && options.store.storage_provider.is_none() {
+        return Ok(false);
+    }
+    let point = PointSpec::from_options(&options.point, rekindle_ops::time::now())?;
+    let location = options.store.source_path(options.source.as_deref())?.display().to_string();
+    let named =
+        || Ok::<_, Failure>(parse_source(context, &location, &options.store)?.map(|it| it.1));
+    let point = point.map_or_else(named, |point| Ok(Some(point)))?;
+    Ok(point.is_some_and(|point| point != PointSpec::Latest))
+}
+
+/// The options that restore the same point of the archive at `location` on every host.
+fn archive_restore_options(
+    options: &RecoverOptions,
+    location: &str,
+    base: &ArchivePoint,
+) -> RestoreOptions {
+    let (source, point) = match &base.pinned_spec {
+        Some(spec) => (format!("{location}@{spec}"), PointOptions::default()),
+        None => (
+            location.to_owned(),
+            exact_point(base.revision().get(), base.entry.header.facts.timeline),
+        ),
+    };
+    RestoreOptions {
+        source: Some(source.into()),
+        point,
+        accept_auth_from: options.accept_auth_from,
+        skip_hash_check: options.skip_hash_check,
+        store: storage_for_restore(&options.store),
+        keys: options.keys.clone(),
+        ..RestoreOptions::default()
+    }
+}
+
+impl super::Recovery<'_> {
+    /// Opens the backup and inspects the hosts. Without a named backup, the configuration's only
+    /// archive is used if no host has data.
+    pub(super) fn find_sources(
+        &self,
+        source: Option<PathBuf>,
+    ) -> Result<(Option<RecoveryBackup>, Vec<HostReport>), Failure> {
+        let backup = source
+            .map(|path| RecoveryBackup::open(self.context, self.options, path))
+            .transpose()?;
+        let reports = self.inspect_hosts(backup.as_ref())?;
+        self.is_activated
+            .fetch_or(reports.iter().any(|it| it.opened), std::sync::atomic::Ordering::Relaxed);
+        let has_nothing =
+            backup.is_none() && reports.iter().all(|it| !it.runs && it.data.is_none());
+        match self.context.cluster().map(|cluster| &cluster.archives[..]) {
+            Some([archive]) if has_nothing && self.options.from.is_none() => {
+                self.find_sources(Some(archive.place.clone().into()))
+            }
+            _ => Ok((backup, reports)),
+        }
+    }
+}
+
+impl RecoveryBackup {
+    /// Opens the backup at `path`. Its `name` is stored on the hosts and compared
+    /// when a recovery resumes, so that format must not change.
+    pub(super) fn open(
+        context: &Context,
+        options: &RecoverOptions,
+        path: PathBuf,
+    ) -> Result<Self, Failure> {
+        let access = SourceOptions {
+            store: &options.store,
+            spool: options.spool.as_deref(),
+            keys: &options.keys,
+            point: Some(&options.point),
+            auth_policy: AuthPolicy::Enforce(options.accept_auth_from),
+        };
+        let wal = options.source_wal_dir.clone();
+        let source = Source::open_any(context, &path, wal.as_deref(), &access)?;
+        if !options.skip_hash_check {
+            source.require_hash()?;
+        }
+        let facts = source.backend()?.facts().map_err(Failure::from)?;
+        let voters = VotersAt::from_source(&source)?;
+        let name = path.display().to_string();
+        if let SourceKind::Base(base) = &source.kind {
+            let location = name.rsplit_once('@').map_or(&*name, |it| it.0);
+            let (revision, time) = (base.revision().get(), base.time());
+            return Ok(Self {
+                name: format!("{location}@{revision} of {}", format_time(time)),
+                revision,
+                highest_revision: base.archive.highest_revision()?.get(),
+                is_explicit: selects_point(context, options)?,
+                time: Some(time),
+                // The later changes are informative only, so an error is ignored.
+                later_changes: base.changed_since().ok().flatten(),
+                compact_revision: KeepHistory::AsInCluster
+                    .compact_revision(&source, &facts)?
+                    .map(Revision::get),
+                restore: archive_restore_options(options, location, base),
+                voters,
+                file: None,
+                directory: None,
+                _file_guard: None,
+            });
+        }
+        let revision = facts.revision().get();
+        let skip_hash_check = !matches!(source.kind, SourceKind::Snapshot(_));
+        let restore = RestoreOptions { skip_hash_check, ..RestoreOptions::default() };
+        let SourceKind::DataDir(log) = &source.kind else {
+            let opened = source.file().map(File::try_clone).transpose();
+            let opened = opened.map_err(|error| Failure::io("opening", &path, &error))?;
+            // The open file is a plain snapshot, however the source was packed.
+            let fd = opened.as_ref().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()));
+            let (file, _file_guard) =
+                (fd.map(PathBuf::from), opened.map(|it| Arc::new(FileGuard::Opened(it))));
+            return Ok(Self { restore, voters, file, _file_guard, ..Self::new(name, revision) });
+        };
+        if log.segments == 0 {
+            let message =
+                format!("no WAL found for {name}: writes that are only in the WAL would be lost");
+            return Err(Failure::refused(message).remedy(
+                "add --source-wal-dir DIR. If the WAL is lost, restore only the database: \
+                 DIR/member/snap/db --skip-hash-check",
+            ));
+        }
+        let beyond = log.state.beyond(facts.consistent_index.unwrap_or_default());
+        let file = Some(find_database(&path)?);
+        let directory = Some(SourceDataDir { path, wal, unapplied_entries: beyond });
+        // Giving a data directory always means that exactly this data should be restored.
+        Ok(Self {
+            is_explicit: true,
+            restore,
+            voters,
+            file,
+            directory,
+            ..Self::new(name, revision)
+        })
+    }
+
+    /// A backup made of a host's database, which was fetched into `file`.
+    pub(super) fn from_host(name: String, revision: i64, file: TempPath) -> Self {
+        let path = file.to_path_buf();
+        let _file_guard = Some(Arc::new(FileGuard::Fetched(file)));
+        Self { file: Some(path), _file_guard, ..Self::new(name, revision) }
+    }
+
+    fn new(name: String, revision: i64) -> Self {
+        Self {
+            name,
+            revision,
+            highest_revision: revision,
+            is_explicit: false,
+            time: None,
+            later_changes: None,
+            compact_revision: None,
+            restore: RestoreOptions::default(),
+            voters: Vec::new(),
+            file: None,
+            directory: None,
+            _file_guard: None,
+        }
+    }
+
+    pub(super) fn facts(&self) -> recover::BackupFacts {
+        recover::BackupFacts { revision: self.revision, is_explicit: self.is_explicit }
+    }
+}

@@ -1,0 +1,109 @@
+use super::{RecoverOptions, recover};
+use crate::member::data_dir;
+use crate::test_host::{TestHost, released};
+use rekindle_ops::error::Failure;
+use rekindle_ops::recording::{Answer, RecordingUi, UiEvent};
+use rekindle_protocol::exit::Code;
+use std::fs;
+
+/// Stands in for ssh and the other host. It logs each step, and fails to restore.
+const FAKE_SSH: &str = r#"
+cd "$(dirname "$0")"
+set -- $2
+echo "$3" >> steps
+case "$3" in
+    look) cat report.json ;;
+    compare) echo '[]' ;;
+    stage) echo 'error: disk full' >&2; exit 1 ;;
+esac
+"#;
+
+/// Options that restore a single-member cluster from its own data, through [`FAKE_SSH`].
+fn remote_options(host: &TestHost) -> RecoverOptions {
+    let replies = fs::read(released("host-answers.json")).unwrap();
+    let replies: serde_json::Value = serde_json::from_slice(&replies).unwrap();
+    fs::write(host.path("report.json"), replies[0].to_string()).unwrap();
+    fs::write(host.path("ssh"), FAKE_SSH).unwrap();
+    RecoverOptions {
+        hosts: vec!["h0".to_owned()],
+        ssh: format!("/bin/sh {}", host.path("ssh").display()),
+        remote_command: "rekindle".to_owned(),
+        from: Some("m0".to_owned()),
+        spool: Some(host.path("")),
+        connect: host.connect(),
+        ..RecoverOptions::default()
+    }
+}
+
+/// The steps that the other host has run.
+fn steps(host: &TestHost) -> String {
+    fs::read_to_string(host.path("steps")).unwrap().trim_end().replace('\n', " ")
+}
+
+fn has_printed(ui: &RecordingUi, part: &str) -> bool {
+    ui.events().iter().any(|event| matches!(event, UiEvent::Printed(text) if text.contains(part)))
+}
+
+#[test]
+fn dry_run_prints_the_plan_and_only_inspects() {
+    let host = TestHost::new();
+    let (ui, context) = RecordingUi::with_context(Answer::Yes);
+    recover(&context, &RecoverOptions { dry_run: true, ..remote_options(&host) }).unwrap();
+    assert!(has_printed(&ui, "restored from the data of m0"), "{:?}", ui.events());
+    assert_eq!(ui.questions(), 0);
+    assert_eq!(steps(&host), "look compare");
+}
+
+#[test]
+fn declined_confirmation_changes_nothing() {
+    let host = TestHost::new();
+    let (ui, context) = RecordingUi::with_context(Answer::No);
+    assert_eq!(recover(&context, &remote_options(&host)), Err(Failure::not_confirmed()));
+    assert_eq!(ui.questions(), 1);
+    assert_eq!(steps(&host), "look compare");
+}
+
+#[test]
+fn failed_restore_is_rolled_back() {
+    let host = TestHost::new();
+    let (_, context) = RecordingUi::with_context(Answer::Yes);
+    let failure = recover(&context, &remote_options(&host)).unwrap_err();
+    assert_eq!(failure.code, Code::Failed);
+    assert!(failure.message.contains("all hosts were rolled back"), "{failure:?}");
+    assert_eq!(steps(&host), "look compare fence send fence receive stage undo");
+}
+
+fn offline_options(host: &TestHost, other: &TestHost) -> RecoverOptions {
+    fs::copy(released("data/snapshot.db"), host.path("snapshot.db")).unwrap();
+    RecoverOptions {
+        source: Some(host.path("snapshot.db")),
+        members: Some(host.path("members")),
+        initial_cluster: Some(format!("m0={},m1={}", host.peer_url(), other.peer_url())),
+        ..RecoverOptions::default()
+    }
+}
+
+#[test]
+fn offline_recovery_writes_one_cluster_and_its_instructions() {
+    let (host, other) = (TestHost::new(), TestHost::new());
+    let (_, context) = RecordingUi::with_context(Answer::No);
+    recover(&context, &offline_options(&host, &other)).unwrap();
+    let [first, second] = ["m0", "m1"].map(|name| {
+        let instructions = fs::read_to_string(host.path(&format!("members/{name}.txt"))).unwrap();
+        assert!(instructions.contains(&format!("--name={name}\n")));
+        let (data, fault) = data_dir::facts(&host.path("members").join(name), None, None).unwrap();
+        assert_eq!(fault, None);
+        data.to_facts()
+    });
+    assert_eq!((first.cluster, first.revision), (second.cluster, second.revision));
+    assert_ne!(first.member, second.member);
+}
+
+#[test]
+fn offline_dry_run_writes_nothing() {
+    let (host, other) = (TestHost::new(), TestHost::new());
+    let (ui, context) = RecordingUi::with_context(Answer::No);
+    recover(&context, &RecoverOptions { dry_run: true, ..offline_options(&host, &other) }).unwrap();
+    assert!(has_printed(&ui, "m1"), "{:?}", ui.events());
+    assert!(!host.path("members").exists());
+}

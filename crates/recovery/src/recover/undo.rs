@@ -1,0 +1,135 @@
+//! Rolls back a recovery after a failure, a declined plan or `--rollback`.
+
+use super::Recovery;
+use crate::member::{HostReport, HostStep, StateAfterUndo};
+use rekindle_ops::error::Failure;
+use rekindle_protocol::exit::Code;
+use std::fmt::Write;
+use std::sync::atomic::Ordering;
+
+impl Recovery<'_> {
+    /// Implements `--rollback`: prints the plan, asks for confirmation, and rolls back.
+    pub(super) fn undo(&self) -> Result<(), Failure> {
+        let (id, reports) = (&self.id, self.inspect_hosts(None)?);
+        if reports.iter().all(|report| report.ran.is_none()) {
+            let message = format!("recovery {id} was not found on these hosts");
+            return Err(Failure::new(Code::NotFound, message).remedy(
+                "check the ID. It is in the output of the recovery, and in the names of the old \
+                 data directories (*.fenced-ID)",
+            ));
+        }
+        self.context.print(&self.rollback_plan_text(&reports))?;
+        if !self.options.although_it_serves
+            && let Some(revision) = self.serving_revision(&reports)?
+        {
+            return Err(Failure::refused(format!(
+                "the cluster is serving requests (revision {revision}): a rollback would remove \
+                 all writes since the recovery from the cluster. The current data would be moved \
+                 aside"
+            ))
+            .remedy("add --allow-healthy-cluster to roll back anyway"));
+        }
+        if self.options.dry_run {
+            return Ok(());
+        }
+        self.confirm("The recovery will be rolled back as shown above.")?;
+        self.roll_back()
+    }
+
+    fn rollback_plan_text(&self, reports: &[HostReport]) -> String {
+        let mut text = format!("Rollback plan ({}):\n", self.id);
+        for report in reports {
+            let then = match report.ran {
+                None => "nothing to roll back on this host",
+                Some(true) => {
+                    "will move the old data back and start etcd with its earlier settings"
+                }
+                Some(false) => {
+                    "will move the old data back. etcd was not running before, and will stay \
+                     stopped"
+                }
+            };
+            let first = if report.opened {
+                "will stop etcd and move the restored data aside, then "
+            } else {
+                ""
+            };
+            let _ =
+                writeln!(text, "  {} ({}): {first}{then}", report.name, report.data_dir.display());
+        }
+        text
+    }
+
+    /// Puts the old data back on all hosts, and restarts the members that were running.
+    pub(super) fn roll_back(&self) -> Result<(), Failure> {
+        let undo = HostStep::Undo { id: self.id.clone(), then: StateAfterUndo::AsBefore };
+        self.report_on_all("rolled back", |_, host| host.run(&undo, None))?;
+        self.has_begun.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Rolls back if `done` is a failure. Once restored data is in place, it does so only if the
+    /// cluster certainly does not serve, because clients may otherwise have written to it.
+    pub(super) fn roll_back_on_error<T>(&self, done: Result<T, Failure>) -> Result<T, Failure> {
+        let failure = match done {
+            Ok(done) => return Ok(done),
+            Err(failure) => failure,
+        };
+        if self.is_activated.load(Ordering::Relaxed) {
+            if failure.code == Code::Interrupted {
+                return Err(failure);
+            }
+            match self.inspect_hosts(None).and_then(|reports| self.serving_revision(&reports)) {
+                Ok(None) => {}
+                Ok(Some(_)) => return Err(failure),
+                Err(unknown) => {
+                    let why = format!(
+                        "the recovery was not rolled back, because the cluster may be serving \
+                         requests: {}",
+                        unknown.message
+                    );
+                    return Err(failure.append(&why));
+                }
+            }
+        }
+        self.context.info(&failure.message);
+        self.context.info("rolling back all hosts");
+        match self.roll_back() {
+            Ok(()) => Err(failure.with_progress("all hosts were rolled back")),
+            Err(undo) => {
+                Err(failure.with_progress(&format!("the rollback also failed: {}", undo.message)))
+            }
+        }
+    }
+
+    /// Restarts the members that were stopped for inspection when the recovery is abandoned before
+    /// any restore.
+    pub(super) fn restart_stopped(&self, reports: &[HostReport], failure: Failure) -> Failure {
+        let restored = reports.iter().any(|report| report.restored_from.is_some());
+        if restored || !self.stopped_to_inspect.load(Ordering::Relaxed) {
+            return failure;
+        }
+        match self.roll_back() {
+            Ok(()) => failure
+                .with_progress("the members that were stopped for inspection are running again"),
+            Err(undo) => failure.with_progress(&format!(
+                "restarting the members that were stopped for inspection failed: {}",
+                undo.message
+            )),
+        }
+    }
+
+    /// Adds the last completed step to a failure, and how to resume or roll back.
+    pub(super) fn with_resume_advice(&self, failure: Failure) -> Failure {
+        if !self.has_begun.load(Ordering::Relaxed) {
+            return failure;
+        }
+        let done = self.last_step.lock().clone();
+        let done = done.map(|done| format!("last step completed on all hosts: {done}\n"));
+        let (done, id) = (done.unwrap_or_default(), &self.id);
+        failure.with_progress(&format!(
+            "{done}To continue, run the same command with `--resume {id}`. To roll back, use \
+             `--resume {id} --rollback`."
+        ))
+    }
+}

@@ -1,0 +1,521 @@
+//! `rekindle replace`: replaces this host's member while the other members keep the quorum.
+
+#[cfg(test)]
+mod tests;
+
+use crate::health::{ObservedCluster, ObservedMember, observe};
+use crate::host::StartSettings;
+use crate::member::steps::clear_excluded_marker;
+use crate::member::{LocalMember, MemberIdentity, MemberOptions, data_dir};
+use crate::participant;
+use crate::plan::replace::{ListedMember, Refusal, ReplaceInputs, ReplaceStep};
+use rekindle_client::{Client, Error, EtcdFault, MemberInfo, Role, Status};
+use rekindle_datadir::{Fence, RealDisk, fence_at};
+use rekindle_ops::access::cluster::connect;
+use rekindle_ops::access::discovery::single_cluster_client;
+use rekindle_ops::calls::CallRunner;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::time;
+use rekindle_protocol::exit::Code;
+use std::cell::{OnceCell, RefCell};
+use std::fmt::Write;
+use std::time::{Duration, Instant};
+
+/// Interval between attempts to promote the learner, and between other polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// Timeout for the status of all members.
+const OBSERVE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Timeout of one status query to a member that was just promoted.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(700);
+/// Timeout for the cluster to accept a membership change.
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Prefix of the fence IDs that this command creates.
+const FENCE_PREFIX: &str = "replace-";
+/// Advice for an administrator who finds an unfinished replacement.
+const RESUME_ADVICE: &str = "To resume, run `rekindle replace` again on this host. While the cluster still lists the old \
+     member, `rekindle replace --rollback` restarts it with its old data.";
+
+/// The inputs of [`replace`].
+#[derive(Clone, Debug)]
+#[cfg_attr(test, derive(Default))]
+pub struct ReplaceOptions {
+    /// This host's member.
+    pub member: MemberOptions,
+    /// Timeout for the new member to catch up with the cluster.
+    pub catch_up: Duration,
+    /// Timeout for etcd to start, and for the member to become healthy after its promotion.
+    pub serves_within: Duration,
+    /// Rolls back an interrupted replacement instead of resuming it.
+    pub undo: bool,
+    /// Prints the plan and changes nothing.
+    pub dry_run: bool,
+    /// Skips all confirmations.
+    pub yes: bool,
+    /// How to reach the cluster.
+    pub connect: ConnectOptions,
+}
+
+/// Replaces this host's member with a new one, or resumes an interrupted replacement.
+///
+/// # Errors
+/// The member is healthy, the others have no quorum, the user declines, or a step fails.
+pub fn replace(context: &Context, options: &ReplaceOptions) -> Result<(), Failure> {
+    let local = options.member.resolve(context, &options.connect)?;
+    let _suspension = participant::suspend_auto_recovery(context)?;
+    let calls = context.calls()?;
+    let client =
+        calls.wait(single_cluster_client(context, connect(context, &options.connect)?.client))?;
+    let replacement = Replacement {
+        context,
+        local,
+        calls,
+        client,
+        options,
+        last_step: RefCell::default(),
+        cluster_id: OnceCell::new(),
+    };
+    if options.undo {
+        return replacement.undo();
+    }
+    let inputs = replacement.inspect()?;
+    if let (Err(Refusal::Healthy), true) = (inputs.plan(), replacement.local.host.is_unfinished()) {
+        replacement.local.host.finish()?;
+        return context.print(
+            "The member is healthy. Components that were stopped together with etcd are running \
+             again.\n",
+        );
+    }
+    let plan = inputs.plan().map_err(|refusal| replacement.refusal_failure(refusal))?;
+    context.print(&replacement.plan_text(&inputs, &plan)?)?;
+    if options.dry_run {
+        return Ok(());
+    }
+    if !options.yes {
+        context.confirm("The member will be replaced.")?;
+    }
+    replacement.execute().map_err(|failure| match &*replacement.last_step.borrow() {
+        Some(step) if failure.code == Code::Interrupted => {
+            failure.with_progress(&format!("last step started: {step}\n{RESUME_ADVICE}"))
+        }
+        _ => failure,
+    })
+}
+
+struct Replacement<'a> {
+    context: &'a Context,
+    local: LocalMember,
+    calls: CallRunner,
+    client: Client,
+    options: &'a ReplaceOptions,
+    /// Description of the last step that was started.
+    last_step: RefCell<Option<String>>,
+    /// The ID of the cluster that answered first. No other cluster is used afterwards.
+    cluster_id: OnceCell<u64>,
+}
+
+impl Replacement<'_> {
+    fn members(&self) -> Result<Vec<MemberInfo>, Failure> {
+        let list = self.calls.wait(self.client.member_list())?;
+        let (first, now) =
+            (*self.cluster_id.get_or_init(|| list.header.cluster_id), list.header.cluster_id);
+        if first != now {
+            let message =
+                format!("the endpoints belong to two different clusters, {first:x} and {now:x}");
+            return Err(Failure::refused(message)
+                .remedy("list only endpoints of this member's cluster in --endpoints"));
+        }
+        Ok(list.members)
+    }
+
+    fn is_serving(&self, member: &ObservedMember) -> bool {
+        let is_own = |status: &Status| self.cluster_id.get() == Some(&status.header.cluster_id);
+        member.is_serving() && member.status().is_none_or(is_own)
+    }
+
+    fn inspect(&self) -> Result<ReplaceInputs, Failure> {
+        let list = self.members().map_err(|failure| match failure.code {
+            Code::Transient => failure.remedy(
+                "run `rekindle check` to see whether the cluster has a quorum. A member cannot be \
+                 replaced without a quorum",
+            ),
+            _ => failure,
+        })?;
+        let observed = self.observe(OBSERVE_TIMEOUT)?;
+        let serving = observed.members.iter().filter(|member| self.is_serving(member));
+        let members = list.into_iter().map(|it| ListedMember {
+            id: it.id,
+            has_started: !it.client_urls.is_empty(),
+            name: it.name,
+            peer_urls: it.peer_urls,
+            is_voter: it.role == Role::Voter,
+        });
+        Ok(ReplaceInputs {
+            members: members.collect(),
+            serving: serving.filter_map(|member| member.id).collect(),
+            peer_urls: self.local.peer_urls.clone(),
+            data_dir: data_dir::classify(&self.local.paths)?,
+            is_running: data_dir::is_running(&self.local.paths)?,
+        })
+    }
+
+    fn observe(&self, timeout: Duration) -> Result<ObservedCluster, Failure> {
+        let observed = observe(&self.client, timeout, false);
+        self.calls.wait(async { Ok::<_, Failure>(observed.await) })
+    }
+
+    fn execute(&self) -> Result<(), Failure> {
+        let mut done = 0;
+        loop {
+            let inputs = self.inspect()?;
+            let step = match inputs.next_step() {
+                Err(Refusal::Healthy) if done > 0 => break,
+                next => next.map_err(|refusal| self.refusal_failure(refusal))?,
+            };
+            self.announce_and_run(step, &inputs)?;
+            done += 1;
+        }
+        let LocalMember { name, host, .. } = &self.local;
+        host.finish()?;
+        self.context.print(&format!("Replaced {name}. It is a healthy voting member again.\n"))
+    }
+
+    /// Prints a step and executes it.
+    fn announce_and_run(&self, step: ReplaceStep, inputs: &ReplaceInputs) -> Result<(), Failure> {
+        let description = self.describe_step(step, inputs)?;
+        self.context.info(&description);
+        *self.last_step.borrow_mut() = Some(description);
+        self.run_step(step, inputs)
+    }
+
+    fn run_step(&self, step: ReplaceStep, inputs: &ReplaceInputs) -> Result<(), Failure> {
+        let Self { local, calls, client, .. } = self;
+        match step {
+            ReplaceStep::Fence => local.fence(
+                &self.fence_id()?,
+                &format!("This member is being replaced. {RESUME_ADVICE}"),
+            ),
+            ReplaceStep::Remove(id) => self.change_membership(
+                || calls.wait(client.member_remove(id)),
+                |members| members.iter().all(|it| it.id != id),
+            ),
+            ReplaceStep::AddLearner => {
+                let urls = &local.peer_urls;
+                let add = || {
+                    let added = client.member_add(urls.clone(), Role::Learner);
+                    let added = calls.wait(async { Ok::<_, Failure>(added.await) })?;
+                    added.map_err(|error| match error {
+                        // etcd derives a member ID from the peer URLs and the current second, so
+                        // the ID can equal that of the member just removed.
+                        Error::Etcd { fault: EtcdFault::MemberNotFound, .. } => {
+                            Failure::new(Code::Transient, error.to_string())
+                        }
+                        error => error.into(),
+                    })
+                };
+                self.change_membership(
+                    || add().map(drop),
+                    |members| members.iter().any(|it| it.peer_urls == *urls),
+                )
+            }
+            ReplaceStep::Start(id) => {
+                // This may fail, so it runs before the fence is lifted. Without the fence, etcd
+                // could start on an empty directory.
+                participant::record_join(self.context, local)?;
+                Fence::new(&local.paths, &self.fence_id()?)?.open_empty(&RealDisk)?;
+                self.start(id, inputs)
+            }
+            ReplaceStep::Restart(id) => {
+                participant::record_join(self.context, local)?;
+                self.start(id, inputs)
+            }
+            ReplaceStep::Promote(id) => {
+                self.promote(id)?;
+                self.wait_until_serving(id)
+            }
+        }
+    }
+
+    /// Retries a membership change until `is_done` holds. etcd rejects changes until its members have
+    /// been connected for a few seconds.
+    fn change_membership(
+        &self,
+        change: impl Fn() -> Result<(), Failure>,
+        is_done: impl Fn(&[MemberInfo]) -> bool,
+    ) -> Result<(), Failure> {
+        let deadline = Instant::now() + MEMBERSHIP_CHANGE_TIMEOUT;
+        loop {
+            match change() {
+                Err(failure) if failure.code == Code::Transient && Instant::now() < deadline => {
+                    // Another client made the change first, or the response was lost.
+                    if self.members().is_ok_and(|members| is_done(&members)) {
+                        return Ok(());
+                    }
+                }
+                Err(_) if is_done(&self.members()?) => return Ok(()),
+                changed => return changed,
+            }
+            self.sleep()?;
+        }
+    }
+
+    /// The ID of an existing fence that a replacement may take over, or else a new ID.
+    fn fence_id(&self) -> Result<String, Failure> {
+        match fence_at(&RealDisk, &self.local.paths)? {
+            // Automatic recovery fences a member that missed the recovery. A replacement adds it
+            // again.
+            Some(id)
+                if id.starts_with(FENCE_PREFIX) || id.starts_with(participant::FENCE_PREFIX) =>
+            {
+                Ok(id)
+            }
+            Some(id) => Err(Failure::refused(format!(
+                "{} is fenced by another operation ({id}), which is not a member replacement",
+                self.local.paths.data_dir.display()
+            ))
+            .remedy("finish or roll back that operation first")),
+            None => Ok(format!("{FENCE_PREFIX}{}", time::filename_timestamp())),
+        }
+    }
+
+    /// Startup settings of the new member.
+    fn settings(&self, inputs: &ReplaceInputs) -> StartSettings {
+        let LocalMember { name, peer_urls, .. } = &self.local;
+        let others = inputs.members.iter().filter(|it| it.peer_urls != *peer_urls);
+        let others = others.flat_map(|it| {
+            // etcd ignores the other members' names, and a member that has never started has none.
+            let name = if it.name.is_empty() { format!("m{:x}", it.id) } else { it.name.clone() };
+            it.peer_urls.iter().map(move |url| format!("{name}={url}"))
+        });
+        let own = peer_urls.iter().map(|url| format!("{name}={url}"));
+        StartSettings::from([
+            ("initial-cluster", others.chain(own).collect::<Vec<_>>().join(",")),
+            ("initial-cluster-state", "existing".to_owned()),
+        ])
+    }
+
+    /// Starts etcd and promotes the learner directly. A full status query in between would block on
+    /// a member that is receiving a snapshot.
+    fn start(&self, id: u64, inputs: &ReplaceInputs) -> Result<(), Failure> {
+        clear_excluded_marker(&self.local.paths)?;
+        self.local.host.start(&self.settings(inputs))?;
+        self.wait_until_running(id).map_err(|failure| self.fence_other_data(id, failure))?;
+        let members = self.members()?;
+        let own = members.iter().find(|it| it.peer_urls == self.local.peer_urls);
+        match own.filter(|own| own.role == Role::Learner).map(|own| ReplaceStep::Promote(own.id)) {
+            Some(step) => self.announce_and_run(step, inputs),
+            None => Ok(()),
+        }
+    }
+
+    fn expected_identity(&self, member: u64) -> MemberIdentity {
+        MemberIdentity { cluster: self.cluster_id.get().copied().unwrap_or_default(), member }
+    }
+
+    fn wait_until_running(&self, id: u64) -> Result<(), Failure> {
+        let runs = || self.local.is_running_as(self.expected_identity(id));
+        self.wait_until(self.options.serves_within, "etcd did not start", runs).map_err(|failure| {
+            match failure.code {
+                Code::Interrupted => failure,
+                _ => self.local.stop_if_unidentified(failure),
+            }
+        })
+    }
+
+    /// If etcd has begun a cluster of its own in the data directory, fences that, so that a restart does not serve it either.
+    fn fence_other_data(&self, id: u64, failure: Failure) -> Failure {
+        if self.local.identity().is_none_or(|found| found == self.expected_identity(id)) {
+            return failure;
+        }
+        let why = format!(
+            "etcd started, but not as the member that was just added to the cluster. {RESUME_ADVICE}"
+        );
+        match self.local.fence(&format!("{FENCE_PREFIX}{}-wrong", time::filename_timestamp()), &why)
+        {
+            Ok(()) => failure,
+            Err(fence) => failure
+                .append(&format!("fencing the data directory also failed: {}", fence.message)),
+        }
+    }
+
+    fn wait_until_serving(&self, id: u64) -> Result<(), Failure> {
+        self.wait_until(
+            self.options.serves_within,
+            "the promoted member did not become healthy",
+            || {
+                // A request that arrives too early hangs while the next one succeeds, so the
+                // timeout is short.
+                let observed = self.observe(STATUS_TIMEOUT)?;
+                Ok(observed
+                    .members
+                    .iter()
+                    .any(|member| member.id == Some(id) && self.is_serving(member)))
+            },
+        )
+    }
+
+    fn promote(&self, id: u64) -> Result<(), Failure> {
+        let deadline = Instant::now() + self.options.catch_up;
+        loop {
+            let promoted = self
+                .calls
+                .wait(async { Ok::<_, Failure>(self.client.member_promote(id).await) })?;
+            match promoted {
+                Ok(()) | Err(Error::Etcd { fault: EtcdFault::NotLearner, .. }) => return Ok(()),
+                Err(Error::Etcd { fault: EtcdFault::LearnerNotReady, .. }) => {}
+                Err(error) if error.is_transient() => {}
+                Err(error) => return Err(error.into()),
+            }
+            if Instant::now() >= deadline {
+                let message = format!(
+                    "the learner did not catch up with the cluster within {:?}",
+                    self.options.catch_up
+                );
+                return Err(Failure::new(Code::Transient, message)
+                    .remedy("check etcd's log, then run the same command again to resume"));
+            }
+            self.sleep()?;
+        }
+    }
+
+    fn wait_until(
+        &self,
+        timeout: Duration,
+        timeout_message: &str,
+        mut is_done: impl FnMut() -> Result<bool, Failure>,
+    ) -> Result<(), Failure> {
+        let deadline = Instant::now() + timeout;
+        while !is_done()? {
+            if Instant::now() >= deadline {
+                let message = format!(
+                    "{}: {timeout_message} within {} s",
+                    self.local.name,
+                    timeout.as_secs()
+                );
+                return Err(Failure::new(Code::Failed, message)
+                    .remedy("check etcd's log, then run the same command again to resume"));
+            }
+            self.sleep()?;
+        }
+        Ok(())
+    }
+
+    fn sleep(&self) -> Result<(), Failure> {
+        self.calls.wait(async {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            Ok::<_, Failure>(())
+        })
+    }
+
+    fn refusal_failure(&self, refusal: Refusal) -> Failure {
+        let name = &self.local.name;
+        match refusal {
+            Refusal::Healthy => Failure::refused(format!(
+                "member {name} is healthy and does not need to be replaced"
+            ))
+            .remedy("stop etcd on this host first if you want to replace the member anyway"),
+            Refusal::NoQuorum { serving, quorum } => Failure::refused(format!(
+                "no quorum: cannot replace a member while only {serving} other member(s) are \
+                 available (quorum: {quorum})"
+            ))
+            .remedy(
+                "restart the crashed members that have intact data first. If that is not \
+                 possible, run `rekindle recover`",
+            ),
+        }
+    }
+
+    /// Rolls back the replacement. This is impossible after the member was removed, because the
+    /// cluster rejects a removed member ID forever.
+    fn undo(&self) -> Result<(), Failure> {
+        let LocalMember { name, paths, host, .. } = &self.local;
+        let id = fence_at(&RealDisk, paths)?.filter(|id| id.starts_with(FENCE_PREFIX));
+        let id = id.ok_or_else(|| {
+            Failure::new(
+                Code::NotFound,
+                format!("{name}: no unfinished replacement was found on this host"),
+            )
+            .remedy("run `rekindle check` to see the state of the member")
+        })?;
+        let fence = Fence::new(paths, &id)?;
+        let (aside, log) = (fence.set_aside(), fence.set_aside_wal());
+        let below = [aside.join("member/wal"), aside.join("wal")];
+        let log = log.or_else(|| below.into_iter().find(|log| log.is_dir()));
+        let own = log.and_then(|log| data_dir::wal_metadata(&log)).map(|found| found.member.0);
+        if !self.members()?.iter().any(|member| Some(member.id) == own) {
+            let message = format!(
+                "{name}: cannot roll back, because the old member has already been removed from \
+                 the cluster. Its data is in {}",
+                aside.display()
+            );
+            return Err(Failure::refused(message).remedy(
+                "run `rekindle replace` to finish the replacement. The new member copies all data \
+                 from the other members",
+            ));
+        }
+        self.context.print(&format!(
+            "Will move {} back into place and restart {name} with that data.\n",
+            aside.display()
+        ))?;
+        if self.options.dry_run {
+            return Ok(());
+        }
+        if !self.options.yes {
+            self.context.confirm("The replacement will be rolled back.")?;
+        }
+        fence.undo(&RealDisk)?;
+        host.restore_settings()?;
+        host.start(&StartSettings::new())?;
+        self.wait_until_running(own.unwrap_or_default())?;
+        host.finish()?;
+        self.context
+            .print(&format!("Rolled back the replacement: {name} is running with its old data.\n"))
+    }
+
+    fn plan_text(&self, inputs: &ReplaceInputs, plan: &[ReplaceStep]) -> Result<String, Failure> {
+        let LocalMember { name, paths, .. } = &self.local;
+        let mut text =
+            format!("Will replace member {name} ({}) in these steps:\n", paths.data_dir.display());
+        self.local.ensure_settings_match()?;
+        if plan.iter().any(|step| matches!(step, ReplaceStep::Start(_))) {
+            self.local.ensure_can_join()?;
+        }
+        for (number, step) in plan.iter().enumerate() {
+            let _ = writeln!(text, "  {}. {}", number + 1, self.describe_step(*step, inputs)?);
+            if let ReplaceStep::Start(_) | ReplaceStep::Restart(_) = step {
+                for line in self.local.ensure_can_start(&self.settings(inputs))? {
+                    let _ = writeln!(text, "       {line}");
+                }
+            }
+        }
+        Ok(text)
+    }
+
+    fn describe_step(&self, step: ReplaceStep, inputs: &ReplaceInputs) -> Result<String, Failure> {
+        let (stop, start) = self.local.host.describe_actions();
+        Ok(match step {
+            ReplaceStep::Fence => {
+                let id = self.fence_id()?;
+                let fence = Fence::new(&self.local.paths, &id)?;
+                format!("stop etcd ({stop}) and move its data to {}", fence.set_aside().display())
+            }
+            ReplaceStep::Remove(id) => format!("remove member {id:x} from the cluster"),
+            ReplaceStep::AddLearner => {
+                format!("add {} as a learner", self.local.peer_urls.join(","))
+            }
+            ReplaceStep::Start(_) => {
+                let settings = self.settings(inputs);
+                format!(
+                    "start etcd with an empty data directory ({start}) and \
+                     --initial-cluster-state={}",
+                    settings["initial-cluster-state"]
+                )
+            }
+            ReplaceStep::Restart(_) => format!("restart etcd ({start})"),
+            ReplaceStep::Promote(_) => {
+                "wait for the learner to catch up, then promote it to a voting member".to_owned()
+            }
+        })
+    }
+}

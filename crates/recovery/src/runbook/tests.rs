@@ -1,0 +1,83 @@
+//! Tests of the runbook's text. The cluster is never contacted.
+
+use super::{Executable, RunbookFacts, runbook};
+use rekindle_archive::{Archive, Store};
+use rekindle_client::{MemberInfo, Role};
+use rekindle_ops::recording::{Answer, RecordingUi, UiEvent};
+use rekindle_ops::time::now;
+use rekindle_protocol::exit::Code;
+use std::path::Path;
+
+/// Renders the runbook of a cluster whose archive is `root/archive`, and returns it with the events.
+fn render(root: &Path, members: Vec<MemberInfo>) -> (String, Vec<UiEvent>) {
+    let config = format!(
+        "
+stateDir: {root}/state
+clusters:
+- name: prod
+  endpoints: ['http://a.invalid:2379']
+  archives: [{{place: {root}/archive}}]
+  member: {{name: a, peerUrls: ['http://a.invalid:2380'], dataDir: /srv/etcd, unit: db.service}}
+",
+        root = root.display()
+    );
+    std::fs::write(root.join("config.yaml"), config).unwrap();
+    let (ui, context) = RecordingUi::with_context(Answer::No);
+    let context = context.with_config(&root.join("config.yaml"), None).unwrap();
+    let facts = RunbookFacts::from_config(&context, context.cluster().unwrap()).unwrap();
+    let executable = Executable { path: "/bin/rekindle".to_owned(), digest: "00".to_owned() };
+    (RunbookFacts { members, ..facts }.render(&executable), ui.events())
+}
+
+fn member(id: u64, name: &str) -> MemberInfo {
+    MemberInfo {
+        id,
+        name: name.to_owned(),
+        peer_urls: vec![format!("http://{name}.invalid:2380")],
+        client_urls: vec![format!("http://{name}.invalid:2379")],
+        role: Role::Voter,
+    }
+}
+
+#[test]
+fn commands_name_the_members_the_archive_and_the_configuration() {
+    let directory = tempfile::tempdir().unwrap();
+    let archive = directory.path().join("archive");
+    std::fs::create_dir(&archive).unwrap();
+    Archive::init_unencrypted(Store::scratch(&archive).unwrap(), now()).unwrap();
+    let (text, events) = render(directory.path(), vec![member(1, "a"), member(2, "b")]);
+    assert_eq!(events, []);
+    let root = directory.path().display();
+    let recover = format!(
+        "rekindle recover {root}/archive --config {root}/config.yaml --config-cluster prod \
+         --host=a.invalid --host=b.invalid\n"
+    );
+    let restore = format!(
+        "rekindle restore {root}/archive@POINT --name=b \
+         --initial-cluster=a=http://a.invalid:2380,b=http://b.invalid:2380 \
+         --initial-advertise-peer-urls=http://b.invalid:2380 --data-dir=/srv/etcd\n"
+    );
+    for want in [&*recover, &*restore, "systemctl stop db.service", "Not encrypted"] {
+        assert!(text.contains(want), "{want}\n{text}");
+    }
+}
+
+#[test]
+fn missing_facts_become_placeholders_and_one_warning() {
+    let directory = tempfile::tempdir().unwrap();
+    let (text, events) = render(directory.path(), Vec::new());
+    let warning = format!(
+        "the runbook is incomplete: could not read the cluster's member list, the keys of {}/archive",
+        directory.path().display()
+    );
+    assert_eq!(events, [UiEvent::Warning(warning)]);
+    for want in ["**This runbook is incomplete**", "--name=NAME", "--identity=IDENTITY-FILE"] {
+        assert!(text.contains(want), "{want}\n{text}");
+    }
+}
+
+#[test]
+fn runbook_requires_a_configuration() {
+    let (_, context) = RecordingUi::with_context(Answer::No);
+    assert_eq!(runbook(&context).unwrap_err().code, Code::Usage);
+}
