@@ -5,6 +5,7 @@
 
 mod allowed;
 mod architecture;
+mod cycles;
 mod dependencies;
 mod manual;
 mod metrics;
@@ -67,6 +68,7 @@ impl fmt::Display for Finding {
 
 const RULES: &[fn(&Project) -> Vec<Finding>] = &[
     architecture::check,
+    cycles::check,
     dependencies::check,
     manual::check,
     metrics::check,

@@ -5,7 +5,8 @@ use super::words::has_word;
 use super::{Finding, PURE};
 
 /// Pure folders of crates that are not.
-const FOLDERS: &[&str] = &["archive/src/format", "archive/src/plan"];
+const FOLDERS: &[&str] =
+    &["archive/src/format", "archive/src/plan", "capture/src/machine", "recovery/src/plan"];
 
 const MODULES: &[&str] = &["fs", "net", "env", "process"];
 

@@ -25,12 +25,33 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
+    /// Whether the line is product code of a library, which must not use the terminal.
+    fn is_library(&self) -> bool {
+        let is_product = self.path.starts_with("crates/") && self.path.contains("/src/");
+        !self.test && is_product && !self.path.starts_with("crates/cli/")
+    }
+
     fn is_pure_product(&self) -> bool {
         !self.test && PURE.iter().any(|name| self.path.starts_with(&format!("crates/{name}/src/")))
     }
 }
 
+const fn only_in_cli(word: &'static str) -> Ban {
+    Ban {
+        rule: "layer",
+        word,
+        applies: |line| line.is_library(),
+        instead: "only crates/cli parses flags, prints or handles signals; use a Context",
+    }
+}
+
 const BANS: &[Ban] = &[
+    only_in_cli("clap::"),
+    only_in_cli("signal_hook::"),
+    only_in_cli("print!"),
+    only_in_cli("println!"),
+    only_in_cli("eprint!"),
+    only_in_cli("eprintln!"),
     Ban {
         rule: "ignore",
         word: "#[ignore",
@@ -156,6 +177,12 @@ mod tests {
     const PRODUCT: &str = "crates/bolt/src/db.rs";
     const EDGE: &str = "crates/client/src/lib.rs";
     const TEST: &str = "crates/bolt/tests/damage.rs";
+
+    #[test]
+    fn libraries_do_not_use_the_terminal() {
+        check_file("crates/ops/src/a.rs", "eprintln!(\"a\");", &["layer: `eprintln!`"]);
+        check_file("crates/cli/src/a.rs", "use clap::Args;", &[]);
+    }
 
     #[test]
     fn tests_all_run_and_do_not_sleep() {
