@@ -426,7 +426,7 @@ clusters:
     #[test]
     fn finds_state_dir_in_invalid_config() {
         let check = |text: &str, want: &str| {
-            assert_eq!(Config::state_dir_from_text(text), PathBuf::from(want))
+            assert_eq!(Config::state_dir_from_text(text), PathBuf::from(want));
         };
         check("listen: off\nstate: '/s' # ours\nclusters: [", "/s");
         check("stateDir: /var/lib/y\n", "/var/lib/y");

@@ -57,7 +57,6 @@ pub enum LocationRole {
 
 /// Storage settings of the second location, if they differ from those of the first.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::struct_field_names, reason = "the fields are named after their flags")]
 pub struct OtherStorageOptions {
     /// URL of the storage service.
     pub other_endpoint_url: Option<String>,

@@ -206,7 +206,7 @@ fn member_json(member: &ObservedMember, history: Option<&HealthHistory>) -> Memb
         db_size_quota: status.map(|status| status.db_size_quota),
         certificate_expires: best.and_then(|probe| probe.cert_expiry),
         clock_ahead_seconds: best.and_then(|probe| Some(probe.clock_skew?.as_secs_f64())),
-        hash: best.and_then(|probe| Some(probe.fetch_hash.clone()?.ok()?.hash)),
+        hash: best.and_then(|probe| Some(probe.hash.clone()?.ok()?.hash)),
         fails: history.map(|history| history.streak(&member.label()).fate == DebouncedState::Fails),
         witness: None,
     }

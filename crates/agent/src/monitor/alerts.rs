@@ -42,8 +42,7 @@ pub(crate) fn firing_alerts(
     now: Timestamp,
 ) -> Vec<Alarm> {
     let (cluster, alarms) = (String::new(), Vec::new());
-    let mut judge =
-        AlertEvaluator { config, now, check_cluster: cluster, is_muted: false, alerts: alarms };
+    let mut judge = AlertEvaluator { config, now, cluster, is_muted: false, alerts: alarms };
     if let Some((since, fault)) = &agent_state.config_error {
         judge.raise(
             ("ConfigurationBad", Severity::Critical),
@@ -58,7 +57,7 @@ pub(crate) fn firing_alerts(
         );
     }
     for (name, state) in &agent_state.clusters {
-        name.clone_into(&mut judge.check_cluster);
+        name.clone_into(&mut judge.cluster);
         judge.check_cluster(state, agent_state.started_at);
     }
     judge.alerts
@@ -67,7 +66,7 @@ pub(crate) fn firing_alerts(
 struct AlertEvaluator<'a> {
     config: &'a Config,
     now: Timestamp,
-    check_cluster: String,
+    cluster: String,
     is_muted: bool,
     alerts: Vec<Alarm>,
 }
@@ -82,7 +81,7 @@ impl AlertEvaluator<'_> {
         since: Timestamp,
     ) {
         let (cluster, subject, remedy) =
-            (self.check_cluster.clone(), subject.to_owned(), remedy.to_owned());
+            (self.cluster.clone(), subject.to_owned(), remedy.to_owned());
         debug_assert!(
             ALERTS.iter().any(|(known, ..)| *known == name),
             "alert {name} is missing from ALARMS"
@@ -265,7 +264,7 @@ impl AlertEvaluator<'_> {
     }
 
     fn has_auto_repair(&self) -> bool {
-        self.config.cluster(Some(&self.check_cluster)).is_some_and(|cluster| cluster.check.repair)
+        self.config.cluster(Some(&self.cluster)).is_some_and(|cluster| cluster.check.repair)
     }
 
     /// Raises at most one expiry alert per file, even if the file has several certificates or is

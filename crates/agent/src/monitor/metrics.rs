@@ -404,10 +404,12 @@ mod tests {
         assert!(page.contains("gap_revisions_total{cluster=\"a\",archive=\"/a\"} 4\n"), "{page}");
     }
 
-    #[test]
-    fn every_metric_is_shown_with_its_help() {
-        let at = |second| Timestamp::from_second(second).unwrap();
-        let mut agent_state = AgentState::new(at(5));
+    fn at(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    /// A cluster that has a value for every metric.
+    fn busy_cluster() -> ClusterState {
         let capture =
             CaptureState { head: Some(7), last_contact: Some(at(9)), ..CaptureState::new(at(5)) };
         let mut state = ClusterState { capture: Some(capture), ..ClusterState::default() };
@@ -444,14 +446,19 @@ mod tests {
         let (path, subject) = ("/etc/a".to_owned(), "CN=a".to_owned());
         job.certificates = vec![Certificate { path, subject, not_after: at(70) }];
         let health = health(at(9));
-        let state = ClusterState {
+        ClusterState {
             health,
             archives: [("/a \"b\"".to_owned(), archive)].into(),
             jobs: [("j".to_owned(), job), ("s".to_owned(), snapshot), ("d".to_owned(), drill)]
                 .into(),
             ..state
-        };
-        agent_state.clusters.insert("a".to_owned(), state);
+        }
+    }
+
+    #[test]
+    fn every_metric_is_shown_with_its_help() {
+        let mut agent_state = AgentState::new(at(5));
+        agent_state.clusters.insert("a".to_owned(), busy_cluster());
         let alarm = Alarm {
             name: "Paused",
             severity: crate::state::alert::Severity::Warning,

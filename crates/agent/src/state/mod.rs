@@ -370,7 +370,7 @@ impl ClusterState {
                 state.failure = failed.then_some((now, text));
             }
             CaptureLine::Note { failed: true, archive: None, text } => {
-                capture.failure = Some((now, text))
+                capture.failure = Some((now, text));
             }
             CaptureLine::Note { failed: false, .. } => {}
         }

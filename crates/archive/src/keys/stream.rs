@@ -213,7 +213,7 @@ mod tests {
         let mut ciphertext = vec![9; len];
         sample_key().encrypt(&[], &mut ciphertext, 0).unwrap();
         let refused = |bytes: &[u8], what: &str| {
-            assert_eq!(decrypt_both_ways(bytes), Err(CorruptPayload), "{what}")
+            assert_eq!(decrypt_both_ways(bytes), Err(CorruptPayload), "{what}");
         };
         for number in 0..ciphertext.len() / (CHUNK_LEN + TAG_LEN) {
             let at = number * (CHUNK_LEN + TAG_LEN);

@@ -243,10 +243,10 @@ impl Driver {
             Action::Mark { archive } => self.link_journal(archive)?,
             Action::Write { archive, from } => self.write_piece(archive, from),
             Action::WriteLiveness { archive } => {
-                self.send_command(archive, WriterCommand::WriteLiveness)
+                self.send_command(archive, WriterCommand::WriteLiveness);
             }
             Action::WriteHeartbeat { archive, cut } => {
-                self.send_command(archive, WriterCommand::WriteHeartbeat(cut))
+                self.send_command(archive, WriterCommand::WriteHeartbeat(cut));
             }
             Action::TakeSnapshot => self.snapshots.request_snapshot(),
             Action::WriteBase { archive, end, is_same_timeline } => {

@@ -339,7 +339,7 @@ async fn open(
         let Some(member) = members.get((first + offset) % members.len().max(1)) else { continue };
         match member.watch(WatchRequest::from_revision(from.get())).await {
             Ok(watch) if watch.header().cluster_id != agreed.cluster_id => {
-                failed = WatchError::ForeignCluster
+                failed = WatchError::ForeignCluster;
             }
             Ok(watch) => {
                 let header = watch.header();

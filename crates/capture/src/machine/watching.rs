@@ -189,7 +189,7 @@ impl Machine {
         match revision.cmp(&head) {
             Ordering::Greater => self.on_skipped_revisions(head.later(1).unwrap_or(head)),
             Ordering::Equal => {
-                (self.lag.caught_up_at, self.lag.member_revision) = (Some(now), None)
+                (self.lag.caught_up_at, self.lag.member_revision) = (Some(now), None);
             }
             Ordering::Less => {}
         }

@@ -190,7 +190,7 @@ impl EtcdChecks<'_> {
                 Ok(_) => break,
                 Err(failure) if failure.code == Code::Interrupted => return Err(failure),
                 Err(failure) => {
-                    etcd.check_startup(&failure, starting.elapsed() >= options.start_timeout)?
+                    etcd.check_startup(&failure, starting.elapsed() >= options.start_timeout)?;
                 }
             }
             std::thread::sleep(POLL_INTERVAL);

@@ -143,7 +143,7 @@ pub(crate) fn restore_files(
         match is {
             None => done.unchanged += 1,
             Some(_) => {
-                write(entry, path, aside, &mut done).map_err(|error| io_error(path, &error))?
+                write(entry, path, aside, &mut done).map_err(|error| io_error(path, &error))?;
             }
         }
     }
@@ -383,7 +383,7 @@ mod tests {
         files.entries.retain(|entry| !matches!(entry.kind, FileKind::Link(_)));
         let root = Path::new("/");
         let moved = |entry: &mut FileEntry| {
-            entry.path = format!("{}{}", fixture.target().display(), entry.path)
+            entry.path = format!("{}{}", fixture.target().display(), entry.path);
         };
         files.entries.iter_mut().for_each(moved);
         let done = restore_files(

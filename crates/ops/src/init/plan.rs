@@ -99,7 +99,7 @@ impl SetupPlan {
             plan.plan_service(context, &[etcd.inputs, storage.inputs].concat())?;
         }
         for warning in &storage.warnings {
-            context.warn(format!("{warning}"));
+            context.warn(warning);
         }
         Ok(plan)
     }

@@ -69,7 +69,7 @@ pub(super) fn check_archive(
     match Location::parse(&settings.place)? {
         Location::Directory(path) => drop(check_directory(&path)?),
         Location::Bucket { .. } => {
-            write_test_object(context, archive.store(), settings.prune.is_some())?
+            write_test_object(context, archive.store(), settings.prune.is_some())?;
         }
     }
     let is_unencrypted_archive = !archive.is_encrypted();

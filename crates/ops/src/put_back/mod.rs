@@ -383,7 +383,7 @@ fn plan_text(steps: &[ObjectStep], current: &BTreeMap<ObjectKey, Object>) -> (us
         match act {
             ObjectAction::Create => text += &format!("  create  {name}\n"),
             ObjectAction::RestoreManagers => {
-                text += &format!("  update  {name}  (only metadata.managedFields differs)\n")
+                text += &format!("  update  {name}  (only metadata.managedFields differs)\n");
             }
             ObjectAction::Update(fields) => {
                 text += &format!("  update  {name}\n");
@@ -486,7 +486,7 @@ impl PlanExecutor<'_> {
                     ));
                 }
                 Some(WriteOutcome::Rejected(message)) => {
-                    self.skipped.push(format!("{name}: {message}"))
+                    self.skipped.push(format!("{name}: {message}"));
                 }
             }
         }

@@ -371,7 +371,7 @@ async fn select_members(
     };
     let candidates = query_statuses(client).await;
     for error in status_errors(&candidates) {
-        context.warn(format!("{error}"));
+        context.warn(error);
     }
     let picked = snapshot::pick(client, candidates, min_revision, timeout).await;
     let members = picked.map_err(|error| match error {

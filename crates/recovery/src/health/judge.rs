@@ -372,7 +372,7 @@ impl Evaluator {
         // Group by revision and compact revision, because the hash depends on both.
         let mut hashes = BTreeMap::<_, BTreeSet<_>>::new();
         for member in &observed.members {
-            match member.best_probe().and_then(|seen| seen.fetch_hash.as_ref()) {
+            match member.best_probe().and_then(|seen| seen.hash.as_ref()) {
                 Some(Ok(hash)) => {
                     let of = (hash.revision, hash.compact_revision);
                     hashes.entry(of).or_default().insert(hash.hash);
@@ -454,7 +454,7 @@ mod tests {
             clock_skew: Some(SignedDuration::from_secs(1)),
             is_rejected: false,
             is_cert_outdated: false,
-            fetch_hash: None,
+            hash: None,
         }
     }
 
@@ -582,7 +582,7 @@ mod tests {
         for (member, hash) in observed.members.iter_mut().zip([1, 1, 2]) {
             let header = Header::default();
             let hash = HashKv { header, hash, revision: 9, compact_revision: 5 };
-            member.probes[0].fetch_hash = Some(Ok(hash));
+            member.probes[0].hash = Some(Ok(hash));
         }
         let findings = evaluate(&observed).findings;
         let names: Vec<_> = findings.iter().map(|it| (it.name, it.member.as_deref())).collect();
@@ -612,7 +612,7 @@ mod tests {
                 for (member, (hash, compact_revision)) in observed.members.iter_mut().zip(hashes) {
                     let header = Header::default();
                     let hash = HashKv { header, hash, revision: 9, compact_revision };
-                    member.probes[0].fetch_hash = Some(Ok(hash));
+                    member.probes[0].hash = Some(Ok(hash));
                 }
             }
         };
@@ -622,17 +622,17 @@ mod tests {
         check(hashes([(1, 5), (2, 6), (3, 7)]), Healthy, &["Unhashed"]);
         check(hashes([(1, 5), (2, 6), (3, 5)]), Degraded, &["Hashes", "Unhashed"]);
         check(
-            change_probe(|it| it.fetch_hash = Some(Err(HashError::MissingRevision(9)))),
+            change_probe(|it| it.hash = Some(Err(HashError::MissingRevision(9)))),
             Degraded,
             &["Hashes"],
         );
         let learner = |observed: &mut ObservedCluster| {
             observed.members[1].is_voter = false;
-            observed.members[1].probes[0].fetch_hash = Some(Err(HashError::MissingRevision(9)));
+            observed.members[1].probes[0].hash = Some(Err(HashError::MissingRevision(9)));
         };
         check(learner, Healthy, &[]);
         let failed = |it: &mut EndpointProbe| {
-            it.fetch_hash = Some(Err(HashError::Failed("no answer".to_owned())))
+            it.hash = Some(Err(HashError::Failed("no answer".to_owned())));
         };
         check(change_probe(failed), Healthy, &["Unhashed"]);
     }

@@ -8,10 +8,8 @@ mod membership;
 pub mod observe;
 
 pub use history::Thresholds;
-pub(crate) use history::{DebouncedState, HealthHistory, Streak};
+pub(crate) use history::{DebouncedState, HealthHistory};
 pub(crate) use judge::evaluate;
 pub use judge::{Finding, Health, Severity, Verdict};
-pub(crate) use observe::{
-    EndpointProbe, HashError, ObservedCluster, ObservedMember, observe, observe_with,
-};
+pub(crate) use observe::{EndpointProbe, ObservedCluster, ObservedMember, observe, observe_with};
 pub use rekindle_client::Membership;

@@ -73,7 +73,7 @@ pub(crate) struct EndpointProbe {
     /// not report its time.
     pub clock_skew: Option<SignedDuration>,
     /// The member's HashKV, if it was requested.
-    pub fetch_hash: Option<Result<HashKv, HashError>>,
+    pub hash: Option<Result<HashKv, HashError>>,
 }
 
 /// The reason why a member's hash is missing.
@@ -124,7 +124,7 @@ impl EndpointProbe {
             is_cert_outdated: false,
             cert_expiry: None,
             clock_skew: None,
-            fetch_hash: None,
+            hash: None,
         }
     }
 
@@ -318,7 +318,7 @@ async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
             is_cert_outdated: certificate_outdated,
             cert_expiry: certificate,
             clock_skew: ahead,
-            fetch_hash: None,
+            hash: None,
         },
     }
 }
@@ -366,10 +366,10 @@ async fn hash_all(members: &[Member], seen: &mut [EndpointProbe], within: Durati
     for _ in 0..HASH_ATTEMPTS {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         for (member, seen) in members.iter().zip(&mut *seen).filter(|(_, it)| it.status.is_ok()) {
-            seen.fetch_hash = Some(fetch_hash(member, revision, within, deadline).await);
+            seen.hash = Some(fetch_hash(member, revision, within, deadline).await);
         }
         // Hashes are comparable only at the same compact revision.
-        let hashes = seen.iter().filter_map(|seen| seen.fetch_hash.as_ref()?.as_ref().ok());
+        let hashes = seen.iter().filter_map(|seen| seen.hash.as_ref()?.as_ref().ok());
         let compacted: BTreeSet<_> = hashes.map(|hash| hash.compact_revision).collect();
         if compacted.len() < 2 {
             return;

@@ -418,11 +418,11 @@ pub fn undo(
         clear_excluded_marker(&local.paths)?;
         match then {
             StateAfterUndo::Started => {
-                _ = start_and_identify(local, &StartSettings::new(), IDENTIFY_TIMEOUT)?
+                _ = start_and_identify(local, &StartSettings::new(), IDENTIFY_TIMEOUT)?;
             }
             // The original unit or manifest is back, so no identity check is needed.
             StateAfterUndo::AsBefore | StateAfterUndo::Stopped => {
-                local.host.start(&StartSettings::new())?
+                local.host.start(&StartSettings::new())?;
             }
         }
         local.host.finish()?;

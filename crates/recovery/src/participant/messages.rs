@@ -166,7 +166,7 @@ impl LedgerContents {
         match (*first, rest) {
             ("ledger", []) => self.id = Some(parse_json::<LedgerId>(payload)?.id),
             ("hosts", [host, number]) => {
-                insert_if_latest(&mut self.registrations, host, number, payload)?
+                insert_if_latest(&mut self.registrations, host, number, payload)?;
             }
             (epoch, rest) => {
                 let Ok(epoch) = epoch.parse::<u16>() else { return Ok(()) };
@@ -341,11 +341,11 @@ impl EpochRecords {
     fn add(&mut self, name: &[&str], payload: &[u8]) -> Result<(), String> {
         match *name {
             ["suspects", host, number] => {
-                insert_if_latest(&mut self.suspicions, host, number, payload)?
+                insert_if_latest(&mut self.suspicions, host, number, payload)?;
             }
             ["called", host, number] => insert_if_latest(&mut self.calls, host, number, payload)?,
             ["answers", host, number] => {
-                insert_if_latest(&mut self.replies, host, number, payload)?
+                insert_if_latest(&mut self.replies, host, number, payload)?;
             }
             ["votes", host] => _ = self.votes.insert(host.to_owned(), parse_json(payload)?),
             ["dead", host] => _ = self.dead.insert(host.to_owned(), parse_json(payload)?),

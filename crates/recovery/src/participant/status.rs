@@ -99,7 +99,7 @@ impl StatusPublisher {
                 ),
             ),
             Step::Escalate(Escalation::MissingHosts(missing)) => {
-                self.alert_missing_hosts(missing, own)
+                self.alert_missing_hosts(missing, own);
             }
             Step::Join
                 if own.next_fenced_step.is_none()

@@ -268,7 +268,7 @@ impl CaptureReporter {
                     text += &format!("; no revision is known to be stored in {location} yet");
                 }
                 false => {
-                    text += &format!("; {location} is at revision {}", revision(archive.written))
+                    text += &format!("; {location} is at revision {}", revision(archive.written));
                 }
             }
             text += &format_archive_details(archive);

@@ -136,7 +136,7 @@ fn check_loses_nothing(situation: &RepairInputs, policy: RepairPolicy, case: &st
             assert!(alive > (all - 1) / 2, "{case}: {step}");
         }
         RepairStep::FinishReplacement(name) => {
-            assert!(!named(name).is_voter && alive > all / 2, "{case}: {step}")
+            assert!(!named(name).is_voter && alive > all / 2, "{case}: {step}");
         }
         RepairStep::Remove(_) | RepairStep::Compare(_) | RepairStep::Recover => {
             panic!("{case}: {step}")
