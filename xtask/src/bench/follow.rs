@@ -1,6 +1,6 @@
 //! What following a cluster costs, and what a disaster costs where it is followed.
 //!
-//! The load is `crates/client/examples/puts`: values of 1 KB that do not compress, at a steady rate.
+//! The load is `crates/client/examples/puts.rs`: values of 1 KB that do not compress, at a steady rate.
 
 use std::fs;
 use std::path::{Path, PathBuf};

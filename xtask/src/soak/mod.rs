@@ -65,8 +65,8 @@ const ETCDCTL: &str = "etcd-3.6";
 /// Those of `cargo xtask tools` that answer HashKV with a compact revision.
 const SERVERS: &[&str] = &["etcd-3.5", "etcd-3.6", "etcd-3.7"];
 
-const SIMULATED: &[&str] = &["--release", "--test", "simulated"];
-const INTERLEAVED: &[&str] = &["--test", "interleaved", "--test", "histories"];
+const SIMULATED: &[&str] = &["--release", "--test", "machine", "--", "simulated::"];
+const INTERLEAVED: &[&str] = &["--test", "archive", "--", "interleaved::", "histories::"];
 
 fn run(mut args: Parser) -> Result<ExitCode> {
     let (mut minutes, mut seed, mut orders, mut agent) = (None, None, None, false);
