@@ -6,6 +6,7 @@
 use crate::{color, progress};
 use clap::{Args as ClapArgs, ValueEnum};
 use jiff::Timestamp;
+use parking_lot::RwLock;
 use rekindle_agent::log::{Level, LogLine};
 use rekindle_ops::access::cluster::env_var;
 use rekindle_ops::error::Failure;
@@ -16,7 +17,6 @@ use rekindle_protocol::diagnostics::{
 use serde_json::json;
 use std::fmt::{self, Write as _};
 use std::io::{IsTerminal, Write as _};
-use std::sync::{PoisonError, RwLock};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Metadata, Subscriber, span};
@@ -63,13 +63,13 @@ pub(crate) enum Mode {
 static MODE: RwLock<Mode> = RwLock::new(Mode::Command);
 
 fn mode() -> Mode {
-    *MODE.read().unwrap_or_else(PoisonError::into_inner)
+    *MODE.read()
 }
 
 /// Selects the mode, unless the parent process has requested its own.
 pub(crate) fn set_mode(mode: Mode) {
     let mode = if diagnostics::is_requested() { Mode::Child } else { mode };
-    *MODE.write().unwrap_or_else(PoisonError::into_inner) = mode;
+    *MODE.write() = mode;
 }
 
 /// Starts logging at the level that the flags or the environment select.

@@ -58,7 +58,7 @@ pub enum LocationRole {
 /// Storage settings of the second location, if they differ from those of the first.
 #[derive(Clone, Debug, Default)]
 pub struct OtherStorageOptions {
-    /// URL of the storage service.
+    /// URL of the second location's storage service.
     pub other_endpoint_url: Option<String>,
     /// Region of the bucket.
     pub other_region: Option<String>,

@@ -4,11 +4,17 @@ use std::fs::{File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::Duration;
 
 /// Sets the umask so that only the owner can read the files that this process creates.
 pub fn set_private_umask() {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
 }
+
+const PARTIAL_SUFFIX: &str = ".part";
+
+/// Age after which a temporary file cannot belong to a write that is still running.
+const LEFTOVER_AGE: Duration = Duration::from_secs(3600);
 
 /// Whether a write must survive a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,9 +41,10 @@ pub fn write_atomic(
     let directory = path.parent().filter(|parent| *parent != Path::new(""));
     let directory = directory.unwrap_or(Path::new("."));
     let prefix = format!(".{}.", path.file_name().unwrap_or_default().display());
+    remove_leftovers(directory, &prefix);
     let mut file = tempfile::Builder::new()
         .prefix(&prefix)
-        .suffix(".part")
+        .suffix(PARTIAL_SUFFIX)
         .permissions(Permissions::from_mode(mode))
         .tempfile_in(directory)?;
     file.write_all(contents.as_ref())?;
@@ -51,9 +58,44 @@ pub fn write_atomic(
     }
 }
 
+/// Whether the path has the name of a temporary file of [`write_atomic`].
+#[must_use]
+pub fn is_partial(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with('.') && name.ends_with(PARTIAL_SUFFIX)
+}
+
+/// Removes the temporary files that killed processes have left for one target. Errors are ignored.
+fn remove_leftovers(directory: &Path, prefix: &str) {
+    for entry in directory.read_dir().into_iter().flatten().flatten() {
+        let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+        if entry.file_name().to_string_lossy().starts_with(prefix)
+            && is_partial(&entry.path())
+            && age().is_some_and(|age| age > LEFTOVER_AGE)
+        {
+            let _ = std::fs::remove_file(entry.path());
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_old_leftovers_of_the_same_target_are_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let create = |name: &str, age: Duration| {
+            let path = directory.path().join(name);
+            File::create(&path).unwrap().set_modified(std::time::SystemTime::now() - age).unwrap();
+            path
+        };
+        let old = create(".state.a.part", 2 * LEFTOVER_AGE);
+        let kept =
+            [create(".state.b.part", Duration::ZERO), create(".other.a.part", 2 * LEFTOVER_AGE)];
+        write_atomic(&directory.path().join("state"), "new", 0o600, Durability::Cached).unwrap();
+        assert!(!old.exists() && kept.iter().all(|path| path.exists()));
+    }
 
     #[test]
     fn a_write_replaces_the_file_and_leaves_nothing_else() {

@@ -97,7 +97,7 @@ pub(super) struct PackContext<'a> {
     pub archive: &'a Archive,
     pub facts: &'a ObjectFacts,
     pub now: &'a (dyn Fn() -> Moment + Sync),
-    /// The sections to write in each segment.
+    /// Metadata that is written into each segment beside its records.
     pub segment_meta: SegmentMeta,
 }
 

@@ -242,7 +242,7 @@ struct WatchParams {
     /// Index of the member to try first. It is updated to the member that accepted the watch.
     member_index: Arc<AtomicUsize>,
     from: WatchStart,
-    /// Maximum lag in revisions at which the watch is opened.
+    /// The watch is opened only if its start is at most this many revisions behind the member.
     max_lag_revisions: i64,
 }
 

@@ -11,6 +11,7 @@ use rekindle_archive::Store;
 use rekindle_config::parse_duration;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_protocol::jobs::JobOutput;
 use rekindle_recovery::diagnose::{DoctorOptions, diagnose};
 use std::time::Duration;
 
@@ -57,9 +58,9 @@ pub(crate) fn run(context: &Context, args: &DoctorArgs) -> Result<(), Failure> {
 /// When a job last proved that the archive can be restored, according to the agent's job records.
 fn last_verified(store: &Store, cluster: &str) -> Option<Timestamp> {
     let is_proof = |record: &&records::Record| {
-        let output = record.output.as_ref();
+        let output = record.output.as_ref().and_then(JobOutput::decode);
         record.outcome == Outcome::Done
-            && output.is_some_and(|json| json["level"] == "proven" && json["verdict"] == "OK")
+            && matches!(output, Some(JobOutput::Verify(it)) if it.level == "proven" && it.verdict == "OK")
     };
     let latest = records::latest_per_job(store, cluster, Timestamp::UNIX_EPOCH).ok()?;
     latest.iter().filter(is_proof).map(|record| record.ended).max()

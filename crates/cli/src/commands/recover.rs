@@ -108,7 +108,7 @@ pub(crate) struct RecoverArgs {
     pub quota_backend_bytes: Option<u64>,
     /// Timeout for all members to become healthy
     #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
-    pub serves_within: Duration,
+    pub ready_timeout: Duration,
     /// Resume the interrupted recovery with this ID
     #[arg(long = "resume", alias = "id", value_name = "ID")]
     pub id: Option<String>,
@@ -161,7 +161,7 @@ impl From<&RecoverArgs> for RecoverOptions {
             although_it_serves,
             compact,
             quota_backend_bytes,
-            serves_within,
+            ready_timeout,
             id,
             undo,
             dry_run,
@@ -193,7 +193,7 @@ impl From<&RecoverArgs> for RecoverOptions {
             although_it_serves: *although_it_serves,
             compact: *compact,
             quota_backend_bytes: *quota_backend_bytes,
-            serves_within: *serves_within,
+            ready_timeout: *ready_timeout,
             id: id.clone(),
             undo: *undo,
             dry_run: *dry_run,

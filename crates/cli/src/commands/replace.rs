@@ -26,7 +26,7 @@ pub(crate) struct ReplaceArgs {
     pub catch_up: Duration,
     /// Timeout for etcd to start, and for the member to become healthy after its promotion
     #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
-    pub serves_within: Duration,
+    pub ready_timeout: Duration,
     /// Roll back an interrupted replacement and restart the member with its old data. Possible only
     /// while the cluster still lists the old member
     #[arg(long = "rollback", alias = "undo")]
@@ -43,11 +43,11 @@ pub(crate) struct ReplaceArgs {
 
 impl From<&ReplaceArgs> for ReplaceOptions {
     fn from(args: &ReplaceArgs) -> Self {
-        let ReplaceArgs { member, catch_up, serves_within, undo, dry_run, yes, connect } = args;
+        let ReplaceArgs { member, catch_up, ready_timeout, undo, dry_run, yes, connect } = args;
         Self {
             member: member.into(),
             catch_up: *catch_up,
-            serves_within: *serves_within,
+            ready_timeout: *ready_timeout,
             undo: *undo,
             dry_run: *dry_run,
             yes: *yes,

@@ -87,7 +87,7 @@ pub(crate) struct RestoreArgs {
     /// Skip the check for free disk space. If the disk fills up, the existing data directory is
     /// unchanged.
     #[arg(long = "skip-space-check", alias = "allow-little-space")]
-    pub allow_little_space: bool,
+    pub skip_space_check: bool,
     /// WAL directory of the source, if the source is a data directory with a separate WAL.
     #[arg(long, value_name = "DIR")]
     pub source_wal_dir: Option<PathBuf>,
@@ -163,7 +163,7 @@ impl From<&RestoreArgs> for RestoreOptions {
             compact_revision,
             quota_backend_bytes,
             allow_live_peers,
-            allow_little_space,
+            skip_space_check,
             source_wal_dir,
             dry_run,
             yes,
@@ -195,7 +195,7 @@ impl From<&RestoreArgs> for RestoreOptions {
             compact_revision: *compact_revision,
             quota_backend_bytes: *quota_backend_bytes,
             allow_live_peers: *allow_live_peers,
-            allow_little_space: *allow_little_space,
+            skip_space_check: *skip_space_check,
             source_wal_dir: source_wal_dir.clone(),
             dry_run: *dry_run,
             yes: *yes,

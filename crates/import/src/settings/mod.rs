@@ -59,7 +59,7 @@ struct Settings {
 /// A comment in the output about a setting that needs the user's attention.
 #[derive(Debug)]
 enum Note {
-    /// A note for both output formats.
+    /// A note that applies to both an agent configuration and an operator resource.
     Any(String),
     /// A note only for an agent configuration.
     Agent(String),

@@ -100,6 +100,7 @@ impl SetupPaths {
         // The agent's user becomes the owner of everything in the state directory.
         let is_own = |path: &Path| {
             STATE_ENTRIES.iter().any(|name| path.ends_with(name))
+                || rekindle_os::fs::is_partial(path)
                 || archive.as_ref().is_some_and(|archive| archive.starts_with(path))
         };
         let entries = std::fs::read_dir(&state).into_iter().flatten().flatten();

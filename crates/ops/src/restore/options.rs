@@ -49,7 +49,7 @@ pub struct RestoreOptions {
     /// Skips the check that the peer URLs are free.
     pub allow_live_peers: bool,
     /// Skips the check for free disk space.
-    pub allow_little_space: bool,
+    pub skip_space_check: bool,
     /// The source's WAL directory, if the source is a data directory with a separate WAL.
     pub source_wal_dir: Option<PathBuf>,
     /// Prints the plan and changes nothing.

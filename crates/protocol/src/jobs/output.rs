@@ -15,6 +15,9 @@ use serde_json::Value;
 const LATER_OUTPUTS: &str = "also";
 
 /// The output of one command of a job.
+///
+/// Stored outputs have no type tag. Before you add a field to one of these types, check that
+/// [`JobOutput::decode`] does not identify another type by that key.
 #[derive(Clone, Debug, PartialEq)]
 pub enum JobOutput {
     /// `save` to a snapshot file.

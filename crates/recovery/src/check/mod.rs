@@ -74,7 +74,7 @@ pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckResult, F
     Ok(CheckResult { report: report.into_output(), health })
 }
 
-/// A report under construction, whose JSON is still typed.
+/// The result of a check, before its JSON part is serialised.
 struct Report {
     output: Output,
     json: HealthReport,

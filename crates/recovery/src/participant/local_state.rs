@@ -42,7 +42,7 @@ pub(super) struct DurableState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FencePromise {
     pub epoch: u16,
-    /// Whether the epoch is decided and etcd is being started.
+    /// Whether the hosts have agreed on this recovery attempt (epoch), so that etcd may start.
     pub is_kept: bool,
 }
 

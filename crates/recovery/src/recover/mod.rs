@@ -470,7 +470,7 @@ impl Recovery<'_> {
         from: RecoverySource,
         reports: &[HostReport],
     ) -> Result<(ObservedCluster, Health), Failure> {
-        let deadline = Instant::now() + self.options.serves_within;
+        let deadline = Instant::now() + self.options.ready_timeout;
         loop {
             let (observed, _) = self.observe()?;
             let (observed, others) = self.filter_started_cluster(observed);
@@ -493,7 +493,7 @@ impl Recovery<'_> {
                      {worst}",
                     health.serving,
                     reports.len(),
-                    self.options.serves_within.as_secs()
+                    self.options.ready_timeout.as_secs()
                 );
                 return Err(Failure::new(Code::Failed, message).remedy(
                     "check etcd's log on the unhealthy members, and run `rekindle check` for \

@@ -47,7 +47,7 @@ pub struct RecoverOptions {
     /// The quota in bytes, for a host whose manifest or unit sets none.
     pub quota_backend_bytes: Option<u64>,
     /// Timeout for all members to become healthy.
-    pub serves_within: Duration,
+    pub ready_timeout: Duration,
     /// ID of an interrupted recovery to resume.
     pub id: Option<String>,
     /// Rolls back the recovery `id` instead of resuming it.

@@ -31,7 +31,7 @@ impl Recovery<'_> {
         let send = HostStep::Send {
             id: self.id.clone(),
             etcd: unapplied.and_then(|unapplied| unapplied.etcd.clone()),
-            ready_timeout: self.options.serves_within,
+            ready_timeout: self.options.ready_timeout,
         };
         let fetched = self.hosts[at].run_to_file(&send, &file);
         self.roll_back_on_error(fetched)?;
@@ -88,7 +88,7 @@ impl Recovery<'_> {
         self.roll_back_on_error(self.calls.check_interrupted())?;
         // From here on, the restored cluster may accept writes.
         self.is_activated.store(true, Ordering::Relaxed);
-        let ready_timeout = self.options.serves_within;
+        let ready_timeout = self.options.ready_timeout;
         let step = HostStep::Open { id: self.id.clone(), initial_cluster, ready_timeout };
         let open = |_: usize, host: &Transport| {
             let printed = host.run(&step, None)?;
@@ -127,7 +127,7 @@ impl Recovery<'_> {
         let etcd = unapplied.and_then(|unapplied| unapplied.etcd.as_ref());
         let Some((directory, etcd)) = backup.directory.as_ref().zip(etcd) else { return Ok(None) };
         let wal = directory.wal.as_deref();
-        wal_replay::replay(self.context, &directory.path, wal, etcd, self.options.serves_within)
+        wal_replay::replay(self.context, &directory.path, wal, etcd, self.options.ready_timeout)
             .map(Some)
     }
 }

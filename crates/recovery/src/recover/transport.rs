@@ -239,23 +239,55 @@ impl Arguments {
     /// Adds `--`, and the options that a coordinator sets for a host's restore. The host supplies
     /// the member's name and directories.
     fn restore(&mut self, options: &RestoreOptions) -> &mut Self {
-        let users = options.accept_auth_from.map(|source| match source {
+        let RestoreOptions {
+            accept_auth_from,
+            source,
+            point,
+            skip_hash_check,
+            keys,
+            store,
+            compact,
+            quota_backend_bytes,
+            compact_revision,
+            highest_revision,
+            allow_live_peers,
+            // The host sets these for its own member, or a recovery keeps their defaults.
+            spool: _,
+            name: _,
+            initial_cluster: _,
+            initial_cluster_token: _,
+            initial_advertise_peer_urls: _,
+            data_dir: _,
+            wal_dir: _,
+            members: _,
+            from_manifest: _,
+            bump_revision: _,
+            mark_compacted: _,
+            skip_space_check: _,
+            source_wal_dir: _,
+            dry_run: _,
+            yes: _,
+            rollback: _,
+            resume: _,
+            leases: _,
+        } = options;
+        let users = accept_auth_from.map(|source| match source {
             UsersSource::Point => "point",
             UsersSource::Latest => "latest",
         });
         self.arg("--")
-            .arg(options.source.as_deref().unwrap_or(Path::new(RECEIVED_SOURCE)))
-            .optional("--to-revision", options.point.moment.to_revision.as_ref())
-            .optional("--timeline", options.point.timeline.as_ref())
+            .arg(source.as_deref().unwrap_or(Path::new(RECEIVED_SOURCE)))
+            .optional("--to-revision", point.moment.to_revision.as_ref())
+            .optional("--timeline", point.timeline.as_ref())
             .optional("--accept-auth-from", users)
-            .switch("--skip-hash-check", options.skip_hash_check)
-            .keys(&options.keys)
-            .storage(&options.store)
-            .switch("--compact", options.compact)
-            .joined("--quota-backend-bytes", displayed(options.quota_backend_bytes))
-            .joined("--compact-revision", displayed(options.compact_revision))
-            .optional("--highest-revision", displayed(options.highest_revision))
-            .switch("--allow-live-peers", options.allow_live_peers)
+            .switch("--skip-hash-check", *skip_hash_check)
+            .keys(keys)
+            .storage(store)
+            .switch("--compact", *compact)
+            .joined("--quota-backend-bytes", displayed(*quota_backend_bytes))
+            .joined("--compact-revision", displayed(*compact_revision))
+            .optional("--highest-revision", displayed(*highest_revision))
+            .switch("--allow-live-peers", *allow_live_peers)
     }
 
     fn keys(&mut self, keys: &ReadKeyOptions) -> &mut Self {

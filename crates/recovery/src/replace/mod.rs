@@ -46,7 +46,7 @@ pub struct ReplaceOptions {
     /// Timeout for the new member to catch up with the cluster.
     pub catch_up: Duration,
     /// Timeout for etcd to start, and for the member to become healthy after its promotion.
-    pub serves_within: Duration,
+    pub ready_timeout: Duration,
     /// Rolls back an interrupted replacement instead of resuming it.
     pub undo: bool,
     /// Prints the plan and changes nothing.
@@ -315,7 +315,7 @@ impl Replacement<'_> {
 
     fn wait_until_running(&self, id: u64) -> Result<(), Failure> {
         let runs = || self.local.is_running_as(self.expected_identity(id));
-        self.wait_until(self.options.serves_within, "etcd did not start", runs).map_err(|failure| {
+        self.wait_until(self.options.ready_timeout, "etcd did not start", runs).map_err(|failure| {
             match failure.code {
                 Code::Interrupted => failure,
                 _ => self.local.stop_if_unidentified(failure),
@@ -341,7 +341,7 @@ impl Replacement<'_> {
 
     fn wait_until_serving(&self, id: u64) -> Result<(), Failure> {
         self.wait_until(
-            self.options.serves_within,
+            self.options.ready_timeout,
             "the promoted member did not become healthy",
             || {
                 // A request that arrives too early hangs while the next one succeeds, so the
