@@ -166,7 +166,8 @@ mod tests {
             text.len() > 2
                 && text.chars().all(|letter| letter.is_ascii_uppercase() || letter == '_')
         });
-        let names: Vec<_> = quoted.filter(|name| *name != "DISCOVERY_SRV").collect();
+        let names: Vec<_> =
+            quoted.filter(|name| !["DISCOVERY_SRV", "TRUE", "FALSE"].contains(name)).collect();
         assert!(names.len() >= 12, "{names:?}");
         for name in names {
             assert!(help.contains(&format!("ETCDCTL_{name}")), "{name} in {help}");

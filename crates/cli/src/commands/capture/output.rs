@@ -401,9 +401,8 @@ fn format_archive_details(archive: &ArchiveStatus) -> String {
         #[expect(clippy::cast_precision_loss, reason = "one digit of it is shown")]
         let ratio = records as f64 / stored as f64;
         let (records, stored) = (text::format_bytes(records), text::format_bytes(stored));
-        facts.push(format!(
-            "{records} of changes stored as {stored} (compression ratio {ratio:.1})"
-        ));
+        facts
+            .push(format!("{records} of changes stored as {stored}, compression ratio {ratio:.1}"));
     }
     if let Some((revision, at)) = archive.base {
         facts.push(format!(
@@ -486,7 +485,7 @@ mod tests {
             reporter.format_status(&status),
             format!(
                 "last received revision: 4,711, 12 revisions (1.5 s) behind the cluster; /a \
-                     is at revision 4,700 (4.2 MB of changes stored as 1.0 MB, 4.2x; base backup \
+                     is at revision 4,700 (4.2 MB of changes stored as 1.0 MB, compression ratio 4.2; base backup \
                      of revision 4,000 at {base}; verified against the cluster at revision \
                      4,000); another host is writing to /b"
             )
