@@ -512,19 +512,19 @@ mod tests {
     #[test]
     fn compares_only_client_written_fields() {
         let then = config_map("1", "x");
-        check_action(&then, None, "Make");
-        check_action(&then, Some(config_map("2", "x")), "Nothing");
+        check_action(&then, None, "Create");
+        check_action(&then, Some(config_map("2", "x")), "Unchanged");
         check_action(
             &then,
             Some(config_map("2", "y")),
-            "Change([FieldChange { path: \"data.a\", before: Some(String(\"y\"))",
+            "Update([FieldChange { path: \"data.a\", before: Some(String(\"y\"))",
         );
         let mut cut_off = config_map("2", "x");
         cut_off.value["metadata"]["managedFields"] = json!([{"manager": FIELD_MANAGER}]);
-        check_action(&then, Some(cut_off.clone()), "Managers");
+        check_action(&then, Some(cut_off.clone()), "RestoreManagers");
         let revision =
             |object: &Object| Object { kind: "ControllerRevision".to_owned(), ..object.clone() };
-        check_action(&revision(&then), Some(revision(&cut_off)), "Nothing");
+        check_action(&revision(&then), Some(revision(&cut_off)), "Unchanged");
         let mut going = config_map("2", "y");
         going.value["metadata"]["deletionTimestamp"] = json!("2026-11-20T10:00:00Z");
         check_action(&then, Some(going.clone()), "Leave(IsGoing)");

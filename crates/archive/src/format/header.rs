@@ -20,7 +20,7 @@
 //!  120   8  records
 //!  128   8  live keys; leases of a segment
 //!  136   8  bytes before compression
-//!  144   8  bytes written anew
+//!  144   8  bytes newly written
 //!  152   8  cluster id
 //!  160   8  member id
 //!  168  16  etcd version, text filled up with zeros
@@ -135,7 +135,7 @@ pub mod at {
         (RECORDS, KEYS - RECORDS, "records"),
         (KEYS, LOGICAL - KEYS, "live keys; leases of a segment"),
         (LOGICAL, NEW - LOGICAL, "bytes before compression"),
-        (NEW, CLUSTER - NEW, "bytes written anew"),
+        (NEW, CLUSTER - NEW, "bytes newly written"),
         (CLUSTER, MEMBER - CLUSTER, "cluster id"),
         (MEMBER, ETCD - MEMBER, "member id"),
         (ETCD, BODY - ETCD, "etcd version, text filled up with zeros"),

@@ -296,7 +296,7 @@ mod tests {
         let file = encode_generation_file(&third, &second.fingerprint, &secret, Moment(0));
         store.create(&names::public_keys(Generation(3)), file).unwrap();
         let refused = load_later_generations(&store, archive, &first).unwrap_err();
-        assert!(refused.to_string().contains("key generation 2 is missing"), "{refused}");
+        assert!(refused.to_string().contains("key generation (2) is missing"), "{refused}");
     }
 
     #[test]

@@ -477,20 +477,24 @@ mod tests {
         check(&none, &[], "");
         check(&none, &[1, 50], "Newest; NoRule");
         let last = RetentionPolicy { last: 2, ..RetentionPolicy::default() };
-        check(&last, &[1, 2, 3], "Newest; Last; Unkept");
+        check(&last, &[1, 2, 3], "Newest; Last; NotRetained");
         let within = RetentionPolicy { within: Some(DAY), ..RetentionPolicy::default() };
-        check(&within, &[40, 50], "Newest; Unkept");
-        check(&within, &[1, 24, 25], "Newest; Within; Unkept");
+        check(&within, &[40, 50], "Newest; NotRetained");
+        check(&within, &[1, 24, 25], "Newest; Within; NotRetained");
         let daily = RetentionPolicy { daily: 2, ..RetentionPolicy::default() };
         // Days without a backup are not counted.
-        check(&daily, &[1, 2, 70, 71, 100], "Newest; Unkept; day of 2026-11-15; Unkept; Unkept");
+        check(
+            &daily,
+            &[1, 2, 70, 71, 100],
+            "Newest; NotRetained; day of 2026-11-15; NotRetained; NotRetained",
+        );
         let hourly = RetentionPolicy { hourly: 2, ..RetentionPolicy::default() };
-        check(&hourly, &[0, 0, 1], "Newest; Unkept; hour of 2026-11-18T11:00Z");
+        check(&hourly, &[0, 0, 1], "Newest; NotRetained; hour of 2026-11-18T11:00Z");
         let weekly = RetentionPolicy { weekly: 3, monthly: 2, ..RetentionPolicy::default() };
         check(
             &weekly,
             &[1, 24, 4 * 24, 11 * 24, 20 * 24, 60 * 24],
-            "Newest; Unkept; week of 2026-11-09; week of 2026-11-02; month of 2026-10; Unkept",
+            "Newest; NotRetained; week of 2026-11-09; week of 2026-11-02; month of 2026-10; NotRetained",
         );
     }
 
@@ -498,9 +502,13 @@ mod tests {
     fn pitr_window_retains_its_base() {
         let log = RetentionPolicy { pitr_window: Some(2 * DAY), ..RetentionPolicy::default() };
         // The second backup is the newest of its day, so tomorrow's log may continue from it.
-        check(&log, &[1, 14, 30, 49, 60], "Newest; Log; Unkept; Log; Unkept");
+        check(
+            &log,
+            &[1, 14, 30, 49, 60],
+            "Newest; PitrWindow; NotRetained; PitrWindow; NotRetained",
+        );
         // The oldest backup is kept even if no backup is older than the window.
-        check(&log, &[1, 20, 30], "Newest; Log; Log");
+        check(&log, &[1, 20, 30], "Newest; PitrWindow; PitrWindow");
         check(&log, &[1], "Newest");
         // A timeline with a recent log that a takeover ended, and a timeline whose log is not
         // retained.

@@ -211,17 +211,17 @@ mod tests {
         let first = [Route { last: None, target: RouteTarget::Pack }];
         assert_eq!(routes(None, Revision::new(7), RouteTarget::Log), first);
         let parts = [(9 * MIB, 0), (9 * MIB, 0)];
-        check_routes(&parts, 200, -1, "Known to 200, Log");
-        check_routes(&parts, 205, 150, "Known to 205, Log");
-        check_routes(&parts, 205, 205, "Known to 205, Log");
-        check_routes(&parts, 205, 206, "Known to 205, Pack to 206, Log");
+        check_routes(&parts, 200, -1, "Existing to 200, Log");
+        check_routes(&parts, 205, 150, "Existing to 205, Log");
+        check_routes(&parts, 205, 205, "Existing to 205, Log");
+        check_routes(&parts, 205, 206, "Existing to 205, Pack to 206, Log");
         let dead = [(9 * MIB, 80), (9 * MIB, 0), (9 * MIB, 70)];
-        check_routes(&dead, 300, 90, "Pack to 100, Known to 300, Log");
+        check_routes(&dead, 300, 90, "Pack to 100, Existing to 300, Log");
         check_routes(
             &[(MIB, 0), (MIB, 99)],
             200,
             90,
-            "Known to 100, Pack to 200, Known to 200, Log",
+            "Existing to 100, Pack to 200, Existing to 200, Log",
         );
     }
 }

@@ -278,7 +278,13 @@ pub fn told_followed(archive: &Archive) -> Result<String, Error> {
     for found in archive.list_host_files()?.0 {
         let files = archive.read_host_files(&found)?;
         told.push(format!("host {} of {}: {:?}", files.host, found.saved_at.0, files.skipped));
-        told.extend(files.entries.iter().map(|entry| format!("{entry:?}")));
+        for entry in &files.entries {
+            // The golden file has these labels, whatever the fields are called.
+            told.push(format!(
+                "FileEntry {{ path: {:?}, mode: {}, owner: {}, group: {}, what: {:?} }}",
+                entry.path, entry.mode, entry.uid, entry.gid, entry.kind
+            ));
+        }
     }
     Ok(told.join("\n") + "\n")
 }

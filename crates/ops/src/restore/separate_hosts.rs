@@ -93,8 +93,8 @@ fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<
         );
     }
     Err(failure.remedy(format!(
-        "run this command on every host with --initial-cluster={}. If you want a different set of \
-         members, list those members instead",
+        "run this command on every host with --initial-cluster={} or, for a different set of \
+         members, with a list of those",
         shell_quote(&members.join(","))
     )))
 }
