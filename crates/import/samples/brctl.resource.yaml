@@ -16,7 +16,7 @@ spec:
     flushInterval: "20s"
     bases: "0 */1 * * *"
   encryption:
-    # Public keys (age1...) that the archive is encrypted to. Create at least two with age-keygen.
+    # Public keys (age1...) used to encrypt the archive. Create at least two with age-keygen.
     recipients: []
   remoteStorage:
     s3:

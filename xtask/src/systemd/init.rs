@@ -8,8 +8,10 @@ use serde_json::Value;
 use super::steps::{Trial, WITHIN};
 
 const PROGRAM: &str = "/opt/rekindle";
+/// The home directory of root in the test machine.
+const HOME: &str = "/root";
 /// Restores the state of a fresh machine.
-const UNINSTALL: &str = "systemctl disable --now rekindle && userdel rekindle && rm -rf /backup /root/setup \
+const UNINSTALL: &str = "systemctl disable --now rekindle && userdel rekindle && rm -rf /backup ~root/setup \
     /etc/rekindle /var/lib/rekindle /etc/systemd/system/rekindle.service* && systemctl daemon-reload";
 
 impl Trial {
@@ -18,9 +20,9 @@ impl Trial {
         self.set_up(&["/backup/etcd"])?;
         // Only root can enter this directory, and the names need quoting in the shell and in the unit.
         self.set_up(&[
-            "/root/setup/100% etcd",
-            "--write-config=/root/setup/my config.yaml",
-            "--state-dir=/root/setup/state",
+            &format!("{HOME}/setup/100% etcd"),
+            &format!("--write-config={HOME}/setup/my config.yaml"),
+            &format!("--state-dir={HOME}/setup/state"),
         ])?;
         Ok("the service took a backup with the default paths, and with paths below /root"
             .to_owned())

@@ -245,7 +245,7 @@ fn offline_host_raises_an_alert_and_returns_fenced() {
     for number in [0, 1] {
         scene.hosts.host(number).lose();
     }
-    let asked = guards.wait(0, "have not reported: m2");
+    let asked = guards.wait(0, "have not reported their state: m2");
     assert!(asked.contains("--declare-dead m2 --reason"), "{asked}");
     let words = ["recover", "--declare-dead", "m2", "--reason", "its mainboard burnt", "--yes"];
     done(guards.command(0, &words));

@@ -13,7 +13,7 @@ use std::process::{Command, Stdio};
 /// Runs `rekindle` on a pseudo-terminal at a limited rate, and returns the screen output.
 fn slowly(bucket: &Bucket, directory: &Path, words: &str) -> String {
     let (program, endpoint) = (env!("CARGO_BIN_EXE_rekindle"), endpoint(bucket));
-    let command = format!("stty cols 160; {program} {words} {endpoint} --bandwidth 800000");
+    let command = format!("stty cols 160 rows 40; {program} {words} {endpoint} --bandwidth 800000");
     let mut script = Command::new("script");
     script.args(["--quiet", "--return", "--command", &command, "/dev/null"]).env_clear();
     script.envs(rekindle(bucket).get_envs().filter_map(|(name, value)| Some((name, value?))));
@@ -59,7 +59,7 @@ fn progress_moves_while_one_object_is_transferred() {
         let amounts = screen.split(verb).filter_map(|before| before.rsplit_once(", "));
         // The HTTP client delivers chunks of any size, so only a few steps are certain.
         let amounts = amounts.map(|(_, amount)| amount).filter(|amount| amount.ends_with('B'));
-        assert!(amounts.collect::<BTreeSet<_>>().len() >= 2, "{words}: {screen:?}");
+        assert!(amounts.collect::<BTreeSet<_>>().len() >= 3, "{words}: {screen:?}");
     }
 }
 

@@ -139,8 +139,8 @@ impl From<Error> for Failure {
             Error::Forked { revision, .. } => {
                 let before = revision.get().saturating_sub(1);
                 Self::new(Code::BadData, message).remedy(format!(
-                    "restore the last revision before the conflict with --to-revision {before}. \
-                     The archive does not show which of the conflicting versions is correct"
+                    "restore the last revision before the conflict with --to-revision {before} \
+                     (the archive does not show which of the conflicting versions is correct)"
                 ))
             }
             Error::Json { ref object, .. } if object.ends_with("archive.json") => {
