@@ -527,7 +527,7 @@ mod tests {
         check_action(&revision(&then), Some(revision(&cut_off)), "Unchanged");
         let mut going = config_map("2", "y");
         going.value["metadata"]["deletionTimestamp"] = json!("2026-11-20T10:00:00Z");
-        check_action(&then, Some(going.clone()), "Leave(IsGoing)");
+        check_action(&then, Some(going.clone()), "Skip(IsTerminating)");
         check_action(&going, None, "Leave(WasGoing)");
         check_action(&Object { is_whole: false, ..then }, None, "Leave(Unreadable)");
     }

@@ -1,5 +1,5 @@
 # Converted from an Alauda EtcdBackupConfiguration. Review this file, then run: rekindle agent --config FILE --check
-# - Set the environment variables below to ACCESS_KEY and SECRET_KEY from the Secret in secretRef.
+# - Set the environment variables below to the values of ACCESS_KEY and SECRET_KEY. Both are in the Secret that secretRef names.
 # - The storage server's TLS certificate is not verified. Prefer a CA certificate in storage.cacert (operator: caSecretRef).
 # - maxAge (converted from ttl) also applies to the copies in the bucket.
 clusters:
