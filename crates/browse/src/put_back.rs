@@ -528,8 +528,8 @@ mod tests {
         let mut going = config_map("2", "y");
         going.value["metadata"]["deletionTimestamp"] = json!("2026-11-20T10:00:00Z");
         check_action(&then, Some(going.clone()), "Skip(IsTerminating)");
-        check_action(&going, None, "Leave(WasGoing)");
-        check_action(&Object { is_whole: false, ..then }, None, "Leave(Unreadable)");
+        check_action(&going, None, "Skip(WasTerminating)");
+        check_action(&Object { is_whole: false, ..then }, None, "Skip(Unreadable)");
     }
 
     /// Restoring a claim's old UID would release the volume and delete its disk.
