@@ -124,7 +124,7 @@ impl<'a> JobWorker<'a> {
             self.schedule_next(job, slot, next_start(job, slot));
             return;
         }
-        let (archive, unasked) = match self.coordinator(job).transpose() {
+        let (archive, coordinator_error) = match self.coordinator(job).transpose() {
             Ok(archive) => (archive, None),
             Err(cause) if job.is_exclusive => {
                 return self.postpone(job, last_slot, &coordination_error(cause));
@@ -158,7 +158,7 @@ impl<'a> JobWorker<'a> {
             }
             SlotAction::Run(attempt) => {
                 run.attempt = attempt;
-                if let Some(cause) = unasked {
+                if let Some(cause) = coordinator_error {
                     let text =
                         format!("running the job without coordinating with other agents: {cause}");
                     self.context.log(Level::Warning, Some(&job.name), text);
@@ -291,8 +291,9 @@ impl<'a> JobWorker<'a> {
     /// exclusive.
     fn claim(&self, job: &Job, run: &JobRun, archive: Option<&Archive>) -> bool {
         let now = now();
-        let unasked = !job.is_exclusive;
-        let claim = |store: &Store| run.claim(store, &self.context.agent, now).unwrap_or(unasked);
+        let may_run_unclaimed = !job.is_exclusive;
+        let claim =
+            |store: &Store| run.claim(store, &self.context.agent, now).unwrap_or(may_run_unclaimed);
         archive.is_none_or(|archive| claim(archive.store())) && claim(&self.context.records.local)
     }
 

@@ -465,7 +465,7 @@ impl Archive {
         }
         let is_public =
             |it: &ListedObject| matches!(names::parse_key(&it.name), Some(KeyName::Public(_)));
-        let mut mended = 0;
+        let mut repaired = 0;
         for found in self.store.list(names::KEYS)?.into_iter().filter(is_public) {
             let bytes = self.store.read(&found.name, MAX_JSON_BYTES)?;
             let before = match place.read(&found.name, MAX_JSON_BYTES) {
@@ -487,11 +487,11 @@ impl Archive {
                     Some(before) => place.replace(&found.name, before)?,
                     None => place.remove(&found.name)?,
                 }
-                return opened.map(|_| mended);
+                return opened.map(|_| repaired);
             }
-            mended += 1;
+            repaired += 1;
         }
-        Ok(mended)
+        Ok(repaired)
     }
 
     /// Copies the selected key files. Corrupt files are skipped here and reported by

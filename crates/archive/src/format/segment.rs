@@ -218,9 +218,9 @@ impl RevisionTimes {
         let parts = i128::from(revision.get()) - i128::from(before.get());
         let time = i128::from(at.0) - i128::from(earlier.0);
         let since = i64::try_from(time.saturating_mul(parts) / whole.max(1)).unwrap_or_default();
-        let reckoned = Moment(earlier.0.saturating_add(since));
+        let estimate = Moment(earlier.0.saturating_add(since));
         Some(if self.is_estimated {
-            RevisionTime { at: reckoned, is_estimated: true, ..seen }
+            RevisionTime { at: estimate, is_estimated: true, ..seen }
         } else {
             seen
         })
@@ -401,7 +401,7 @@ fn parse_unobserved(section: &[u8]) -> Result<Vec<(Revision, Revision)>, FormatE
 
 fn parse_times(section: &[u8]) -> Result<RevisionTimes, FormatError> {
     let mut cursor = Cursor::new(section, "the timestamps of the change-log segment");
-    let reckoned = parse_flag(&mut cursor)?;
+    let is_estimated = parse_flag(&mut cursor)?;
     let mut marks: Vec<(Revision, Moment)> = Vec::new();
     let mut before = Revision::default();
     for number in 0..cursor.varint()? {
@@ -412,7 +412,7 @@ fn parse_times(section: &[u8]) -> Result<RevisionTimes, FormatError> {
         before = revision;
     }
     cursor.expect_end()?;
-    Ok(RevisionTimes { is_estimated: reckoned, marks })
+    Ok(RevisionTimes { is_estimated, marks })
 }
 
 #[cfg(test)]
@@ -466,14 +466,13 @@ mod tests {
     fn maps_revisions_to_times() {
         let mark = |revision, at| (Revision::new(revision).unwrap(), Moment(at));
         let marks = vec![mark(10, 1000), mark(20, 2000), mark(30, 2000), mark(31, 2500)];
-        let newest_at = |reckoned, marks: &[_], at| {
+        let newest_at = |is_estimated, marks: &[_], at| {
             let RevisionAtTime { certain: seen, possible: perhaps } =
-                RevisionTimes { is_estimated: reckoned, marks: marks.to_vec() }
-                    .newest_at(Moment(at));
+                RevisionTimes { is_estimated, marks: marks.to_vec() }.newest_at(Moment(at));
             (seen.map(|it| (it.revision.get(), it.at.0)), perhaps.map(Revision::get))
         };
-        let check = |reckoned, at, seen, perhaps: Option<i64>| {
-            assert_eq!(newest_at(reckoned, &marks, at), (seen, perhaps), "{at}");
+        let check = |is_estimated, at, seen, perhaps: Option<i64>| {
+            assert_eq!(newest_at(is_estimated, &marks, at), (seen, perhaps), "{at}");
         };
         check(false, 999, None, None);
         check(false, 1999, Some((10, 1000)), None);
@@ -490,8 +489,8 @@ mod tests {
         assert_eq!(newest_at(false, &back, 1400), (Some((10, 1000)), None));
         assert_eq!(newest_at(false, &back, 6000), (Some((40, 6000)), None));
         assert_eq!(newest_at(false, &back, 5500), (Some((20, 5000)), Some(31)), "it was set right");
-        let of = |reckoned, revision| {
-            let times = RevisionTimes { is_estimated: reckoned, marks: marks.clone() };
+        let of = |is_estimated, revision| {
+            let times = RevisionTimes { is_estimated, marks: marks.clone() };
             let got = times.time_of(Revision::new(revision).unwrap());
             got.map(|it| (it.at.0, it.is_estimated))
         };

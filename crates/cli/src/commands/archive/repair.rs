@@ -112,9 +112,9 @@ fn open_and_repair_keys(
         opened => return opened,
     };
     let place = Location::parse(&storage.for_first().location(Some(&args.archive))?)?;
-    let mended = other.repair_public_keys(&storage.for_first().open(context, &place)?)?;
-    if mended > 0 {
-        eprintln!("{message}; restored {mended} public key files from the copy");
+    let repaired = other.repair_public_keys(&storage.for_first().open(context, &place)?)?;
+    if repaired > 0 {
+        eprintln!("{message}; restored {repaired} public key files from the copy");
     }
     open_archive(context, &args.archive, &storage.for_first())
 }
