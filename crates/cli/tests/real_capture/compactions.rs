@@ -1,6 +1,6 @@
 //! A restore from the change log keeps the history that the cluster had, and fits the cluster's quota.
 
-use crate::harness::{DEADLINE, Place, done, hash, put, rekindle};
+use crate::harness::{DEADLINE, Place, done, hash, put, rekindle, revision_of};
 use rekindle_archive::{Archive, Store};
 use rekindle_client::{Client, Compaction, Config, Put};
 use rekindle_etcd::Revision;
@@ -159,8 +159,10 @@ fn a_restore_of_kubernetes_writes_only_live_records() {
 fn a_backup_at_nospace_is_refused_and_fits_with_compact() {
     let version = Version::LATEST;
     let cluster = Cluster::with(version).flag(QUOTA).start();
-    let last = write(&cluster, "/app/", 0..50, false);
+    write(&cluster, "/app/", 0..50, false);
     assert!(cluster.etcdctl(["alarm", "list"]).contains("NOSPACE"));
+    // etcd can apply the put that exceeds the quota and still answer it with an error.
+    let last = revision_of(&cluster.etcdctl_json(["get", "missing"]));
     let place = Place::new();
     let snapshot = place.path().join("snapshot.db").display().to_string();
     cluster.etcdctl(["snapshot", "save", &snapshot]);
