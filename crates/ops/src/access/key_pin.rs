@@ -11,10 +11,11 @@ use crate::context::Context;
 use crate::error::Failure;
 use rekindle_archive::format::Fingerprint;
 use rekindle_archive::{Archive, Location};
+use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 const PIN_FORMAT_VERSION: u64 = 1;
@@ -120,8 +121,7 @@ impl KeyPin {
             return Ok(());
         }
         let path = self.directory.join(format!("{}.pin", self.archive_id));
-        let part = path.with_added_extension("part");
-        let failure = |error| Failure::io("writing", &part, &error);
+        let failure = |error| Failure::io("writing", &path, &error);
         let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory);
         made.map_err(failure)?;
         let text = json!({
@@ -131,13 +131,7 @@ impl KeyPin {
             "fingerprint": self.fingerprint.to_string(),
             "protected": self.is_protected,
         });
-        let mut options = std::fs::OpenOptions::new();
-        let file = options.write(true).create(true).truncate(true).mode(0o600).open(&part);
-        let mut file = file.map_err(failure)?;
-        file.write_all(format!("{text:#}\n").as_bytes())
-            .and_then(|()| file.sync_all())
-            .and_then(|()| std::fs::rename(&part, &path))
-            .map_err(failure)?;
+        write_atomic(&path, format!("{text:#}\n"), 0o600, Durability::Synced).map_err(failure)?;
         for old in self.replaced_files.iter().filter(|old| **old != path) {
             std::fs::remove_file(old).map_err(|error| Failure::io("removing", old, &error))?;
         }

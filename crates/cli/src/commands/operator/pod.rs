@@ -16,10 +16,11 @@ use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::configured;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_os::fs::{Durability, write_atomic};
 use rustix::process::{Signal, getpid, kill_process};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -84,15 +85,15 @@ fn sync_mounted_files(
 ) -> io::Result<bool> {
     // The kubelet switches to a new version atomically by replacing this symlink.
     let from = fs::canonicalize(from.join("..data")).unwrap_or_else(|_| from.to_owned());
-    let mut told = BTreeMap::new();
+    let mut files = BTreeMap::new();
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if !name.starts_with("..") {
-            told.insert(name, fs::read(entry.path())?);
+            files.insert(name, fs::read(entry.path())?);
         }
     }
-    let config = told.remove(CONFIG_KEY).ok_or_else(|| {
+    let config = files.remove(CONFIG_KEY).ok_or_else(|| {
         io::Error::other(format!("{CONFIG_KEY} is missing from the mounted Secret"))
     })?;
     let mut config = String::from_utf8_lossy(&config).into_owned();
@@ -101,14 +102,14 @@ fn sync_mounted_files(
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(to)?;
     let mut is_new = false;
-    for (name, value) in &told {
+    for (name, value) in &files {
         is_new |= write_if_changed(&to.join(name), value)?;
     }
     is_new |= write_if_changed(&to.join(CONFIG_KEY), config.as_bytes())?;
     for entry in fs::read_dir(to)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name != CONFIG_KEY && !told.contains_key(&name) {
+        if name != CONFIG_KEY && !files.contains_key(&name) {
             fs::remove_file(entry.path())?;
         }
     }
@@ -120,13 +121,7 @@ fn write_if_changed(path: &Path, value: &[u8]) -> io::Result<bool> {
     if fs::read(path).is_ok_and(|old| old == value) {
         return Ok(false);
     }
-    // The operator never supplies a file with this name.
-    let part = path.with_file_name(".part");
-    let _ = fs::remove_file(&part);
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
-    file.write_all(value)?;
-    file.sync_all()?;
-    fs::rename(part, path)?;
+    write_atomic(path, value, 0o600, Durability::Synced)?;
     Ok(true)
 }
 
