@@ -490,8 +490,8 @@ impl<'a> Transfer<'a> {
         self.skipped.push(SkippedObject { name, reason, is_expected: false });
     }
 
-    /// Keeps records that were erased from the destination from being copied again. Returns the
-    /// names of the objects to skip. Objects in `pruned` are not reported.
+    /// Prevents the transfer of records that were erased from the destination. Returns the names of
+    /// the objects to skip. Objects in `pruned` are not reported.
     fn skip_erased(
         &mut self,
         source: &Verification<'_>,

@@ -101,8 +101,8 @@ pub(crate) mod tests {
     use super::*;
     use rekindle_etcd::Revision;
 
-    /// Calls `hear` for each put (`key=value`) and delete (`key`), with one revision each, starting
-    /// at 2.
+    /// Calls `on_record` for each put (`key=value`) and delete (`key`), with one revision each,
+    /// starting at 2.
     pub(crate) fn feed_records(
         records: &[&str],
         mut on_record: impl FnMut(RecordKey, &KeyValue<'_>),

@@ -46,11 +46,11 @@ pub struct PrefixUsage {
 pub struct UsageTree {
     root: Vec<u8>,
     depth: usize,
-    /// Index into `own` for each deepest prefix that has keys.
+    /// Index into `direct_usage` for each deepest prefix that has keys.
     prefix_indexes: BTreeMap<Vec<u8>, u32>,
     /// Usage of the keys directly under each prefix, excluding deeper prefixes.
     direct_usage: Vec<SpaceUsage>,
-    /// Index into `own` and size in bytes of each existing key.
+    /// For each existing key, its index into `direct_usage` and its size in bytes.
     live_keys: HashMap<KeyDigest, (u32, u32), BuildHasherDefault<IdentityHasher>>,
 }
 

@@ -28,14 +28,14 @@ pub struct Database {
 }
 
 impl Database {
-    /// Whether its size is that of a complete snapshot, which ends with a SHA-256.
+    /// Whether the entry's size is that of a complete snapshot, which ends with a SHA-256.
     #[must_use]
     pub fn is_snapshot(&self) -> bool {
         has_digest(self.bytes)
     }
 }
 
-/// The entry that was extracted from a bundle, and what was left in it.
+/// The database that was extracted from a bundle, and the entries that were not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BundleSelection {
     /// The extracted database.
@@ -137,7 +137,7 @@ impl BundleContents {
 struct BundleScan<'a, F, W> {
     contents: BundleContents,
     is_wanted: F,
-    /// `None` once an extraction has started.
+    /// The destination of the database. `None` once an extraction has started.
     out: Option<&'a mut W>,
 }
 

@@ -45,7 +45,7 @@ pub enum TarKind {
 /// Reads a tar file into memory.
 ///
 /// # Errors
-/// Fails if the input is unreadable or corrupt, or if its files total more than `most` bytes.
+/// Fails if the input is unreadable or corrupt, or if its files total more than `max_bytes` bytes.
 pub fn untar(input: impl Read, max_bytes: u64) -> io::Result<TarContents> {
     let (mut found, mut left) = (TarContents::default(), max_bytes);
     for entry in tar::Archive::new(input).entries()? {

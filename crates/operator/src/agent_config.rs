@@ -48,7 +48,7 @@ impl fmt::Display for FieldError {
     }
 }
 
-/// Joins `faults` into one line.
+/// Joins `errors` into one line.
 pub(crate) fn join_errors(errors: &[FieldError]) -> String {
     errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
@@ -96,7 +96,7 @@ impl ClusterPlan {
     /// missing Secrets.
     ///
     /// # Errors
-    /// Returns the faults that prevent the whole configuration from running.
+    /// Returns the errors that prevent the whole configuration from running.
     pub(crate) fn build(
         configuration: &EtcdBackupConfiguration,
         secrets: &Secrets,
@@ -303,7 +303,7 @@ impl PlanBuilder<'_> {
         Ok(())
     }
 
-    /// Returns the usable storage locations, and records a fault for each unusable one.
+    /// Returns the usable storage locations, and records an error for each unusable one.
     fn storages(&mut self, spec: &ConfigurationSpec) -> Vec<Storage> {
         let local = spec.local_storage.as_ref().map(|local| Storage {
             name: "local".to_owned(),

@@ -318,8 +318,8 @@ impl ConditionEvaluator<'_> {
         }
     }
 
-    /// Returns True if a check of a kind in `hows` has passed. A failing `job` makes the condition
-    /// False, regardless of earlier successes.
+    /// Returns True if a verification with one of `methods` has passed. A failing `job` makes the
+    /// condition False, regardless of earlier successes.
     fn verified(&self, methods: &[How], job: &str, not: &'static str) -> ConditionState {
         let mut alarms = self.clusters.values().flat_map(|it| &it.view.alarms);
         let fails = |it: &&Alarm| it.name.starts_with("Job") && it.subject.starts_with(job);

@@ -16,8 +16,8 @@ pub struct Settings {
     pub namespace: String,
     /// Container image for the agents, normally the operator's own image.
     pub image: String,
-    /// Whether the first operator in the namespace creates the default configuration,
-    /// [`first`](crate::resources::first).
+    /// Whether the first operator in the namespace creates the [default
+    /// configuration](crate::resources::default_configuration).
     pub creates_default: bool,
     /// Volume for the state of each agent of external clusters. If `None`, the state is lost with
     /// the pod.

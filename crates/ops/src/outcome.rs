@@ -6,7 +6,7 @@ use crate::report::Output;
 /// A report that is printed even if part of the work failed.
 #[derive(Debug)]
 pub struct Outcome {
-    /// What was done.
+    /// The report of the completed work.
     pub report: Output,
     /// An error if anything was left out. The caller returns it after printing the report.
     pub status: Result<(), Failure>,

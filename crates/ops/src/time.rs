@@ -134,7 +134,8 @@ fn parse_zone(name: &str) -> Option<TimeZone> {
     DateTimeParser::new().parse_time_zone(name).ok().filter(|_| is_exact)
 }
 
-/// Abbreviations such as `CST` have several meanings, so only those of the host's zone are accepted.
+/// Interprets a time with a zone abbreviation. Abbreviations such as `CST` have several meanings,
+/// so only those of the host's zone are accepted.
 fn in_local_zone(civil: DateTime, name: &str, zone: &TimeZone) -> Result<Timestamp, String> {
     let times = zone.to_ambiguous_timestamp(civil);
     let candidates = [times.earlier(), times.later()].into_iter().flatten();

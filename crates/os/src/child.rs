@@ -77,7 +77,7 @@ impl Program {
         Self { path: self.path.clone(), extra_args: also.collect() }
     }
 
-    /// Starts a command, and passes each of its log messages to `hear`.
+    /// Starts a command, and passes each of its log messages to `on_stderr`.
     ///
     /// # Errors
     /// Fails if the process or its reader thread cannot be started.
@@ -112,7 +112,7 @@ impl Program {
         Ok(RunningChild { child, stdout, stderr_reader: Some(reader) })
     }
 
-    /// Runs a command until it exits. Stops it early if `stop` is set or `time_max` has elapsed.
+    /// Runs a command until it exits. Stops it early if `stop` is set or `timeout` has elapsed.
     ///
     /// # Errors
     /// Fails if the process cannot be started or waited for.

@@ -55,7 +55,7 @@ mod tests {
 
     const SCENARIO: &str = "REKINDLE_TEST_PANIC";
 
-    /// Ends the process by a signal, which a failed test does not.
+    /// Ends the process with a signal, which distinguishes this exit from a failed test.
     fn abort() -> ! {
         std::process::abort()
     }

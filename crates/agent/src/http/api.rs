@@ -186,7 +186,7 @@ pub(super) struct Day {
 }
 
 impl Server {
-    /// Calls `look` with the state of the cluster in the request path, or returns 404.
+    /// Calls `access` with the state of the cluster in the request path, or returns 404.
     pub(super) fn with_cluster<T>(
         &self,
         req: &ApiRequest,
@@ -252,7 +252,8 @@ impl Server {
         }
     }
 
-    /// Returns the locally known job runs that match the request. `usual` is the default limit.
+    /// Returns the locally known job runs that match the request. `default_limit` applies if the
+    /// request sets no limit.
     pub(super) fn query_records(
         &self,
         req: &ApiRequest,

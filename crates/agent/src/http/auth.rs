@@ -55,7 +55,7 @@ pub(super) struct AccessRequest<'a> {
     /// IP address of the connection's peer.
     pub peer_ip: Option<IpAddr>,
     pub has_tls: bool,
-    /// Whether the request has proxy headers, in which case `from` is not the client's address.
+    /// Whether the request has proxy headers, in which case `peer_ip` is not the client's address.
     pub is_forwarded: bool,
     /// The common name of the client certificate.
     pub certificate: Option<&'a str>,

@@ -93,8 +93,8 @@ struct Server {
     request_limiter: Mutex<RateLimiter>,
     bad_token_limiter: Mutex<RateLimiter>,
     disk_permits: Semaphore,
-    /// Limits requests that read an archive. Separate from `slow`, so that unresponsive storage
-    /// does not block local reads.
+    /// Limits requests that read an archive. Separate from `disk_permits`, so that unresponsive
+    /// storage does not block local reads.
     archive_permits: Semaphore,
     /// Limits live update streams.
     stream_permits: Arc<Semaphore>,

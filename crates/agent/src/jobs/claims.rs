@@ -42,7 +42,7 @@ pub(crate) enum SlotAction {
     Finished,
 }
 
-/// Decides the next step for agent `me`. `patience` is the time after which a claim without a
+/// Decides the next step for agent `me`. `claim_timeout` is the time after which a claim without a
 /// record is considered abandoned.
 #[must_use]
 pub(crate) fn next_action(

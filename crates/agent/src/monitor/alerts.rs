@@ -226,7 +226,7 @@ impl AlertEvaluator<'_> {
     }
 
     /// Raises the alerts of the health check. `RecoveryWanted` is suppressed if automatic recovery
-    /// is handling the cluster, because `RestorableFn` reports that.
+    /// is handling the cluster, because the `BroughtBack` alert reports that.
     fn check_health(&mut self, health: &Health, is_auto_recovering: bool) {
         for ((name, member), seen) in health.problems.iter().filter(|(_, seen)| seen.is_confirmed) {
             let severity = match &*seen.finding.severity {

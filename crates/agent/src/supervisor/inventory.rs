@@ -64,7 +64,8 @@ fn change_counter(context: &ClusterContext, place: &str) -> u64 {
 /// Data cached between the listings of one archive.
 #[derive(Default)]
 struct ListingCache {
-    /// Start time and duration of the last listing, and the [`change_counter`] counter at that time.
+    /// Start time and duration of the last listing, and the value of [`change_counter`] at that
+    /// time.
     last: Option<(Instant, Duration, u64)>,
     points: Arc<ArchivePoints>,
     /// End times of change log ranges, by last revision. Cached so that an unchanged range is not

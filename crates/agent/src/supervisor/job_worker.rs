@@ -24,7 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESCHEDULE_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout of a job.
 const JOB_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// Minimum time for which a claim without a result is honoured, and the same limit in job periods.
+/// Minimum time after which a claim without a result counts as abandoned. The timeout is normally
+/// `CLAIM_TIMEOUT_PERIODS` intervals of the job's schedule.
 const CLAIM_TIMEOUT_MIN: Duration = Duration::from_secs(120);
 const CLAIM_TIMEOUT_PERIODS: u32 = 2;
 /// Number of times that another agent's claim is checked for a result before it expires.
@@ -573,8 +574,8 @@ impl<'a> JobWorker<'a> {
     }
 }
 
-/// Time for which a claim without a result is honoured. For an exclusive job, this is the job
-/// timeout.
+/// Time after which a claim without a result counts as abandoned. For an exclusive job, this is the
+/// job timeout.
 fn claim_timeout(job: &Job, now: Timestamp) -> Duration {
     if job.is_exclusive {
         return JOB_TIMEOUT;
@@ -587,7 +588,7 @@ fn coordination_error(cause: impl std::fmt::Display) -> String {
     format!("job postponed: cannot coordinate with other agents: {cause}")
 }
 
-/// Start time of the slot after `over`.
+/// Start time of the slot after `last_slot`.
 fn next_start(job: &Job, last_slot: Timestamp) -> Timestamp {
     let slot = job.schedule.next(last_slot);
     slot.map_or(Timestamp::MAX, |slot| job.start_time(slot))

@@ -14,7 +14,7 @@ use std::fmt;
 /// format.
 pub(crate) const DISPUTE_REASON: &str = "the cluster contradicts the log that was followed";
 
-/// The end of a change log that may not match the cluster's real history.
+/// The last part of a change log, which may not match the cluster's real history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dispute {
     /// The timeline whose log is disputed.

@@ -55,8 +55,8 @@ pub(crate) struct DeletionMark {
 }
 
 impl DeletionMark {
-    /// Whether half of the grace period has passed, so that a save that starts now may outlast the
-    /// rest.
+    /// Whether half of the grace period has passed. A save that starts now may then still be
+    /// running when the marked objects are deleted.
     fn is_past_half_grace(&self, now: Moment) -> bool {
         let (own, stores) = self.marked_at;
         age(now, own).max(age(now, stores)) >= GRACE_PERIOD_MS / 2
@@ -97,7 +97,8 @@ pub(crate) fn marked_objects(archive: &Archive) -> Result<BTreeSet<String>, Erro
 }
 
 /// The names of the objects that a prune may delete before a base backup started now is published.
-/// Their mark is older than half the grace period and lists nothing in `needed`.
+/// These are the objects of each mark that is older than half the grace period and lists nothing in
+/// `needed`.
 pub(crate) fn soon_deleted_objects(
     archive: &Archive,
     needed: &BTreeSet<String>,
@@ -128,8 +129,9 @@ pub(crate) fn erased_objects(archive: &Archive) -> Result<BTreeSet<String>, Erro
     Ok(erased.flat_map(|mark| mark.objects).collect())
 }
 
-/// Removes the marks that list any object in `needed`. Call this before deleting the base backup
-/// that needs them, which is the only evidence that those marks are void.
+/// Removes the marks that list any object in `needed`. Such marks are void. Call this before
+/// deleting the base backup that needs those objects, because only that backup shows that the marks
+/// are void.
 pub(crate) fn remove_void_marks(
     archive: &Archive,
     needed: &BTreeSet<String>,
@@ -141,8 +143,8 @@ pub(crate) fn remove_void_marks(
     Ok(())
 }
 
-/// Removes a void mark. If an erasure wrote it, its unneeded objects are marked again, so that they
-/// stay flagged as erased.
+/// Removes a void mark, which is a mark that lists a needed object. If an erasure wrote the mark,
+/// its unneeded objects are marked again, so that they stay flagged as erased.
 pub(crate) fn remove_void_mark(
     archive: &Archive,
     mark: &DeletionMark,

@@ -611,9 +611,9 @@ impl Archive {
         Ok(Inventory::from_listing(listed))
     }
 
-    /// Extends the object lock of the existing `wanted` objects that a base backup depends on, to
-    /// match that of a new object. Includes `archive.json`, the timeline files and the keys,
-    /// without which nothing can be read.
+    /// Extends the object lock of the existing objects in `wanted`, which a base backup depends on,
+    /// so that they stay locked as long as a new object. Also extends the locks of `archive.json`,
+    /// the timeline files and the keys, because nothing can be read without them.
     ///
     /// # Errors
     /// [`Error::Store`].

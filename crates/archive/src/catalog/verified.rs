@@ -193,7 +193,8 @@ impl Archive {
     }
 
     /// The highest revision that the timeline is known to have reached after `last`, its last
-    /// restorable revision. `None` unless data in between is missing without having been pruned.
+    /// restorable revision. Returns a revision only if data after `last` is missing and was not
+    /// pruned.
     ///
     /// # Errors
     /// [`Error::Store`].

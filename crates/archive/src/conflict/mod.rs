@@ -19,7 +19,8 @@ use rekindle_etcd::Revision;
 use sources::{Comparator, CompareTarget, ConflictCheck};
 use std::fmt;
 
-/// Number of revisions compared next to a point when the full range would be the whole database.
+/// Number of revisions to compare on each side of a restore point, if a full comparison would read
+/// the whole database.
 const WINDOW_REVISIONS: u64 = 10_000;
 
 /// A base backup that contradicts other data of its timeline.
@@ -112,7 +113,8 @@ impl<'a> TimelineChecker<'a> {
         Ok(Self { reader: Comparator { archive, timeline, log, check_stop }, bases })
     }
 
-    /// Compares a base backup with the log below it and with the base backup before it.
+    /// Compares a base backup with the change log that leads up to it, and with the previous base
+    /// backup.
     pub(crate) fn check_base(
         &self,
         base: &BaseEntry,
@@ -210,8 +212,9 @@ impl<'a> TimelineChecker<'a> {
         Ok(())
     }
 
-    /// Whether a comparison with the log found no common record, or none at the end of a log that stops below the base backup.
-    /// The histories may have parted after the last common record.
+    /// Whether a comparison with the log leaves open if both have the same history. That is so if
+    /// it found no common record, or if the log ends before the base backup and no common record is
+    /// at that end. The histories may have diverged after the last common record.
     fn is_inconclusive(&self, check: ConflictCheck<'_>, agreed: Option<Revision>) -> bool {
         let (first, last) = check.range;
         let starts = contiguous_ranges(&self.reader.log).filter(|(start, _)| *start <= last);

@@ -54,7 +54,8 @@ impl RecordCursor {
         Ok(())
     }
 
-    /// Whether the remaining records of another source can no longer contradict this one.
+    /// Whether this cursor has no records left and may lack any record of the range, so that the
+    /// other source can no longer contradict it.
     fn is_exhausted(&self) -> bool {
         self.key.is_none() && self.incomplete_to >= self.range.1
     }

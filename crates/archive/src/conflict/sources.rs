@@ -87,8 +87,9 @@ impl Comparator<'_> {
         }))
     }
 
-    /// Whether a part refers to the very segments that a restore from the log reads. A segment that a base backup wrote
-    /// itself may have a counterpart from `capture` with other content.
+    /// Whether a part refers to the same segments that a restore from the log reads. It may not:
+    /// for a segment written with a base backup, `capture` may have written another one with the
+    /// same revisions but different content.
     fn uses_restore_segments(&self, part: &Part) -> bool {
         let range = (part.first.revision, part.last.revision);
         let segments = || self.log.iter().filter(|segment| overlaps(segment, range));

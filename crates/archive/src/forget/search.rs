@@ -311,7 +311,7 @@ pub(super) fn open_piece(archive: &Archive, piece: &SegmentSlice<'_>) -> Result<
     object::read_segment(archive, &piece.segment.name, piece.segment.bytes)
 }
 
-/// Calls `show` for each record in a piece of a segment.
+/// Calls `visit` for each record in a slice of a segment.
 pub(super) fn for_each_record(
     archive: &Archive,
     piece: &SegmentSlice<'_>,

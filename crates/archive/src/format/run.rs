@@ -94,7 +94,7 @@ impl RunIndex {
         Self::parse_index(content)?.validate(facts)
     }
 
-    /// Returns the run if its record count and revision range match the header.
+    /// Returns this index if its record count and revision range match the header.
     fn validate(self, facts: &ObjectFacts) -> Result<Self, FormatError> {
         let span = self.span().map(|(first, last)| (first.revision, last.revision));
         let own = Some((facts.first, facts.last)).filter(|(first, last)| first <= last);

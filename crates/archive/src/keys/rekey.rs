@@ -49,7 +49,8 @@ pub struct RekeyPlan {
     pub withheld: Vec<Generation>,
 }
 
-/// Validates a key change and computes its plan. `place` is the archive's location, used in errors.
+/// Validates a key change and computes its plan. `location` is the archive's location, used in
+/// errors.
 pub(crate) fn plan(
     keys: &Keys,
     location: &str,

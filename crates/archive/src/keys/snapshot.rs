@@ -17,10 +17,10 @@ const MAGIC: &[u8] = b"age-encryption.org/v1\n";
 /// Type of the stanza whose only argument is the lineage.
 const LINEAGE_TAG: &str = "rekindle-lineage";
 
-/// What the start of an encrypted snapshot shows without a private key.
+/// The information at the start of an encrypted snapshot that is readable without a private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncryptedHeader {
-    /// `None` if another program encrypted the file.
+    /// The snapshot's lineage. `None` if another program encrypted the file.
     pub lineage: Option<Lineage>,
 }
 

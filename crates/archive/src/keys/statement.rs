@@ -13,7 +13,7 @@ use crate::format::{DigestDomain, hex, parse_hex};
 const STATEMENT_PREFIX: &str = "rekindle-statement 1 ";
 
 impl SigningKey {
-    /// Signs the message `said` for the object name `name`, and returns the content of that object.
+    /// Signs `message` for the object name `name`, and returns the content of that object.
     #[must_use]
     pub fn sign_statement(&self, name: &str, message: &[u8]) -> Vec<u8> {
         let signature = hex(&self.sign(&digest(name, message)));

@@ -109,9 +109,9 @@ impl PayloadKey {
         self.decrypt_part(0..ciphertext.len().div_ceil(CHUNK_LEN + TAG_LEN), ciphertext)
     }
 
-    /// Like [`Self::decrypt_in_place`], for some consecutive chunks of a payload. `numbers.start` is
-    /// the index of the first chunk in `sealed`, and `numbers.end` is the payload's total number of
-    /// chunks.
+    /// Like [`Self::decrypt_in_place`], for some consecutive chunks of a payload. `numbers.start`
+    /// is the index of the first chunk in `ciphertext`, and `numbers.end` is the payload's total
+    /// number of chunks.
     pub(super) fn decrypt_part(
         &self,
         numbers: Range<usize>,
@@ -136,7 +136,7 @@ impl PayloadKey {
     }
 
     /// Decrypts consecutive chunks into `out`. `numbers.start` is the index of the first chunk in
-    /// `sealed`, and `numbers.end` is the payload's total number of chunks.
+    /// `ciphertext`, and `numbers.end` is the payload's total number of chunks.
     fn decrypt_chunks(
         &self,
         numbers: Range<usize>,

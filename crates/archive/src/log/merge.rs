@@ -226,8 +226,9 @@ impl Merger {
         Ok(merged)
     }
 
-    /// Whether the log covers the range without the merged segment. It does not if this host
-    /// stalled and a prune deleted the inputs because the merged segment existed.
+    /// Whether the log covers the merged range without the merged segment. False if this host
+    /// stalled, and meanwhile a prune deleted the input segments because the merged segment
+    /// existed.
     fn is_covered_without_merge(&self, merge: &MergeJob) -> Result<bool, Error> {
         let living = self.tenure.live_segments()?;
         let is_other = |it: &&SegmentEntry| {

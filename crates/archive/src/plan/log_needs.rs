@@ -55,9 +55,10 @@ pub(crate) fn log_dependencies(
     standing
 }
 
-/// The segments of `other`, a copy of the same log, with revisions that `log` has lost. Older
-/// revisions may have been pruned on purpose. The log must be complete only after the newest base
-/// backup, and from the first segment that is retained for its own sake (`only_kept`).
+/// The segments of `other`, a copy of the same log, that hold revisions that `log` has lost. Older
+/// revisions may have been pruned on purpose. A revision therefore counts as lost only if it is
+/// after `newest_base`, or not before the first segment for which `only_kept` is true. `only_kept`
+/// selects the segments that are kept although no base backup needs them.
 pub(crate) fn lost_segments<'a>(
     log: &[SegmentEntry],
     only_kept: impl Fn(&SegmentEntry) -> bool,

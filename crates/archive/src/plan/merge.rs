@@ -70,7 +70,7 @@ fn is_mergeable_with(one: &SegmentEntry, next: &SegmentEntry) -> bool {
     (one.epoch, one.level, one.last.later(1)) == (next.epoch, next.level, Some(next.first))
 }
 
-/// The number of leading segments that fit in `bytes_max`, but at least one.
+/// The number of leading segments that fit in `max_bytes`, but at least one.
 fn count_fitting(group: &[(&SegmentEntry, Moment)], max_bytes: u64) -> usize {
     let fit = group.iter().scan(max_bytes, |room, (segment, _)| {
         room.checked_sub(segment.bytes).map(|left| *room = left)

@@ -83,8 +83,8 @@ mod tests {
         check(&restored, &["1:7", "1:9", "2:3", "2:4"]);
     }
 
-    /// If they counted as older than the backup that the cluster was restored from, prune would
-    /// delete them.
+    /// Base backups taken after a restore must not count as older than the backup that was
+    /// restored. Otherwise prune would delete them.
     #[test]
     fn bases_of_a_restored_etcd_3_4_stay_the_newest() {
         let restored = [(1, 900, 100), (1, 5, 200), (1, 7, 300)];

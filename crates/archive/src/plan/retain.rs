@@ -114,8 +114,9 @@ pub enum RetentionReason {
 }
 
 impl RetentionReason {
-    /// Why the last snapshot of a history that the cluster has left is kept in spite of all rules and limits, if it is.
-    /// `highest_later` is the highest revision of the later snapshots, and `noticed` is when the change was first seen.
+    /// The reason to keep the last snapshot of an abandoned timeline regardless of all rules and
+    /// limits, if there is one. `highest_later` is the highest revision of the later snapshots.
+    /// `noticed` is the time when the change of timeline was first seen.
     #[must_use]
     pub fn for_abandoned(
         revision: Revision,

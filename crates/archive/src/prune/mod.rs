@@ -284,9 +284,10 @@ impl PrunePlan {
         Ok(done)
     }
 
-    /// Substitutes for the time of a full store, which accepts neither a probe object nor a new
-    /// base backup that could need pruned data. This host's clock is trusted up to one day after
-    /// the last base backup. A clock that is further ahead could make every backup look old.
+    /// The time to use if the store is full, so that no probe object can be created to read its
+    /// clock. A full store also accepts no new base backup that could need pruned data. This host's
+    /// clock is trusted up to one day after the last base backup. A clock that is further ahead
+    /// could make every backup look old.
     fn full_store_time(&self, archive: &Archive, full: Error) -> Result<Moment, Error> {
         let newest = self.bases.iter().max_by_key(|(base, _)| base.header.facts.ended_at);
         let Some((newest, _)) = newest else { return Err(full) };

@@ -159,8 +159,8 @@ impl PruneState {
         existing.timelines().flat_map(of_timeline).collect()
     }
 
-    /// The marked objects whose grace period has ended, and those whose has not. A mark that lists
-    /// any needed object is ignored.
+    /// Splits the marked objects into those whose grace period has ended and the rest. A mark that
+    /// lists any needed object is ignored.
     pub(super) fn marked(
         &self,
         needed: &BTreeSet<String>,
@@ -292,8 +292,9 @@ fn anchor_log(bases: &[BaseEntry], living: &Inventory, log: &mut BTreeSet<String
 }
 
 /// The names of the segments after each timeline's last base backup and after each backup in
-/// `whole`, from which the log is restored if the newest is incomplete. In an abandoned timeline,
-/// segments after a gap are excluded, because no future base backup can make them restorable.
+/// `whole`. `whole` names the newest complete base backups, from which a restore starts if the last
+/// one is incomplete. In an abandoned timeline, segments after a gap are excluded, because no
+/// future base backup can make them restorable.
 fn tails(
     bases: &[BaseEntry],
     whole: &BTreeSet<String>,

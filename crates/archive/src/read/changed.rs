@@ -7,7 +7,7 @@ use rekindle_etcd::{Changed, Changes, KeyValue, Revision};
 
 impl LogAfterBase<'_> {
     /// Summarises the logged changes after `revision`, which must be in the log or be the base
-    /// backup's revision. Returns `None` if more than `bytes_max` bytes of segments would have to
+    /// backup's revision. Returns `None` if more than `max_bytes` bytes of segments would have to
     /// be read.
     ///
     /// # Errors

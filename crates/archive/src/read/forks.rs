@@ -31,7 +31,7 @@ impl Fork {
 /// unreadable segments are skipped.
 ///
 /// # Errors
-/// [`Error::Store`]; the errors of `go_on`, which is called before each segment.
+/// [`Error::Store`]; the errors of `check_stop`, which is called before each segment.
 pub(crate) fn find(
     archive: &Archive,
     mut segments: Vec<&SegmentEntry>,

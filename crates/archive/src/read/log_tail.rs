@@ -124,10 +124,10 @@ impl Archive {
 /// The range of revisions to read from one segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TailSlice {
-    /// The segment's object name. Its size in bytes follows.
+    /// The segment's object name. `bytes` is the object's size.
     pub name: String,
     pub bytes: u64,
-    /// The first revision to read. The last one follows.
+    /// The first revision to read. `to` is the last one.
     pub from: Revision,
     pub to: Revision,
 }
@@ -324,7 +324,7 @@ impl<'a> LogAfterBase<'a> {
         }
     }
 
-    /// A copy without the segment that caused `fault`, if other segments cover its revisions after
+    /// A copy without the segment that caused `error`, if other segments cover its revisions after
     /// the base backup.
     fn without_corrupt(&self, error: &Error) -> Option<Self> {
         let object = error.object()?;

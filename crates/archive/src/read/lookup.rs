@@ -247,11 +247,11 @@ impl Archive {
         Ok(forks.map(|fork| fork.into_error(self)).collect())
     }
 
-    /// Calls `show` for each logged record after revision `after` up to `to`, in order. Returns
+    /// Calls `visit` for each logged record after revision `after` up to `to`, in order. Returns
     /// false without calling it if the log is incomplete or a base backup contradicts it.
     ///
     /// # Errors
-    /// Fails if a segment cannot be read or `show` fails.
+    /// Fails if a segment cannot be read or `visit` fails.
     pub fn for_each_change<E: From<Error>>(
         &self,
         timeline: TimelineId,
@@ -292,8 +292,8 @@ impl Archive {
     }
 }
 
-/// Calls `show` for a segment's records in `clip` that come after the record `shown`. The inner
-/// error is from `show`.
+/// Calls `visit` for a segment's records in `clip` that come after the record `shown`. The inner
+/// error is from `visit`.
 fn visit_piece<E>(
     opened: &IndexedObject,
     clip: RevisionSpan,

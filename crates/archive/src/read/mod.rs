@@ -214,7 +214,7 @@ impl BaseRecords {
         Self::from_ranges(archive, entry, log.into_iter().map(ReadRange::Part).collect())
     }
 
-    /// Only these pieces of the log of the base backup's timeline.
+    /// Reads only the given slices of the change log in the base backup's timeline.
     pub(crate) fn from_slices(
         archive: &Archive,
         entry: &BaseEntry,

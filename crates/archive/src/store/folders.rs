@@ -9,8 +9,8 @@ use std::io;
 use std::path::Path;
 
 impl Store {
-    /// Removes the empty subfolders of `folder` whose names match `such`, including nested empty
-    /// folders. No other process may be about to create objects in them.
+    /// Removes the empty subfolders of `folder` whose names match `predicate`, including nested
+    /// empty folders. No other process may be about to create objects in them.
     ///
     /// # Errors
     /// Fails if `folder` cannot be read.

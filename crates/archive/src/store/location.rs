@@ -52,8 +52,8 @@ impl Location {
     /// Parses a path or a URL.
     ///
     /// # Errors
-    /// [`StoreErrorKind::Location`] if the location is invalid. The error omits any part that may
-    /// contain a secret.
+    /// [`StoreErrorKind::InvalidLocation`] if the location is invalid. The error omits any part
+    /// that may contain a secret.
     pub fn parse(text: &str) -> Result<Self, StoreError> {
         let path = text.strip_prefix("file://").unwrap_or(text);
         let Some((scheme, rest)) = path.split_once("://") else {
@@ -105,7 +105,7 @@ impl Location {
     /// Refuses a path that looks like a mistyped URL, such as `s3:/bucket/x`.
     ///
     /// # Errors
-    /// [`StoreErrorKind::Location`].
+    /// [`StoreErrorKind::InvalidLocation`].
     pub fn check_not_mistyped(path: &str) -> Result<(), StoreError> {
         let Some(cause) = mistyped_url(path) else { return Ok(()) };
         let start = path.split([':', '/', '\\']).next().unwrap_or_default();

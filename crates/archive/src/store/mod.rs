@@ -161,8 +161,8 @@ impl Store {
         Self::from_backend(Arc::new(InMemory::new()), "memory")
     }
 
-    /// Wraps any `object_store` backend, such as one that injects faults. `place` is the location
-    /// shown in messages.
+    /// Wraps any `object_store` backend, such as one that injects faults. `location` is shown in
+    /// messages.
     ///
     /// # Errors
     /// Fails if the runtime's threads cannot be started.
@@ -235,7 +235,7 @@ impl Store {
         self.inner.buffers.take(bytes)
     }
 
-    /// Reads an entire object of at most `bytes_max` bytes.
+    /// Reads an entire object of at most `max_bytes` bytes.
     ///
     /// # Errors
     /// [`StoreError`] if the read fails or the object is too large.
@@ -348,7 +348,7 @@ impl Store {
         self.all_names_match(|_| false)
     }
 
-    /// Whether the name of every object in the store matches `such`.
+    /// Whether the name of every object in the store matches `predicate`.
     pub(crate) fn all_names_match(
         &self,
         predicate: impl Fn(&str) -> bool,

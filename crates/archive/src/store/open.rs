@@ -87,11 +87,12 @@ impl StoreOptions {
 }
 
 impl Store {
-    /// Opens the store at `place`. No request is sent yet, but a local directory must exist.
+    /// Opens the store at `location`. No request is sent yet, but a local directory must exist.
     ///
     /// # Errors
-    /// [`StoreErrorKind::NotFound`](super::StoreFaultKind::NotFound) if the directory does not
-    /// exist; [`StoreErrorKind::InvalidLocation`](super::StoreFaultKind::Place) if the options are invalid.
+    /// [`StoreErrorKind::NotFound`](super::StoreErrorKind::NotFound) if the directory does not
+    /// exist; [`StoreErrorKind::InvalidLocation`](super::StoreErrorKind::InvalidLocation) if the
+    /// options are invalid.
     pub fn open(location: &Location, options: &StoreOptions) -> Result<Self, StoreError> {
         let (provider, bucket, prefix) = match location {
             Location::Directory(_) if options.retention.is_some() => {

@@ -58,7 +58,7 @@ impl RangedObject {
         self.modified
     }
 
-    /// Why a read failed, which [`ReadAt`] cannot report in detail.
+    /// Takes the error of a failed read. [`ReadAt`] cannot report that error in detail.
     pub fn take_error(&self) -> Option<StoreError> {
         self.error.take()
     }

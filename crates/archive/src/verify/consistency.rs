@@ -8,7 +8,8 @@ use crate::plan::entry::BaseEntry;
 use crate::plan::verdict::{Finding, FindingKind, Verdict};
 use std::collections::BTreeSet;
 
-/// Compares every intact base backup of the verdict with the log below it and with the base backup before it.
+/// Compares every intact base backup of the verdict with the change log that leads up to it, and
+/// with the previous base backup.
 pub(super) fn compare(
     archive: &Archive,
     bases: &[BaseEntry],

@@ -52,7 +52,8 @@ pub struct VerifyRequest {
 /// The progress counter and stop flag of a verification.
 #[derive(Clone, Copy, Debug)]
 pub struct VerifyProgress<'a> {
-    /// The number of bytes read. At [`VerificationLevel::RecordCheckResult`], the bytes of the records.
+    /// The number of bytes read. At [`VerificationLevel::HashVerified`], this counts the bytes of
+    /// the records.
     pub done: &'a AtomicU64,
     /// Set to true to interrupt the operation.
     pub stop: &'a AtomicBool,

@@ -125,8 +125,8 @@ impl ObjectCheck {
 /// The verification result of each object, by name.
 pub(crate) type Outcomes = Vec<(Arc<str>, Result<(), Error>)>;
 
-/// Reads and verifies each object once, and passes the intact ones to `with_good`. Stops if
-/// `with_good` fails.
+/// Reads and verifies each object once, and passes the intact ones to `on_intact`. Stops if
+/// `on_intact` fails.
 pub(crate) fn read_all(
     archive: &Archive,
     readings: &[(&Arc<str>, &ObjectCheck)],

@@ -77,8 +77,8 @@ fn contradiction(entry: &WitnessEntry, said: u32, got: u32) -> Finding {
 
 enum WitnessOutcome {
     Agrees,
-    /// The hashed state is missing, further compacted or erased in the archive. Or the member hash
-    /// is unreadable, which is reported separately.
+    /// No comparison is possible: in the archive, the hashed state is missing, further compacted or
+    /// erased. Also used if the member hash is unreadable, which is reported separately.
     Unknown,
     Contradicts {
         said: u32,

@@ -37,7 +37,8 @@ const RECENT_SEGMENTS: usize = 8;
 const MAX_CAPTURE_WAIT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The means of a writer that does not watch the cluster to confirm that it continues a timeline.
+/// Options for a writer that does not watch the cluster. The writer uses them to confirm that its
+/// snapshot continues a timeline.
 #[derive(Clone, Copy)]
 pub struct ContinuityOptions<'a> {
     /// The archive, opened with a private key if this host has one.
@@ -157,7 +158,8 @@ impl<S: ReadAt> ContinuityCheck<'_, S> {
         Ok((LogComparison::Unreadable, range.0))
     }
 
-    /// The range as stored in the archive, after the last segment from which records were erased.
+    /// Reads a range of the log from the archive. If records were erased from a segment, the result
+    /// starts after the last such segment.
     fn read_archive(
         &self,
         log: &[SegmentEntry],
@@ -184,7 +186,8 @@ impl<S: ReadAt> ContinuityCheck<'_, S> {
         Ok(sources.map(|sources| ReadableLogRange { first, last, sources }))
     }
 
-    /// As much of the range's end as the journal holds from which the log's last segment was written.
+    /// Reads a range of the log from the local journal that the log's last segment was written
+    /// from. If the journal lacks the start of the range, the result starts later.
     fn read_journal(
         &self,
         log: &[SegmentEntry],
@@ -207,8 +210,8 @@ impl<S: ReadAt> ContinuityCheck<'_, S> {
         }))
     }
 
-    /// Waits for a new segment or heartbeat from after the snapshot. A `capture` leaves the timeline when the cluster goes
-    /// back, so it writes neither after a rollback.
+    /// Waits for a new segment or heartbeat from after the snapshot. Either shows that the cluster
+    /// was not rolled back, because `capture` leaves the timeline after a rollback.
     fn wait_for_capture(&self, log: &[SegmentEntry]) -> Result<bool, Error> {
         let wait = self.flush_interval(log)?.saturating_mul(3).min(MAX_CAPTURE_WAIT);
         let wait = wait.max(self.continuity.wait);
@@ -241,7 +244,8 @@ impl<S: ReadAt> ContinuityCheck<'_, S> {
         Ok(read_facts(self.request.archive, &recent)?.into_values().collect())
     }
 
-    /// Whether the newest segments have the sizes that the snapshot gives them, as far as it has all their records.
+    /// Whether the newest segments have the same sizes as the snapshot's records of the same
+    /// revisions. A segment is skipped unless the snapshot has all its records.
     fn sizes_agree(&self, log: &[SegmentEntry]) -> Result<bool, Error> {
         let snapshot = self.backend.facts()?;
         for segment in self.recent_flushes(log)? {

@@ -62,8 +62,8 @@ pub(super) fn inspect_tail(
     })
 }
 
-/// Whether an up-to-date snapshot is older than the log was before it was requested, which means a
-/// rollback.
+/// Whether the cluster was rolled back: the snapshot is up to date, but its revision `to` is lower
+/// than the end that the log had before the snapshot was requested.
 fn is_rolled_back(request: &BaseRequest<'_>, timeline: TimelineId, to: Revision) -> bool {
     let matching = request.prior_log.iter().filter(|range| range.timeline == timeline);
     request.origin.is_linearizable && matching.map(|range| range.last).max() > Some(to)

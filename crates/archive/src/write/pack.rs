@@ -108,7 +108,7 @@ pub(super) struct Packer<'a> {
     table: Option<TableWriter>,
     /// The reused parts of the older base backup. Their dead sets grow during the comparison.
     reused: Vec<Part>,
-    /// The index in `older` of the part that holds the last row visited.
+    /// The index in `reused` of the part that holds the last row visited.
     reused_index: usize,
     run: run::Builder,
     /// The route and destination of the blocks in the current run.

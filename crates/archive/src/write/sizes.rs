@@ -6,7 +6,8 @@ use crate::log::{Change, SegmentBuilder, SourceMember};
 use rekindle_bolt::{ReadAt, Scan};
 use rekindle_etcd::{Backend, RecordKey, read_record, schema};
 
-/// Whether the snapshot's records of a segment's revisions would make a segment with as many records and bytes.
+/// Whether the snapshot has the same number of records and bytes as a segment, within the segment's
+/// revisions.
 ///
 /// The segment must not be merged, and the snapshot must not have compacted any of its revisions.
 pub(super) fn has_same_size<S: ReadAt>(

@@ -16,7 +16,7 @@ pub fn field_managers(object: &Object, path: &str) -> BTreeSet<String> {
     names.filter(|name| *name != FIELD_MANAGER).map(str::to_owned).collect()
 }
 
-/// Whether the field set `fields`, rooted at `own`, covers `path`. Fields are `f:NAME`, list items
+/// Whether the field set `fields`, rooted at `root`, covers `path`. Fields are `f:NAME`, list items
 /// are `k:{"name":"app"}`, and an entry without children is owned entirely (structured-merge-diff,
 /// `fieldpath/serialize-pe.go`).
 fn covers_path(fields: &Value, root: &str, path: &str) -> bool {

@@ -56,7 +56,7 @@ impl ClusterSelector {
         self.may_be_own(endpoint) && !self.foreign.contains(endpoint)
     }
 
-    /// Adds discovered endpoints that have just answered as members of the followed cluster.
+    /// Adds discovered endpoints that have just answered as members of the captured cluster.
     pub(super) fn add_discovered(&mut self, endpoints: impl IntoIterator<Item = Endpoint>) {
         if !self.own.is_empty() {
             self.own.extend(endpoints);

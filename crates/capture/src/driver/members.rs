@@ -29,9 +29,9 @@ struct KnownEndpoints {
     roster: ClusterSelector,
     /// The given endpoints, and the discovered ones that have proved their identity.
     all: Arc<Client>,
-    /// Discovered endpoints that did not answer as the expected member at the last roll call.
+    /// Discovered endpoints that did not answer as the expected member in the last status poll.
     unverified: HashSet<Endpoint>,
-    /// Client for the endpoints that the roster admits.
+    /// Client for the endpoints that [`ClusterSelector`] admits.
     admitted: Arc<Client>,
 }
 
@@ -57,7 +57,7 @@ impl KnownEndpoints {
 #[derive(Debug, Default)]
 pub(super) struct SnapshotConflicts {
     members: BTreeSet<MemberId>,
-    /// Time of the first conflicting snapshot, which identifies it.
+    /// Time of the first conflicting snapshot. The time identifies that snapshot.
     first: Option<Moment>,
 }
 
@@ -153,7 +153,7 @@ impl MemberTracker {
         self.apply_statuses(&all, &query_statuses(&all).await);
     }
 
-    /// Updates the roster from the endpoints' status responses.
+    /// Updates the known endpoints and the captured cluster from the endpoints' status responses.
     pub(super) fn apply_statuses(&self, asked: &Client, answers: &[Candidate]) {
         let failed = asked.members().iter().zip(answers).filter(|(_, it)| it.status.is_err());
         let unverified = failed.filter(|(member, _)| member.expected().is_some());

@@ -277,7 +277,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Sends the journal piece that contains `from` to an archive's writer thread.
+    /// Sends the journal entry that contains `from` to an archive's writer thread.
     fn write_piece(&self, archive: usize, from: Revision) {
         let left = self.retired_journal_for(archive).filter(|_| self.machine.has_backlog(archive));
         let journal = left.map_or(&self.journal, |(retired, _)| &retired.journal);

@@ -38,8 +38,8 @@ pub(super) fn directory(spool: &Path, cluster: ClusterId, now: Moment) -> PathBu
     last.unwrap_or_else(|| spool.join(format!("{PREFIX}{cluster}")))
 }
 
-/// Returns the newest piece of each journal in `spool` that belongs to `archive`, whichever host
-/// wrote to the archive. Only pieces from the last day count. The archive may not have them yet.
+/// Returns the newest entry of each journal in `spool` that belongs to `archive`, whichever host
+/// wrote to the archive. Only entries from the last day count. The archive may not have them yet.
 #[must_use]
 pub fn archive_journals(spool: &Path, archive: ArchiveId, now: Moment) -> Vec<JournalEntry> {
     let of_it =
@@ -47,7 +47,7 @@ pub fn archive_journals(spool: &Path, archive: ArchiveId, now: Moment) -> Vec<Jo
     of_it.filter_map(|it| Journal::newest_in(&it, now).ok().flatten()).collect()
 }
 
-/// Lists the clusters that have a journal in `spool`, each with its newest piece from the last day.
+/// Lists the clusters that have a journal in `spool`, each with its newest entry from the last day.
 /// The most recently captured cluster comes first.
 pub(super) fn journals(spool: &Path, now: Moment) -> Vec<(ClusterId, JournalEntry)> {
     let newest = |directory: PathBuf| Journal::newest_in(&directory, now).ok().flatten();

@@ -33,14 +33,14 @@ const INITIAL_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const WATCH_QUEUE_CAPACITY: usize = 16;
 
 impl Capture {
-    /// Backs up the cluster continuously until `stop` is set, then flushes the received changes.
-    /// Journals of other clusters are uploaded in the background. If the cluster is unreachable at
-    /// startup, capture waits for the most recently captured cluster and uploads its journal
-    /// meanwhile.
+    /// Backs up the cluster continuously until `signals.stop` is set, then flushes the received
+    /// changes. Journals of other clusters are uploaded in the background. If the cluster is
+    /// unreachable at startup, capture waits for the most recently captured cluster and uploads its
+    /// journal meanwhile.
     ///
     /// # Errors
     /// Fails on problems that this host cannot recover from. Later failures of the cluster or an
-    /// archive are reported through `tell` and retried.
+    /// archive are reported through `emit` and retried.
     pub fn run(
         self,
         signals: CaptureSignals<'_>,
@@ -232,7 +232,7 @@ pub(super) fn read_tail(journal: &Journal) -> Result<Option<Tail>, Error> {
     Ok(Some(Tail::new((first, kept.last), kept.source, kept.last_records()?)))
 }
 
-/// Reads digests of the journal's last revisions, stopping at an unreadable piece.
+/// Reads digests of the journal's last revisions, stopping at an unreadable entry.
 fn read_recent(journal: &Journal) -> RecentDigests {
     let (mut recent, mut next) = (RecentDigests::default(), journal.last());
     while let Some(kept) =

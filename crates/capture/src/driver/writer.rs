@@ -40,7 +40,7 @@ pub(super) enum WriterCommand {
     ResumeMerging(JournalView),
     /// Check whether the journal continues the archive's change log.
     Compare(JournalView),
-    /// Write a piece of the journal. The file is already open.
+    /// Write a journal entry. Its file is already open.
     Write(JournalEntry, Option<File>),
     /// Write a heartbeat, which records that no changes have arrived.
     WriteHeartbeat(PendingSegment),
@@ -340,7 +340,7 @@ impl WriterThread {
         let _ = self.reports.send(WorkerReport::LogCompared { archive: self.index, is_continued });
     }
 
-    /// Reads a piece of the journal, or reports that it is missing.
+    /// Reads a journal entry, or reports that it is missing.
     fn read_piece(
         &self,
         archive: &Archive,

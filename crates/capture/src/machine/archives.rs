@@ -72,8 +72,8 @@ impl Machine {
         }
     }
 
-    /// Handles a piece that is missing from the journal: the archive skips to its newer base
-    /// backup, or requests one. Any gap is reported when the base backup is written.
+    /// Handles a missing journal entry: the archive skips to its newer base backup, or requests
+    /// one. Any gap is reported when the base backup is written.
     pub(super) fn on_piece_missing(&mut self, archive: usize) {
         self.update_archive(archive, |it| {
             (it.link.is_writing, it.log.backlog) = (false, None);
@@ -84,7 +84,7 @@ impl Machine {
         });
     }
 
-    /// Sends each idle archive its next journal piece, a heartbeat or a liveness marker.
+    /// Sends each idle archive its next journal entry, a heartbeat or a liveness marker.
     pub(super) fn feed_archives(&mut self, now: EventTime) -> Result<(), Error> {
         for (number, archive) in self.archives.iter_mut().enumerate() {
             let Some(end) =

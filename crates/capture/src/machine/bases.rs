@@ -64,8 +64,8 @@ impl BaseSchedule {
         }
     }
 
-    /// Whether an unconfirmed snapshot is due another progress request. If so, the request counts
-    /// as sent.
+    /// Whether another progress request is due for an unconfirmed snapshot. If so, the request
+    /// counts as sent.
     pub(super) fn take_due_progress_request(
         &mut self,
         flush_interval: Duration,

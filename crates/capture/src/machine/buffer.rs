@@ -1,4 +1,4 @@
-//! Buffers received changes until they are cut into the journal.
+//! Buffers received changes until they are moved to the journal.
 
 use super::events::{Action, CaptureSettings, EventTime};
 use super::timeouts::{LEASE_LOOKUP_WAIT, LEASES_MAX};
@@ -26,8 +26,8 @@ pub(super) struct SegmentBuffer {
     pub witness: SourceMember,
     /// The last known authentication state.
     pub auth: Option<AuthState>,
-    /// Compactions for the next cut, ascending: the newest one up to the last cut, and all later
-    /// ones.
+    /// Compactions to record in the next journal entry, in ascending order: the newest one up to
+    /// the previous entry, and all later ones.
     compactions: Vec<Compaction>,
     /// Leases for which a lookup has been requested.
     known_leases: BTreeSet<i64>,
@@ -74,7 +74,7 @@ impl SegmentBuffer {
         }
     }
 
-    /// Whether the buffered changes are old or large enough to be cut.
+    /// Whether the buffered changes are old or large enough to be moved to the journal.
     pub(super) fn is_due(&self, settings: &CaptureSettings, now: EventTime) -> bool {
         let Some(builder) = &self.builder else { return false };
         // Wait briefly for pending lease lookups, so that the leases are stored with their keys.

@@ -112,8 +112,8 @@ pub enum Event {
         has_hole: bool,
         /// Whether the journal is marked as a continuation of this archive's timeline.
         is_marked: bool,
-        /// For an unmarked archive, the revision up to which the journal continued its timeline, if
-        /// the journal still has those changes.
+        /// If `is_marked` is false, the revision up to which the journal continued the archive's
+        /// timeline. Set only if the journal still has those changes.
         backlog: Option<Revision>,
         /// Age of the archive's newest base backup.
         base_age: Duration,
@@ -142,14 +142,14 @@ pub enum Event {
         /// Index of the archive.
         archive: usize,
     },
-    /// A piece of the journal is durably stored in an archive's change log.
+    /// A journal entry is durably stored in an archive's change log.
     Written {
         /// Index of the archive.
         archive: usize,
-        /// Last revision of the piece.
+        /// Last revision of the journal entry.
         last: Revision,
     },
-    /// The journal no longer has the piece that an archive needs next.
+    /// The journal no longer has the entry that an archive needs next.
     PieceMissing {
         /// Index of the archive.
         archive: usize,
@@ -246,9 +246,9 @@ impl WatchUpdate {
 /// The start position of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchStart {
-    /// One revision before the cluster's newest, so that the newest arrives complete; or the newest
-    /// itself, if etcd was compacted there. Never a future revision, for which etcd sends no
-    /// progress notifications.
+    /// Start one revision before the cluster's newest, so that all events of the newest arrive. If
+    /// etcd was compacted at the newest revision, start at that revision. Never start at a future
+    /// revision, for which etcd sends no progress notifications.
     Newest,
     /// A specific revision.
     Revision(Revision),
@@ -275,7 +275,7 @@ pub enum Action {
         /// The lease ID.
         lease: i64,
     },
-    /// Append a piece to the journal.
+    /// Append an entry to the journal.
     AppendJournal(PendingSegment),
     /// Start a new journal, because the current one belongs to another timeline.
     ClearJournal,
@@ -292,7 +292,7 @@ pub enum Action {
         /// Index of the archive.
         archive: usize,
     },
-    /// Write the journal piece that contains a revision to an archive.
+    /// Write the journal entry that contains a revision to an archive.
     Write {
         /// Index of the archive.
         archive: usize,
@@ -309,7 +309,7 @@ pub enum Action {
     WriteHeartbeat {
         /// Index of the archive.
         archive: usize,
-        /// The empty piece to write.
+        /// The empty segment to write.
         cut: PendingSegment,
     },
     /// Take a snapshot.

@@ -1,13 +1,13 @@
-//! The state machine of continuous backup. It decides when and where to watch, when to cut a
+//! The state machine of continuous backup. It decides when and where to watch, when to close a
 //! segment, which archive to write to and when to take a snapshot. It is pure: it takes timestamped
 //! events and returns actions.
 //!
-//! - Revisions arrive from the watch in order and are cut into the journal. Each archive is fed
+//! - Revisions arrive from the watch in order and are appended to the journal. Each archive is fed
 //!   from the journal independently, so a slow or unreachable archive, or a long base backup, does
 //!   not delay the others.
 //! - If the watch cannot provide revisions (after a slow start, an outage, or for an archive that
-//!   is too far behind), a base backup from a snapshot does. The watch is opened before the
-//!   snapshot is taken, so there is no gap between them.
+//!   is too far behind), a base backup from a snapshot provides them. The watch is opened before
+//!   the snapshot is taken, so there is no gap between them.
 //! - A new watch replays the last known revision, which is compared with the record. This detects a
 //!   restored cluster that has kept its IDs.
 //!
@@ -126,7 +126,7 @@ impl Machine {
         archive.log.end.filter(may_be_on_timeline)
     }
 
-    /// Whether an archive may still need journal pieces from before the current run.
+    /// Whether an archive may still need journal entries from before the current run.
     #[must_use]
     pub fn has_backlog(&self, archive: usize) -> bool {
         self.archives.get(archive).is_some_and(|it| !it.link.is_open || it.log.backlog.is_some())

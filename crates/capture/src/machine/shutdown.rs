@@ -16,7 +16,7 @@ pub(super) struct Shutdown {
     /// Number of progress responses that shutdown still waits for. `None` until the final request
     /// is sent.
     final_responses: Option<u32>,
-    /// Whether the changes received before shutdown have been cut into the journal.
+    /// Whether the changes received before shutdown have been moved to the journal.
     is_drained: bool,
     /// Whether the machine only uploads an existing journal, without watching a cluster.
     is_upload_only: bool,
@@ -92,8 +92,9 @@ impl Machine {
         }
     }
 
-    /// Cuts the received changes at shutdown. A snapshot in progress keeps the watch open.
-    /// Otherwise the watch is closed, or the archives would never catch up with a busy cluster.
+    /// Moves the received changes to the journal at shutdown. A snapshot in progress keeps the
+    /// watch open. Otherwise the watch is closed, or the archives would never catch up with a busy
+    /// cluster.
     pub(super) fn drain(&mut self, now: EventTime) -> Result<(), Error> {
         if !self.shutdown.is_watch_finished(now) {
             return Ok(());

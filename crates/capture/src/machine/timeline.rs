@@ -16,8 +16,8 @@ impl Machine {
             && Some(revision) <= self.head()
     }
 
-    /// Handles a member whose data differs from the record. Its disk may be faulty, so a second
-    /// member must confirm the difference.
+    /// Handles a member whose data differs from the revisions received earlier. Its disk may be
+    /// faulty, so a second member must confirm the difference.
     pub(super) fn on_mismatch(&mut self, at: Revision, now: EventTime) -> Result<(), Error> {
         if self.continuity.tail.as_mut().is_none_or(Tail::record_mismatch) {
             return self.leave_timeline(at, now);
@@ -45,7 +45,7 @@ impl Machine {
     }
 
     /// Requires a new base backup in every archive, because its timeline may not be the watched
-    /// one. Journal pieces up to `until` still belong to the archives' timelines.
+    /// one. Journal entries up to `until` still belong to the archives' timelines.
     pub(super) fn distrust(&mut self, until: Option<Revision>) {
         self.continuity.initial_journal = None;
         self.actions.push_back(Action::UnmarkAll);

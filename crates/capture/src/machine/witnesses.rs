@@ -17,7 +17,7 @@ struct HashCheck {
     watch: u64,
     /// The hashed revision, once the hashes have arrived.
     revision: Option<Revision>,
-    /// Number of progress responses still needed, as in a snapshot job.
+    /// Number of progress responses still needed to show that the watch outlived the check.
     responses_needed: u32,
     /// Time at which the hashes were requested, and later the time at which they arrived.
     since: Duration,

@@ -119,7 +119,7 @@ pub async fn query_statuses_within(client: &Client, time: Duration) -> Vec<Candi
 }
 
 /// Returns the members whose revision is at least `floor`, best first. `first` is the result of
-/// [`query_statuses`]. Waits up to `patience` for lagging members.
+/// [`query_statuses`]. Waits up to `catch_up_timeout` for lagging members.
 ///
 /// # Errors
 /// See [`NoMemberError`].

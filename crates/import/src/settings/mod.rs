@@ -87,7 +87,7 @@ impl From<String> for Note {
     }
 }
 
-/// Returns a note that lists the settings in `said` that are not in `carried`, if there are any.
+/// Returns a note that lists the settings in `present` that are not in `carried`, if there are any.
 fn unconverted_note(present: impl Iterator<Item = String>, carried: &[&str]) -> Option<Note> {
     let others: BTreeSet<_> = present.filter(|name| !carried.contains(&name.as_str())).collect();
     let others = others.into_iter().collect::<Vec<_>>().join(", ");

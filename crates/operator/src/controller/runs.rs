@@ -201,7 +201,7 @@ struct RequestContext<'a> {
     agents: &'a Agents,
 }
 
-/// Returns the names of the cluster's jobs that start with one of the prefixes in `begin`.
+/// Returns the names of the cluster's jobs that start with one of `prefixes`.
 fn job_names(cluster: &Value, prefixes: &[&str]) -> Vec<String> {
     let cluster: Result<Cluster, _> = serde_json::from_value(cluster.clone());
     let jobs = cluster.ok().and_then(|cluster| jobs_of(&cluster).ok()).unwrap_or_default();

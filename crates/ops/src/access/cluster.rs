@@ -176,7 +176,8 @@ fn manifest_endpoint(manifest: &Manifest) -> Option<String> {
     urls.iter().find(is_local).or(urls.first()).map(ToString::to_string)
 }
 
-/// The default endpoint is no substitute: another etcd may listen there.
+/// The error for a manifest without a usable client URL. The default endpoint is not used instead,
+/// because another etcd may listen there.
 fn no_client_url_error(manifest: &Manifest) -> Failure {
     let path = manifest.path.display();
     Failure::refused(format!("cannot determine etcd's client URL from manifest {path}")).remedy(

@@ -71,7 +71,7 @@ const CA_FIELD: &str = "trustedCaCert";
 const LEGACY_VARIABLES: [(&str, &str); 2] =
     [("STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT"), ("STORAGE_KEY", "AZURE_STORAGE_KEY")];
 
-/// Removes the credential file variables of providers that `place` does not use, so that their
+/// Removes the credential file variables of providers that `location` does not use, so that their
 /// files are not read.
 pub(crate) fn retain_provider(location: &Location, variables: &mut BTreeMap<String, String>) {
     let is_needed = |name: &str| match location {

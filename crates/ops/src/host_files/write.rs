@@ -92,7 +92,7 @@ pub(crate) enum FileRestoreError {
     Failed(String),
 }
 
-/// Restores host files under `putting.root`.
+/// Restores host files under `options.root`.
 ///
 /// # Errors
 /// See [`FileRestoreError`].

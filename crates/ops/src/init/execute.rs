@@ -68,7 +68,8 @@ pub(super) fn execute(
     Ok(SetupOutcome { fingerprint: archive.fingerprint(), backup })
 }
 
-/// Key files are never removed after a failure: the archive may exist even if the storage reported an error.
+/// Creates the archive. Key files are never removed after a failure, because the archive may exist
+/// even if the storage reported an error.
 fn create_archive(
     context: &Context,
     plan: &SetupPlan,

@@ -102,7 +102,7 @@ impl ServiceAccess<'_> {
         [self.paths.state.as_path()].into_iter().chain(self.archive).collect()
     }
 
-    /// Returns `None` if the unit works unchanged.
+    /// The text of the drop-in for the unit. `None` if the unit works unchanged.
     fn drop_in(&self, program: &Path) -> Option<String> {
         let (config, mut text) = (self.paths.config.as_path(), String::new());
         if config != Path::new(DEFAULT_CONFIG_PATH) {
@@ -139,7 +139,8 @@ PrivateUsers=no
     }
 }
 
-/// Whether any user can read a file or enter a directory. What `init` has yet to create will be open.
+/// Whether every user can read a file or enter a directory. Paths that do not exist yet count as
+/// accessible, because `init` creates them that way.
 fn is_open_to_others(path: &Path) -> bool {
     path.ancestors()
         .filter_map(|path| path.metadata().ok())

@@ -13,7 +13,8 @@ use rekindle_etcd::{
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Surviving records of an archive stay in memory up to this size, which saves a second download.
+/// Maximum bytes of an archive's records that are kept in memory after the compaction pass, which
+/// saves a second download.
 const CACHE_BYTES: u64 = 48 << 20;
 
 /// The amount of history that the user requested.
@@ -24,7 +25,7 @@ pub enum KeepHistory {
     AsInCluster,
     /// Only the newest version of each live key.
     LiveOnly,
-    /// The history from this revision on, or all that the source has if that is less.
+    /// The history from this revision on. If the source's history starts later, all of it.
     From(Revision),
 }
 
@@ -130,7 +131,8 @@ impl<'a> CompactedSource<'a> {
         write(Content { db: backend.db(), records, leased_from, survivors })
     }
 
-    /// The HashKV that the new database must have. Computed from the source, without the selection.
+    /// The HashKV that the new database must have. It is computed directly from the source,
+    /// independently of [`Self::survivors`].
     pub fn expected_hash(&self) -> Result<HashKv, Failure> {
         self.source.hash_kv(&self.hash_request())
     }

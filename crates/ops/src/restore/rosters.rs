@@ -22,8 +22,8 @@ pub fn rosters(source: &Source) -> Result<Vec<(Revision, Roster)>, Failure> {
     Ok(std::iter::once((facts.revision(), roster)).chain(newest_base_roster(source)).collect())
 }
 
-/// `None` if the newest base backup cannot be read, which must not block the restore of an earlier
-/// one.
+/// The revision and the members of the archive's newest base backup. `None` if that backup cannot
+/// be read, which must not block the restore of an earlier one.
 fn newest_base_roster(source: &Source) -> Option<(Revision, Roster)> {
     let SourceKind::Base(base) = &source.kind else { return None };
     let listing = base.archive.list().ok()?;

@@ -65,7 +65,7 @@ impl<'a> FlagMerger<'a> {
         }
     }
 
-    /// Whether a manifest shows the flag, resolvable or not.
+    /// Whether the manifest sets the flag, even if its value cannot be determined.
     fn manifest_has_flag(&self, flag: &str) -> bool {
         self.manifest.is_some_and(|manifest| manifest.mentions_flag(flag))
     }

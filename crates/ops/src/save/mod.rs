@@ -395,8 +395,8 @@ struct SaveAttempt<'a> {
 }
 
 impl SaveAttempt<'_> {
-    /// The outer error is a problem with the member, so another member may succeed. The inner error
-    /// is any other problem.
+    /// Saves a snapshot from the member. The outer error is a problem with the member, so another
+    /// member may succeed. The inner error is any other problem.
     fn save(
         &self,
         (member, member_status): (Member, MemberStatus),

@@ -9,7 +9,7 @@ use rekindle_archive::{Recipient, StoreErrorKind};
 use rekindle_config::units::is_dated;
 use rekindle_etcd::Lineage;
 
-/// Number of unreadable snapshots that the search for the previous one goes through at most.
+/// Maximum number of snapshots that are tried in the search for a readable previous one.
 const SEARCH_DEPTH: usize = 3;
 
 /// The snapshot that precedes the one being saved.
@@ -20,7 +20,7 @@ pub(super) struct PreviousSnapshot {
     storage: Storage,
     name: String,
     stored: SnapshotMetadata,
-    /// Whether the new snapshot takes its name.
+    /// Whether the new snapshot replaces this one under the same name.
     is_replaced: bool,
 }
 

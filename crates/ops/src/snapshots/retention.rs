@@ -10,7 +10,7 @@ use rekindle_etcd::{Lineage, Revision};
 
 /// A snapshot whose lineage was read.
 struct ExaminedSnapshot<'a> {
-    /// Its index in the series.
+    /// The snapshot's index in the series.
     index: usize,
     name: &'a str,
     lineage: Lineage,
@@ -21,9 +21,9 @@ struct ExaminedSnapshot<'a> {
 /// Markers to maintain when the plan is executed, by snapshot name.
 #[derive(Default)]
 pub(crate) struct MarkerChanges<'a> {
-    /// To be created before anything is removed.
+    /// Markers to create before any snapshot is removed.
     pub missing: Vec<&'a str>,
-    /// To be removed after their snapshots.
+    /// Markers to remove after their snapshots are removed.
     pub expired: Vec<&'a str>,
 }
 

@@ -35,7 +35,7 @@ pub(crate) enum ListingScope {
 pub(crate) struct Series {
     /// Where the snapshots are stored.
     pub storage: Storage,
-    /// Newest first.
+    /// The snapshots, newest first.
     pub snapshots: Vec<DatedSnapshot>,
     /// Files of saves that are running or were killed. An object store has none.
     pub partial_files: Vec<String>,

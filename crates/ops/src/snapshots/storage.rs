@@ -31,9 +31,10 @@ pub(crate) enum Storage {
 pub(crate) struct SnapshotMetadata {
     /// When the file or object was written.
     pub modified: Moment,
-    /// Whether it is encrypted with age.
+    /// Whether the snapshot is encrypted with age.
     pub is_encrypted: bool,
-    /// `None` if the snapshot is corrupt, compressed, or was encrypted by another program.
+    /// The snapshot's lineage. `None` if the snapshot is corrupt, compressed, or was encrypted by
+    /// another program.
     pub lineage: Option<Lineage>,
 }
 
@@ -93,8 +94,8 @@ impl Storage {
         self.modified(&marker_name(name))
     }
 
-    /// Marks a snapshot as the last one before a rollback. The marker outlives the evidence, which
-    /// is in later snapshots that may be pruned.
+    /// Marks a snapshot as the last one before a rollback. The marker is needed because only later
+    /// snapshots show the rollback, and they may be pruned.
     pub(crate) fn mark(&self, name: &str) -> Result<(), Failure> {
         if self.marked_at(name)?.is_some() {
             return Ok(());
@@ -162,7 +163,8 @@ impl Storage {
     }
 }
 
-/// The marker is a hidden file, so that a script which looks for the newest snapshot does not find it.
+/// The name of a snapshot's marker. It is a hidden file, so that a script that looks for the newest
+/// snapshot does not find it.
 fn marker_name(name: &str) -> String {
     match name.rsplit_once('/') {
         Some((folder, file)) => format!("{folder}/.{file}.keep"),

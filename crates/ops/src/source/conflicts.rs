@@ -7,7 +7,8 @@ use rekindle_archive::{Archive, BaseEntry, Listing};
 
 /// Compares a restore point with the base backups of its timeline.
 ///
-/// Naming a base backup chooses between the histories. In that case the result is the point as other hosts must name it.
+/// If the timeline holds two histories, the user must choose one by naming a base backup. The
+/// result is then `BASE:REVISION`, with which other hosts select the same data.
 pub(super) fn check_one_history(
     context: &Context,
     archive: &Archive,

@@ -24,7 +24,8 @@ pub struct ResolvedPoint {
     pub uncertain_until: Option<Revision>,
 }
 
-/// The largest cluster ID that may be an hour: the time `23:59` parses as CLUSTER:REVISION.
+/// The largest cluster ID that may be a misread hour. A time without a date, such as `23:59`, is
+/// parsed as `CLUSTER:REVISION` with a hexadecimal cluster ID.
 const LAST_HOUR: u64 = 0x23;
 
 impl PointSpec {

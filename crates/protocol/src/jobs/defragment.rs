@@ -20,9 +20,9 @@ pub struct DefragmentOutput {
 pub struct MemberSpace {
     /// Endpoint of the member.
     pub endpoint: String,
-    /// Size of the database before, in bytes.
+    /// Size of the database before defragmentation, in bytes.
     pub db_size: u64,
-    /// Bytes in use before.
+    /// Bytes in use before defragmentation.
     pub db_size_in_use: u64,
     /// Size of the database afterwards, in bytes. `None` if it was not defragmented.
     pub db_size_after: Option<u64>,

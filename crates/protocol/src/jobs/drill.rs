@@ -19,7 +19,7 @@ pub struct DrillOutput {
     pub revision: i64,
     /// Expected HashKV at that revision.
     pub hash: u32,
-    /// Revision of the witness that was compared, if any. Absent if etcd was started.
+    /// Revision of the recorded member hash that was compared, if any. Absent if etcd was started.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[allow(clippy::option_option, reason = "JSON distinguishes an absent key from null")]
     pub witness_revision: Option<Option<i64>>,

@@ -1,4 +1,5 @@
-//! Which member each endpoint's answer belongs to, and which members cannot be checked from this host. Pure.
+//! Assigns each endpoint's response to a member, and finds the members that cannot be checked from
+//! this host. Does no I/O.
 
 use super::observe::{EndpointProbe, ObservedMember};
 use rekindle_client::{MemberInfo, MemberList, Role};
@@ -125,10 +126,11 @@ mod tests {
     use std::time::Duration;
 
     const CLUSTER: u64 = 7;
-    /// Stands for a server whose certificate has expired.
+    /// A placeholder member ID for a server whose certificate has expired.
     const EXPIRED: u64 = u64::MAX;
 
-    /// Member `id` serves at the endpoint; with 0 nothing answers there.
+    /// A probe of an endpoint at which member `id` serves. If `id` is 0, the endpoint does not
+    /// respond.
     fn probe(endpoint: &str, advertised_by: Option<u64>, id: u64) -> Probe {
         let mut seen = EndpointProbe::failed(endpoint.to_owned(), "refused".to_owned());
         if id == EXPIRED {

@@ -5,8 +5,9 @@ use rekindle_client::{Client, Membership, RememberedMember};
 use std::collections::BTreeMap;
 
 impl ObservedCluster {
-    /// Remembers what was observed through this client, unless no member list was obtained. A new cluster ID, as after a
-    /// restore, replaces everything.
+    /// Stores the observed members and their endpoints in `membership`, unless no member list was
+    /// obtained. If the cluster ID has changed, as after a restore, all earlier entries are
+    /// replaced.
     pub(crate) fn remember(&self, client: &Client, membership: &mut Membership) {
         let Some(cluster) = self.cluster else { return };
         let (before, mut answered) = (membership.last_responders(cluster), BTreeMap::new());

@@ -93,8 +93,9 @@ impl ObservedCluster {
         serving.filter_map(|member| Some(member.status()?.header.revision)).max()
     }
 
-    /// Whether the cluster may serve although no member answers: a quorum cannot be checked from this host, only
-    /// one endpoint is known, or another cluster answers where its members were, as after a restore.
+    /// Whether the cluster may be serving although no member answers. This is so if a quorum cannot
+    /// be checked from this host, if only one endpoint is known, or if another cluster answers at
+    /// the members' endpoints, as after a restore.
     #[must_use]
     pub(crate) fn may_serve_undetected(&self) -> bool {
         let voters = || self.members.iter().filter(|member| member.is_voter);
@@ -134,7 +135,8 @@ impl EndpointProbe {
 }
 
 impl ObservedMember {
-    /// Whether it comes from a member list. Otherwise it stands for a given endpoint.
+    /// Whether this entry comes from a member list. Otherwise it represents an endpoint that the
+    /// user gave.
     #[must_use]
     pub(crate) fn is_listed(&self) -> bool {
         !self.peer_urls.is_empty()
@@ -181,8 +183,9 @@ pub(crate) async fn observe(client: &Client, within: Duration, deep: bool) -> Ob
     observe_with(client, &Membership::default(), within, deep).await
 }
 
-/// [`observe`], which queries the remembered members if no given endpoint answers. A given endpoint that answers always
-/// decides which cluster is meant, because a restore changes the cluster ID.
+/// Like [`observe`], but queries the remembered members if no given endpoint answers. A given
+/// endpoint that answers always decides which cluster is meant, because a restore changes the
+/// cluster ID.
 pub(crate) async fn observe_with(
     client: &Client,
     membership: &Membership,
@@ -323,7 +326,8 @@ async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
     }
 }
 
-/// A user may be denied the status, and then the member list still names who answers.
+/// Requests a member's status and identity. If the user may not read the status, the identity is
+/// taken from the member list response.
 async fn status_and_identity(
     member: &Member,
     deadline: Instant,

@@ -1,4 +1,4 @@
-//! What a unit's `ExecStart` runs, and whether flags that are appended to it reach etcd.
+//! Determines which program a unit's `ExecStart` runs, and whether appended flags reach etcd.
 
 use super::is_etcd;
 use std::path::Path;
@@ -90,7 +90,8 @@ fn file_name(path: &str) -> &str {
     Path::new(path).file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
-/// etcd takes only flags. Any other word was empty, or part of an argument that contains a space.
+/// Whether an argument was quoted in the unit file. etcd takes only flags and their values, so any
+/// other word was an empty argument or part of one that contains a space.
 fn has_quoted_word(arguments: &[&str]) -> bool {
     let mut expects_value = false;
     arguments.iter().any(|word| {

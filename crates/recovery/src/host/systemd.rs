@@ -38,7 +38,8 @@ const UNIT_TYPES: [&str; 11] = [
 /// Size limit of a script that is read, in bytes.
 const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 
-/// `systemctl` accepts `etcd` for `etcd.service`, but systemd reads drop-ins only under the full name.
+/// The unit's name with its suffix. `systemctl` accepts `etcd` for `etcd.service`, but systemd
+/// reads drop-ins only under the full name.
 pub(super) fn full_name(unit: &str) -> String {
     match unit.rsplit_once('.') {
         Some((_, suffix)) if UNIT_TYPES.contains(&suffix) => unit.to_owned(),
@@ -95,7 +96,8 @@ fn inspect(unit: &str) -> Result<(String, LaunchKind), HostError> {
     Ok((command.argv, launch))
 }
 
-/// The command line to add settings to. `None` if etcd would not get them, which a member with data does not need.
+/// The command line to add settings to. `None` if added settings would not reach etcd. That is not
+/// an error, because a member with data does not need them.
 fn editable_argv(unit: &str) -> Result<Option<String>, HostError> {
     match inspect(unit)? {
         (argv, LaunchKind::Direct) => Ok(Some(argv)),
@@ -149,8 +151,8 @@ pub(super) fn should_be_running(unit: &str) -> Result<bool, HostError> {
     Ok(["active", "activating", "reloading"].contains(&state.trim()))
 }
 
-/// A unit that crashed is `failed` or about to restart, so `inactive` means a deliberate stop
-/// (systemd.unit(5)).
+/// Whether the unit was stopped deliberately, which the state `inactive` shows. A unit that crashed
+/// is `failed` or about to restart (systemd.unit(5)).
 pub(super) fn is_stopped_manually(unit: &str) -> Result<bool, HostError> {
     Ok(show_property(unit, "ActiveState")?.trim() == "inactive")
 }

@@ -116,7 +116,7 @@ pub struct MemberDataReport {
     /// The revision of the database.
     pub revision: i64,
     sound: bool,
-    /// The voters according to its database and its WAL.
+    /// The voters according to the member's database and WAL.
     pub members: Vec<Voter>,
     /// Other sets of voters that the evidence allows. `None` from an older binary, whose `members` can lack promoted learners.
     #[serde(default)]

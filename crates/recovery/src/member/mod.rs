@@ -174,7 +174,7 @@ impl LocalMember {
         Some(flags)
     }
 
-    /// The quota in bytes, if its manifest or unit sets one.
+    /// The member's quota in bytes, if its manifest or unit sets one.
     pub fn quota(&self) -> Option<u64> {
         rekindle_ops::restore::quota::parse_setting(
             self.cluster_wide_flags()?.get("quota-backend-bytes")?,

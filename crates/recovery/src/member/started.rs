@@ -1,4 +1,5 @@
-//! Checks around the start of this host's etcd: before it, that it can be given its settings; after it, that it is the expected member.
+//! Checks for the start of this host's etcd. Before the start, etcd must be able to receive its
+//! settings. After the start, it must be the expected member.
 //!
 //! An etcd that starts without its data or its settings forms a healthy, empty cluster at the clients' address. The founding member of
 //! a cluster even gets the old cluster ID that way, so the member ID and the data directory are checked too.
@@ -112,7 +113,9 @@ impl LocalMember {
         )))
     }
 
-    /// Adds to the failure of a start that timed out. If something listens at the peer URL, its identity is unknown, so it is stopped.
+    /// Handles a start that timed out. If a process listens at the peer URL but does not use this
+    /// data directory, its identity is unknown, so etcd is stopped. Returns `failure` with the
+    /// result added.
     pub(crate) fn stop_if_unidentified(&self, failure: Failure) -> Failure {
         match self.is_listening() && !data_dir::is_running(&self.paths).unwrap_or(false) {
             true => self.stop_after_failure(failure),
@@ -136,7 +139,8 @@ impl LocalMember {
         Ok(self.cluster_at_peer_url()?.is_some() && !data_dir::is_running(&self.paths)?)
     }
 
-    /// `None` if nothing answers there, or if it requires a certificate that is not known here.
+    /// The cluster ID that the member's peer URL reports. `None` if nothing answers, or if the
+    /// server requires a client certificate that this host does not know.
     fn cluster_at_peer_url(&self) -> Result<Option<u64>, Failure> {
         let Some(url) = self.peer_urls.first() else { return Ok(None) };
         let file = |flag| self.manifest.as_ref()?.path_flag(flag);

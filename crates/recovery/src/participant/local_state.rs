@@ -42,7 +42,8 @@ pub(super) struct DurableState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FencePromise {
     pub epoch: u16,
-    /// Whether the hosts have agreed on this recovery attempt (epoch), so that etcd may start.
+    /// Whether the promise is fulfilled: the hosts have decided this recovery attempt (epoch), so
+    /// etcd may start.
     pub is_kept: bool,
 }
 

@@ -60,7 +60,8 @@ impl Observation {
         modified.is_some() && before.is_some() && modified != before
     }
 
-    /// Records this host's progress. It waits only while it suspects or is fenced.
+    /// Records this host's progress. The host counts as waiting only while it is fenced or has
+    /// reported that the cluster has no leader.
     pub(super) fn record_wait(&mut self, state: WaitState) {
         self.waiting_since = match self.waiting_since {
             _ if !state.has_suspected && !state.is_fenced => None,

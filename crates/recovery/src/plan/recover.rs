@@ -57,8 +57,8 @@ pub(crate) fn omitted_voters<'a>(hosts: &[HostFacts], voters: &'a [Voter]) -> Ve
     voters.iter().filter(|voter| !hosts.iter().any(|host| voter.is_on(host))).collect()
 }
 
-/// Whether `left_out` of `voters` members form a quorum, and so could keep accepting writes next to
-/// a restored cluster.
+/// Whether `left_out` members are a quorum of a cluster with `voters` voting members. If so, they
+/// could keep accepting writes next to a restored cluster.
 #[must_use]
 pub(crate) fn can_form_quorum(left_out: usize, voters: usize) -> bool {
     left_out > voters / 2

@@ -53,7 +53,7 @@ pub(super) fn ensure_hosts_can_compact(
     Ok(())
 }
 
-/// `--compact` was given, but the members would only be started again.
+/// The error for `--compact` in a recovery that only restarts the members and restores nothing.
 pub(super) fn compact_without_restore(hosts: &[HostReport]) -> Failure {
     let intact = hosts.iter().filter(|host| host.fault.is_none());
     let newest = intact.max_by_key(|host| host.data.as_ref().map(|data| data.revision));

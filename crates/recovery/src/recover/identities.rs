@@ -1,4 +1,5 @@
-//! Only the cluster that the hosts have started counts as recovered, whatever else answers at the endpoints.
+//! Ignores responses from other clusters. Only the cluster that the hosts have started counts as
+//! recovered.
 
 use super::Recovery;
 use crate::health::{EndpointProbe, ObservedCluster};

@@ -36,7 +36,8 @@ pub(super) struct RecoveryBackup {
     /// Later changes in the archive. `None` if there are too many to scan, or if the source is not
     /// an archive.
     pub later_changes: Option<Changed>,
-    /// The compact revision that the change log has recorded for it, if that is above its base backup's.
+    /// The compact revision that the change log has recorded for the restore point, if it is above
+    /// that of the base backup.
     pub compact_revision: Option<i64>,
     /// The options that select this backup. They have no source if `file` is sent to the hosts.
     pub restore: RestoreOptions,

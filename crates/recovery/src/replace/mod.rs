@@ -323,7 +323,8 @@ impl Replacement<'_> {
         })
     }
 
-    /// If etcd has begun a cluster of its own in the data directory, fences that, so that a restart does not serve it either.
+    /// Fences the data directory if etcd has started a separate cluster in it, so that a restarted
+    /// etcd does not serve that data.
     fn fence_other_data(&self, id: u64, failure: Failure) -> Failure {
         if self.local.identity().is_none_or(|found| found == self.expected_identity(id)) {
             return failure;

@@ -184,8 +184,8 @@ fn body(format: WebhookFormat, alarm: &Alarm, resolved: bool, ends: Timestamp) -
 type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
 type RequestResult = Result<reqwest::RequestBuilder, String>;
 
-/// Starts a sender thread for `whom` with a queue of `waiting` messages. `request` builds the HTTP
-/// request for each message.
+/// Starts a sender thread for `target` with a queue of `waiting` messages. `request` builds the
+/// HTTP request for each message.
 fn spawn_sender<T: Clone + Send + 'static>(
     target: T,
     waiting: usize,

@@ -97,7 +97,7 @@ impl Probe {
         self.findings.iter().all(|finding| finding.error.is_none())
     }
 
-    /// The reason why the test of `wanted` failed, or `None` if it passed or did not run.
+    /// The reason why the test of `capability` failed, or `None` if it passed or did not run.
     #[must_use]
     pub fn error(&self, capability: StoreCapability) -> Option<&str> {
         let finding = self.findings.iter().find(|finding| finding.capability == capability)?;

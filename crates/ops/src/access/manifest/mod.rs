@@ -34,7 +34,7 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// Reads a manifest, also while a recovery has moved it away.
+    /// Reads a manifest, even if a recovery has moved it out of the kubelet's directory.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         let io = |error| {
             Failure::io("reading manifest", path, &error)
@@ -109,7 +109,7 @@ impl Manifest {
         Err(self.unresolved_error(name, &reason))
     }
 
-    /// [`Self::setting`] for a directory, as it is on the host.
+    /// Like [`Self::setting`] for a directory, but returns the path on the host.
     pub fn directory(&self, name: &str) -> Result<Option<PathBuf>, Failure> {
         let on_host = self.setting(name)?.map(|inside| self.etcd.host_path(Path::new(inside)));
         on_host.transpose().map_err(|reason| self.unresolved_error(name, &reason))

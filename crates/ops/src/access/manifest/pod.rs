@@ -174,7 +174,7 @@ impl Container {
         variables
     }
 
-    /// The reason why the expanded `words` are not simply etcd and its flags, if any.
+    /// The reason why the expanded `argv` is not simply etcd and its flags, if any.
     fn indirection_reason(&self, argv: &[String]) -> Option<String> {
         let arguments = match argv.split_first() {
             Some((program, arguments)) if is_etcd(program) => arguments,
@@ -248,7 +248,8 @@ pub(super) fn has_reference(value: &str) -> bool {
     value.contains("$(")
 }
 
-/// Size limit of an expanded value, in bytes: Linux accepts no longer argument. Later references remain unexpanded.
+/// Size limit of an expanded value, in bytes: Linux rejects longer arguments. Later references
+/// remain unexpanded.
 const MAX_VALUE_BYTES: usize = 128 << 10;
 
 /// Expands `$(NAME)` as the kubelet does: `$$` is `$`, and an undefined reference remains.

@@ -133,7 +133,7 @@ impl fmt::Display for RepairStep {
     }
 }
 
-/// Chooses the next repair step that `policy` allows in `situation`.
+/// Chooses the next repair step that `policy` allows for `inputs`.
 #[must_use]
 pub fn decide(inputs: &RepairInputs, policy: RepairPolicy) -> RepairDecision {
     let RepairInputs { members, .. } = inputs;
