@@ -1,4 +1,4 @@
-//! A program that runs beside what is done meanwhile.
+//! Background processes whose output goes to a log file.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,11 +11,11 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::checkout;
 use crate::interrupt::Interrupt;
 
-/// How long it may take for what it is waited for.
+/// Timeout for an expected line to appear in the log.
 const WITHIN: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// It ends with this at the latest.
+/// A background process. It is killed when this handle is dropped.
 pub struct Background {
     name: String,
     child: Child,
@@ -24,14 +24,15 @@ pub struct Background {
 
 impl Background {
     pub fn start(mut command: Command, log: &Path) -> Result<Self> {
-        let output = File::create(log).with_context(|| format!("cannot make {}", log.display()))?;
+        let output =
+            File::create(log).with_context(|| format!("cannot create {}", log.display()))?;
         command.stdout(output.try_clone()?).stderr(output);
         let child = command.spawn().with_context(|| checkout::missing(&command))?;
         let name = checkout::show(&command);
         Ok(Self { name, child, log: log.to_path_buf() })
     }
 
-    /// Waits until it has said this; the line.
+    /// Waits for an output line that contains `text`, and returns that line.
     pub fn wait_for(&mut self, text: &str, interrupt: &Interrupt) -> Result<String> {
         let deadline = Instant::now() + WITHIN;
         loop {
@@ -41,9 +42,9 @@ impl Background {
             }
             interrupt.check()?;
             if let Some(status) = self.child.try_wait()? {
-                bail!("{} ended ({status}):\n{said}", self.name);
+                bail!("{} exited ({status}):\n{said}", self.name);
             }
-            ensure!(Instant::now() < deadline, "{} does not say \"{text}\":\n{said}", self.name);
+            ensure!(Instant::now() < deadline, "{} did not print \"{text}\":\n{said}", self.name);
             thread::sleep(POLL_INTERVAL);
         }
     }
@@ -52,40 +53,40 @@ impl Background {
         self.child.id()
     }
 
-    /// What it has said until now.
+    /// Returns the process's output so far.
     pub fn said(&self) -> Result<String> {
         Ok(fs::read_to_string(&self.log)?)
     }
 
-    /// Whether it has ended.
+    /// Returns whether the process has exited.
     pub fn has_ended(&mut self) -> Result<bool> {
         Ok(self.child.try_wait()?.is_some())
     }
 
-    /// Sends it a signal, such as `-STOP`.
+    /// Sends the process a signal, such as `-STOP`.
     pub fn signal(&self, signal: &str) -> Result<()> {
         let pid = self.pid().to_string();
         checkout::run_quietly(Command::new("kill").args([signal, &pid])).map(drop)
     }
 
-    /// Interrupts it, which makes it write what has come; what it said last.
+    /// Sends SIGINT, which makes a capture flush its pending changes. Returns the last output line.
     pub fn stop(self) -> Result<String> {
         self.signal("-INT")?;
         self.finish()
     }
 
-    /// Waits for its end, which must be a good one; what it said last.
+    /// Waits for the process to exit successfully, and returns its last output line.
     pub fn finish(mut self) -> Result<String> {
         let status = self.child.wait()?;
         let said = fs::read_to_string(&self.log)?;
-        ensure!(status.success(), "{} ended ({status}):\n{said}", self.name);
+        ensure!(status.success(), "{} exited ({status}):\n{said}", self.name);
         Ok(said.lines().last().unwrap_or_default().to_owned())
     }
 }
 
 impl Drop for Background {
     fn drop(&mut self) {
-        // It fails only where it has ended already.
+        // This fails only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,4 +1,4 @@
-//! The documentation as a book, for people who read it in a browser.
+//! Builds the documentation as an HTML book.
 
 use std::process::{Command as Process, ExitCode};
 
@@ -13,7 +13,7 @@ pub const COMMAND: Command = Command {
     help: "
 Usage: cargo xtask book
 
-Builds docs/ with mdBook. Nothing in it is fetched from elsewhere when it is read.",
+Builds docs/ with mdBook. The pages load no external resources.",
     run,
 };
 
@@ -25,7 +25,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     build.arg("build").arg(checkout::root().join("docs"));
     let said = checkout::run_quietly(&mut build)?;
     let said = String::from_utf8_lossy(&said.stderr).into_owned();
-    // A link that leads nowhere is a warning to it.
+    // mdBook reports a broken link only as a warning.
     ensure!(!said.contains("WARN"), "{said}");
     println!("{}", checkout::root().join("target/book/index.html").display());
     Ok(ExitCode::SUCCESS)

@@ -1,4 +1,4 @@
-//! The checkout that this xtask belongs to, and the programs that it runs in it.
+//! Locates the checkout, and builds and runs programs in it.
 
 use std::env;
 use std::ffi::OsString;
@@ -11,20 +11,21 @@ use serde_json::Value;
 /// All crates but the fuzz targets, which are linked with libFuzzer.
 pub const TESTED: [&str; 3] = ["--workspace", "--exclude", "rekindle-fuzz"];
 
-/// The top of the checkout.
+/// Returns the root directory of the checkout.
 pub fn root() -> PathBuf {
-    // Cargo sets the variable when it runs or tests us; the constant serves a binary started by hand.
+    // Cargo sets the variable for `run` and `test`. The constant is the fallback for a binary
+    // started directly.
     let manifest = env::var_os("CARGO_MANIFEST_DIR")
         .unwrap_or_else(|| OsString::from(env!("CARGO_MANIFEST_DIR")));
     Path::new(&manifest).parent().map_or_else(PathBuf::new, Path::to_path_buf)
 }
 
-/// The cargo that runs us, at the top of the checkout.
+/// Returns a command for the cargo that started xtask, running in the checkout root.
 pub fn cargo() -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root());
-    // What cargo has set for us is not for others: some build scripts (ring's) look at it, and what
-    // they make would be built anew whenever `cargo` and `cargo xtask` take turns.
+    // Remove the variables that cargo set for xtask. Some build scripts (ring's) track them, so
+    // alternating between `cargo` and `cargo xtask` would cause rebuilds.
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
         if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| text.starts_with(prefix)) {
@@ -34,14 +35,14 @@ pub fn cargo() -> Command {
     command
 }
 
-/// Builds the product as it is used, and says where it is.
+/// Builds rekindle in release mode and returns the path of the binary.
 pub fn build_rekindle() -> Result<PathBuf> {
     let mut build = cargo();
     build.args(["build", "--release", "--locked", "--package", "rekindle"]);
     build_binary(build, "rekindle")
 }
 
-/// Builds the product as it is handed out: one file that needs no other.
+/// Builds the static rekindle binary for distribution.
 pub fn build_static(target: &str) -> Result<PathBuf> {
     let mut build = cargo();
     build.args([
@@ -57,7 +58,7 @@ pub fn build_static(target: &str) -> Result<PathBuf> {
     build_binary(build, "rekindle")
 }
 
-/// The folders of the workspace's crates.
+/// Returns the directories of the workspace's crates.
 pub fn members() -> Result<Vec<PathBuf>> {
     let mut metadata = cargo();
     metadata.args(["metadata", "--no-deps", "--format-version", "1"]);
@@ -67,35 +68,35 @@ pub fn members() -> Result<Vec<PathBuf>> {
     Ok(manifests.filter_map(|path| Path::new(path).parent().map(Path::to_path_buf)).collect())
 }
 
-/// Builds the product as tests do: quickly.
+/// Builds rekindle without optimisation, as the tests do.
 pub fn build_unoptimised() -> Result<PathBuf> {
     let mut build = cargo();
     build.args(["build", "--locked", "--package", "rekindle"]);
     build_binary(build, "rekindle")
 }
 
-/// Builds all there is, as tests do, and says where a binary of it is.
+/// Builds a binary with the same workspace selection as the tests, and returns its path.
 pub fn build_workspace(name: &str) -> Result<PathBuf> {
     let mut build = cargo();
     build.args(["build", "--locked", "--bin", name]).args(TESTED);
     build_binary(build, name)
 }
 
-/// Builds one of the product's measuring examples.
+/// Builds a benchmark example in release mode.
 pub fn build_example(package: &str, example: &str) -> Result<PathBuf> {
     let mut build = cargo();
     build.args(["build", "--release", "--locked", "--package", package, "--example", example]);
     build_binary(build, example)
 }
 
-/// Builds an example as tests do, with all that is built for them.
+/// Builds an example with the same workspace selection as the tests, to reuse their artifacts.
 pub fn build_workspace_example(example: &str) -> Result<PathBuf> {
     let mut build = cargo();
     build.args(["build", "--locked", "--example", example]).args(TESTED);
     build_binary(build, example)
 }
 
-/// Runs a build, whose progress is cargo's own, and finds the binary of that name in what it says.
+/// Runs a build with cargo's progress output visible, and returns the path of the binary `name`.
 fn build_binary(mut build: Command, name: &str) -> Result<PathBuf> {
     build.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
     let output = build.output().with_context(|| missing(&build))?;
@@ -103,10 +104,10 @@ fn build_binary(mut build: Command, name: &str) -> Result<PathBuf> {
         bail!("`{}` failed ({})", show(&build), output.status);
     }
     executable(&String::from_utf8_lossy(&output.stdout), name)
-        .with_context(|| format!("`{}` made no `{name}`", show(&build)))
+        .with_context(|| format!("`{}` did not produce `{name}`", show(&build)))
 }
 
-/// The path of a binary, by what cargo's messages say.
+/// Finds the path of a binary in cargo's JSON messages.
 fn executable(messages: &str, name: &str) -> Option<PathBuf> {
     messages
         .lines()
@@ -115,7 +116,7 @@ fn executable(messages: &str, name: &str) -> Option<PathBuf> {
         .find_map(|message| message["executable"].as_str().map(PathBuf::from))
 }
 
-/// Runs a program that has nothing to say when all is well; its output is shown only if it fails.
+/// Runs a program and captures its output. If the program fails, the error includes its stderr.
 pub fn run_quietly(command: &mut Command) -> Result<Output> {
     let shown = show(command);
     let output = command.output().with_context(|| missing(command))?;
@@ -126,7 +127,7 @@ pub fn run_quietly(command: &mut Command) -> Result<Output> {
     Ok(output)
 }
 
-/// Why a program could not be started, and where it comes from.
+/// Returns the error message for a program that cannot be started, with installation advice.
 pub fn missing(command: &Command) -> String {
     let program = command.get_program().to_string_lossy().into_owned();
     match program.as_str() {
@@ -143,7 +144,7 @@ pub fn missing(command: &Command) -> String {
     }
 }
 
-/// A command as one would type it: without the folders of the program, its own and its environment.
+/// Formats a command line without the program's directory, working directory or environment.
 pub fn show(command: &Command) -> String {
     let program = Path::new(command.get_program()).file_name().unwrap_or_default();
     let mut words = vec![program.to_string_lossy()];

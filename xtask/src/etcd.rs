@@ -1,4 +1,4 @@
-//! Real etcd servers on loopback ports, each ended when its handle goes, whatever the way.
+//! Real etcd servers on loopback ports. Each is killed when its handle is dropped.
 
 use std::env;
 use std::ffi::OsStr;
@@ -15,16 +15,16 @@ use anyhow::{Context, Result, anyhow, bail};
 use crate::checkout;
 use crate::interrupt::Interrupt;
 
-/// Between two looks at whether a server answers.
+/// Interval between health checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// How long a server may take to give one answer; its own limit is below it.
+/// Read timeout for one response. etcd's own request timeout is shorter.
 const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 
-/// How much of a server's log an error shows, in lines from the end.
+/// Number of lines from the end of a server's log to include in an error.
 const LOG_LINES_SHOWN: usize = 10;
 
-/// A name, and where its server listens.
+/// A member's name and ports.
 #[derive(Clone, Debug)]
 pub struct Site {
     pub name: String,
@@ -33,14 +33,14 @@ pub struct Site {
 }
 
 impl Site {
-    /// One for each name, on ports that are free now.
+    /// Returns one site per name, on ports that are currently free.
     pub fn find<const N: usize>(names: [&str; N]) -> Result<[Self; N]> {
         Self::find_all(&names)?.try_into().map_err(|_| anyhow!("a site for each name"))
     }
 
-    /// The same for as many as there are.
+    /// Like `find`, for a number of names that is not known at compile time.
     pub fn find_all(names: &[&str]) -> Result<Vec<Self>> {
-        // All are held until all are found, so that no port is found twice.
+        // Keep every listener open until the end, so that no port is returned twice.
         let mut held = Vec::new();
         let mut port = || -> Result<u16> {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
@@ -77,14 +77,14 @@ impl Site {
     }
 }
 
-/// What the servers of a new cluster need besides.
+/// Returns the additional arguments that a member of a new cluster requires.
 pub fn founding_arguments(site: &Site, all: &[Site]) -> Vec<String> {
     ["--initial-advertise-peer-urls", &site.peer_url(), "--initial-cluster", &initial_cluster(all)]
         .map(str::to_owned)
         .to_vec()
 }
 
-/// The members as etcd and a restore take them.
+/// Formats the members as the value of `--initial-cluster`.
 pub fn initial_cluster(sites: &[Site]) -> String {
     let members: Vec<String> =
         sites.iter().map(|site| format!("{}={}", site.name, site.peer_url())).collect();
@@ -100,25 +100,26 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts the program, which must serve the site; its output goes to the log.
+    /// Starts `command`, which must listen on the site's ports. Its output goes to `log`.
     pub fn start(site: &Site, mut command: Command, log: &Path) -> Result<Self> {
-        let output = File::create(log).with_context(|| format!("cannot make {}", log.display()))?;
+        let output =
+            File::create(log).with_context(|| format!("cannot create {}", log.display()))?;
         command.stdout(output.try_clone()?).stderr(output);
         let child = command.spawn().with_context(|| checkout::missing(&command))?;
         Ok(Self { site: site.clone(), child, log: log.to_path_buf() })
     }
 
-    /// Waits until the server answers a linearizable read, which takes a leader.
+    /// Waits until the server answers a linearizable read, which requires a leader.
     pub fn wait_until_healthy(&mut self, within: Duration, interrupt: &Interrupt) -> Result<()> {
         let deadline = Instant::now() + within;
         while !is_healthy(self.site.client_port).unwrap_or(false) {
             interrupt.check()?;
             if let Some(status) = self.child.try_wait()? {
-                bail!("etcd {} ended ({status}):\n{}", self.site.name, self.log_end());
+                bail!("etcd {} exited ({status}):\n{}", self.site.name, self.log_end());
             }
             if Instant::now() > deadline {
                 let seconds = within.as_secs();
-                bail!("etcd {} is silent for {seconds} s:\n{}", self.site.name, self.log_end());
+                bail!("etcd {} not ready in {seconds} s:\n{}", self.site.name, self.log_end());
             }
             thread::sleep(POLL_INTERVAL);
         }
@@ -145,13 +146,13 @@ impl Etcd {
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        // It fails only where the server has ended already.
+        // This fails only if the server has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// A command that knows nothing of what the user has set for clusters of their own.
+/// Builds a command that does not inherit the user's etcd and rekindle settings.
 pub fn command(words: &[impl AsRef<OsStr>]) -> Command {
     let mut words = words.iter();
     let mut command = Command::new(words.next().map_or(OsStr::new(""), AsRef::as_ref));
@@ -160,7 +161,7 @@ pub fn command(words: &[impl AsRef<OsStr>]) -> Command {
     command
 }
 
-/// Takes from a command what the user has set for a real cluster: it must not lead there.
+/// Removes the user's etcd and rekindle variables, so that the command cannot reach a real cluster.
 pub fn forget_settings(command: &mut Command) {
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
@@ -170,7 +171,7 @@ pub fn forget_settings(command: &mut Command) {
     }
 }
 
-/// What etcd's `/health` says, which does a linearizable read.
+/// Queries etcd's `/health` endpoint, which performs a linearizable read.
 fn is_healthy(port: u16) -> io::Result<bool> {
     Ok(is_ok(&get(&format!("127.0.0.1:{port}"), "/health")?))
 }
@@ -179,7 +180,7 @@ fn is_ok(answer: &str) -> bool {
     answer.lines().next().is_some_and(|status| status.contains(" 200 "))
 }
 
-/// What a server on this machine answers to a GET: head and body.
+/// Sends a GET request to a local server, and returns the response's head and body.
 pub fn get(address: &str, path: &str) -> io::Result<String> {
     request(address, "GET", path, "")
 }

@@ -1,4 +1,4 @@
-//! Ctrl-C as something to look at, so that what was started is ended on that path too.
+//! Turns Ctrl-C into a flag to poll, so that child processes are also stopped after an interrupt.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Whether someone wants this process to end. Listening, it no longer ends by itself.
+/// Records SIGINT and SIGTERM. After `listen`, these signals no longer terminate the process.
 #[derive(Clone, Debug)]
 pub struct Interrupt(Arc<AtomicBool>);
 
@@ -24,7 +24,7 @@ impl Interrupt {
         Ok(Self(flag))
     }
 
-    /// An error once there was one; between any two steps.
+    /// Fails if a signal has been received. Call this between steps.
     pub fn check(&self) -> Result<()> {
         if self.0.load(Ordering::Relaxed) {
             bail!("interrupted");
@@ -32,7 +32,7 @@ impl Interrupt {
         Ok(())
     }
 
-    /// Looks again and again until there is something to see.
+    /// Polls `look` until it returns a value. Fails on a timeout or an interrupt.
     pub fn until<T>(
         &self,
         what: &str,
@@ -45,7 +45,7 @@ impl Interrupt {
             if let Some(found) = look()? {
                 return Ok(found);
             }
-            ensure!(Instant::now() < deadline, "not within {} s: {what}", within.as_secs());
+            ensure!(Instant::now() < deadline, "timeout ({} s): {what}", within.as_secs());
             thread::sleep(POLL_INTERVAL);
         }
     }

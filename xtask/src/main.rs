@@ -1,7 +1,7 @@
 //! The project's own commands, run as `cargo xtask COMMAND`.
 //!
-//! Nothing here is part of the product, and nothing here needs more than the checkout, Rust, Go and
-//! the package registries.
+//! This crate is not part of the product. It requires only the checkout, Rust, Go and the package
+//! registries.
 
 mod alerts;
 mod background;
@@ -37,9 +37,9 @@ use lexopt::{Arg, Parser};
 /// One `cargo xtask` command.
 struct Command {
     name: &'static str,
-    /// What it does, in the list of commands.
+    /// One-line description, shown in the list of commands.
     summary: &'static str,
-    /// What follows the name and summary under `--help`.
+    /// Text that `--help` prints after the summary.
     help: &'static str,
     run: fn(Parser) -> Result<ExitCode>,
 }
@@ -88,9 +88,9 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         Some(other) => return Err(other.unexpected().into()),
     };
     let Some(command) = COMMANDS.iter().find(|command| command.name == name) else {
-        bail!("there is no command `{name}`\n\n{}", overview());
+        bail!("unknown command `{name}`\n\n{}", overview());
     };
-    // Before the command reads its arguments, so that help can be had whatever else is there.
+    // Checked before the command parses its arguments, so that `--help` works with invalid ones.
     if std::env::args().skip(2).any(|arg| arg == "-h" || arg == "--help") {
         println!("{}\n\n{}", command.summary, command.help.trim());
         return Ok(ExitCode::SUCCESS);
@@ -103,7 +103,7 @@ fn overview() -> String {
     for command in COMMANDS {
         text += &format!("  {:<18} {}\n", command.name, command.summary);
     }
-    text + "\n`cargo xtask COMMAND --help` says more.\n"
+    text + "\nRun `cargo xtask COMMAND --help` for details.\n"
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Debian's packages that a lane takes besides what it builds.
+//! Installs the Debian packages that a lane requires.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -9,13 +9,14 @@ use anyhow::{Result, ensure};
 
 use crate::checkout;
 
-/// Whoever is not root gets this for an error.
+/// Fails with the message `why` unless the process runs as root.
 pub fn require_root(why: &str) -> Result<()> {
     ensure!(fs::metadata("/proc/self")?.uid() == 0, "{why}");
     Ok(())
 }
 
-/// Installs what is missing: each package with a file by which it is known to be there.
+/// Installs the missing packages. Each entry is a package name and a file that shows that it is
+/// installed.
 pub fn install(packages: &[(&str, &str)]) -> Result<()> {
     let missing = packages.iter().filter(|(_, path)| !Path::new(path).exists());
     let missing: Vec<_> = missing.map(|(name, _)| *name).collect();
@@ -29,7 +30,8 @@ pub fn install(packages: &[(&str, &str)]) -> Result<()> {
         checkout::run_quietly(apt.env("DEBIAN_FRONTEND", "noninteractive")).map(drop)
     };
     install().or_else(|_| {
-        // A fresh machine has no package lists, and old ones name what is not there any more.
+        // A fresh machine has no package lists, and outdated lists name versions that no longer
+        // exist.
         let _ = checkout::run_quietly(Command::new("apt-get").args(["update", "--quiet"]));
         install()
     })

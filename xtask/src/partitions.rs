@@ -1,4 +1,4 @@
-//! Clusters whose members are on hosts with a network of their own, while cables are pulled.
+//! Network partition tests on clusters whose members each run in their own network namespace.
 
 use std::path::PathBuf;
 use std::process::{Child, Command as Process, ExitCode};
@@ -10,27 +10,30 @@ use crate::{Command, checkout, packages, tools};
 
 pub const COMMAND: Command = Command {
     name: "partitions",
-    summary: "Pull cables between members of real clusters, and kill check, replace and recover at each step",
+    summary: "Test check, replace and recover on real clusters with network partitions and a kill at each step",
     help: "
 Usage: cargo xtask partitions [--nights RUNS [--members N] [--seed N] [--at-once N] | --gigabyte]
 
-Takes root, and Debian's packages iproute2, openssh-server and strace. In network namespaces of its own, one for each host,
-it runs clusters of 3 and 5 real etcds with certificates, each host with a real sshd; it cuts hosts off, parts them
-from each other, kills rekindle and cuts hosts off after each line that it says, and looks whether there is one healthy cluster
-with everything that was acknowledged afterwards; and whether a capture has every revision when members are cut off and the
-leader's disk is slow. It takes some minutes.
+Requires root and the Debian packages iproute2, openssh-server and strace. Runs real etcd clusters
+of 3 and 5 members with TLS. Each host has its own network namespace and a real sshd. The test
+isolates hosts and partitions the cluster. It also kills rekindle or isolates hosts after each line
+that rekindle prints. Afterwards there must be one healthy cluster with every acknowledged write. It
+also checks that continuous backup misses no revision when members are isolated and the leader's
+disk is slow. Takes a few minutes.
 
---nights has nobody awake instead: in each of so many nights of a cluster of --members (3) some disks are lost, cables pulled,
-agents killed and the store, a MinIO, is frozen, while somebody writes. The agents bring it back, and in the morning there is one
-history with all that was acknowledged. Nights differ by --seed: 56 in a row of three members have every shape of lost disks and
-pulled cables, 992 of five. --at-once of such clusters (1) share them.
+--nights tests automatic recovery instead, RUNS times, on a cluster of --members (default 3). Each
+run destroys some disks, disconnects hosts, kills agents and freezes the object storage (MinIO)
+while a client writes. The agents must recover the cluster to one timeline with every acknowledged
+write. --seed selects the failures: 56 consecutive seeds cover every combination of lost disks and
+disconnected hosts for 3 members, and 992 for 5. --at-once sets the number of clusters that share
+the runs in parallel (default 1).
 
---gigabyte measures with built-in settings: what agents at rest ask of the store, and how long three members with a gigabyte
-are gone that lose their disks.",
+--gigabyte measures two things with the default settings: the object storage requests of idle
+agents, and the downtime of a three-member cluster with 1 GB of data that loses its disks.",
     run,
 };
 
-/// Debian's packages, each with a file by which it is known to be there.
+/// Required Debian packages, each with a file that shows that it is installed.
 const PACKAGES: [(&str, &str); 4] = [
     ("iproute2", "/usr/sbin/ip"),
     ("openssh-server", "/usr/sbin/sshd"),
@@ -63,23 +66,23 @@ fn code(is_good: bool) -> ExitCode {
     if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Nights with nobody awake.
+/// A series of automatic recovery runs with injected failures.
 pub struct Nights {
     pub runs: u64,
     pub members: u64,
-    /// That of the first one.
+    /// Seed of the first run.
     pub seed: u64,
-    /// Clusters that share them.
+    /// Number of clusters that share the runs in parallel.
     pub at_once: u64,
 }
 
 impl Nights {
-    /// In the product as it is used: times are told.
+    /// Runs the series with the release build, because it reports timings.
     pub fn run(&self) -> Result<ExitCode> {
         self.are_good(&checkout::build_rekindle).map(code)
     }
 
-    /// Whether each ended as it should, for a product that is built so.
+    /// Returns whether every run passed with the binary that `build` produces.
     pub fn are_good(&self, build: &dyn Fn() -> Result<PathBuf>) -> Result<bool> {
         let example = Example::build(build)?;
         let share = self.runs.div_ceil(self.at_once).max(1);
@@ -93,7 +96,7 @@ impl Nights {
     }
 }
 
-/// What plays it.
+/// The `partitions` example, which runs the scenarios, and the binary under test.
 struct Example {
     program: PathBuf,
     rekindle: PathBuf,
@@ -109,7 +112,7 @@ impl Example {
         Ok(Self { program, rekindle })
     }
 
-    /// All that it starts ends with it, and its network with that.
+    /// Starts the example. Its child processes and its networks are removed when it exits.
     fn start(&self, words: &[String]) -> Result<Child> {
         let mut unshare = unshared();
         unshare.arg(&self.program).arg(&self.rekindle).args(words);
@@ -117,21 +120,21 @@ impl Example {
     }
 }
 
-/// What runs a program in namespaces of its own.
+/// Returns a command that runs a program in new network, mount and PID namespaces.
 fn unshared() -> Process {
     let mut unshare = Process::new("unshare");
     unshare.args(["--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child=KILL"]);
     unshare
 }
 
-/// Fails where nobody can have networks of his own, or what it takes cannot be installed.
+/// Fails if network namespaces cannot be created or the required packages cannot be installed.
 pub fn machine_is_fit() -> Result<()> {
-    packages::require_root("network namespaces take root")?;
+    packages::require_root("network namespaces require root")?;
     packages::install(&PACKAGES)?;
     checkout::run_quietly(unshared().arg("true")).map(drop)
 }
 
-/// Waits for all of them; whether each ended well.
+/// Waits for all processes and returns whether all of them succeeded.
 fn ended(started: Vec<Child>) -> Result<bool> {
     let mut is_good = true;
     for mut one in started {

@@ -1,4 +1,4 @@
-//! How long bringing members and clusters back takes, on real etcds.
+//! Measures the duration of member replacement and cluster recovery on real etcd servers.
 
 use std::process::{Command as Process, ExitCode};
 
@@ -13,10 +13,10 @@ pub const COMMAND: Command = Command {
     help: "
 Usage: cargo xtask recovery-times
 
-Builds rekindle for release, starts clusters of 3 and 5 real etcds on this machine, writes a gigabyte into
-one, and prints how long it takes to look at them, to replace a member (beside the same by hand with
-etcdctl, in turn), and to bring all three back from an archive. It takes about ten minutes and 10 GB.
-Nothing else should run meanwhile.",
+Builds rekindle in release mode, starts real etcd clusters of 3 and 5 members on this machine, and
+writes 1 GB to one of them. Prints how long it takes to check the clusters, to replace a member
+(alternating with the manual etcdctl procedure), and to recover all three members from an archive.
+Takes about ten minutes and 10 GB. Run it on an otherwise idle machine.",
     run,
 };
 

@@ -1,4 +1,5 @@
-//! The commands of the runbooks: trials type them as they stand there, so that a page with a wrong one fails.
+//! Extracts the commands from the runbooks. Tests run them as written, so a wrong command fails a
+//! test.
 
 use std::fs;
 
@@ -6,13 +7,13 @@ use anyhow::{Context, Result, anyhow};
 
 use crate::checkout;
 
-/// What the pages have for what is another one everywhere.
+/// Example values that the runbooks use for site-specific settings.
 pub const CONFIG: &str = "/etc/rekindle/config.yaml";
 pub const ARCHIVE: &str = "s3://bucket/etcd";
 pub const TIME: &str = "2026-11-20T10:00:00Z";
 
-/// All of a page, in their order, with these words in the place of those. A trial has to know how many there are: of one that
-/// comes later it is told.
+/// Returns all commands of a runbook in order, with the `(from, to)` replacements in `words`
+/// applied. Fails unless there are exactly `N`, so that a newly added command cannot go untested.
 pub fn commands<const N: usize>(page: &str, words: &[(&str, &str)]) -> Result<[String; N]> {
     let path = checkout::root().join(format!("docs/runbooks/{page}.md"));
     let text =
@@ -21,7 +22,7 @@ pub fn commands<const N: usize>(page: &str, words: &[(&str, &str)]) -> Result<[S
         |line: &str| words.iter().fold(line.to_owned(), |line, (from, to)| line.replace(from, to));
     let all: Vec<_> = commands_in(&text).map(typed).collect();
     let count = all.len();
-    all.try_into().map_err(|_| anyhow!("{page}.md has {count} commands, and {N} are typed"))
+    all.try_into().map_err(|_| anyhow!("{page}.md has {count} commands, but the test runs {N}"))
 }
 
 fn commands_in(text: &str) -> impl Iterator<Item = &str> {
@@ -57,7 +58,7 @@ mod tests {
     #[test]
     fn a_command_that_nobody_types_is_told_of() {
         let all = commands::<1>("systemd", &[]).unwrap_err().to_string();
-        assert!(all.ends_with(" commands, and 1 are typed"), "{all}");
+        assert!(all.ends_with(" commands, but the test runs 1"), "{all}");
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Every decoder against bytes that no one wrote on purpose.
+//! Fuzzes the decoders.
 //!
-//! Runs cargo-fuzz on the pinned stable toolchain. docs/fuzzing.md keeps what was run, in total: this
-//! command alone writes there.
+//! Runs cargo-fuzz on the pinned stable toolchain. Only this command updates the totals in
+//! docs/fuzzing.md.
 
 mod totals;
 
@@ -19,20 +19,20 @@ use totals::Run;
 
 pub const COMMAND: Command = Command {
     name: "fuzz",
-    summary: "Fuzz every decoder, or one, and add it to the totals in docs/fuzzing.md",
+    summary: "Fuzz one or all decoders and update the totals in docs/fuzzing.md",
     help: "
 Usage: cargo xtask fuzz [TARGET] [--seconds N] [--asan]
 
-Runs each target of fuzz/fuzz_targets, or the one named, for N seconds (60). It begins with the
-committed inputs in fuzz/seeds/TARGET and with what earlier runs found, which is kept in
-fuzz/corpus/TARGET. An input that takes more than 10 s or 512 MiB is a finding like a panic is.
+Runs each target in fuzz/fuzz_targets, or only TARGET, for N seconds (default 60). Starts from the
+committed inputs in fuzz/seeds/TARGET and the corpus of earlier runs in fuzz/corpus/TARGET. A panic
+is a failure, and so is an input that takes more than 10 s or 512 MiB.
 
---asan adds the address sanitizer. Our own code has nothing for it to find, as it has no `unsafe`;
-use it for targets that reach C libraries. It is some seven times slower.",
+--asan enables the address sanitizer, which is about seven times slower. Use it for targets that
+call C libraries. Rekindle's own code has no `unsafe`, so the sanitizer finds nothing there.",
     run,
 };
 
-/// A panic's backtrace and the place of the input fit in as much.
+/// Number of output lines shown on failure: enough for a backtrace and the path of the input.
 const LINES_SHOWN: usize = 60;
 
 fn run(mut args: Parser) -> Result<ExitCode> {
@@ -77,7 +77,7 @@ fn choose(known: &[String], wanted: Option<String>) -> Result<Vec<String>> {
     match wanted {
         None => Ok(known.to_vec()),
         Some(name) if known.contains(&name) => Ok(vec![name]),
-        Some(name) => bail!("there is no fuzz target `{name}`; there are {}", known.join(", ")),
+        Some(name) => bail!("unknown fuzz target `{name}`; available: {}", known.join(", ")),
     }
 }
 
@@ -87,7 +87,7 @@ struct Fuzzer {
 }
 
 impl Fuzzer {
-    /// Fuzzes one target, adds the run to the totals, and says whether it found nothing.
+    /// Fuzzes one target and adds the run to the totals. Returns true if no failure was found.
     fn run(&self, target: &str, seconds: u64) -> Result<bool> {
         self.build(target)?;
         eprintln!("{target}: fuzzing for {seconds} s");
@@ -102,7 +102,7 @@ impl Fuzzer {
             .context("cannot start cargo-fuzz")?;
         let mut lines = Vec::new();
         if let Some(stderr) = child.stderr.take() {
-            // What the fuzzer says is shown only if it finds something.
+            // The fuzzer's output is shown only on failure.
             lines.extend(BufReader::new(stderr).lines().map_while(Result::ok));
         }
         let clean = child.wait()?.success();
@@ -128,7 +128,8 @@ impl Fuzzer {
         let mut command = Process::new(&self.program);
         command.current_dir(checkout::root()).args([verb, "--fuzz-dir", "fuzz", "--sanitizer"]);
         if self.asan {
-            // Sanitizers are behind an unstable flag; this opens it on the pinned toolchain.
+            // Sanitizers require an unstable flag, which RUSTC_BOOTSTRAP allows on the stable
+            // toolchain.
             command.arg("address").env("RUSTC_BOOTSTRAP", "1");
         } else {
             command.arg("none");
@@ -138,11 +139,11 @@ impl Fuzzer {
     }
 }
 
-/// Where new inputs go, and then where the committed ones are.
+/// Returns the corpus directory, which receives new inputs, and the directory of committed seeds.
 fn folders(target: &str) -> Result<[String; 2]> {
     let [corpus, seeds] = ["corpus", "seeds"].map(|kind| format!("fuzz/{kind}/{target}"));
     fs::create_dir_all(checkout::root().join(&corpus))
-        .with_context(|| format!("cannot make {corpus}"))?;
+        .with_context(|| format!("cannot create {corpus}"))?;
     if !checkout::root().join(&seeds).is_dir() {
         bail!("`{target}` has no seeds: commit some inputs that it accepts to {seeds}");
     }
@@ -163,7 +164,8 @@ fn tail(lines: &[String]) -> String {
     lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n")
 }
 
-/// How often libFuzzer ran the target, by what it prints at its end, findings or not.
+/// Reads the execution count from libFuzzer's final statistics, which it also prints after a
+/// failure.
 fn executions(lines: &[String]) -> Option<u64> {
     let last = lines.iter().rev();
     last.filter_map(|line| line.strip_prefix("stat::number_of_executed_units:"))
@@ -188,7 +190,7 @@ mod tests {
         assert_eq!(choose(&known, None).unwrap(), known);
         assert_eq!(choose(&known, Some("wal".into())).unwrap(), ["wal"]);
         let error = choose(&known, Some("snap".into())).unwrap_err().to_string();
-        assert_eq!(error, "there is no fuzz target `snap`; there are bolt_check, wal");
+        assert_eq!(error, "unknown fuzz target `snap`; available: bolt_check, wal");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! docs/fuzzing.md: how long and how often each target was run, in all.
+//! Updates the total duration and execution count of each target in docs/fuzzing.md.
 
 use std::fs::{self, File};
 use std::process::Command;
@@ -9,14 +9,14 @@ use anyhow::{Context, Result};
 
 const FUZZ: &str = "docs/fuzzing.md";
 
-/// What one run of one target adds.
+/// The duration and execution count of one run of one target.
 #[derive(Clone, Copy)]
 pub struct Run {
     pub took: Duration,
     pub executions: u64,
 }
 
-/// Adds a run to the file. Runs of several targets may end at once: one after the other has it.
+/// Adds a run to the file. The file is locked, because runs of several targets may end at once.
 pub fn add(target: &str, run: Run) -> Result<()> {
     let path = checkout::root().join(FUZZ);
     let locked = File::open(&path).with_context(|| format!("cannot open {FUZZ}"))?;
@@ -30,7 +30,7 @@ pub fn add(target: &str, run: Run) -> Result<()> {
         .with_context(|| format!("cannot write {FUZZ}"))
 }
 
-/// The text with its table's row for the target raised, or added at the table's end.
+/// Returns `text` with the run added to the target's row. A new target is appended to the table.
 fn with_run(text: &str, target: &str, run: Run, commit: &str) -> String {
     let row = |seconds: u64, executions: u64| {
         let seconds = seconds + run.took.as_secs();

@@ -1,5 +1,5 @@
-//! A container image of the static binary, made without a container engine: an OCI image layout in a tar
-//! (OCI image-spec, image-layout.md), with one layer.
+//! Builds a container image of the static binary without a container engine. The result is a tar of
+//! an OCI image layout (OCI image-spec, image-layout.md) with one layer.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use super::Release;
 use crate::{checkout, packages};
 
-/// Authorities for object stores and webhooks, which the binary does not have.
+/// CA certificates for object storage and webhooks. The binary does not embed any.
 const AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// Nobody in particular; whoever must read a host's certificates says so where the container is run.
+/// An unprivileged user. To read a host's certificates, override it when running the container.
 const USER: &str = "65532:65532";
 
 pub fn make(release: &Release, staged: &Path) -> Result<PathBuf> {
@@ -87,10 +87,10 @@ fn media(kind: &str) -> String {
 fn digest(path: &Path) -> Result<String> {
     let said = checkout::run_quietly(Process::new("sha256sum").arg(path))?;
     let said = String::from_utf8_lossy(&said.stdout).into_owned();
-    said.split_whitespace().next().map(str::to_owned).context("sha256sum says nothing")
+    said.split_whitespace().next().map(str::to_owned).context("sha256sum printed nothing")
 }
 
-/// An image layout that is being made.
+/// An OCI image layout under construction.
 struct Blobs {
     folder: PathBuf,
 }
@@ -107,7 +107,7 @@ impl Blobs {
         self.take(&path, kind)
     }
 
-    /// Moves a file to where its digest puts it, and says how others name it.
+    /// Moves a file to its content-addressed path, and returns its OCI descriptor.
     fn take(&self, path: &Path, kind: &str) -> Result<Value> {
         let (digest, size) = (digest(path)?, fs::metadata(path)?.len());
         fs::rename(path, self.folder.join("blobs/sha256").join(&digest))?;

@@ -10,15 +10,15 @@ use anyhow::{Context, Result, ensure};
 use super::Release;
 use crate::checkout;
 
-/// Where a person installs the binary, as the units have it, and where a package does.
+/// The binary's path in a manual installation, which the systemd units use, and in a package.
 const BY_HAND: &str = "/usr/local/bin/rekindle";
 const PACKAGED: &str = "/usr/bin/rekindle";
 
-/// The scripts of dist/debian, and what else tells Debian of the package.
+/// The directory for the package's control file and the maintainer scripts from dist/debian.
 const CONTROL: &str = "DEBIAN";
 const SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
 
-/// All files in their places, below a folder.
+/// A staging directory with all files at their installation paths.
 pub struct Layout {
     pub root: PathBuf,
 }
@@ -53,7 +53,7 @@ impl Layout {
         Ok(layout)
     }
 
-    /// Where a file is written that will be `path`.
+    /// Returns the staging path for the installation path `path`, and creates its parent directory.
     fn place(&self, path: &str) -> Result<PathBuf> {
         let path = self.root.join(path);
         fs::create_dir_all(path.parent().unwrap_or(&self.root))?;
@@ -80,14 +80,14 @@ impl Layout {
             let name = unit.file_name().to_string_lossy().into_owned();
             let text = fs::read_to_string(unit.path())?;
             let starts = text.lines().filter(|line| line.starts_with("Exec")).count() > 0;
-            ensure!(!starts || text.contains(BY_HAND), "{name} starts another {BY_HAND}");
+            ensure!(!starts || text.contains(BY_HAND), "{name} does not run {BY_HAND}");
             let path = self.place(&format!("usr/lib/systemd/system/{name}"))?;
             fs::write(path, text.replace(BY_HAND, PACKAGED))?;
         }
         Ok(())
     }
 
-    /// What tells Debian of the package.
+    /// Writes the Debian control file and maintainer scripts.
     pub fn write_control(&self, release: &Release, version: &str) -> Result<()> {
         let folder = self.root.join(CONTROL);
         fs::create_dir_all(&folder)?;

@@ -1,7 +1,7 @@
-//! What is handed to users: a static binary, and what carries it.
+//! Builds the release artifacts: a static binary and the packages that contain it.
 //!
-//! The same commit gives the same bytes: every file has the time of the commit, belongs to root, and lies in the order
-//! of its name.
+//! The build is reproducible. Every file has the commit's timestamp and is owned by root, and
+//! archive entries are sorted by name.
 
 mod image;
 mod layout;
@@ -19,30 +19,33 @@ use layout::Layout;
 
 pub const COMMAND: Command = Command {
     name: "package",
-    summary: "Make the static binary, Debian package, container image, list of parts and checksums",
+    summary: "Build the static binary, Debian package, container image, SBOM and checksums",
     help: "
 Usage: cargo xtask package [--to DIR] [--try]
 
-Builds rekindle as one static binary (musl, profile `dist`: some minutes) and makes, in DIR or target/package:
+Builds rekindle as one static binary (musl, profile `dist`), which takes a few minutes.
+Creates these files in DIR (default target/package):
   rekindle-VERSION-linux-ARCH.tar.gz   the binary, man pages, completions, systemd units, samples
   rekindle_VERSION_ARCH.deb            the same as a Debian package
   rekindle-VERSION-ARCH.oci.tar        a container image (an OCI archive: ctr images import, skopeo, podman load)
-  rekindle-VERSION-ARCH.cdx.json       all that is compiled into it (CycloneDX)
+  rekindle-VERSION-ARCH.cdx.json       the software bill of materials (SBOM, CycloneDX)
   SHA256SUMS
 
-Before that cargo-deny judges what is compiled into it. It takes rustup, and Debian's package musl-tools. --try uses them, as root: the binary in
-a root with nothing else, the package installed, upgraded and removed on a machine with a real systemd. `cargo xtask operator --image FILE`
-tries the image.",
+Checks the dependencies with cargo-deny first. Requires rustup and the Debian package musl-tools.
+
+--try tests the artifacts and requires root. It runs the binary in an empty chroot, then installs,
+upgrades and removes the package on a machine with a real systemd. To test the image, run
+`cargo xtask operator --image FILE`.",
     run,
 };
 
-/// What is made, and of what.
+/// The inputs and the output directory of a release build.
 struct Release {
     version: String,
-    /// As Rust, Debian and OCI call the processor.
+    /// The Rust target triple. `debian` is the architecture's name in Debian and OCI.
     target: &'static str,
     debian: &'static str,
-    /// When the commit was made, in seconds since 1970.
+    /// Commit time, in seconds since the Unix epoch.
     time: u64,
     binary: PathBuf,
     to: PathBuf,
@@ -59,15 +62,15 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         }
     }
     if is_tried {
-        packages::require_root("trying packages takes root")?;
+        packages::require_root("--try requires root")?;
     }
     if to.exists() {
         let is_ours = to.join(SUMS).exists() || fs::read_dir(&to)?.next().is_none();
-        ensure!(is_ours, "{} holds something else than packages", to.display());
+        ensure!(is_ours, "{} contains files other than packages", to.display());
         fs::remove_dir_all(&to)?;
     }
-    fs::create_dir_all(&to).with_context(|| format!("cannot make {}", to.display()))?;
-    // By this the next run knows the folder, wherever this one ends.
+    fs::create_dir_all(&to).with_context(|| format!("cannot create {}", to.display()))?;
+    // Mark the directory as ours, so that the next run accepts it even if this one fails.
     fs::write(to.join(SUMS), "")?;
     tidy::deny()?;
     let release = Release::build(to)?;
@@ -92,13 +95,13 @@ fn run(mut args: Parser) -> Result<ExitCode> {
 
 const SUMS: &str = "SHA256SUMS";
 
-/// Lets everybody read what is there, and its owner alone write: no umask is handed on.
+/// Makes all files world-readable and writable only by their owner, regardless of the umask.
 fn show_all(folder: &Path) -> Result<()> {
     let mut chmod = Process::new("chmod");
     checkout::run_quietly(chmod.args(["--recursive", "u=rwX,go=rX"]).arg(folder)).map(drop)
 }
 
-/// As Rust and Debian call this processor.
+/// Returns the Rust target triple and the Debian architecture of this machine.
 const fn processor() -> Option<(&'static str, &'static str)> {
     if cfg!(target_arch = "x86_64") {
         Some(("x86_64-unknown-linux-musl", "amd64"))
@@ -112,7 +115,7 @@ const fn processor() -> Option<(&'static str, &'static str)> {
 impl Release {
     fn build(to: PathBuf) -> Result<Self> {
         let Some((target, debian)) = processor() else {
-            bail!("packages are made for x86_64 and aarch64, on a machine of that kind");
+            bail!("unsupported architecture: packages can only be built on x86_64 or aarch64");
         };
         packages::install(&[("musl-tools", "/usr/bin/musl-gcc"), ("dpkg", "/usr/bin/dpkg-deb")])?;
         let mut rustup = Process::new("rustup");
@@ -121,20 +124,20 @@ impl Release {
         let binary = checkout::build_static(target)?;
         let said = checkout::run_quietly(Process::new(&binary).arg("--version"))?;
         let said = String::from_utf8_lossy(&said.stdout).into_owned();
-        let version = said.trim().strip_prefix("rekindle ").context("it says no version")?;
+        let version = said.trim().strip_prefix("rekindle ").context("no version in output")?;
         let mut git = Process::new("git");
         git.args(["log", "-1", "--format=%ct"]).current_dir(checkout::root());
         let time = String::from_utf8(checkout::run_quietly(&mut git)?.stdout)?.trim().parse()?;
         Ok(Self { version: version.to_owned(), target, debian, time, binary, to })
     }
 
-    /// What is for those who have no Debian.
+    /// Builds the tarball for systems other than Debian.
     fn archive(&self, layout: &Layout) -> Result<PathBuf> {
         let name = format!("rekindle-{}-linux-{}", self.version, self.debian);
         let path = self.to.join(format!("{name}.tar.gz"));
         let mut tar = self.tar(&layout.root);
         tar.arg(format!("--transform=s,^[.],{name},"))
-            // Without a time of compressing in it.
+            // Omit the timestamp from the gzip header.
             .arg("--use-compress-program=gzip --no-name")
             .arg("--file")
             .arg(&path)
@@ -143,7 +146,7 @@ impl Release {
         Ok(path)
     }
 
-    /// A tar that says nothing of who made it, and when.
+    /// Returns a tar command that records neither the building user nor the build time.
     fn tar(&self, from: &Path) -> Process {
         let mut tar = Process::new("tar");
         tar.args(["--create", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]);
@@ -151,7 +154,7 @@ impl Release {
         tar
     }
 
-    /// `version` is not always the program's: a trial upgrades from one to another.
+    /// Builds the Debian package. `version` differs from the binary's version in the upgrade test.
     fn debian_package(&self, layout: &Layout, version: &str) -> Result<PathBuf> {
         layout.write_control(self, version)?;
         let path = self.to.join(format!("rekindle_{version}_{}.deb", self.debian));
@@ -163,7 +166,7 @@ impl Release {
         Ok(path)
     }
 
-    /// The list of all that is compiled into the binary, with versions and licences.
+    /// Writes the SBOM: every crate compiled into the binary, with its version and licence.
     fn parts(&self) -> Result<PathBuf> {
         const NAME: &str = "parts-of-rekindle";
         let cyclonedx = tools::folder("cargo-cyclonedx")?.join("cargo-cyclonedx");
@@ -174,14 +177,14 @@ impl Release {
             .env("SOURCE_DATE_EPOCH", self.time.to_string());
         let listed = checkout::run_quietly(&mut list);
         let path = self.to.join(format!("rekindle-{}-{}.cdx.json", self.version, self.debian));
-        // It writes a list beside the manifest of each crate of the workspace, and we want one of them.
+        // cargo-cyclonedx writes an SBOM next to every workspace manifest. Only the CLI's is
+        // needed.
         let ours = checkout::root().join("crates/cli").join(format!("{NAME}.json"));
-        let read =
-            listed.and_then(|_| fs::read_to_string(&ours).context("no list of parts was made"));
+        let read = listed.and_then(|_| fs::read_to_string(&ours).context("no SBOM was generated"));
         for folder in checkout::members()? {
             _ = fs::remove_file(folder.join(format!("{NAME}.json")));
         }
-        // Our own crates are named by where this checkout is.
+        // Workspace crates are identified by absolute path, so strip the checkout's location.
         fs::write(&path, read?.replace(&checkout::root().display().to_string(), ""))?;
         Ok(path)
     }

@@ -1,4 +1,4 @@
-//! What was made is used: the binary where nothing else is, the package on a machine with systemd.
+//! Tests the artifacts: the binary in an empty chroot, and the package on a machine with systemd.
 
 use std::fs;
 use std::path::Path;
@@ -15,13 +15,14 @@ use crate::systemd::machine::{self, Machine};
 
 const AGENT: &str = "rekindle.service";
 const CONFIG: &str = "/etc/rekindle/config.yaml";
-/// What lies where keys may lie.
+/// A stand-in for a private key, which must survive the removal of the package.
 const KEY: &str = "/etc/rekindle/one.txt";
-/// The package that is upgraded from.
+/// The package version that the test upgrades from.
 const BEFORE: &str = "0.0.1~before";
 const WITHIN: Duration = Duration::from_secs(30);
 
-/// An agent with nobody to guard yet, so that no etcd is wanted here: `cargo xtask systemd` has one.
+/// Agent configuration with an unreachable cluster, so that this test requires no etcd.
+/// `cargo xtask systemd` tests with a real one.
 const SETTINGS: &str = "listen: off\nclusters:\n- name: one\n  endpoints: ['http://127.0.0.1:1']\n  \
                         archives: [{place: /var/lib/rekindle/archive}]\n";
 
@@ -33,12 +34,12 @@ pub fn run(release: &Release, layout: &Layout) -> Result<()> {
     tried
 }
 
-/// In a root that has no other file.
+/// Runs the binary in a chroot that contains no other file.
 fn alone(release: &Release) -> Result<String> {
     let root = tempfile::Builder::new().prefix("rekindle-alone-").tempdir()?;
     fs::copy(&release.binary, root.path().join("rekindle"))?;
     let inside = |words: &[&str]| {
-        // Without a PATH it would not be found.
+        // An absolute path is required, because the environment is cleared.
         let mut chroot = Process::new("/usr/sbin/chroot");
         chroot.arg(root.path()).arg("/rekindle").args(words).env_clear();
         checkout::run_quietly(&mut chroot)
@@ -47,7 +48,7 @@ fn alone(release: &Release) -> Result<String> {
     let listed = inside(&["archive", "list", "/archive", "-w", "json"])?;
     let listed: serde_json::Value = serde_json::from_slice(&listed.stdout)?;
     ensure!(listed["restorePoints"].as_array().is_some_and(Vec::is_empty), "{listed}");
-    Ok("the static binary makes and reads an archive where there is no other file".to_owned())
+    Ok("the static binary creates and reads an archive in an empty chroot".to_owned())
 }
 
 fn on_a_machine(release: &Release, before: &Path) -> Result<()> {
@@ -66,7 +67,7 @@ fn on_a_machine(release: &Release, before: &Path) -> Result<()> {
 
 fn comes_and_goes(release: &Release, machine: &Machine) -> Result<()> {
     machine.run(&["dpkg", "--install", "/before.deb"])?;
-    ensure!(state(machine)? == "inactive", "it was started without anything to guard");
+    ensure!(state(machine)? == "inactive", "the agent was started without a configuration");
     machine.run(&[
         "systemd-analyze",
         "verify",
@@ -89,15 +90,18 @@ fn comes_and_goes(release: &Release, machine: &Machine) -> Result<()> {
     let kept = fs::read_to_string(machine.path(CONFIG))?;
     ensure!(kept == SETTINGS, "the configuration was changed: {kept}");
     println!(
-        "{:<10} to {}: the agent is process {second}, the configuration as it was",
+        "{:<10} to {}: the agent is process {second}, the configuration is unchanged",
         "upgraded", release.version
     );
 
     machine.run(&["dpkg", "--purge", "rekindle"])?;
     ensure!(state(machine)? != "active", "the agent still runs");
     ensure!(!machine.path("/usr/bin/rekindle").exists(), "the binary is still there");
-    ensure!(machine.path(KEY).exists(), "what may be the only key was removed");
-    println!("{:<10} the agent is stopped, /etc/rekindle and /var/lib/rekindle stay", "removed");
+    ensure!(machine.path(KEY).exists(), "the purge removed a private key file");
+    println!(
+        "{:<10} the agent is stopped, /etc/rekindle and /var/lib/rekindle are kept",
+        "removed"
+    );
     Ok(())
 }
 

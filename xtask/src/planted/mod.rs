@@ -1,4 +1,4 @@
-//! Bugs that are planted on purpose: the suite has to find each.
+//! Mutation testing with deliberately planted bugs. The test suite must detect each one.
 
 mod bugs;
 
@@ -16,13 +16,13 @@ use bugs::{BUGS, Bug};
 
 pub const COMMAND: Command = Command {
     name: "planted",
-    summary: "Plant bugs in a copy of the checkout, and see that the tests find each",
+    summary: "Plant bugs in a copy of the checkout, and check that the tests detect each one",
     help: "
 Usage: cargo xtask planted [WORD...]
 
-Copies the files that git knows to target/planted, plants one bug after the other there, and runs the
-tests that have to find it. Ends with failure where one is not found. With words only bugs that have
-one of them in their name are planted. Takes about half a minute for each, and some minutes before.",
+Copies the files tracked by git to target/planted, plants one bug at a time there, and runs the
+tests that must detect it. Fails if any bug goes undetected. With WORDs, plants only the bugs whose
+name contains one of them. Takes a few minutes to start, then about half a minute per bug.",
     run,
 };
 
@@ -38,10 +38,10 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         |bug: &&Bug| words.is_empty() || words.iter().any(|it| bug.name.contains(it.as_str()));
     let bugs: Vec<_> = BUGS.iter().filter(wanted).collect();
     let copy = Copy::make()?;
-    // What fails without any bug finds none.
+    // Tests that already fail without a bug cannot detect one.
     for tests in bugs.iter().map(|bug| bug.tests).collect::<BTreeSet<_>>() {
         if copy.fail(tests)? {
-            bail!("these tests fail without a bug, too: {}", tests.join(" "));
+            bail!("these tests fail without a planted bug: {}", tests.join(" "));
         }
     }
     let mut missed = 0;
@@ -56,7 +56,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// A copy of the checkout, to be spoilt.
+/// A copy of the checkout in which bugs are planted.
 struct Copy {
     folder: PathBuf,
 }
@@ -74,10 +74,10 @@ impl Copy {
         for name in listed.split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
             let name = String::from_utf8(name.to_vec())?;
             let (from, to) = (checkout::root().join(&name), source.join(&name));
-            // What is deleted and not yet committed is not there.
+            // git also lists files whose deletion is not committed yet.
             if from.is_file() {
                 fs::create_dir_all(to.parent().unwrap_or(&source))?;
-                // With its time, so that what was built before is built no more.
+                // Preserve the modification time, so that cargo does not rebuild unchanged files.
                 let status = Process::new("cp").arg("-p").args([&from, &to]).status()?;
                 if !status.success() {
                     bail!("copying {name} failed");
@@ -94,7 +94,7 @@ impl Copy {
         cargo
     }
 
-    /// Plants a bug, runs its tests, and takes it away.
+    /// Plants a bug, runs its tests, and restores the file. Returns whether the tests failed.
     fn finds(&self, bug: &Bug) -> Result<bool> {
         let path = self.folder.join("checkout").join(bug.file);
         let right = fs::read_to_string(&path).with_context(|| format!("reading {}", bug.file))?;
@@ -104,7 +104,8 @@ impl Copy {
         found
     }
 
-    /// Whether these tests fail. What cannot be built is no bug.
+    /// Returns whether the tests fail. A build failure is an error and does not count as a
+    /// detection.
     fn fail(&self, tests: &[&str]) -> Result<bool> {
         let mut build = self.cargo();
         build.args(["test", "--locked", "--workspace", "--no-run", "--quiet"]).args(tests);
@@ -116,12 +117,12 @@ impl Copy {
     }
 }
 
-/// The file with the bug in it.
+/// Returns `text` with the bug applied. The code to replace must occur exactly once.
 fn plant(text: &str, bug: &Bug) -> Result<String> {
     match text.matches(bug.right).count() {
         1 => Ok(text.replace(bug.right, bug.wrong)),
         count => bail!(
-            "\"{}\": what it takes the place of is {count} times in {}: mend xtask/src/planted/bugs.rs",
+            "\"{}\": the code to replace occurs {count} times in {}: update xtask/src/planted/bugs.rs",
             bug.name,
             bug.file
         ),
@@ -136,7 +137,7 @@ mod tests {
         fs::read_to_string(checkout::root().join(file)).unwrap()
     }
 
-    /// Code moves on, and the list with it.
+    /// Keeps the list of bugs in step with the code.
     #[test]
     fn every_bug_can_be_planted() {
         for bug in BUGS {

@@ -1,12 +1,12 @@
-//! The keys of the story, as what `etcdctl txn` reads: new ones, new versions, deletes.
+//! The demonstration's workload as `etcdctl txn` input: creates, updates and deletes.
 
-/// Changes of one transaction; etcd takes 128.
+/// Operations per transaction. etcd accepts at most 128.
 const BATCH: usize = 100;
 
 const ORDERS: usize = 2000;
 const SESSIONS: usize = 1000;
 
-/// A transaction each. Every `n`-th session is of the lease `n % leases.len()`.
+/// Returns one string per transaction. Session `n` is attached to lease `n % leases.len()`.
 pub fn transactions(leases: &[String]) -> Vec<String> {
     let session = |n: usize, version| {
         let lease = &leases[n % leases.len()];
@@ -25,17 +25,17 @@ pub fn transactions(leases: &[String]) -> Vec<String> {
     batches
 }
 
-/// How many keys are there after them.
+/// The number of keys that exist after all transactions.
 pub const fn keys() -> usize {
     orders() + SESSIONS
 }
 
-/// How many of them are orders.
+/// The number of order keys that exist after all transactions.
 pub const fn orders() -> usize {
     ORDERS - ORDERS.div_ceil(10)
 }
 
-/// No conditions, the changes, and nothing else otherwise.
+/// Formats a transaction with no comparisons, `changes` on success, and no failure operations.
 fn transaction(changes: &[String]) -> String {
     format!("\n{}\n\n\n", changes.join("\n"))
 }

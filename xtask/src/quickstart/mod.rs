@@ -33,20 +33,20 @@ of 127.0.0.1, and removes everything afterwards.",
     run,
 };
 
-/// The pin whose servers the story is told with.
+/// The entry in `tools/versions` for the etcd that the demonstration runs.
 const ETCD: &str = "etcd-3.6";
 
-/// How long a server may take until it answers.
+/// Timeout for a server to become healthy.
 const START_WITHIN: Duration = Duration::from_secs(60);
 
-/// A day: none runs out while the story is told.
+/// Lease TTL of one day, so that no lease expires during the demonstration.
 const LEASE_SECONDS: u32 = 86_400;
 const LEASES: usize = 3;
 
 /// The name of the first cluster's one member, and of its data directory.
 const SOURCE: &str = "source";
 
-/// The revision up to which the history is forgotten.
+/// The revision at which the history is compacted.
 const COMPACT_AT: u32 = 35;
 
 fn run(mut args: Parser) -> Result<ExitCode> {
@@ -85,17 +85,17 @@ fn build() -> Result<PathBuf> {
 struct Story {
     shell: Shell,
     interrupt: Interrupt,
-    /// Where the binary is, from the top of the checkout.
+    /// Path of the binary, relative to the checkout root.
     rekindle: String,
     servers: Vec<Etcd>,
 }
 
-/// The second before the mistake.
+/// The cluster's state just before the accidental delete.
 struct Before {
     time: String,
-    /// Where the cluster was then.
+    /// The cluster's revision at `time`.
     revision: String,
-    /// Its HashKV there, as the source sees it.
+    /// The source cluster's HashKV at `revision`.
     hash: String,
 }
 
@@ -117,7 +117,7 @@ impl Story {
         Ok(())
     }
 
-    /// An etcd with keys, leases, deletes and a compacted history.
+    /// Starts an etcd and gives it keys, leases, deletes and a compacted history.
     fn load(&mut self, source: &Site) -> Result<()> {
         println!("1. Start etcd and write {} keys, some attached to leases.", load::keys());
         self.start(source)?;
@@ -230,7 +230,7 @@ impl Story {
         Ok(())
     }
 
-    /// Shows how a server is started on a data directory, and starts it.
+    /// Prints the command that starts a server, and runs it.
     fn start(&mut self, site: &Site) -> Result<()> {
         let words = serve(site);
         shell::show(&format!("{} &", words.join(" ")));
@@ -249,7 +249,7 @@ impl Story {
     }
 }
 
-/// The command that serves a site, from its folder under `cluster`, or the source's own.
+/// Returns the etcd command line for a site. Restored members have their data under `cluster`.
 fn serve(site: &Site) -> Vec<String> {
     let data_dir = match site.name.as_str() {
         SOURCE => SOURCE.to_owned(),
@@ -264,32 +264,32 @@ fn tell(line: &str) {
     println!("     {line}");
 }
 
-/// What an output of one line says.
+/// Returns the whole of a one-line output, trimmed.
 fn all(output: &str) -> Result<String> {
     Ok(output.trim().to_owned())
 }
 
-/// What follows the word in the line that begins with it.
+/// Returns the rest of the line that starts with `word`.
 fn field(output: &str, word: &str) -> Result<String> {
     let mut values = output.lines().filter_map(|line| line.trim_start().strip_prefix(word));
     let value = values.find(|value| value.starts_with(' '));
-    Ok(value.with_context(|| format!("nothing about `{word}` in:\n{output}"))?.trim().to_owned())
+    Ok(value.with_context(|| format!("no `{word}` field in:\n{output}"))?.trim().to_owned())
 }
 
-/// `"Revision" : 57`
+/// Extracts the revision from a line such as `"Revision" : 57`.
 fn revision_of(fields: &str) -> Result<String> {
     let found = fields.lines().find_map(|line| line.strip_prefix("\"Revision\" : "));
     Ok(found.with_context(|| format!("no revision in:\n{fields}"))?.to_owned())
 }
 
-/// `lease 390da1fdf30fc103 granted with TTL(3600s)`
+/// Extracts the ID from a line such as `lease 390da1fdf30fc103 granted with TTL(3600s)`.
 fn lease_id(granted: &str) -> Result<String> {
     let id = granted.split_whitespace().nth(1);
     Ok(id.with_context(|| format!("no lease id in `{granted}`"))?.to_owned())
 }
 
-/// Fails unless as many servers as that answered, all with the hash and the revision of the snapshot:
-/// `HASH, REVISION, COMPACTED` against `ENDPOINT, HASH, REVISION` lines.
+/// Fails unless exactly `servers` lines of `answers` have the snapshot's hash and revision.
+/// `snapshot` is `HASH, REVISION, COMPACTED`, and each answer is `ENDPOINT, HASH, REVISION`.
 fn check_hashes(snapshot: &str, answers: &str, servers: usize) -> Result<()> {
     let (wanted, _) = snapshot.trim().rsplit_once(", ").context("a hash and two revisions")?;
     let equal = answers

@@ -1,4 +1,4 @@
-//! Commands as a user types them: shown, run in one folder, and their output handed back.
+//! Prints commands as a user would type them, runs them in one directory, and returns their output.
 
 use std::env;
 use std::ffi::OsString;
@@ -10,10 +10,10 @@ use anyhow::{Context, Result};
 
 use crate::{checkout, etcd};
 
-/// Where a command is broken, so that a story fits most terminals.
+/// Column at which printed commands wrap, to fit most terminals.
 const WIDTH: usize = 99;
 
-/// A folder to run commands in, and where they are looked up first.
+/// The working directory, `PATH` and environment variables for commands.
 pub struct Shell {
     folder: PathBuf,
     path: OsString,
@@ -24,7 +24,7 @@ impl Shell {
     pub fn new(folder: PathBuf, programs: &[&Path]) -> Result<Self> {
         let old = env::var_os("PATH").unwrap_or_default();
         let all = programs.iter().map(|path| path.to_path_buf()).chain(env::split_paths(&old));
-        let path = env::join_paths(all).context("a folder of programs has a `:` in its name")?;
+        let path = env::join_paths(all).context("a directory for PATH contains `:`")?;
         Ok(Self { folder, path, variables: Vec::new() })
     }
 
@@ -44,7 +44,8 @@ impl Shell {
         self.run_unseen(line, None)
     }
 
-    /// The same where one thing matters in the output: it is shown as a comment, and returned.
+    /// Runs a command and extracts one value from its output. Prints the command with that value as
+    /// a comment, and returns the value.
     pub fn run_for(
         &self,
         line: &str,
@@ -55,7 +56,7 @@ impl Shell {
         Ok(found)
     }
 
-    /// The same without a line in the story, and with a file of the folder as its input.
+    /// Runs a command without printing it. `input` names a file in the working directory for stdin.
     pub fn run_unseen(&self, line: &str, input: Option<&str>) -> Result<String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let mut command = self.command(&words);
@@ -64,10 +65,10 @@ impl Shell {
             None => Stdio::null(),
         });
         let output = checkout::run_quietly(&mut command)?;
-        String::from_utf8(output.stdout).with_context(|| format!("`{line}` prints no UTF-8"))
+        String::from_utf8(output.stdout).with_context(|| format!("`{line}` printed invalid UTF-8"))
     }
 
-    /// The program and its arguments, not yet shown.
+    /// Builds a command without printing or running it.
     pub fn command(&self, words: &[impl AsRef<str>]) -> Command {
         let mut words = words.iter().map(AsRef::as_ref);
         let mut command = Command::new(self.find(words.next().unwrap_or_default()));
@@ -85,12 +86,12 @@ impl Shell {
     }
 }
 
-/// Shows a line of the story as a command.
+/// Prints a command after a shell prompt.
 pub fn show(line: &str) {
     println!("   $ {}", fold(line, WIDTH - 5).join(" \\\n       "));
 }
 
-/// Breaks a command before options, where it is longer than the width.
+/// Wraps a command that is longer than `width`, breaking only before options.
 fn fold(line: &str, width: usize) -> Vec<String> {
     let mut lines = vec![String::new()];
     for part in line.split(" --") {

@@ -1,4 +1,4 @@
-//! The lanes: what each runs, and how long it may take.
+//! The test lanes and their time budgets.
 
 use std::io::{BufRead, BufReader};
 use std::num::NonZero;
@@ -14,7 +14,7 @@ use super::libtest::{self, Count};
 use crate::partitions::{self, Nights};
 use crate::{checkout, tools};
 
-/// One lane. It gets the filters of the command line.
+/// One lane. `run` receives the test filters from the command line.
 pub struct Lane {
     pub name: &'static str,
     pub budget: Duration,
@@ -25,7 +25,7 @@ const fn lane(name: &'static str, seconds: u64, run: fn(&[String]) -> Result<Cou
     Lane { name, budget: Duration::from_secs(seconds), run }
 }
 
-/// In the order in which they run.
+/// All lanes, in execution order.
 pub const LANES: &[Lane] = &[
     lane("setup", 1200, setup),
     lane("fmt", 20, fmt),
@@ -67,7 +67,8 @@ fn clippy(_: &[String]) -> Result<Count> {
     must_succeed(vet)
 }
 
-/// In two halves at once: cargo runs one test binary at a time, and the last test of each leaves a core idle.
+/// Runs two halves in parallel, because cargo runs one test binary at a time and the last test of
+/// each leaves a core idle.
 fn unit(filters: &[String]) -> Result<Count> {
     let targets = integration_tests()?.into_iter().filter(|name| !runs_real_servers(name));
     let mut halves = [cargo_test(&["--lib"]), cargo_test(&["--bins"])];
@@ -91,22 +92,23 @@ fn real(filters: &[String]) -> Result<Count> {
     let targets: Vec<String> =
         integration_tests()?.into_iter().filter(|name| runs_real_servers(name)).collect();
     if targets.is_empty() {
-        return Ok(Count::default()); // Without a target, cargo would run all tests there are.
+        return Ok(Count::default()); // Without a target, cargo would run every test.
     }
     let mut cargo = cargo_test(&[]);
     for target in targets {
         cargo.args(["--test", &target]);
     }
-    // Most of the time servers are waited for: as many tests as there are cores leave these idle.
+    // These tests mostly wait for servers, so one thread per core would leave the cores idle.
     let threads = 2 * available_parallelism().map_or(2, NonZero::get);
     cargo.args(["--", &format!("--test-threads={threads}")]).args(filters);
     count_tests(cargo, Shown::ByLine)
 }
 
-/// Automatic recovery of clusters whose hosts have networks of their own. A machine that cannot give them any says so, and goes on.
+/// Tests automatic recovery with one network namespace per host. If the machine cannot create
+/// namespaces, the lane prints the reason and is skipped.
 fn nights(_: &[String]) -> Result<Count> {
     if let Err(why) = partitions::machine_is_fit() {
-        eprintln!("no nights on this machine: {why:#}");
+        eprintln!("skipping the nights lane: {why:#}");
         return Ok(Count::default());
     }
     let nights = Nights { runs: 30, members: 3, seed: 1, at_once: 6 };
@@ -116,7 +118,7 @@ fn nights(_: &[String]) -> Result<Count> {
     }
 }
 
-/// The convention by which an integration test says that it needs `cargo xtask tools`.
+/// By convention, integration tests that require `cargo xtask tools` are named `real*`.
 fn runs_real_servers(target: &str) -> bool {
     target.starts_with("real")
 }
@@ -127,13 +129,13 @@ fn cargo_test(args: &[&str]) -> Command {
     cargo
 }
 
-/// The names of all tests/*.rs of the workspace, each once.
+/// Returns the distinct names of the workspace's tests/*.rs targets.
 fn integration_tests() -> Result<Vec<String>> {
     let mut cargo = checkout::cargo();
     cargo.args(["metadata", "--no-deps", "--format-version", "1"]);
     let output = checkout::run_quietly(&mut cargo)?;
     let metadata: Value =
-        serde_json::from_slice(&output.stdout).context("cannot read what `cargo metadata` says")?;
+        serde_json::from_slice(&output.stdout).context("cannot parse `cargo metadata` output")?;
     let mut names: Vec<String> = metadata["packages"]
         .as_array()
         .into_iter()
@@ -147,7 +149,7 @@ fn integration_tests() -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// Runs a command whose output is for the reader, not for us.
+/// Runs a command without capturing its output, and fails if the command fails.
 fn must_succeed(mut command: Command) -> Result<Count> {
     let status = command.status().with_context(|| checkout::missing(&command))?;
     if !status.success() {
@@ -156,26 +158,26 @@ fn must_succeed(mut command: Command) -> Result<Count> {
     Ok(Count::default())
 }
 
-/// When the output of tests is passed on.
+/// When test output is forwarded to stdout.
 #[derive(Clone, Copy, PartialEq)]
 enum Shown {
     ByLine,
-    /// So that binaries that run at once are not mixed up.
+    /// After each test binary, so that the output of parallel binaries does not interleave.
     ByBinary,
 }
 
-/// Runs `cargo test`, passes on what it prints, and adds up the results.
+/// Runs `cargo test`, forwards its output, and adds up the results.
 fn count_tests(mut cargo: Command, shown: Shown) -> Result<Count> {
     let mut child =
         cargo.stdout(Stdio::piped()).spawn().with_context(|| checkout::missing(&cargo))?;
     let (mut count, mut held) = (Count::default(), String::new());
     if let Some(stdout) = child.stdout.take() {
         for line in BufReader::new(stdout).lines() {
-            let line = line.context("cannot read what the tests print")?;
+            let line = line.context("cannot read the test output")?;
             let result = libtest::parse(&line);
             count = [count].into_iter().chain(result).sum();
             held.extend([&line, "\n"]);
-            // The harness says so of a test that may never end.
+            // Show the harness's "has been running for" warning at once, because the test may hang.
             if shown == Shown::ByLine || result.is_some() || line.contains("has been running for") {
                 print!("{}", std::mem::take(&mut held));
             }
@@ -184,7 +186,7 @@ fn count_tests(mut cargo: Command, shown: Shown) -> Result<Count> {
     print!("{held}");
     let status = child.wait()?;
     if !status.success() && count.failed == 0 {
-        // It did not compile, or a test binary died before it could say how its tests went.
+        // Compilation failed, or a test binary crashed before it reported its results.
         eprintln!("error: `{}` failed ({status})", checkout::show(&cargo));
         count.failed = 1;
     }

@@ -1,4 +1,4 @@
-//! What Rust's test harness prints, counted.
+//! Parses the result counts that Rust's test harness prints.
 
 use std::iter::Sum;
 

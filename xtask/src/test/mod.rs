@@ -1,4 +1,4 @@
-//! All that must hold before a change is taken, in lanes with a time budget each.
+//! Runs all checks that a change must pass, in lanes that each have a time budget.
 //!
 //! The last line on stdout is always `N passed, N failed`. A lane that fails without a failing test
 //! (it did not compile, for example) counts as one failed, so that the line agrees with the exit
@@ -27,12 +27,12 @@ Lanes, in this order. A lane that exceeds its time budget prints a warning:
   setup  1200 s  get the real servers (`cargo xtask tools`), fetch and compile
   fmt      20 s  rustfmt and gofmt
   clippy  240 s  clippy with warnings as errors, on the fuzz targets too; go vet
-  unit    300 s  tests of libraries, binaries and tests/*.rs; tidy is among them
+  unit    300 s  tests of libraries, binaries and tests/*.rs; includes tidy
   doc      40 s  examples in documentation
   real    700 s  tests/real*.rs: the integration tests that run real servers and tools
-  nights  800 s  30 nights of `cargo xtask partitions`, where root can have network namespaces
+  nights  800 s  30 automatic recovery runs of `cargo xtask partitions`; requires root and network namespaces
 
-With a FILTER, the tests whose names contain it, in the lanes setup, unit and real.
+With a FILTER, runs the setup, unit and real lanes, and only the tests whose names contain it.
 The last line is `N passed, N failed`.",
     run,
 };
@@ -64,7 +64,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
 fn choose(names: &[String], filtered: bool) -> Result<Vec<&'static Lane>> {
     if let Some(unknown) = names.iter().find(|name| LANES.iter().all(|lane| lane.name != **name)) {
         let known: Vec<&str> = LANES.iter().map(|lane| lane.name).collect();
-        bail!("there is no lane `{unknown}`; there are {}", known.join(", "));
+        bail!("unknown lane `{unknown}`; available lanes: {}", known.join(", "));
     }
     let wanted = |lane: &&Lane| match names {
         [] => !filtered || ["setup", "unit", "real"].contains(&lane.name),
@@ -83,7 +83,7 @@ fn run_lane(lane: &Lane, filters: &[String]) -> Report {
     Report { name: lane.name, count, took: began.elapsed(), budget: lane.budget }
 }
 
-/// What came of one lane.
+/// The result of one lane.
 struct Report {
     name: &'static str,
     count: Count,

@@ -1,14 +1,14 @@
-//! xtask/tidy-allowed: exceptions, which may only become fewer.
+//! Applies the exceptions in xtask/tidy-allowed. The list may only shrink.
 //!
-//! A line is `RULE PATH COUNT # reason`. As many findings of that rule are let pass in that file;
-//! where there are fewer, the line itself is a finding until it is lowered or removed.
+//! Each line is `RULE PATH COUNT # reason`, and allows COUNT findings of that rule in that file. If
+//! there are fewer, the line itself is reported until it is lowered or removed.
 
 use super::Finding;
 use super::project::Project;
 
 const LIST: &str = "xtask/tidy-allowed";
 
-/// The findings less what the list lets pass, and the faults of the list itself.
+/// Removes the allowed findings, and adds findings for errors in the list itself.
 pub fn without_exceptions(project: &Project, mut findings: Vec<Finding>) -> Vec<Finding> {
     let mut faults = Vec::new();
     for (index, line) in project.text(LIST).lines().enumerate() {
@@ -26,7 +26,7 @@ pub fn without_exceptions(project: &Project, mut findings: Vec<Finding>) -> Vec<
             }
         };
         let Ok(count) = count.parse::<usize>() else {
-            fault(format!("`{count}` is no number"));
+            fault(format!("`{count}` is not a number"));
             continue;
         };
         let covered = |finding: &Finding| finding.rule == rule && finding.path == path;
@@ -83,6 +83,6 @@ mod tests {
         let message = "xtask/tidy-allowed:1: allowed: expected `RULE PATH COUNT # reason`";
         check("sleep a.rs 1\n", 0, &[message]);
         check("sleep a.rs # x\n", 0, &[message]);
-        check("sleep a.rs few # x\n", 0, &["xtask/tidy-allowed:1: allowed: `few` is no number"]);
+        check("sleep a.rs few # x\n", 0, &["xtask/tidy-allowed:1: allowed: `few` is not a number"]);
     }
 }

@@ -1,4 +1,4 @@
-//! ARCHITECTURE.md's tables against the Cargo manifests, both ways.
+//! Checks that the tables in ARCHITECTURE.md and the Cargo manifests agree in both directions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +7,8 @@ use super::project::{Crate, Project};
 
 const ARCHITECTURE: &str = "ARCHITECTURE.md";
 
-/// The test kit may be used by every crate's tests; any other edge between tests and crates must be
-/// one that the product may have.
+/// Every crate's tests may use the test kit. Any other dev-dependency on a workspace crate must
+/// also be allowed for the product code.
 const FOR_ALL_TESTS: &str = "testkit";
 
 pub fn check(project: &Project) -> Vec<Finding> {
@@ -29,7 +29,8 @@ pub fn check(project: &Project) -> Vec<Finding> {
     }
     for (name, row) in &edges {
         if !project.crates.iter().any(|found| found.name == *name) {
-            let message = format!("the table of edges has a row for `{name}`, which is no crate");
+            let message =
+                format!("the table of edges has a row for `{name}`, which is not a crate");
             findings.push(Finding::new(ARCHITECTURE, row.line, "edges", message));
         }
     }
@@ -61,11 +62,12 @@ fn check_edges(found: &Crate, edges: &BTreeMap<String, Row>, findings: &mut Vec<
 
 struct Row {
     line: usize,
-    /// What stands in backticks in the second column.
+    /// The names in backticks in the second column.
     names: BTreeSet<String>,
 }
 
-/// The rows of the table with these two headings, by what stands in backticks in the first column.
+/// Parses the table with these two headings. Rows are keyed by the names in backticks in the first
+/// column.
 fn table(text: &str, first: &str, second: &str) -> BTreeMap<String, Row> {
     let mut rows = BTreeMap::new();
     let mut inside = false;
@@ -139,7 +141,7 @@ mod tests {
             "| `bolt` | |\n| `etcd` | `bolt` |\n| `raft` | |",
             &crates,
             &[
-                "ARCHITECTURE.md:10: edges: the table of edges has a row for `raft`, which is no crate",
+                "ARCHITECTURE.md:10: edges: the table of edges has a row for `raft`, which is not a crate",
             ],
         );
     }

@@ -1,4 +1,4 @@
-//! What may be linked: one TLS provider, and nothing with a door to the world in the pure crates.
+//! Checks dependencies: only one TLS provider, and no I/O or randomness in the pure crates.
 
 use super::project::Project;
 use super::{Finding, PURE};
@@ -10,7 +10,8 @@ const TLS: &[&str] = &["aws-lc-rs", "aws-lc-sys", "openssl", "openssl-sys", "nat
 const IMPURE: &[&str] =
     &["tokio", "hyper", "reqwest", "kube", "tonic", "rand", "getrandom", "async-std", "smol"];
 
-/// The core serializes for no one; the JSON that etcd has in it is the one exception.
+/// Serialization and CLI crates, which pure crates must not depend on directly. The only exception
+/// is JSON that is stored in etcd.
 const FOR_USERS: &[&str] = &["serde", "serde_derive", "serde_json", "clap"];
 
 pub fn check(project: &Project) -> Vec<Finding> {
@@ -32,8 +33,8 @@ pub fn check(project: &Project) -> Vec<Finding> {
             findings.push(Finding::new(&manifest, 1, "pure", message));
         }
         for name in FOR_USERS.iter().filter(|name| pure.dependencies.contains(**name)) {
-            // etcd keeps members and the raft state's voters as JSON, Kubernetes custom resources, and
-            // what became of these is told by their fields.
+            // etcd stores members and the raft state's voters as JSON, and Kubernetes stores custom
+            // resources as JSON. Changes to these are reported field by field.
             if ["etcd", "k8s", "browse"].contains(&pure.name.as_str()) && *name == "serde_json" {
                 continue;
             }

@@ -1,7 +1,7 @@
-//! What holds the code to ARCHITECTURE.md and to its own style.
+//! Checks the code against ARCHITECTURE.md and the project's style rules.
 //!
-//! Every rule is a pure function from the project to findings, and each is shown to find something
-//! in its own tests. The last test here is the checkout itself, so that tidying cannot be forgotten.
+//! Every rule is a pure function from the project to findings, with tests that trigger it. The last
+//! test here checks the checkout itself, so that the test suite enforces the rules.
 
 mod allowed;
 mod architecture;
@@ -29,22 +29,24 @@ use project::Project;
 
 pub const COMMAND: Command = Command {
     name: "tidy",
-    summary: "Hold the code to ARCHITECTURE.md and to the style",
+    summary: "Check the code against ARCHITECTURE.md and the style rules",
     help: "
 Usage: cargo xtask tidy [--deny]
 
-Prints what is wrong, a line each: file, line, rule and what to do. The same runs as a test in the
-lane `unit`. Exceptions stand in xtask/tidy-allowed with their reasons; that list may only shrink.
+Prints one line per violation: file, line, rule and how to fix it. The same check runs as a test in
+the `unit` lane. Exceptions and their reasons are listed in xtask/tidy-allowed, which may only
+shrink.
 
---deny has cargo-deny judge licences and sources of all that is compiled into the product, too, by deny.toml;
-it is built first, which takes some minutes. Advisories want a database from the internet: cargo deny check.",
+--deny also runs cargo-deny to check the licences and sources of all dependencies against deny.toml.
+Building cargo-deny takes a few minutes. Security advisories require a database from the internet,
+so check them separately with `cargo deny check`.",
     run,
 };
 
 /// Crates without I/O, clock, environment or randomness, by name; see ARCHITECTURE.md.
 const PURE: &[&str] = &["bolt", "etcd", "k8s", "browse"];
 
-/// One fault: where, which rule, and what to do.
+/// One violation: its location, the rule, and how to fix it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Finding {
     path: String,
@@ -99,7 +101,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     Ok(ExitCode::FAILURE)
 }
 
-/// Fails where something may not be handed out.
+/// Fails if a dependency's licence, source or a ban in deny.toml prevents distribution.
 pub fn deny() -> Result<()> {
     let mut deny = Process::new(tools::folder("cargo-deny")?.join("cargo-deny"));
     deny.args(["--locked", "check", "licenses", "bans", "sources"]).current_dir(checkout::root());
@@ -121,7 +123,7 @@ mod tests {
         Project::of(files.iter().map(|&(path, text)| (path.to_owned(), text.to_owned())))
     }
 
-    /// What a rule finds in such a project, as `path:line: rule: message` in part.
+    /// Asserts a rule's findings. Each expected string is a part of `path:line: rule: message`.
     #[track_caller]
     pub fn check(rule: fn(&Project) -> Vec<Finding>, files: &[(&str, &str)], expected: &[&str]) {
         check_project(rule, &a_project(files), expected);

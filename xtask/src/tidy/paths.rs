@@ -1,4 +1,4 @@
-//! Paths that the documentation names: each must be there.
+//! Checks that every repository path in the documentation exists.
 
 use super::Finding;
 use super::project::Project;
@@ -24,8 +24,8 @@ pub fn check(project: &Project) -> Vec<Finding> {
     findings
 }
 
-/// Whether what stands in backticks is meant as a path of this repository: it begins with one of its
-/// top folders, or ends like one of its sources.
+/// Returns whether text in backticks is a repository path: it starts with a top-level directory or
+/// has a source file extension.
 fn is_path(project: &Project, quoted: &str) -> bool {
     let plain = quoted.chars().all(|c| c.is_ascii_alphanumeric() || "._-/".contains(c));
     let first = quoted.split('/').next().unwrap_or_default();
@@ -44,7 +44,8 @@ fn links(line: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// A path counts from the top or from the document; a bare file name from anywhere.
+/// Returns whether a path exists relative to the checkout root or the document. A bare file name
+/// may be in any directory.
 fn resolves(project: &Project, document: &str, named: &str) -> bool {
     let named = named.trim_start_matches("./").trim_end_matches('/');
     let is_name = || {
@@ -54,7 +55,7 @@ fn resolves(project: &Project, document: &str, named: &str) -> bool {
     project.has(named) || project.has(&from_document(document, named)) || is_name()
 }
 
-/// The path from the top of the checkout of a link in `document`.
+/// Converts a link in `document` to a path relative to the checkout root.
 pub fn from_document(document: &str, link: &str) -> String {
     let mut parts: Vec<&str> = document.split('/').collect();
     parts.pop();

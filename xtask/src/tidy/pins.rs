@@ -1,11 +1,11 @@
-//! `tools/versions` against what is really built: the Go modules, and the oracle's sources.
+//! Checks `tools/versions` against what is built: Go modules, lock files and the oracle's sources.
 
 use super::Finding;
 use super::project::Project;
 use crate::tools::{self, Pin, VERSIONS};
 
-/// A tool, the folder of tools/go that holds its go.mod, and the modules that carry its version.
-/// etcd 3.4 is not among them: its module is the fallback, and another patch release.
+/// Each entry is a tool, its directory in tools/go, and the modules that must have its version.
+/// etcd 3.4 is omitted, because its module is only a fallback and has a different patch release.
 const MODULES: &[(&str, &str, &[&str])] = &[
     ("etcd-3.5", "etcd-3.5", ETCD),
     ("etcd-3.5-old", "etcd-3.5-old", ETCD),
@@ -55,7 +55,7 @@ pub fn check(project: &Project) -> Vec<Finding> {
     findings
 }
 
-/// What comes from pip.
+/// The tool that is installed with pip.
 const PIP: &str = "schemathesis";
 
 fn check_pip(project: &Project, version: Option<&String>) -> Option<Finding> {
@@ -67,15 +67,15 @@ fn check_pip(project: &Project, version: Option<&String>) -> Option<Finding> {
     (!is_pinned).then(|| Finding::new(&lock, 1, "pin", message))
 }
 
-/// What comes from npm.
+/// The tools that are installed with npm.
 const NPM: [&str; 2] = ["azurite", "axe-core"];
 
 fn npm(name: &str, file: &str) -> String {
     format!("tools/npm/{name}/{file}")
 }
 
-/// What npm installs must be of the pinned version, and every package known by its hash and not by
-/// where this machine would get it.
+/// Checks that an npm tool has the pinned version. The lock file must identify packages by hash
+/// only, without the URL of a registry.
 fn check_npm(project: &Project, name: &str, version: Option<&String>) -> Option<Finding> {
     let (package, lock) = (npm(name, "package.json"), npm(name, "package-lock.json"));
     let Some(version) = version else {

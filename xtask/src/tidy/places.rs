@@ -1,13 +1,13 @@
-//! No committed file may know the machine it was written on, or where packages were fetched from.
+//! Checks that no committed file contains a machine-specific path or a package registry's host.
 
 use super::Finding;
 use super::project::Project;
 
-/// The folders that development machines keep checkouts and homes in. All of these are put together
-/// here from parts, as this file is checked too.
+/// Home and checkout directories of development machines. The strings here are split, because this
+/// file is checked too.
 const FOLDERS: &[[&str; 2]] = &[["/ro", "ot/"], ["/wo", "rk/"]];
 
-/// Hosts of package registries: the clients know them, and a mirror may stand in their place.
+/// Package registry hosts. Clients already know them, and may be configured to use a mirror.
 const HOSTS: &[[&str; 2]] = &[
     ["crates.", "io"],
     ["proxy.", "golang.org"],
@@ -31,7 +31,7 @@ pub fn check(project: &Project) -> Vec<Finding> {
             };
             for folder in FOLDERS.iter().map(|parts| parts.concat()) {
                 if names_folder(line, &folder) {
-                    found(format!("`{folder}` is a folder of one machine"));
+                    found(format!("`{folder}` is a machine-specific path"));
                 }
             }
             for host in HOSTS.iter().map(|parts| parts.concat()) {
@@ -48,7 +48,8 @@ pub fn check(project: &Project) -> Vec<Finding> {
     findings
 }
 
-/// Whether an absolute path begins there, not a part of a longer one.
+/// Returns whether the line has an absolute path that starts with `folder`. A match inside a longer
+/// path does not count.
 fn names_folder(line: &str, folder: &str) -> bool {
     line.match_indices(folder)
         .any(|(at, _)| !line[..at].ends_with(|c: char| c.is_alphanumeric() || "_-.}>".contains(c)))

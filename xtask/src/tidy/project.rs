@@ -1,4 +1,4 @@
-//! The project as the rules see it: its files, and what Cargo knows of its crates.
+//! The input of the rules: the project's files and Cargo's metadata about its crates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -11,10 +11,10 @@ use serde_json::Value;
 use super::source::Source;
 use crate::checkout;
 
-/// All that the rules look at. It is read once, and no rule reads more.
+/// A snapshot of the project, read once. Rules read nothing else.
 #[derive(Default)]
 pub struct Project {
-    /// The files that are or would be committed, by path from the top; binary ones have no text.
+    /// Tracked and unignored files, by path from the checkout root. Binary files have empty text.
     pub files: BTreeMap<String, File>,
     pub crates: Vec<Crate>,
 }
@@ -22,24 +22,24 @@ pub struct Project {
 /// One file.
 pub struct File {
     pub text: String,
-    /// Of a Rust file.
+    /// The prepared source, if this is a Rust file.
     pub rust: Option<Source>,
 }
 
 /// One crate of the workspace.
 #[derive(Clone, Debug, Default)]
 pub struct Crate {
-    /// Its folder's own name: `bolt` of crates/bolt.
+    /// The last component of the crate's directory: `bolt` for crates/bolt.
     pub name: String,
-    /// Its folder.
+    /// The crate's directory, relative to the checkout root.
     pub folder: String,
-    /// The workspace's crates that it depends on, by name.
+    /// Names of the workspace crates that this crate depends on.
     pub uses: BTreeSet<String>,
-    /// The same, for its tests only.
+    /// Names of the workspace crates in this crate's dev-dependencies.
     pub uses_in_tests: BTreeSet<String>,
-    /// The packages of its manifest's [dependencies].
+    /// Names of the direct external dependencies, without dev-dependencies.
     pub dependencies: BTreeSet<String>,
-    /// Those and what they depend on in turn, build scripts and tests left out.
+    /// Names of all transitive dependencies, without build and dev-dependencies.
     pub closure: BTreeSet<String>,
 }
 
@@ -52,7 +52,7 @@ impl Project {
         let listing = checkout::run_quietly(&mut git)?.stdout;
         let mut files = Vec::new();
         for path in String::from_utf8_lossy(&listing).split_terminator('\0') {
-            // A file that was deleted and not yet committed is listed all the same.
+            // git also lists files whose deletion is not committed yet.
             if let Ok(bytes) = fs::read(checkout::root().join(path)) {
                 files.push((path.to_owned(), String::from_utf8(bytes).unwrap_or_default()));
             }
@@ -62,7 +62,7 @@ impl Project {
         Ok(project)
     }
 
-    /// A project of these files.
+    /// Creates a project from (path, text) pairs.
     pub fn of(files: impl IntoIterator<Item = (String, String)>) -> Self {
         let mut project = Self::default();
         for (path, text) in files {
@@ -80,7 +80,7 @@ impl Project {
             .filter_map(|(path, file)| file.rust.as_ref().map(|source| (path.as_str(), source)))
     }
 
-    /// The text of a file, empty where there is none.
+    /// Returns a file's text, or an empty string if the file does not exist.
     pub fn text(&self, path: &str) -> &str {
         self.files.get(path).map_or("", |file| file.text.as_str())
     }
@@ -108,7 +108,7 @@ impl Project {
     }
 }
 
-/// Where the modules of a file lie that have files of their own.
+/// Returns the directory that contains the submodule files of `path`.
 fn module_folder(path: &str) -> String {
     let path = Path::new(path);
     let folder = path.parent().unwrap_or(Path::new("")).to_string_lossy().into_owned();
@@ -118,7 +118,7 @@ fn module_folder(path: &str) -> String {
     }
 }
 
-/// Whether a whole file is a test's: those of the test kit are, and the fuzz targets.
+/// Returns whether a whole file is test code. This includes the test kit and the fuzz targets.
 fn is_test_path(path: &str) -> bool {
     let folders = Path::new(path).parent().unwrap_or(Path::new(""));
     path.starts_with("crates/testkit/")
@@ -136,11 +136,11 @@ fn read_crates() -> Result<Vec<Crate>> {
     cargo.args(["--filter-platform", "x86_64-unknown-linux-gnu"]);
     let output = checkout::run_quietly(&mut cargo)?;
     let metadata =
-        serde_json::from_slice(&output.stdout).context("cannot read what `cargo metadata` says")?;
+        serde_json::from_slice(&output.stdout).context("cannot parse `cargo metadata` output")?;
     Ok(crates_of(&metadata, &checkout::root().to_string_lossy()))
 }
 
-/// The workspace's crates, from what `cargo metadata` says of a workspace at `root`.
+/// Extracts the crates from the `cargo metadata` output of the workspace at `root`.
 fn crates_of(metadata: &Value, root: &str) -> Vec<Crate> {
     let graph = Graph::new(metadata);
     let members: BTreeSet<&str> = strings(&metadata["workspace_members"]).collect();
@@ -168,7 +168,7 @@ fn crates_of(metadata: &Value, root: &str) -> Vec<Crate> {
 }
 
 impl Crate {
-    /// Takes note of one dependency of the manifest.
+    /// Records one dependency from the manifest.
     fn add(&mut self, dependency: &Value) {
         let in_tests = dependency["kind"] == "dev";
         if let Some(path) = dependency["path"].as_str() {
@@ -180,7 +180,7 @@ impl Crate {
     }
 }
 
-/// Which package needs which to run.
+/// The graph of run-time dependencies between packages.
 struct Graph<'a> {
     names: BTreeMap<&'a str, &'a str>,
     edges: BTreeMap<&'a str, Vec<&'a str>>,

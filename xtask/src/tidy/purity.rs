@@ -1,10 +1,10 @@
-//! What a pure crate's code may not name: files, sockets, the environment, clocks, chance.
+//! Checks that pure code uses no files, sockets, environment, clocks or randomness.
 
 use super::project::Project;
 use super::words::has_word;
 use super::{Finding, PURE};
 
-/// Pure folders of crates that are not.
+/// Pure directories inside crates that are not pure as a whole.
 const FOLDERS: &[&str] =
     &["archive/src/format", "archive/src/plan", "capture/src/machine", "recovery/src/plan"];
 
@@ -27,7 +27,7 @@ pub fn check(project: &Project) -> Vec<Finding> {
                 named.iter().map(|module| format!("std::{module}")).collect();
             said.extend(NAMES.iter().filter(|n| has_word(line, n)).map(|&n| n.to_owned()));
             for what in said.into_iter().filter(|_| !test) {
-                let message = format!("`{name}` is pure: `{what}` must come in from outside");
+                let message = format!("`{name}` is pure: `{what}` must be left to the caller");
                 findings.push(Finding::new(path, number, "pure", message));
             }
         }
@@ -35,7 +35,7 @@ pub fn check(project: &Project) -> Vec<Finding> {
     findings
 }
 
-/// Follows `use std::{…}` over its lines, where the modules stand without `std::` before them.
+/// Tracks a multi-line `use std::{…}` group, in which modules have no `std::` prefix.
 #[derive(Default)]
 struct UseGroup {
     /// Open braces, 0 outside of such a group.
@@ -60,7 +60,7 @@ impl UseGroup {
                 word.push(c);
                 continue;
             }
-            // Deeper in, a name is one of the module before it: `io::{self, …}`.
+            // In a nested group, a name belongs to the enclosing module: `io::{self, …}`.
             let module = MODULES.iter().find(|module| **module == word && self.depth == 1);
             named.extend(module);
             word.clear();

@@ -1,4 +1,5 @@
-//! How long files may be. Functions are clippy's (`too_many_lines`), which may not be silenced.
+//! Limits the length of files. Clippy limits functions (`too_many_lines`), and that lint must not
+//! be silenced.
 
 use super::Finding;
 use super::project::Project;

@@ -1,13 +1,12 @@
-//! Rust source as the rules look at it: without the text of comments and strings, and with the lines
-//! that only tests compile marked.
+//! Prepares Rust source for the rules: blanks comments and strings, and marks test-only lines.
 //!
-//! This is no parser. It knows how comments, strings and attributes are written, and matches
-//! brackets; rustfmt keeps what it reads in one shape.
+//! This is not a full parser. It recognises comments, strings and attributes, and matches brackets.
+//! It relies on rustfmt for a uniform layout.
 
 /// A Rust file, prepared once for all rules.
 pub struct Source {
-    /// The file with comments, and the insides of strings and character literals, blanked out. Lines
-    /// are where they were.
+    /// The file with comments, strings and character literals blanked out. Line numbers are
+    /// preserved.
     pub code: String,
     /// For each line, whether only tests compile it.
     test: Vec<bool>,
@@ -16,7 +15,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// Prepares a file. One that is `all_test` has no other lines.
+    /// Prepares a file. If `all_test` is set, every line counts as test code.
     pub fn new(text: &str, all_test: bool) -> Self {
         let code = blank(text);
         let mut source = Self {
@@ -28,17 +27,17 @@ impl Source {
         source
     }
 
-    /// Makes every line a test's: its parent declares the file under `#[cfg(test)]`.
+    /// Marks every line as test code, for a file that its parent declares under `#[cfg(test)]`.
     pub fn mark_all_test(&mut self) {
         self.test.fill(true);
     }
 
-    /// Each line with its number, counted from 1, and whether it is a test's.
+    /// Yields each line's number (from 1), its code, and whether it is test code.
     pub fn lines(&self) -> impl Iterator<Item = (usize, &str, bool)> {
         self.code.lines().zip(&self.test).enumerate().map(|(i, (line, test))| (i + 1, line, *test))
     }
 
-    /// The lines that are in the product.
+    /// Returns the number of lines that are not test code.
     pub fn product_lines(&self) -> usize {
         self.test.iter().filter(|test| !**test).count()
     }
@@ -66,7 +65,7 @@ fn line_of(text: &str, at: usize) -> usize {
     text[..at].matches('\n').count()
 }
 
-/// Where an item that begins with an attribute ends: at its `;`, or after its last brace.
+/// Returns the end offset of the item whose attribute is at `start`: after its `;` or last brace.
 fn item_end(code: &str, start: usize) -> usize {
     let (mut round, mut braces) = (0_i32, 0_i32);
     for (at, c) in code[start..].char_indices() {
@@ -109,7 +108,7 @@ fn blank(text: &str) -> String {
     out
 }
 
-/// Where the comment, string or character literal that begins here ends, if one does.
+/// Returns the end of the comment, string or character literal that starts at `at`, if any.
 fn literal_end(chars: &[char], at: usize) -> Option<usize> {
     let next = chars.get(at + 1).copied();
     match chars[at] {
@@ -125,7 +124,7 @@ fn literal_end(chars: &[char], at: usize) -> Option<usize> {
 }
 
 fn follows_a_word(chars: &[char], at: usize) -> bool {
-    // `b` and `c` may stand before the `r` of a raw string.
+    // `b` and `c` may precede the `r` of a raw string.
     at > 0
         && (chars[at - 1].is_alphanumeric() || chars[at - 1] == '_')
         && !"bc".contains(chars[at - 1])

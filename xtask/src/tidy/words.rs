@@ -1,16 +1,16 @@
-//! Words and names that our code does without.
+//! Checks for banned constructs and module names.
 
 use super::project::Project;
 use super::{Finding, PURE};
 
-/// The one file that ends the process.
+/// The only file that may exit the process.
 const MAIN: &str = "crates/cli/src/main.rs";
 
-/// Names that say nothing of what a module holds, so that anything ends up in it.
+/// Module names that do not describe their contents, and so attract unrelated code.
 const EMPTY_NAMES: &[&str] =
     &["util", "utils", "misc", "common", "types", "manager", "helper", "helpers"];
 
-/// A word and where it may not stand.
+/// A banned word and the lines that the ban applies to.
 struct Ban {
     rule: &'static str,
     word: &'static str,
@@ -18,7 +18,7 @@ struct Ban {
     instead: &'static str,
 }
 
-/// One line of Rust, as a ban looks at it.
+/// The context of a line of Rust, which decides whether a ban applies.
 struct Line<'a> {
     path: &'a str,
     test: bool,
@@ -67,9 +67,9 @@ const BANS: &[Ban] = &[
     Ban {
         rule: "sleep",
         word: "sleep(",
-        // The test kit is where tests get what waits with a deadline.
+        // The test kit implements the polling helpers that tests use, so it may sleep.
         applies: |line| line.test && !line.path.starts_with("crates/testkit/src/"),
-        instead: "wait for what you wait for, with a deadline",
+        instead: "poll for the condition, with a deadline",
     },
     Ban {
         rule: "exit",
@@ -87,13 +87,13 @@ const BANS: &[Ban] = &[
         rule: "unwrap",
         word: ".unwrap()",
         applies: |line| line.is_pure_product(),
-        instead: "return an error: what is read here comes from outside",
+        instead: "return an error: this code reads untrusted input",
     },
     Ban {
         rule: "unwrap",
         word: ".expect(",
         applies: |line| line.is_pure_product(),
-        instead: "return an error: what is read here comes from outside",
+        instead: "return an error: this code reads untrusted input",
     },
     Ban {
         rule: "unfinished",
@@ -125,10 +125,10 @@ pub fn check(project: &Project) -> Vec<Finding> {
     findings
 }
 
-/// Whether the word stands in the text and is not part of a longer one.
+/// Returns whether `word` occurs in `text`, other than as part of a longer word.
 pub fn has_word(text: &str, word: &str) -> bool {
     let is_part = |c: char| c.is_alphanumeric() || c == '_';
-    // A word that begins or ends with a sign, as `panic!` does, is never a part of a longer one there.
+    // Punctuation at either end of the word, as in `panic!`, is always a word boundary.
     let is_joined =
         |a: Option<char>, b: Option<char>| a.is_some_and(is_part) && b.is_some_and(is_part);
     text.match_indices(word).any(|(at, _)| {
@@ -142,7 +142,7 @@ fn check_name(path: &str, findings: &mut Vec<Finding>) {
     let inside = path.split_once("src/").map_or(path, |(_, inside)| inside);
     for part in inside.trim_end_matches(".rs").split('/') {
         if EMPTY_NAMES.contains(&part) {
-            let message = format!("`{part}` says nothing: name the module for what it holds");
+            let message = format!("`{part}` is too vague: name the module after its contents");
             findings.push(Finding::new(path, 1, "name", message));
         }
     }
@@ -153,12 +153,12 @@ fn check_comments(path: &str, text: &str, findings: &mut Vec<Finding>) {
     const LEFT: &str = concat!("FIX", "ME");
     for (index, line) in text.lines().enumerate() {
         if has_word(line, LEFT) {
-            let message = format!("`{LEFT}`: mend it, or open an issue");
+            let message = format!("`{LEFT}`: fix it, or open an issue");
             findings.push(Finding::new(path, index + 1, "unfinished", message));
         }
         let comment = line.trim_start().trim_start_matches(['/', '!']);
         if comment.len() < line.trim_start().len() && comment.trim() == "# Arguments" {
-            let message = "say what matters of an argument in a sentence, not in a list";
+            let message = "describe arguments in a sentence, not in a list";
             findings.push(Finding::new(path, index + 1, "comment", message));
         }
     }
@@ -224,8 +224,8 @@ mod tests {
 
     #[test]
     fn names_say_what_they_hold() {
-        check_file("crates/etcd/src/util.rs", "", &["util.rs:1: name: `util` says nothing"]);
-        check_file("crates/etcd/src/helpers/mod.rs", "", &["`helpers` says nothing"]);
+        check_file("crates/etcd/src/util.rs", "", &["util.rs:1: name: `util` is too vague"]);
+        check_file("crates/etcd/src/helpers/mod.rs", "", &["`helpers` is too vague"]);
         check_file("crates/etcd/src/utility_bill.rs", "", &[]);
     }
 

@@ -1,7 +1,7 @@
-//! Where tools are kept: `NAME-VERSION` folders with the binaries directly inside.
+//! The tool cache: one `NAME-VERSION` directory per tool, with the binaries directly inside.
 //!
-//! A folder appears whole, by a rename, or not at all; what an interrupted run left behind is never
-//! taken for a tool. Runs at the same time wait for each other.
+//! A directory is renamed into place atomically, so the leftovers of an interrupted run are never
+//! mistaken for a tool. Concurrent runs wait for each other.
 
 use std::env;
 use std::fs::{self, File, TryLockError};
@@ -11,16 +11,16 @@ use anyhow::{Context, Result, bail};
 
 use super::versions::Pin;
 
-/// How the names of half-made folders begin.
+/// Name prefix of incomplete directories.
 const PARTIAL: &str = ".partial-";
 
-/// The folder of tools, locked for this process until it is dropped.
+/// The tool cache, locked by this process until it is dropped.
 pub struct Cache {
     root: PathBuf,
     _lock: File,
 }
 
-/// Where a recipe works: what it leaves in `binaries` is kept, the rest is not.
+/// A recipe's working directories. Only the contents of `binaries` are kept.
 pub struct Place {
     pub binaries: PathBuf,
     pub scratch: PathBuf,
@@ -32,14 +32,14 @@ impl Cache {
     }
 
     fn open_at(root: PathBuf) -> Result<Self> {
-        fs::create_dir_all(&root).with_context(|| format!("cannot make {}", root.display()))?;
+        fs::create_dir_all(&root).with_context(|| format!("cannot create {}", root.display()))?;
         let path = root.join(".lock");
         let lock =
-            File::create(&path).with_context(|| format!("cannot make {}", path.display()))?;
+            File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                eprintln!("another run is getting tools; waiting for it");
+                eprintln!("another run is installing tools; waiting for it");
                 lock.lock().with_context(|| format!("cannot lock {}", path.display()))?;
             }
             Err(TryLockError::Error(error)) => {
@@ -61,7 +61,7 @@ impl Cache {
         binaries.iter().all(|binary| self.folder(pin).join(binary).is_file())
     }
 
-    /// Bytes of all files of a tool.
+    /// Returns the total size of a tool's files, in bytes.
     pub fn size(&self, pin: &Pin) -> Result<u64> {
         let (mut size, mut folders) = (0, vec![self.folder(pin)]);
         while let Some(folder) = folders.pop() {
@@ -76,7 +76,7 @@ impl Cache {
         Ok(size)
     }
 
-    /// Builds a tool aside and puts it in place when all its binaries are there.
+    /// Builds a tool in a temporary directory, and moves it into place if all its binaries exist.
     pub fn fill(
         &self,
         pin: &Pin,
@@ -85,15 +85,17 @@ impl Cache {
     ) -> Result<()> {
         let folder = self.folder(pin);
         self.remove_leftovers()?;
-        // A compiler may outlive a run that was killed: it must not write where the next one does.
+        // Use a directory per process, because a compiler may outlive a killed run and keep
+        // writing.
         let partial = self.root.join(format!("{PARTIAL}{}", std::process::id()));
         let place = Place { binaries: partial.join("binaries"), scratch: partial.join("scratch") };
         for path in [&place.binaries, &place.scratch] {
-            fs::create_dir_all(path).with_context(|| format!("cannot make {}", path.display()))?;
+            fs::create_dir_all(path)
+                .with_context(|| format!("cannot create {}", path.display()))?;
         }
         build(&place).with_context(|| format!("cannot get {} {}", pin.name, pin.version))?;
         if let Some(binary) = binaries.iter().find(|&b| !place.binaries.join(b).is_file()) {
-            bail!("building {} {} gave no `{binary}`", pin.name, pin.version);
+            bail!("building {} {} did not produce `{binary}`", pin.name, pin.version);
         }
         remove(&folder)?;
         fs::rename(&place.binaries, &folder)
@@ -101,7 +103,8 @@ impl Cache {
         remove(&partial)
     }
 
-    /// The lock is ours: what lies here half-made is of runs that were interrupted.
+    /// Removes incomplete directories. This process holds the lock, so they are from interrupted
+    /// runs.
     fn remove_leftovers(&self) -> Result<()> {
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;
@@ -122,12 +125,12 @@ fn remove(folder: &Path) -> Result<()> {
     }
 }
 
-/// The folder of what is kept under a name, here `tools`.
+/// Returns the cache directory for `name`, such as `tools`.
 pub fn place(name: &str) -> Result<PathBuf> {
     root(name, |variable| env::var(variable).ok())
 }
 
-/// The test harness looks in the same place for tools: `crates/testkit` states the same rule.
+/// Resolves the cache directory from the environment. `crates/testkit` must use the same rule.
 fn root(name: &str, variable: impl Fn(&str) -> Option<String>) -> Result<PathBuf> {
     let set = |name: &str| variable(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let own = format!("REKINDLE_{}", name.to_uppercase());
@@ -137,7 +140,7 @@ fn root(name: &str, variable: impl Fn(&str) -> Option<String>) -> Result<PathBuf
     let cache = set("XDG_CACHE_HOME").or_else(|| set("HOME").map(|home| home.join(".cache")));
     match cache {
         Some(cache) => Ok(cache.join("rekindle").join(name)),
-        None => bail!("no place to keep {name}: set {own} to a folder"),
+        None => bail!("no cache directory for {name}: set {own} to a directory"),
     }
 }
 
@@ -180,7 +183,7 @@ mod tests {
             fs::write(place.binaries.join("a"), "half")?;
             Ok(())
         });
-        assert_eq!(half.unwrap_err().to_string(), "building tool 1 gave no `b`");
+        assert_eq!(half.unwrap_err().to_string(), "building tool 1 did not produce `b`");
         assert!(!cache.folder(&a_pin()).exists());
 
         cache

@@ -1,4 +1,4 @@
-//! A digest of a folder's files, to notice a change. It withstands no attack.
+//! A digest of a directory's files, for change detection. It is not cryptographically secure.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +19,7 @@ pub fn of_folder(folder: &Path) -> Result<String> {
     Ok(of_files(files))
 }
 
-/// The same of files given by name and content.
+/// Computes the digest of files given as (name, content) pairs.
 pub fn of_files(files: impl IntoIterator<Item = (String, Vec<u8>)>) -> String {
     let mut files: Vec<(String, Vec<u8>)> = files.into_iter().collect();
     files.sort();
@@ -30,7 +30,7 @@ pub fn of_files(files: impl IntoIterator<Item = (String, Vec<u8>)>) -> String {
         }
     };
     for (name, bytes) in &files {
-        // With its length, so that no two lists of files read as the same bytes.
+        // Include the length, so that different lists of files never produce the same input.
         add(format!("{name}\0{}\0", bytes.len()).as_bytes());
         add(bytes);
     }

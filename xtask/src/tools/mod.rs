@@ -1,4 +1,4 @@
-//! The real servers and tools of `tools/versions`, each had once and kept outside the checkout.
+//! Installs the servers and tools listed in `tools/versions` into a cache outside the checkout.
 
 mod cache;
 mod digest;
@@ -23,20 +23,21 @@ pub use versions::{Pin, VERSIONS, parse};
 
 pub const COMMAND: Command = Command {
     name: "tools",
-    summary: "Get the real servers that tests and the quickstart run, in pinned versions",
+    summary: "Install the pinned versions of the servers that the tests and the quickstart run",
     help: "
 Usage: cargo xtask tools [NAME...]
        cargo xtask tools --pin
 
-Gets what `tools/versions` names into $REKINDLE_TOOLS, else $XDG_CACHE_HOME/rekindle/tools, else
-~/.cache/rekindle/tools, a folder NAME-VERSION each. Without a NAME: all that the tests need, which
-leaves out Kubernetes, SeaweedFS, Ceph, cargo-fuzz, promtool and axe-core. What is there already is
-not had again.
+Installs the tools listed in `tools/versions`, each in a directory NAME-VERSION. The cache is
+$REKINDLE_TOOLS if set, otherwise $XDG_CACHE_HOME/rekindle/tools or ~/.cache/rekindle/tools. Without
+a NAME, installs everything that the tests need, which excludes Kubernetes, SeaweedFS, Ceph,
+cargo-fuzz, promtool and axe-core. Tools that are already installed are skipped.
 
-It takes Go, npm and the package registries; etcd 3.4 comes from Debian's packages, or from a Go module
-(3.4.15) where those cannot be had. SeaweedFS requires micromamba, and Ceph requires Debian 12.
+Requires Go, npm and the package registries. etcd 3.4 comes from Debian's packages, or from a Go
+module (3.4.15) if those are unavailable. SeaweedFS requires micromamba, and Ceph requires
+Debian 12.
 
---pin writes the digest of tools/go/oracle into `tools/versions`, after a change to it.",
+--pin writes the digest of tools/go/oracle to `tools/versions`. Run it after changing the oracle.",
     run,
 };
 
@@ -58,7 +59,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The folder of one tool's binaries, which are had first where they are missing.
+/// Returns the directory of a tool's binaries, and installs the tool first if it is missing.
 pub fn folder(name: &str) -> Result<PathBuf> {
     let pins = choose(&versions::read()?, &[name.to_owned()])?;
     install(&pins)
@@ -70,13 +71,13 @@ pub fn version(name: &str) -> Result<String> {
     Ok(pins.into_iter().map(|(pin, _)| pin.version).collect())
 }
 
-/// Gets all that the tests need.
+/// Installs every tool that the tests need.
 pub fn install_for_tests() -> Result<()> {
     install(&choose(&versions::read()?, &[])?)?;
     Ok(())
 }
 
-/// The pins of these names; without a name, those of everything that the tests need.
+/// Selects the pins with these names. Without names, selects all that the tests need.
 fn choose(pins: &[Pin], names: &[String]) -> Result<Vec<(Pin, &'static Recipe)>> {
     if let Some(unknown) = names.iter().find(|name| !pins.iter().any(|pin| pin.name == **name)) {
         let known: Vec<&str> = pins.iter().map(|pin| pin.name.as_str()).collect();
@@ -93,7 +94,7 @@ fn choose(pins: &[Pin], names: &[String]) -> Result<Vec<(Pin, &'static Recipe)>>
     Ok(chosen)
 }
 
-/// Has each tool built that is not there, and returns the folder of the last.
+/// Builds each missing tool, and returns the directory of the last one.
 fn install(pins: &[(Pin, &Recipe)]) -> Result<PathBuf> {
     let cache = Cache::open()?;
     let mut folder = PathBuf::new();
@@ -102,7 +103,7 @@ fn install(pins: &[(Pin, &Recipe)]) -> Result<PathBuf> {
         eprint!("  {:<15} {:<17}", pin.name, pin.version);
         folder = cache.folder(pin);
         if cache.has(pin, recipe.binaries) {
-            eprintln!(" there already");
+            eprintln!(" already installed");
             continue;
         }
         let began = Instant::now();
@@ -116,14 +117,14 @@ fn install(pins: &[(Pin, &Recipe)]) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// Says what is being done now, on the tool's own line.
+/// Appends the current step to the tool's progress line.
 fn progress(step: &str) {
     eprint!(" {step}");
-    // A line that cannot be shown is no reason to stop.
+    // A failure to show progress must not stop the build.
     let _ = io::stderr().flush();
 }
 
-/// Where the oracle's sources lie.
+/// Returns the directory of the oracle's sources.
 fn oracle_sources() -> PathBuf {
     checkout::root().join("tools/go/oracle")
 }

@@ -1,5 +1,5 @@
-//! How each tool is had: from a pinned Go module, from Debian's packages, from pinned npm packages, from
-//! conda-forge, or with `cargo install`.
+//! Installation recipes. A tool comes from a pinned Go module, Debian packages, pinned npm or pip
+//! packages, conda-forge, or `cargo install`.
 
 use std::fs;
 use std::path::Path;
@@ -11,11 +11,11 @@ use super::cache::Place;
 use super::versions::Pin;
 use crate::checkout;
 
-/// How one tool is had.
+/// Describes how to install one tool.
 #[derive(Debug)]
 pub struct Recipe {
     name: &'static str,
-    /// What its folder holds.
+    /// Paths of the binaries, relative to the tool's directory.
     pub binaries: &'static [&'static str],
     /// Whether the tests need it.
     pub for_tests: bool,
@@ -24,28 +24,28 @@ pub struct Recipe {
 
 #[derive(Debug)]
 enum Source {
-    /// The packages of the module in `tools/go/NAME`, a binary each, in the order of `binaries`.
+    /// Packages of the module in `tools/go/NAME`, one per binary, in the order of `binaries`.
     Go(&'static [&'static str]),
-    /// Debian's packages, each with its binary in /usr/bin; then the Go module, where that fails.
+    /// Debian packages with their binaries in /usr/bin. The Go module is the fallback.
     Debian { packages: &'static [&'static str], series: &'static str, go: &'static [&'static str] },
     /// Debian's packages, unpacked as a whole tree together with the libraries that this machine lacks.
     DebianTree { packages: &'static [&'static str], series: &'static str },
     /// The conda-forge package of the same name, whose binaries are statically linked.
     Conda,
-    /// The npm packages that `tools/npm/NAME` locks, and where among them the binaries are. All of
-    /// them are kept: the binaries need the rest.
+    /// The npm packages locked in `tools/npm/NAME`. The value is the directory of the binaries. All
+    /// packages are kept, because the binaries depend on them.
     Npm(&'static str),
-    /// The Python packages that `tools/pip/NAME` locks. The binary wants them in `PYTHONPATH`.
+    /// The Python packages locked in `tools/pip/NAME`. The binary requires them in `PYTHONPATH`.
     Pip,
     /// A crate with a binary of the same name.
     Cargo,
 }
 
-/// What a Kubernetes asks for its version, which its build has to say.
+/// Go packages from which Kubernetes reads its version. The build must set it with linker flags.
 const KUBERNETES_VERSIONS: [&str; 2] =
     ["k8s.io/component-base/version", "k8s.io/client-go/pkg/version"];
 
-/// Where npm puts what can be run.
+/// The directory in which npm installs executables.
 const NPM_BIN: &str = "node_modules/.bin";
 
 const ETCD: &[&str] = &["etcd", "etcdctl", "etcdutl"];
@@ -180,27 +180,28 @@ const RECIPES: &[Recipe] = &[
 pub fn of(name: &str) -> Result<&'static Recipe> {
     match RECIPES.iter().find(|recipe| recipe.name == name) {
         Some(recipe) => Ok(recipe),
-        None => bail!("no recipe says how `{name}` is had; add one to xtask/src/tools/recipe.rs"),
+        None => bail!("no recipe for `{name}`; add one to xtask/src/tools/recipe.rs"),
     }
 }
 
-/// A command of Go's in the module `tools/go/NAME`. All have the same settings, so that what they share is compiled once.
+/// Returns a `go` command for the module `tools/go/NAME`. All modules use the same settings, so
+/// that shared dependencies are compiled once.
 pub fn go(verb: &str, name: &str) -> Command {
     let mut go = Command::new("go");
     // The linker would drop the debug information anyway.
     go.args([verb, "-trimpath", "-buildvcs=false", "-gcflags=all=-dwarf=false"])
         .current_dir(checkout::root().join("tools/go").join(name))
-        // What go.mod and go.sum pin, built by the Go that is here: no other toolchain is
+        // Build exactly what go.mod and go.sum pin, with the installed Go. No other toolchain is
         // fetched, and no C library is linked.
         .envs([("GOTOOLCHAIN", "local"), ("GOFLAGS", "-mod=readonly")])
         .envs([("CGO_ENABLED", "0"), ("GOWORK", "off")])
-        // The compiler collects its garbage less often: a sixth less time, for some more memory.
+        // Less frequent garbage collection saves a sixth of the compile time, but uses more memory.
         .env("GOGC", "400");
     go
 }
 
 impl Recipe {
-    /// Puts the binaries into the place, saying each step.
+    /// Builds the binaries into `place`, and reports each step through `say`.
     pub fn build(&self, pin: &Pin, place: &Place, say: &mut dyn FnMut(&str)) -> Result<()> {
         match &self.source {
             Source::Go(packages) => self.build_go(packages, pin, place, say),
@@ -209,7 +210,7 @@ impl Recipe {
                 let Err(error) = self.unpack_debian(packages, series, pin, place, say) else {
                     return Ok(());
                 };
-                say(&format!("cannot be had ({error:#}); the Go module instead:"));
+                say(&format!("unavailable ({error:#}); using the Go module:"));
                 self.build_go(go, pin, place, say)
             }
             Source::DebianTree { packages, series } => {
@@ -291,7 +292,7 @@ impl Recipe {
                 .with_context(|| format!("cannot copy {file} of {}", lock.display()))?;
         }
         let mut npm = Command::new("npm");
-        // What the lock pins, by its hashes; none of it runs anything while it is installed.
+        // Install exactly what the lock file pins by hash, and run no install scripts.
         npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"])
             .arg("--cache")
             .arg(place.scratch.join("npm"))
@@ -344,7 +345,7 @@ fn download_pinned(
         let _ = checkout::run_quietly(Command::new("apt-get").args(["update", "--quiet"]));
         if download(packages, &pin.version, place).is_err() {
             download(packages, series, place)?;
-            say(&format!("(Debian no longer has {}, took its newest {series})", pin.version));
+            say(&format!("(Debian no longer has {}, using the newest {series})", pin.version));
         }
     }
     Ok(())
@@ -378,7 +379,7 @@ fn unpack_downloads(place: &Place, into: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Only fetches: installing the packages would start a server.
+/// Downloads the packages without installing them, because installation would start a server.
 fn download(packages: &[&str], version: &str, place: &Place) -> Result<()> {
     let mut apt = Command::new("apt-get");
     apt.args(["download", "--quiet"])

@@ -1,4 +1,4 @@
-//! `tools/versions`: a line for each tool, its name and its one version.
+//! Reads `tools/versions`, which has one line per tool with its name and version.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use super::{digest, oracle_sources};
 use crate::checkout;
 
-/// Where the versions are pinned, from the top of the checkout.
+/// Path of the version file, relative to the checkout root.
 pub const VERSIONS: &str = "tools/versions";
 
 /// One tool at its version.
@@ -24,7 +24,7 @@ pub fn read() -> Result<Vec<Pin>> {
     parse(&text)
 }
 
-/// The pins of such a text.
+/// Parses the contents of the version file.
 pub fn parse(text: &str) -> Result<Vec<Pin>> {
     let mut pins: Vec<Pin> = Vec::new();
     for (index, line) in text.lines().enumerate() {
@@ -33,7 +33,7 @@ pub fn parse(text: &str) -> Result<Vec<Pin>> {
         match words[..] {
             [] => {}
             [name, _] if pins.iter().any(|pin| pin.name == name) => {
-                bail!("{VERSIONS}:{}: `{name}` is there twice", index + 1)
+                bail!("{VERSIONS}:{}: `{name}` is listed twice", index + 1)
             }
             [name, version] => pins.push(Pin { name: name.into(), version: version.into() }),
             _ => bail!("{VERSIONS}:{}: expected a name and a version", index + 1),
@@ -42,7 +42,8 @@ pub fn parse(text: &str) -> Result<Vec<Pin>> {
     Ok(pins)
 }
 
-/// The oracle's version is a digest of its sources: a binary can then never be older than they are.
+/// Fails if the oracle's pin is outdated. Its version is a digest of its sources, so that a cached
+/// binary is never stale.
 pub fn check_fresh(pin: &Pin) -> Result<()> {
     if pin.name != "oracle" {
         return Ok(());
@@ -51,14 +52,14 @@ pub fn check_fresh(pin: &Pin) -> Result<()> {
     if digest != pin.version {
         bail!(
             "tools/go/oracle has changed: its digest is {digest}, {VERSIONS} says {}; \
-             run `cargo xtask tools --pin`, then this again",
+             run `cargo xtask tools --pin`, then retry",
             pin.version
         );
     }
     Ok(())
 }
 
-/// Writes the oracle's digest where its version stands.
+/// Writes the oracle's current digest to the version file.
 pub fn pin_oracle() -> Result<()> {
     let path = checkout::root().join(VERSIONS);
     let text = fs::read_to_string(&path).with_context(|| format!("cannot read {VERSIONS}"))?;
@@ -91,7 +92,7 @@ mod tests {
         );
         let fault = |text| parse(text).unwrap_err().to_string();
         assert_eq!(fault("\nbbolt\n"), "tools/versions:2: expected a name and a version");
-        assert_eq!(fault("a 1\na 2\n"), "tools/versions:2: `a` is there twice");
+        assert_eq!(fault("a 1\na 2\n"), "tools/versions:2: `a` is listed twice");
     }
 
     #[test]
