@@ -108,10 +108,10 @@ impl Copy {
     /// detection.
     fn fail(&self, tests: &[&str]) -> Result<bool> {
         let mut build = self.cargo();
-        build.args(["test", "--locked", "--workspace", "--no-run", "--quiet"]).args(tests);
+        build.args(["test", "--locked", "--no-run", "--quiet"]).args(checkout::TESTED).args(tests);
         checkout::run_quietly(&mut build)?;
         let mut test = self.cargo();
-        test.args(["test", "--locked", "--workspace", "--quiet"]).args(tests);
+        test.args(["test", "--locked", "--quiet"]).args(checkout::TESTED).args(tests);
         test.stdout(Stdio::null()).stderr(Stdio::null());
         Ok(!test.status().with_context(|| checkout::missing(&test))?.success())
     }
