@@ -1,4 +1,4 @@
-//! What is measured on archives. Nothing runs here.
+//! Defines the archive benchmarks. Nothing is run here.
 
 use std::path::{Path, PathBuf};
 
@@ -24,40 +24,40 @@ pub const RESTORE_MERGED: &str = "restore of 5 GB of merged log, encrypted";
 pub const HISTORY_MERGED: &str = "history of a key in 5 GB of merged log, encrypted";
 pub const LIST: &str = "archive list of 10,000 base backups";
 
-/// Bases of which a listing is measured.
+/// Number of base backups in the listing benchmark.
 pub const BASES: u64 = 10_000;
 
-/// Of each value in a log.
+/// Size of each value in a change log.
 pub const UPDATE_BYTES: u64 = 1000;
 
-/// Memory that never depends on the size of the db.
+/// Memory limit that is independent of the database size.
 const MEMORY_MAX: u64 = 128 << 20;
 
 /// Additional memory of a restore that compacts.
 pub const MEMORY_PER_LIVE_KEY: u64 = 64;
 
-/// The hundredth of the keys, and how often it is changed between two bases.
+/// Percentage of keys changed between two base backups.
 const CHANGED_PERCENT: &str = "1";
 
-/// An archive that is there while rows are measured on it.
+/// An archive that exists for the duration of its benchmarks.
 #[derive(Clone, Debug, Default)]
 pub struct Kept {
     /// A path, or a URL.
     pub place: String,
-    /// Who saves into it has its spool there.
+    /// The spool directory for saves to this archive.
     pub spool: String,
-    /// Opens it, where it is encrypted.
+    /// Private key file, if the archive is encrypted.
     pub identity: Option<String>,
-    /// What each command about its place needs, where that is no path.
+    /// Flags that every command requires if the location is a URL.
     pub options: Vec<String>,
-    /// All of the environment that commands about it see; where there is none, that of others.
+    /// The complete environment for commands on this archive. If empty, the default environment is used.
     pub variables: Vec<String>,
-    /// Where its objects lie.
+    /// The directory that stores the archive's objects.
     pub files: PathBuf,
 }
 
 impl Kept {
-    /// A command about it.
+    /// Builds a command line with this archive's flags and environment.
     pub fn command(&self, rekindle: &str, words: &[&str]) -> Vec<String> {
         let mut command = Vec::new();
         if !self.variables.is_empty() {
@@ -69,7 +69,7 @@ impl Kept {
         command
     }
 
-    /// A command that reads its content.
+    /// Builds a command line that can also decrypt the archive.
     fn reading(&self, rekindle: &str, words: &[&str]) -> Vec<String> {
         let identity = self.identity.iter().flat_map(|file| ["--identity", file]);
         self.command(rekindle, &words.iter().copied().chain(identity).collect::<Vec<_>>())
@@ -86,7 +86,7 @@ impl Kept {
 }
 
 impl Maker<'_> {
-    /// An archive of its own for each run.
+    /// Measures the first base backup, with a new archive for each run.
     pub fn first_base(&self, endpoint: &str) -> Row {
         let output = self.output();
         let [place, spool] = ["archive", "spool"].map(|name| format!("{output}/{name}"));
@@ -104,7 +104,7 @@ impl Maker<'_> {
         }
     }
 
-    /// Each run's last base is of before the churn: that of the run before.
+    /// Measures a later base backup. Keys are changed before each run, so it differs from the previous run's backup.
     pub fn second_base(&self, kept: &Kept, endpoint: &str) -> Row {
         let mut ours = self.hot(Who::Us, vec![kept.save(&self.programs.rekindle, endpoint)]);
         let keys = self.snapshot.keys.to_string();
@@ -149,7 +149,7 @@ impl Maker<'_> {
         }
     }
 
-    /// Of a base with 20,000 keys, and so many updates behind it.
+    /// Measures the restore of a base backup with 20,000 keys, followed by `updates` updates.
     pub fn restore_log(&self, name: &str, kept: &Kept, updates: u64) -> Row {
         let values = (updates * UPDATE_BYTES).to_string();
         let disk = self.limit("write + fsync of the values", &["write", &self.output(), &values]);
@@ -180,7 +180,7 @@ impl Maker<'_> {
         }
     }
 
-    /// The same where no disk is the limit: into a folder in memory.
+    /// Like `restore_log`, but restores to an in-memory directory so that the disk is not the bottleneck.
     pub fn restore_log_into(&self, memory: &Path, kept: &Kept, updates: u64) -> Row {
         let output = memory.join("restored").display().to_string();
         let restore =
@@ -190,7 +190,7 @@ impl Maker<'_> {
         Row { jobs: vec![job], ..self.restore_log(RESTORE_LOG_IN_MEMORY, kept, updates) }
     }
 
-    /// Of a key that is written again with each 20,000 updates.
+    /// Measures `history` for a key that is rewritten every 20,000 updates.
     pub fn history(&self, kept: &Kept) -> Row {
         let words = ["history", &kept.place, "/bench/000004711", "-w", "simple"];
         let mut job = self.hot(Who::Us, vec![kept.reading(&self.programs.rekindle, &words)]);
@@ -203,7 +203,7 @@ impl Maker<'_> {
         }
     }
 
-    /// From a store that speaks S3, on this machine.
+    /// Measures a restore from local S3-compatible object storage.
     pub fn restore_s3(&self, kept: &Kept) -> Row {
         let peer = self.restores(&[]).into_iter().find(|job| job.who == Who::Peer);
         Row {
@@ -223,7 +223,7 @@ impl Maker<'_> {
         job
     }
 
-    /// `bytes`: of the keyspace that is proven.
+    /// Measures verification. `bytes` is the size of the verified keyspace.
     pub fn prove(&self, kept: &Kept, bytes: u64) -> Row {
         let words = ["archive", "verify", &kept.place, "--level", "proven"];
         let command = kept.reading(&self.programs.rekindle, &words);
@@ -240,7 +240,7 @@ impl Maker<'_> {
         }
     }
 
-    /// `place`: an archive of so many bases.
+    /// Measures the listing of an archive with [`BASES`] base backups at `place`.
     pub fn list(&self, place: &str) -> Row {
         let mut job =
             self.hot(Who::Us, vec![line(&self.programs.rekindle, &["archive", "list", place])]);

@@ -1,4 +1,4 @@
-//! The archives that rows are measured on: made of a server with a snapshot's keys, one for each use.
+//! Creates the archives for the benchmarks, one per use, from a server restored from a snapshot.
 
 use anyhow::{Context, Result};
 use serde_json::Value;
@@ -12,27 +12,27 @@ use super::runner::Outcome;
 use super::series::Verdict;
 use crate::{checkout, etcd};
 
-/// Rows that read an archive of a folder.
+/// Rows that read an archive in a local directory.
 const READING: [&str; 4] =
     [names::RESTORE, names::RESTORE_SEALED, names::PROVE, names::PROVE_SEALED];
 
-/// Logs of so many updates, encrypted or not.
+/// Change log benchmarks: the row name, the number of updates, and whether the archive is encrypted.
 const LOGS: [(&str, u64, bool); 3] = [
     (names::RESTORE_LOG, 300_000, false),
     (names::RESTORE_LOG_SEALED, 300_000, true),
     (names::RESTORE_LONG_LOG, 3_000_000, false),
 ];
-/// Keys of the base before each.
+/// Number of keys in the base backup that precedes each change log.
 const LOG_KEYS: &str = "20000";
 
-/// Updates that make 5 GB of log, and the objects that these are merged into at most.
+/// Number of updates that produce 5 GB of change log, and the maximum number of objects after merging.
 const MERGED_UPDATES: u64 = 4_850_000;
 const MERGED_OBJECTS: f64 = 99.0;
 
-/// A restore makes fewer requests for a GB of keyspace.
+/// Maximum requests per GB of keyspace for a restore.
 const REQUESTS_PER_GB: f64 = 400.0;
 
-/// What came of the rows about archives.
+/// Results of the archive benchmarks.
 #[derive(Default)]
 pub struct Archives {
     pub outcomes: Vec<Outcome>,
@@ -41,7 +41,7 @@ pub struct Archives {
 }
 
 impl Bench<'_> {
-    /// Everything about archives, at one size.
+    /// Runs all archive benchmarks at one database size.
     pub fn archives(&self, snapshot: &Snapshot) -> Result<Archives> {
         let mut all = Archives::default();
         let of_a_server = [names::FIRST, names::SECOND, names::RESTORE_S3];
@@ -90,7 +90,7 @@ impl Bench<'_> {
             self.fill(&kept, &server)?;
             all.outcomes.extend(self.measure([maker.second_base(&kept, &endpoint)])?);
         }
-        // What follows has the cores to itself.
+        // Stop the server so that the remaining benchmarks have all cores.
         drop(server);
         if let Some((plain, sealed, bytes)) = read {
             all.outcomes.extend(self.measure([
@@ -108,7 +108,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    /// One that is not encrypted and one that is, with the bytes of their keyspace.
+    /// Creates an unencrypted and an encrypted archive. Also returns the size of their keyspace in bytes.
     fn two_kept(&self, server: &Server) -> Result<(Kept, Kept, u64)> {
         let (plain, sealed) = (self.in_folder("plain", false), self.in_folder("sealed", true));
         self.fill(&sealed, server)?;
@@ -186,13 +186,13 @@ impl Bench<'_> {
         Ok((minio, kept, bytes))
     }
 
-    /// Makes the archive, saves a base into it, and says how many bytes of records that has.
+    /// Creates the archive and saves a base backup to it. Returns the size of its key versions in bytes.
     fn fill(&self, kept: &Kept, server: &Server) -> Result<u64> {
         self.init(kept)?;
         let save = kept.save(&self.programs.rekindle, &server.endpoint());
         let said = checkout::run_quietly(&mut etcd::command(&save))?.stdout;
-        let said: Value = serde_json::from_slice(&said).context("a save prints JSON")?;
-        said["size"].as_u64().context("a save prints the size of what it saved")
+        let said: Value = serde_json::from_slice(&said).context("`save` did not print JSON")?;
+        said["size"].as_u64().context("`save` did not print a size")
     }
 
     fn init(&self, kept: &Kept) -> Result<()> {
@@ -205,7 +205,7 @@ impl Bench<'_> {
         checkout::run_quietly(&mut etcd::command(&init)).map(drop)
     }
 
-    /// The requests that a restore makes.
+    /// Counts the requests of one restore.
     fn count(&self, minio: &Minio, restore: &Row, bytes: u64) -> Result<Vec<String>> {
         let before = minio.requests_at_rest()?;
         self.runner.once(restore)?;

@@ -1,8 +1,9 @@
-//! What a capture costs the etcd that it follows: how long puts take beside it, against a watch whose events are thrown away.
+//! Measures the effect of continuous backup on put latency, compared with a watch that discards its events.
 //!
-//! On a shared machine the 99th percentile of one minute is several times that of the next. So there are two servers with the
-//! same keys, one with each follower, and the load goes to them in turn, for seconds. What is not measured is frozen meanwhile;
-//! what the kernel still writes for it may fall into the watch's turn, where all is on one disk.
+//! On a shared machine, p99 latency varies several-fold from one minute to the next. So two servers hold the same keys,
+//! one with a capture and one with the baseline watch, and the load alternates between them every few seconds. The
+//! capture is frozen during the baseline's turn. If everything is on one disk, the kernel's writeback for the capture
+//! may still fall into that turn.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -38,15 +39,15 @@ pub const LATENCY: Section = Section {
     ],
 };
 
-/// Seconds of one turn: at this load, what makes one flush.
+/// Length of one turn in seconds. At this load, one turn causes one flush.
 const TURN: u64 = 2;
-/// Turns of the tail for each run that is asked for.
+/// Number of turns per run while capture only streams changes.
 const TAIL_TURNS: usize = 20;
-/// Likewise, of witnesses.
+/// Number of HashKV turns per run.
 const HASHES: usize = 3;
-/// etcdctl gives up after 5 s, which a large db under load may take.
+/// etcdctl's default timeout of 5 s is too short for a large database under load.
 const PATIENT: &str = "--command-timeout=120s";
-/// What is measured, and how many times as long as beside the watch the slowest hundredth of puts may take then.
+/// The measured phases, each with its maximum p99 latency as a multiple of the baseline.
 const PHASES: [(&str, Option<f64>); 5] = [
     ("capture", Some(1.05)),
     ("the first base backup", Some(1.25)),
@@ -54,19 +55,19 @@ const PHASES: [(&str, Option<f64>); 5] = [
     ("a discarded snapshot, without capture", None),
     ("a HashKV request, without capture", None),
 ];
-/// A capture takes snapshots a minute apart.
+/// Capture waits a minute between snapshots.
 const SNAPSHOTS_APART: Duration = Duration::from_secs(62);
-/// What is frozen first takes in what the watch has still to say, or it would find itself behind.
+/// Time for capture to receive pending watch events before it is frozen. Otherwise it would detect that it is behind.
 const DRAINS: Duration = Duration::from_millis(100);
-/// No base takes more turns.
+/// Upper bound on the turns that a base backup takes.
 const TURNS_MAX: usize = 100;
-/// A file system in memory.
+/// An in-memory file system.
 pub const MEMORY: &str = "/dev/shm";
 
-/// A turn beside what is measured, and one beside the watch alone.
+/// One measured turn and one baseline turn.
 type Pair = [Load; 2];
 
-/// Two servers, of which the first is watched by what throws all away.
+/// Two servers: `watched` has the baseline watch that discards its events, and `followed` has the capture.
 struct Stage {
     watched: Server,
     followed: Server,
@@ -75,7 +76,8 @@ struct Stage {
 
 impl Bench<'_> {
     pub fn cost(&self, source: &Snapshot) -> Result<Vec<Finding>> {
-        let memory = tempfile::tempdir_in(MEMORY).context("cannot make a folder in memory")?;
+        let memory =
+            tempfile::tempdir_in(MEMORY).context("cannot create an in-memory directory")?;
         let disk = self.store.kept("servers");
         std::fs::create_dir(&disk)?;
         let places = [("in memory", memory.path()), ("on the shared disk", &disk)];
@@ -95,7 +97,7 @@ impl Bench<'_> {
         Ok(findings)
     }
 
-    /// A capture into a new archive, through all phases.
+    /// Runs a capture into a new archive and measures every phase.
     fn round(&self, stage: &Stage) -> Result<[Vec<Pair>; PHASES.len()]> {
         let archive = self.store.kept("cost");
         self.init_anew(&archive)?;
@@ -116,13 +118,13 @@ impl Bench<'_> {
     fn until_it_says(&self, stage: &Stage, capture: &Background, text: &str) -> Result<Vec<Pair>> {
         let mut pairs = Vec::new();
         while !capture.said()?.contains(text) {
-            ensure!(pairs.len() < TURNS_MAX, "no base was made:\n{}", capture.said()?);
+            ensure!(pairs.len() < TURNS_MAX, "no base backup was created:\n{}", capture.said()?);
             pairs.push(self.pair(stage, &stage.followed, capture)?);
         }
         Ok(pairs)
     }
 
-    /// What any snapshot costs, whoever reads it.
+    /// Measures the cost of a snapshot itself, independent of the client that reads it.
     fn beside_snapshot(&self, stage: &Stage) -> Result<Vec<Pair>> {
         let drain = etcd::command(&[&self.programs.drain, &stage.watched.endpoint()]);
         let mut taking = Background::start(drain, &self.store.kept("snapshot.log"))?;
@@ -134,7 +136,8 @@ impl Bench<'_> {
         Ok(pairs)
     }
 
-    /// What a witness costs the member that is asked. That work is etcd's and cannot be frozen, so it is waited for.
+    /// Measures the cost of a HashKV request. The work runs in etcd and cannot be frozen, so the baseline turn waits
+    /// for it.
     fn beside_hash(&self, stage: &Stage) -> Result<Vec<Pair>> {
         let endpoint = stage.watched.endpoint();
         let ask = [&self.programs.etcdctl, "endpoint", "hashkv", "--endpoints", &endpoint, PATIENT];
@@ -148,7 +151,7 @@ impl Bench<'_> {
         (0..HASHES).map(pair).collect()
     }
 
-    /// A turn of a server beside a program, and one of the watch alone.
+    /// Runs one turn on `server` while `beside` runs, then one baseline turn while `beside` is frozen.
     fn pair(&self, stage: &Stage, server: &Server, beside: &Background) -> Result<Pair> {
         let ours = self.turn(server)?;
         thread::sleep(DRAINS);
@@ -186,8 +189,8 @@ fn finding(place: &str, what: &str, pairs: &[Pair], most: Option<f64>) -> Findin
     }
 }
 
-/// By the worse of both ratios: the median turn hides a rare stall of ours, and one stall in the watch's turns hides whatever we
-/// cost from the percentile of all puts.
+/// Judges by the worse of the two ratios. The median hides a rare stall caused by capture. One stall in a baseline turn
+/// hides capture's cost in the overall percentile.
 fn verdict(overall: f64, typical: f64, most: Option<f64>) -> String {
     let worse = overall.max(typical);
     match most {
@@ -196,7 +199,7 @@ fn verdict(overall: f64, typical: f64, most: Option<f64>) -> String {
     }
 }
 
-/// The 99th percentile in milliseconds, of counts by tenths of one.
+/// Returns the 99th percentile in milliseconds from a histogram with buckets of 0.1 ms.
 fn p99<'a>(took: impl IntoIterator<Item = &'a (u64, u64)>) -> f64 {
     let mut took: Vec<_> = took.into_iter().copied().collect();
     took.sort_unstable();
@@ -213,8 +216,8 @@ pub fn median(mut all: Vec<f64>) -> f64 {
     all.get(all.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Where the true median lies 95 times of 100: about √n places either side of the middle (the binomial's normal approximation).
-/// Fewer than six values do not tell.
+/// Returns the 95 % confidence interval of the median: about √n ranks on either side of the middle (normal
+/// approximation of the binomial). Requires at least six values.
 fn confidence(mut all: Vec<f64>) -> Option<(f64, f64)> {
     all.sort_by(f64::total_cmp);
     let count = all.len() as f64;

@@ -1,4 +1,4 @@
-//! The snapshots that are measured on: written by a real etcd, made once, kept beside the tools.
+//! The benchmark snapshots. A real etcd writes them once, and they are cached next to the tools.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -12,28 +12,28 @@ use crate::etcd::{Etcd, Site};
 use crate::interrupt::Interrupt;
 use crate::{checkout, etcd, tools};
 
-/// Keys of 2 KB that make a db of 1 GB: etcd puts one into each page of 4 KiB.
+/// Number of 2 KB keys in a 1 GB database. etcd stores one in each 4 KiB page.
 const KEYS_PER_GB: f64 = 250_000.0;
 
-/// Larger than any db here; etcd's own default is 2 GB.
+/// Backend quota, larger than any benchmark database. etcd's default is 2 GB.
 const QUOTA: u64 = 16 << 30;
 
-/// A server that has a large db reads all of it first.
+/// Startup timeout. etcd reads the whole database when it starts.
 const START_WITHIN: Duration = Duration::from_secs(120);
 
-/// What makes the keys: a snapshot of an older one is made anew.
+/// Source of the program that writes the keys. Snapshots are regenerated when it changes.
 const FILLER: &str = "crates/client/examples/fill.rs";
 
-/// A snapshot to measure on.
+/// A snapshot used as benchmark input.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     pub path: PathBuf,
     pub bytes: u64,
-    /// How many keys were ever written.
+    /// Total number of keys written, including deleted ones.
     pub keys: u64,
 }
 
-/// Where snapshots are kept and outputs go: on one disk, of this run alone until it is dropped.
+/// The directory for cached snapshots and outputs, all on one disk. It is locked for this run until dropped.
 pub struct Store<'a> {
     root: PathBuf,
     work: PathBuf,
@@ -45,7 +45,7 @@ pub struct Store<'a> {
 impl<'a> Store<'a> {
     pub fn open(programs: &'a Programs, interrupt: &'a Interrupt) -> Result<Self> {
         let root = tools::place("bench")?;
-        fs::create_dir_all(&root).with_context(|| format!("cannot make {}", root.display()))?;
+        fs::create_dir_all(&root).with_context(|| format!("cannot create {}", root.display()))?;
         let lock = File::create(root.join(".lock"))?;
         match lock.try_lock() {
             Ok(()) => {}
@@ -53,28 +53,28 @@ impl<'a> Store<'a> {
             Err(TryLockError::Error(error)) => return Err(error).context("cannot lock the data"),
         }
         let work = root.join("work");
-        // What a killed run has left.
+        // Remove the leftovers of a killed run.
         remove(&work)?;
         fs::create_dir(&work)?;
         Ok(Self { root, work, programs, interrupt, _lock: lock })
     }
 
-    /// A path for what a job makes.
+    /// Returns the path for a job's output.
     pub fn output(&self) -> PathBuf {
         self.work.join("out")
     }
 
-    /// A path for what several rows need. It stays until the store goes.
+    /// Returns a path for data that several rows share. It is deleted when the store is dropped.
     pub fn kept(&self, name: &str) -> PathBuf {
         self.work.join(format!("kept-{name}"))
     }
 
-    /// Keys as they were written, `size` GB of them.
+    /// Returns a snapshot of `size` GB in which each key was written once.
     pub fn plain(&self, size: f64) -> Result<Snapshot> {
         self.snapshot("plain", size)
     }
 
-    /// The same, a part of them written again or deleted, and the history compacted.
+    /// Like `plain`, but some keys were overwritten or deleted, and the history was compacted.
     pub fn compacted(&self, size: f64) -> Result<Snapshot> {
         self.snapshot("compacted", size)
     }
@@ -92,7 +92,7 @@ impl<'a> Store<'a> {
     }
 
     fn make(&self, kind: &str, keys: u64, path: &Path) -> Result<()> {
-        eprint!("making {} ({keys} keys)", path.display());
+        eprint!("creating {} ({keys} keys)", path.display());
         let began = Instant::now();
         let server = self.empty_server()?;
         let endpoint = server.endpoint();
@@ -123,12 +123,12 @@ impl<'a> Store<'a> {
         Ok(())
     }
 
-    /// A server with the keys of a snapshot, which etcdutl has restored as they were.
+    /// Starts a server from a snapshot restored with etcdutl.
     pub fn server(&self, snapshot: &Snapshot) -> Result<Server> {
         self.server_in(&self.work, snapshot)
     }
 
-    /// The same with its data below another folder.
+    /// Like `server`, with the data directory under `place`.
     pub fn server_in(&self, place: &Path, snapshot: &Snapshot) -> Result<Server> {
         let folder = tempfile::tempdir_in(place)?;
         let (file, target) = (snapshot.path.display().to_string(), data_dir(&folder));
@@ -137,17 +137,17 @@ impl<'a> Store<'a> {
         self.serve(folder, &[])
     }
 
-    /// A server without keys, which does not wait for its disk.
+    /// Starts an empty server with fsync disabled.
     pub fn empty_server(&self) -> Result<Server> {
         self.serve(self.folder()?, &["--unsafe-no-fsync"])
     }
 
-    /// A server without keys, which does.
+    /// Starts an empty server with fsync enabled.
     pub fn durable_server(&self) -> Result<Server> {
         self.serve(self.folder()?, &[])
     }
 
-    /// Kills a server, and starts it again with what it has, at another address.
+    /// Kills a server and restarts it with its data on a new address.
     pub fn killed(&self, server: Server) -> Result<Server> {
         let Server { _etcd, _folder, .. } = server;
         drop(_etcd);
@@ -180,12 +180,12 @@ impl<'a> Store<'a> {
 
 impl Drop for Store<'_> {
     fn drop(&mut self) {
-        // What stays is removed by the next run.
+        // The next run removes anything that is left.
         let _ = remove(&self.work);
     }
 }
 
-/// A server with some keys. When it goes, it is ended first, and then its folder removed.
+/// A running etcd server. On drop, the process is stopped before its directory is removed.
 pub struct Server {
     site: Site,
     _etcd: Etcd,
@@ -202,7 +202,7 @@ fn data_dir(folder: &TempDir) -> String {
     folder.path().join("data").display().to_string()
 }
 
-/// Removes a file, or a folder with all that is in it, if there is one.
+/// Removes a file or a directory tree, if it exists.
 pub fn remove(path: &Path) -> Result<()> {
     let removed = match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),

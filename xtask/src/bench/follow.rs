@@ -1,4 +1,4 @@
-//! What following a cluster costs, and what a disaster costs where it is followed.
+//! Measures the cost of continuous backup, and the data lost in a disaster (RPO).
 //!
 //! The load is `crates/client/examples/puts.rs`: values of 1 KB that do not compress, at a steady rate.
 
@@ -27,39 +27,40 @@ const LOSS: &str = "data loss when etcd and capture are killed";
 const TAKEOVER: &str = "takeover by a standby";
 const LOG: &str = "log of a Kubernetes cluster";
 
-/// Nodes, and minutes in which these make some 1,000,000 updates.
+/// Cluster size and simulated minutes, which together produce about 1,000,000 updates.
 const LOG_NODES: u64 = 1000;
 const LOG_MINUTES: u64 = 135;
-/// Of the bytes of etcdbrctl's files.
+/// Maximum change log size as a fraction of the size of etcdbrctl's files.
 const LOG_MAX: f64 = 0.25;
-/// Objects of the log that a restore over so many bytes of records reads at most.
+/// A restore of `READ_BYTES` of key versions may read at most `READ_MAX` change log objects.
 const READ_BYTES: f64 = 5e9;
 const READ_MAX: f64 = 100.0;
 
-/// Writes a second that a capture keeps up with, how many of them are one transaction, and for how long. More than some
-/// thousands of transactions etcd does not tell a watch of, on two cores that it shares with the load, whoever watches.
+/// Loads that capture must keep up with: writes per second, and writes per transaction. On two cores shared with the
+/// load, etcd cannot deliver more than a few thousand transactions per second to any watcher.
 const BUSY_LOADS: [(u64, u64); 3] = [(4_000, 1), (10_000, 1), (10_000, 10)];
 const BUSY_SECONDS: u64 = 30;
 const CORES_MAX: f64 = 0.3;
 const MEMORY_MAX: u64 = 128 << 20;
 
-/// It stands still until it is 300,000 revisions behind, and its next snapshot is due: they are a minute apart.
+/// Writes per second during the stall. Capture is frozen until it is 300,000 revisions behind and its next snapshot is
+/// due (snapshots are a minute apart).
 const STALL_RATE: u64 = 4_000;
 const BEFORE_STALL: Duration = Duration::from_secs(5);
 const STALL: Duration = Duration::from_secs(75);
 const RESUMED_MAX: f64 = 1.5;
-/// Of the value of each put.
+/// Value size of each put.
 const PUT_BYTES: i64 = 1000;
 
-/// Writes a second of a cluster that has other work, too.
+/// Writes per second for a cluster that also has other work.
 pub const STEADY_RATE: u64 = 2000;
 
 const TAKEOVER_RATE: u64 = 200;
-/// Three flush intervals, in seconds.
+/// Maximum takeover time in seconds: three flush intervals.
 const SILENCE_MAX: f64 = 3.0;
 
 const LOSS_SECONDS_MAX: f64 = 2.0;
-/// How long a capture may take, once it is there again, until the archive has what the cluster has.
+/// Timeout for a restarted capture to bring the archive up to the cluster's revision.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(120);
 
 pub const UNDER_LOAD: Section = Section {
@@ -109,26 +110,26 @@ pub const LOG_SIZE: Section = Section {
     columns: &["Work", "Key versions", "Flushed every 5 s", "Merged", "JSON", "Peer", "Ratio"],
 };
 
-/// What a cluster does once a capture goes on that stood still.
+/// Whether writes continue after a stalled capture resumes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Meanwhile {
     Writes,
     Rests,
 }
 
-/// What came of a load.
+/// Results of one load run.
 #[derive(Clone, Debug)]
 pub struct Load {
     per_second: f64,
-    /// How many puts took each number of tenths of a millisecond.
+    /// Latency histogram: pairs of latency in tenths of a millisecond and number of puts.
     pub took: Vec<(u64, u64)>,
     revision: i64,
 }
 
 impl Load {
     pub fn parse(said: &str) -> Result<Self> {
-        let said: Value =
-            serde_json::from_str(said.trim()).with_context(|| format!("puts said: {said}"))?;
+        let said: Value = serde_json::from_str(said.trim())
+            .with_context(|| format!("invalid puts output: {said}"))?;
         let number = |name: &str| said[name].as_f64().with_context(|| format!("{name} of puts"));
         let revision = said["revision"].as_i64().context("revision of puts")?;
         let took = serde_json::from_value(said["tenthsOfMs"].clone())?;
@@ -137,7 +138,7 @@ impl Load {
 }
 
 impl Bench<'_> {
-    /// All that is asked for.
+    /// Runs the requested continuous backup benchmarks.
     pub fn following(&self, source: &Snapshot) -> Result<Vec<Finding>> {
         let mut findings = Vec::new();
         let mut found = |finding: Finding| {
@@ -169,13 +170,13 @@ impl Bench<'_> {
         Ok(findings)
     }
 
-    /// What a capture writes of a cluster's updates, beside gzipped JSON. Nothing waits.
+    /// Compares the change log size for a cluster's updates with gzipped JSON. Simulated minutes run without waiting.
     fn kubernetes_log(&self) -> Result<Finding> {
         eprintln!("{LOG}");
         let path = |part: &str| self.store.kept(part).display().to_string();
         let (archive, spool, records) = (path("log"), path("log-spool"), path("log-records"));
         self.init_anew(&self.store.kept("log"))?;
-        // An interrupted run leaves them.
+        // An interrupted run leaves these files behind.
         data::remove(Path::new(&records))?;
         fs::create_dir_all(&records)?;
         let mut words = vec![
@@ -260,7 +261,7 @@ impl Bench<'_> {
         })
     }
 
-    /// How far etcd is behind itself in what it tells a watch that throws all away, after the same load.
+    /// Returns how many revisions a watch that discards its events lags behind etcd under the same load.
     fn drained_behind(&self, rate: u64, together: u64) -> Result<u64> {
         let server = self.store.empty_server()?;
         let watch = self.drain(&server)?;
@@ -271,7 +272,7 @@ impl Bench<'_> {
         Ok(last.and_then(|count| count.parse().ok()).unwrap_or_default())
     }
 
-    /// What throws away all that a watch says.
+    /// Starts a watch that discards its events.
     pub fn drain(&self, server: &Server) -> Result<Background> {
         let words = [self.programs.drain_watch.as_str(), &server.endpoint()];
         let mut watch = Background::start(etcd::command(&words), &self.store.kept("watch.log"))?;
@@ -303,15 +304,15 @@ impl Bench<'_> {
         follower.signal("-CONT")?;
         follower.wait_for("catching up from a snapshot", self.runner.interrupt)?;
         let noticed = began.elapsed().as_secs_f64();
-        // The first base was made before the stall.
+        // The first base backup was taken before the stall.
         follower.wait_for("consistent with the archive", self.runner.interrupt)?;
         let resumed = began.elapsed().as_secs_f64();
-        // As long as it would take if no core ever waited.
+        // The time this would take if no core were ever idle.
         let work = (measure::busy()? - busy) / thread::available_parallelism()?.get() as f64;
         let later = self.snapshots(&server)?;
         drop(load);
         follower.stop()?;
-        // Under writes each is larger than the one before.
+        // Under writes, each snapshot is larger than the last, so average the times before and after.
         let [saved, saved_by_peer, received] =
             [0, 1, 2].map(|tool| f64::midpoint(earlier[tool], later[tool]));
         let least = received + self.write(behind * PUT_BYTES)?;
@@ -338,7 +339,8 @@ impl Bench<'_> {
         })
     }
 
-    /// How many seconds a snapshot of a cluster takes: saved by us, by etcdctl, and received, digested and written alone.
+    /// Returns the seconds for a snapshot with `rekindle save`, with etcdctl, and for only receiving, hashing and
+    /// writing it.
     fn snapshots(&self, server: &Server) -> Result<[f64; 3]> {
         let (file, endpoint) = (self.store.kept("saved.db"), server.endpoint());
         let (to, programs) = (file.display().to_string(), self.programs);
@@ -354,7 +356,7 @@ impl Bench<'_> {
         Ok(took)
     }
 
-    /// How many seconds it takes to write so many bytes and sync them.
+    /// Returns the seconds needed to write and sync `bytes` bytes.
     fn write(&self, bytes: i64) -> Result<f64> {
         let file = self.store.kept("written");
         let (to, bytes) = (file.display().to_string(), bytes.to_string());
@@ -362,7 +364,7 @@ impl Bench<'_> {
         data::remove(&file).map(|()| took)
     }
 
-    /// Kills both again and again; what was written last, and what the archive has of that.
+    /// Repeatedly kills etcd and capture, and compares the cluster's last revision with the archive's.
     fn loss(&self) -> Result<Finding> {
         eprintln!("{LOSS}");
         let mut server = self.store.durable_server()?;
@@ -376,7 +378,7 @@ impl Bench<'_> {
             follower.wait_for("writing to archive", self.runner.interrupt)?;
             self.wait_until_it_has("loss", self.revision(&server)?)?;
             let load = self.puts(&server, STEADY_RATE, 60)?;
-            // Not always at the same place between two flushes.
+            // Vary the time of the kill between two flushes.
             thread::sleep(Duration::from_millis(2000 + kill * 137 % 1000));
             follower.signal("-KILL")?;
             let acknowledged = acknowledged(&follower.said()?).context("nothing was written")?;
@@ -405,7 +407,7 @@ impl Bench<'_> {
         })
     }
 
-    /// Two captures kill each other in turn, under load.
+    /// Measures takeover under load: the active capture is killed repeatedly, and a standby replaces it.
     fn takeover(&self) -> Result<Finding> {
         eprintln!("{TAKEOVER}");
         let (server, archive) = (self.store.empty_server()?, self.store.kept("takeover"));
@@ -438,7 +440,7 @@ impl Bench<'_> {
         })
     }
 
-    /// A capture of a server into a new archive, once it writes.
+    /// Starts a capture into a new archive and waits until it is writing.
     fn follow(&self, server: &Server, name: &str, flags: &[&str]) -> Result<Background> {
         let archive = self.store.kept(name);
         self.init_anew(&archive)?;
@@ -447,7 +449,7 @@ impl Bench<'_> {
         Ok(follower)
     }
 
-    /// Makes an archive in place of one that an earlier run has left.
+    /// Creates an archive, replacing any left by an earlier run.
     pub fn init_anew(&self, archive: &Path) -> Result<()> {
         remove_archive(archive)?;
         let archive = archive.display().to_string();
@@ -455,12 +457,12 @@ impl Bench<'_> {
         checkout::run_quietly(&mut etcd::command(&init)).map(drop)
     }
 
-    /// A capture of a server into an archive, with its spool beside that.
+    /// Starts a capture of a server into an archive. The spool is next to the archive.
     pub fn capture(&self, server: &Server, archive: &Path, flags: &[&str]) -> Result<Background> {
         self.capture_from(archive, server, archive, flags)
     }
 
-    /// The same with its spool, and what it says, beside `host`.
+    /// Like `capture`, with the spool and the output log next to `host`.
     fn capture_from(
         &self,
         host: &Path,
@@ -479,7 +481,7 @@ impl Bench<'_> {
         self.puts_together(server, rate, 1, seconds)
     }
 
-    /// So many of them in each transaction.
+    /// Like `puts`, with `together` puts per transaction.
     fn puts_together(
         &self,
         server: &Server,
@@ -493,27 +495,27 @@ impl Bench<'_> {
         Background::start(command, &self.store.kept("puts.log"))
     }
 
-    /// The revision that a server is at.
+    /// Returns the server's current revision.
     fn revision(&self, server: &Server) -> Result<i64> {
         let words =
             [&self.programs.etcdctl, "--endpoints", &server.endpoint(), "get", "x", "-w=json"];
         let said = checkout::run_quietly(&mut etcd::command(&words))?.stdout;
         let said: Value = serde_json::from_slice(&said)?;
-        said["header"]["revision"].as_i64().context("etcdctl prints a revision")
+        said["header"]["revision"].as_i64().context("etcdctl printed no revision")
     }
 
-    /// What the kill before has cost is there again.
+    /// Waits until the archive has caught up to `revision`, for example after a kill.
     fn wait_until_it_has(&self, name: &str, revision: i64) -> Result<()> {
         let deadline = Instant::now() + CATCH_UP_WITHIN;
         while self.newest_of(name)? < revision {
             self.runner.interrupt.check()?;
-            ensure!(Instant::now() < deadline, "the log does not come to revision {revision}");
+            ensure!(Instant::now() < deadline, "the archive did not reach revision {revision}");
             thread::sleep(Duration::from_millis(100));
         }
         Ok(())
     }
 
-    /// The newest revision that an archive can bring back, by a base or its log.
+    /// Returns the newest revision that can be restored from an archive's base backups or change log.
     fn newest_of(&self, name: &str) -> Result<i64> {
         let archive = self.store.kept(name).display().to_string();
         let words = [&self.programs.rekindle, "archive", "list", "-w=json", &archive];
@@ -527,27 +529,27 @@ impl Bench<'_> {
     }
 }
 
-/// The last revision that a capture has called written, in its lines of JSON.
+/// Returns the last revision that capture reported as written in its JSON output.
 fn acknowledged(said: &str) -> Option<i64> {
     let lines = said.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     lines.filter_map(|line| line["archives"][0]["written"].as_i64()).max()
 }
 
-/// How many seconds a command takes.
+/// Runs a command and returns its duration in seconds.
 fn seconds(words: &[&str]) -> Result<f64> {
     let began = Instant::now();
     checkout::run_quietly(&mut etcd::command(words))?;
     Ok(began.elapsed().as_secs_f64())
 }
 
-/// What lies beside an archive: its spool, and what its capture says.
+/// Returns a path next to an archive, for its spool or for capture's output.
 fn beside(archive: &Path, part: &str) -> PathBuf {
     let mut path = archive.as_os_str().to_owned();
     path.push(part);
     path.into()
 }
 
-/// Removes an archive with its spool, if they are there.
+/// Removes an archive and its spool, if they exist.
 fn remove_archive(archive: &Path) -> Result<()> {
     data::remove(archive)?;
     data::remove(&beside(archive, "-spool"))

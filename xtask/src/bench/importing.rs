@@ -1,4 +1,4 @@
-//! Restores of what etcdbrctl has left.
+//! Measures restores from etcdbrctl backups.
 
 use anyhow::Result;
 
@@ -12,12 +12,12 @@ use crate::{checkout, etcd};
 const RESTORE: &str = "restore of an etcdbrctl backup with 300,000 changes";
 const LONG: &str = "restore of an etcdbrctl backup with 3,000,000 changes";
 
-/// GB of the snapshot before the changes.
+/// Size in GB of the full snapshot that precedes the changes.
 const FULL: f64 = 0.027;
 const MEMORY_MAX: u64 = 192 << 20;
 
 impl Bench<'_> {
-    /// Both lengths: the second shows that it is linear.
+    /// Measures two numbers of changes. The second shows that the time grows linearly.
     pub fn importing(&self) -> Result<Vec<Outcome>> {
         let mut outcomes = Vec::new();
         for (name, changes, seconds) in [(RESTORE, 300_000, 4.0), (LONG, 3_000_000, 40.0)] {

@@ -1,4 +1,4 @@
-//! What zstd's levels make of records: of a Kubernetes cluster's, and of those that are measured on.
+//! Measures zstd levels on the key versions of a Kubernetes cluster and of the benchmark snapshot.
 
 use anyhow::{Context, Result, bail};
 
@@ -20,7 +20,7 @@ pub const SECTION: Section = Section {
 
 const LEVELS: [&str; 5] = ["-1", "1", "3", "9", "dense"];
 
-/// The Kubernetes cluster: its nodes, and the minutes that are written down of it.
+/// Size of the simulated Kubernetes cluster, and the number of minutes recorded.
 const NODES: &str = "300";
 const MINUTES: u64 = 10;
 
@@ -58,7 +58,7 @@ fn cells(load: &str, line: &str) -> Result<Vec<String>> {
     Ok(vec![load.into(), level.into(), packs, unpacks, format!("{ratio}x"), bytes.into()])
 }
 
-/// Bytes of the records in a file, in blocks of packs at level 1.
+/// Returns the size of a file's key versions when compressed in pack blocks at level 1.
 pub fn bytes_at_1(programs: &Programs, file: &str) -> Result<u64> {
     let said = lines(programs, file, &["1"])?;
     let bytes = said.trim_end().strip_suffix(" bytes").and_then(|rest| rest.rsplit(' ').next());

@@ -1,4 +1,4 @@
-//! What a dashboard that many look at costs the capture beside it.
+//! Measures the effect of heavy dashboard use on continuous backup.
 
 use std::fs;
 use std::thread;
@@ -18,17 +18,15 @@ use crate::pages::rate;
 
 pub const LOOKED_AT: &str = "dashboard under load";
 
-/// What the archive may be further behind the cluster while many look at the dashboard: nothing but what changes from one time
-/// to the other.
+/// Maximum archive lag under dashboard load, as a multiple of the lag without it. The margin covers only noise.
 const LOOKED_AT_MAX: f64 = 1.1;
-/// As long as the looking lasts.
+/// Duration of the dashboard load.
 const LOOKED_AT_SECONDS: u64 = 10;
-/// Who may look, in the agent's configuration.
+/// The dashboard token in the agent's configuration.
 const TOKEN: &str = "made-up-0123456789";
 
 impl Bench<'_> {
-    /// How far an archive is behind its cluster, on average: while nobody looks at the agent's dashboard, and while 200 pages a second
-    /// are asked for.
+    /// Measures the average archive lag without dashboard requests and with 200 page requests per second.
     pub fn looked_at(&self) -> Result<Finding> {
         eprintln!("{LOOKED_AT}");
         let server = self.store.empty_server()?;
@@ -60,7 +58,7 @@ impl Bench<'_> {
                 move || rate::slowest_of_most(&url, "/clusters/one", TOKEN)
             });
             lags[1].push(self.lag(&server, &url)?);
-            looks.join().map_err(|_| anyhow!("those who look have panicked"))??;
+            looks.join().map_err(|_| anyhow!("the dashboard clients panicked"))??;
         }
         drop(agent);
         data::remove(&state)?;
@@ -77,7 +75,7 @@ impl Bench<'_> {
         })
     }
 
-    /// How far the archive is behind while the cluster is written to, in seconds, on average.
+    /// Returns the average archive lag in seconds under write load.
     fn lag(&self, server: &Server, url: &str) -> Result<f64> {
         let mut load = self.puts(server, STEADY_RATE, LOOKED_AT_SECONDS)?;
         let (mut sum, mut count) = (0.0, 0.0);

@@ -1,4 +1,4 @@
-//! Looking inside: a few keys of an archive with a log, and what two keyspaces differ in.
+//! Benchmarks of the inspection commands: `keys`, `get`, `history` and `diff`.
 
 use anyhow::Result;
 
@@ -16,18 +16,18 @@ const DIFF: &str = "diff of two points with 10,000 updates between them";
 const TREE: &str = "keys --tree of a snapshot";
 const COMPARE: &str = "diff of two snapshots";
 
-/// What the archive has: a GB of records.
+/// Archive contents, about 1 GB of key versions in total.
 const ARCHIVED_KEYS: u64 = 700_000;
 const UPDATES: u64 = 300_000;
 const BETWEEN: u64 = 10_000;
 
 const MEMORY_MAX: u64 = 128 << 20;
-/// Of a comparison of two snapshots, and for each key of them.
+/// Memory limit for comparing two snapshots: a fixed part and a part per key.
 const COMPARED: u64 = 64 << 20;
 const COMPARED_PER_KEY: u64 = 48;
 
 impl Bench<'_> {
-    /// Everything about looking inside.
+    /// Runs all inspection benchmarks.
     pub fn looking(&self, snapshot: &Snapshot, size: f64) -> Result<Vec<Outcome>> {
         let mut outcomes = Vec::new();
         if [KEYS, GET, HISTORY, DIFF].iter().any(|name| self.wants(name)) {
@@ -60,7 +60,7 @@ impl Maker<'_> {
     fn of_archive(&self, place: &str) -> [Row; 4] {
         let last = ARCHIVED_KEYS + 1 + UPDATES;
         let [before, after] = [last - BETWEEN, last].map(|point| format!("{place}@{point}"));
-        // One of the first keys: it was written once behind the base.
+        // One of the first keys. It was updated once after the base backup.
         let key = "/bench/000004711";
         let mut rows = [
             Row {

@@ -1,4 +1,4 @@
-//! What the figures were had on and with.
+//! Describes the hardware and software versions of a benchmark run.
 
 use std::fs;
 use std::process::Command;
@@ -8,10 +8,10 @@ use anyhow::{Context, Result};
 
 use crate::checkout;
 
-/// Above this load, something else runs, and figures mean little.
+/// A load average above this means that other processes are running and results are unreliable.
 const QUIET_LOAD_MAX: f64 = 0.7;
 
-/// The machine and the versions, a line each.
+/// Returns one line for the machine and one for each version.
 pub fn describe(etcd: &str) -> Result<Vec<String>> {
     let cores = thread::available_parallelism().map_or(0, usize::from);
     let processor = field("/proc/cpuinfo", "model name")?;
@@ -29,12 +29,12 @@ pub fn describe(etcd: &str) -> Result<Vec<String>> {
     ])
 }
 
-/// A warning where the machine is not quiet.
+/// Returns a warning if the machine is busy.
 pub fn warning() -> Option<String> {
     let text = fs::read_to_string("/proc/loadavg").ok()?;
     let load: f64 = text.split(' ').next()?.parse().ok()?;
     (load > QUIET_LOAD_MAX)
-        .then(|| format!("the load is {load}: something else runs here, so figures mean little"))
+        .then(|| format!("load average is {load}: the machine is busy, so results are unreliable"))
 }
 
 fn commit() -> Result<String> {
@@ -56,7 +56,7 @@ fn field(path: &str, name: &str) -> Result<String> {
     let text = read(path)?;
     let value =
         text.lines().find_map(|line| line.strip_prefix(name)?.trim_start().strip_prefix(':'));
-    Ok(value.with_context(|| format!("{path} says no {name}"))?.trim().to_owned())
+    Ok(value.with_context(|| format!("{path} has no {name}"))?.trim().to_owned())
 }
 
 fn read(path: &str) -> Result<String> {

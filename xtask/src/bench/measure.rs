@@ -1,4 +1,4 @@
-//! One run of something: how long it took, how much memory it had, and where its input was before.
+//! Measures a process's CPU time and memory, and controls whether its input is in the page cache.
 
 use std::fs::{self, File};
 use std::io;
@@ -11,13 +11,13 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::checkout;
 
-/// Between two looks at a process's memory.
+/// Interval between samples of a process's memory.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
-/// Of a file that is said to be out of the page cache, the part that may still be in it.
+/// Maximum fraction of a file that may remain in the page cache after eviction.
 const RESIDENT_SHARE_MAX: f64 = 0.01;
 
-/// Runs a command and returns the most anonymous memory that it was seen with, in bytes.
+/// Runs a command and returns its peak sampled anonymous memory in bytes.
 pub fn peak_memory(mut command: Command) -> Result<u64> {
     let mut child = command
         .stdout(Stdio::null())
@@ -37,29 +37,29 @@ pub fn peak_memory(mut command: Command) -> Result<u64> {
     }
 }
 
-/// `RssAnon` of a `/proc/PID/status`, in bytes. A process that ends has none.
+/// Parses `RssAnon` from `/proc/PID/status`, in bytes. An exiting process has no such field.
 fn anonymous_memory(status: &str) -> Option<u64> {
     let value = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     let kibibytes: u64 = value.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kibibytes * 1024)
 }
 
-/// What a process that goes on has needed, while something else ran.
+/// Resource use of a long-running process over an interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Use {
-    /// Cores, on average.
+    /// Average number of cores used.
     pub cores: f64,
-    /// The most anonymous memory, in bytes.
+    /// Peak anonymous memory in bytes.
     pub memory: u64,
 }
 
-/// Seconds that all cores together have been busy since the machine began.
+/// Returns the busy time of all cores since boot, in seconds.
 pub fn busy() -> Result<f64> {
     let stat = fs::read_to_string("/proc/stat")?;
     Ok(busy_ticks(&stat).context("no times in /proc/stat")? / ticks_a_second()?)
 }
 
-/// Of a `/proc/stat`, all but idling, waiting for a disk, and what the host took (fields 4, 5 and 8, proc(5)).
+/// Sums the CPU ticks in `/proc/stat`, except idle, iowait and steal (fields 4, 5 and 8, proc(5)).
 fn busy_ticks(stat: &str) -> Option<f64> {
     let all = stat.lines().find_map(|line| line.strip_prefix("cpu "))?;
     let fields = all.split_whitespace().map(|field| field.parse::<f64>().ok());
@@ -73,7 +73,7 @@ fn ticks_a_second() -> Result<f64> {
     String::from_utf8_lossy(&ticks).trim().parse().context("getconf CLK_TCK")
 }
 
-/// Looks at a process until `is_over`.
+/// Samples a process's resource use until `is_over` returns true.
 pub fn watch(pid: u32, mut is_over: impl FnMut() -> Result<bool>) -> Result<Use> {
     let ticks = ticks_a_second()?;
     let spent = || -> Result<f64> {
@@ -89,7 +89,7 @@ pub fn watch(pid: u32, mut is_over: impl FnMut() -> Result<bool>) -> Result<Use>
     Ok(Use { cores: (spent()? - before) / began.elapsed().as_secs_f64(), memory })
 }
 
-/// Of a `/proc/PID/stat`, what the process has run in user and kernel mode (fields 14 and 15, proc(5)).
+/// Sums the user and kernel ticks in `/proc/PID/stat` (fields 14 and 15, proc(5)).
 fn cpu_ticks(stat: &str) -> Option<f64> {
     let (_, behind_the_name) = stat.rsplit_once(')')?;
     let mut fields = behind_the_name.split_whitespace().skip(11);
@@ -97,7 +97,7 @@ fn cpu_ticks(stat: &str) -> Option<f64> {
     Some(next()? + next()?)
 }
 
-/// Brings a file, or all files of a folder, into the page cache.
+/// Loads a file, or all files in a directory, into the page cache.
 pub fn warm(path: &Path) -> Result<()> {
     if path.is_dir() {
         let found = fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
@@ -108,25 +108,26 @@ pub fn warm(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Takes a file out of the page cache, and makes sure that it is.
+/// Evicts a file from the page cache and verifies the eviction.
 pub fn cool(path: &Path) -> Result<()> {
     let mut dd = Command::new("dd");
     dd.arg(format!("of={}", path.display()))
-        // Only with fdatasync does dd give the cache up for all of the file.
+        // dd drops the cache for the whole file only with fdatasync.
         .args(["oflag=nocache", "conv=notrunc,fdatasync", "count=0", "status=none"]);
     checkout::run_quietly(&mut dd)?;
     let mut fincore = Command::new("fincore");
     fincore.args(["--bytes", "--noheadings", "--output", "RES"]).arg(path);
     let output = checkout::run_quietly(&mut fincore)?;
     let resident = String::from_utf8_lossy(&output.stdout);
-    let resident: f64 = resident.trim().parse().context("fincore (util-linux) gives no number")?;
+    let resident: f64 =
+        resident.trim().parse().context("fincore (util-linux) printed no number")?;
     if resident > RESIDENT_SHARE_MAX * fs::metadata(path)?.len() as f64 {
         bail!("{resident} bytes of {} stay in the page cache", path.display());
     }
     Ok(())
 }
 
-/// Lets nothing of one run be written during the next.
+/// Flushes dirty pages so that one run's writes do not affect the next.
 pub fn settle() -> Result<()> {
     checkout::run_quietly(&mut Command::new("sync")).map(drop)
 }

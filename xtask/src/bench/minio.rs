@@ -1,4 +1,4 @@
-//! MinIO, for archives in a store that speaks S3, with the requests that it has answered.
+//! A MinIO server for benchmarks on S3-compatible storage, with a request counter.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -13,14 +13,14 @@ use crate::interrupt::Interrupt;
 use crate::{checkout, tools};
 
 const START_WITHIN: Duration = Duration::from_secs(60);
-/// Between two looks at whether it answers.
+/// Interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 const USER: &str = "bench-user";
 const SECRET: &str = "bench-secret";
 const BUCKET: &str = "bench";
 
-/// A running MinIO, on this machine.
+/// A local MinIO process.
 pub struct Minio {
     child: Child,
     site: Site,
@@ -28,12 +28,12 @@ pub struct Minio {
 }
 
 impl Minio {
-    /// Starts one that keeps its objects in a new folder.
+    /// Starts a server that stores its objects in a new directory.
     pub fn start(folder: &Path, interrupt: &Interrupt) -> Result<Self> {
         let program = tools::folder("minio")?.join("minio");
         let [site] = Site::find(["minio"])?;
         let drive = folder.join("drive");
-        // A folder of its drive is a bucket.
+        // MinIO treats each directory of its drive as a bucket.
         fs::create_dir_all(drive.join(BUCKET))?;
         let log = File::create(folder.join("log"))?;
         let drive_text = drive.display().to_string();
@@ -67,27 +67,27 @@ impl Minio {
         while !is_ready(self) {
             interrupt.check()?;
             if let Some(status) = self.child.try_wait()? {
-                bail!("MinIO ended ({status})");
+                bail!("MinIO exited ({status})");
             }
             if Instant::now() > deadline {
-                bail!("MinIO is silent for {} s", START_WITHIN.as_secs());
+                bail!("MinIO was not ready after {} s", START_WITHIN.as_secs());
             }
             thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
-    /// A place in it.
+    /// Returns the URL of an archive in the bucket.
     pub fn place(&self) -> String {
         format!("s3://{BUCKET}/archive")
     }
 
-    /// What each command about that place needs.
+    /// Returns the flags that commands require to reach this server.
     pub fn options(&self) -> Vec<String> {
         vec!["--endpoint-url".to_owned(), format!("http://{}", self.site.endpoint())]
     }
 
-    /// All of the environment that commands see.
+    /// Returns the complete environment for those commands.
     pub fn variables(&self) -> Vec<String> {
         vec![
             format!("AWS_ACCESS_KEY_ID={USER}"),
@@ -96,23 +96,23 @@ impl Minio {
         ]
     }
 
-    /// Where its objects lie.
+    /// Returns the directory that stores the objects.
     pub fn drive(&self) -> PathBuf {
         self.drive.clone()
     }
 
-    /// Requests of S3 that it has answered since its start. It tells them late.
+    /// Returns the number of S3 requests served since startup. Waits first, because MinIO's metrics are delayed.
     pub fn requests_at_rest(&self) -> Result<u64> {
         thread::sleep(METRICS_LATE);
         Ok(requests(&etcd::get(&self.site.endpoint(), METRICS)?))
     }
 }
 
-/// MinIO keeps its metrics for so long before it counts again.
+/// Time after which MinIO's cached metrics have been refreshed.
 const METRICS_LATE: Duration = Duration::from_secs(11);
 const METRICS: &str = "/minio/v2/metrics/cluster";
 
-/// The sum of what the metrics say of each sort of request.
+/// Sums the request counters of all request types.
 fn requests(metrics: &str) -> u64 {
     let of_line = |line: &str| -> Option<f64> {
         line.strip_prefix("minio_s3_requests_total{")?.rsplit(' ').next()?.parse().ok()
@@ -122,7 +122,7 @@ fn requests(metrics: &str) -> u64 {
 
 impl Drop for Minio {
     fn drop(&mut self) {
-        // It fails only where it has ended already.
+        // This fails only if the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

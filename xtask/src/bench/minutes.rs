@@ -1,8 +1,8 @@
-//! A base each minute of a Kubernetes cluster's load, beside a gzipped snapshot each minute.
+//! Compares a base backup every minute with a gzipped snapshot every minute, under a Kubernetes workload.
 //!
-//! Nothing waits: a minute's load is done as fast as etcd takes it. Each minute the archive gets a
-//! base, and etcdctl a snapshot of the very same state, which gzip compresses (all of a small
-//! cluster's, of a larger one's each tenth, whose sum is scaled).
+//! Each simulated minute runs as fast as etcd accepts the load. After each minute, rekindle takes a base backup and
+//! etcdctl takes a snapshot of the same state. For a small cluster, every snapshot is gzipped. For a larger one, every
+//! tenth is, and the sum is scaled.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,9 +19,9 @@ use super::report::{Section, table_row};
 use super::series::{Series, Verdict};
 use crate::{checkout, etcd};
 
-/// Sixty gzipped snapshots have so many times the archive's bytes, or more.
+/// Minimum ratio of the size of sixty gzipped snapshots to the archive size.
 const TIMES_SMALLER: f64 = 15.0;
-/// Of more nodes than these, not every snapshot is compressed: that would take most of the time.
+/// Above this number of nodes, only some snapshots are compressed, because gzip would dominate the run time.
 const NODES_GZIPPED: u64 = 100;
 const GZIPPED_EACH: u64 = 10;
 
@@ -43,31 +43,31 @@ pub const SECTION: Section = Section {
     ],
 };
 
-/// What came of some minutes.
+/// Results for one cluster size.
 #[derive(Clone, Debug)]
 pub struct Minutes {
     nodes: u64,
     minutes: u64,
-    /// Of the last snapshot.
+    /// Size of the last snapshot.
     snapshot_bytes: u64,
-    /// All of the archive's objects.
+    /// Total size of the archive's objects.
     archive_bytes: u64,
-    /// The archive's objects after the first base.
+    /// Size of the archive after the first base backup.
     first_bytes: u64,
-    /// Snapshots that were compressed, and their bytes then.
+    /// Number of compressed snapshots, and their total compressed size.
     gzipped: (u64, u64),
-    /// Every record once, compressed.
+    /// Lower bound: the size of every key version stored once, compressed.
     floor_bytes: u64,
     saves: Series,
 }
 
-/// The name of such a row.
+/// Returns the row name for a cluster size.
 pub fn name(nodes: u64) -> String {
     format!("a base a minute, {nodes} nodes")
 }
 
 impl Bench<'_> {
-    /// One for each cluster that is asked for.
+    /// Runs the benchmark for each requested cluster size.
     pub fn minutes(&self) -> Result<Vec<Minutes>> {
         let wanted = self.request.nodes.iter().filter(|&&nodes| self.wants(&name(nodes)));
         wanted.map(|&nodes| self.minutes_of(nodes)).collect()
@@ -121,12 +121,12 @@ impl Bench<'_> {
     }
 }
 
-/// A cluster at work.
+/// A simulated Kubernetes workload.
 struct Load<'a> {
     bench: &'a Bench<'a>,
     server: &'a Server,
     nodes: u64,
-    /// Where all records are written down.
+    /// The file that records all key versions.
     records: &'a str,
 }
 
@@ -137,7 +137,7 @@ impl Load<'_> {
         self.bench.quietly(&[program, &endpoint, &nodes, &minute, self.records])
     }
 
-    /// Bytes of a snapshot, which stays until the next one.
+    /// Saves a snapshot and returns its size. The file is kept until the next snapshot.
     fn snapshot(&self) -> Result<u64> {
         let output = self.bench.store.output();
         data::remove(&output)?;
@@ -147,13 +147,13 @@ impl Load<'_> {
         Ok(fs::metadata(&output)?.len())
     }
 
-    /// Bytes of a snapshot after gzip, at its own level.
+    /// Returns the size of a snapshot compressed at gzip's default level.
     fn gzipped_snapshot(&self) -> Result<u64> {
         self.snapshot()?;
         let mut gzip = etcd::command(&["gzip", "--stdout"]);
         gzip.stdin(File::open(self.bench.store.output())?).stdout(Stdio::piped());
         let mut child = gzip.spawn().with_context(|| checkout::missing(&gzip))?;
-        let mut packed = child.stdout.take().context("gzip has an output")?;
+        let mut packed = child.stdout.take().context("gzip has no stdout")?;
         let bytes = io::copy(&mut packed, &mut io::sink())?;
         ensure!(child.wait()?.success(), "gzip failed");
         Ok(bytes)

@@ -1,7 +1,7 @@
-//! Us and the peer in turn, on the same files.
+//! Benchmarks rekindle and the peer (etcd's own tools) in turn, on the same files.
 //!
-//! A figure is the time of whole processes, from start to end. Between two runs everything is
-//! written out and the output removed; the first run of each is not counted.
+//! Times cover whole processes, from start to exit. Between runs, all writes are flushed and the output is removed. The
+//! first run of each job is a warm-up and is not counted.
 
 mod archive_rows;
 mod archives;
@@ -39,37 +39,37 @@ use runner::{Outcome, Runner};
 
 pub const COMMAND: Command = Command {
     name: "bench",
-    summary: "Measure us and the peer in turn, and print medians, spread and ratios",
+    summary: "Benchmark rekindle against etcd's tools, and print medians, ranges and ratios",
     help: "
 Usage: cargo xtask bench [--sizes GB,...] [--nodes N,...] [--minutes N] [--runs N]
                          [--kills N] [--only PART]... [--write]
 
-Runs rekindle and etcd's own etcdutl and etcdctl in turn, N times each (5) after one run that does
-not count, and prints medians with the least and the most. Comparisons with the targets go to
-standard error.
-  --sizes   db sizes in GB (0.1,0.4,1.6,6): at each, what a GB costs us. The peer is met at 1.6, or
-            at the largest where that is not among them.
-  --nodes   sizes of the Kubernetes clusters (100,1000,5000) of which an archive gets a base a minute
-  --minutes of which so many pass (60), without waiting
-  --kills   so often a capture is killed together with its etcd (100)
-  --only    rows whose name contains this
-  --write   write all of it to docs/benchmarks.md
+Runs rekindle and etcd's own etcdutl and etcdctl in turn, and prints the median, minimum and maximum
+times. Comparisons with the targets go to standard error.
+  --sizes   Database sizes in GB at which the cost per GB is measured (default: 0.1,0.4,1.6,6).
+            The comparison with etcd's tools uses 1.6 if it is listed, otherwise the largest size.
+  --nodes   Kubernetes cluster sizes for the test with a base backup every minute (default: 100,1000,5000)
+  --minutes Number of simulated minutes in that test, run without waiting (default: 60)
+  --runs    Number of timed runs, after one warm-up run (default: 5)
+  --kills   Number of times capture is killed together with its etcd (default: 100)
+  --only    Run only the rows whose name contains PART
+  --write   Write the results to docs/benchmarks.md
 
-The data is written by a real etcd once and kept in $REKINDLE_BENCH, else
-$XDG_CACHE_HOME/rekindle/bench, else ~/.cache/rekindle/bench; outputs go there too. It takes some 10
-GB there, up to 30 GB while it runs, and about two hours. Nothing else should run meanwhile.",
+A real etcd writes the test data once. Data and outputs are stored in $REKINDLE_BENCH, or by default in
+$XDG_CACHE_HOME/rekindle/bench or ~/.cache/rekindle/bench. The data takes about 10 GB, and up to 30 GB
+during a run. A full run takes about two hours and requires an otherwise idle machine.",
     run,
 };
 
-/// The pin of the peer, and of the servers.
+/// The pinned etcd release used for the peer tools and the servers.
 const PEER: &str = "etcd-3.6";
 
-/// The size at which the peer is met.
+/// Database size in GB for the comparison with the peer.
 const TABLE_SIZE: f64 = 1.6;
 
 const BENCHMARKS: &str = "docs/benchmarks.md";
 
-/// What the command line asks for.
+/// The parsed command-line options.
 #[derive(Debug, PartialEq)]
 struct Request {
     sizes: Vec<f64>,
@@ -203,7 +203,7 @@ impl Bench<'_> {
         Maker { programs: self.programs, snapshot, output: self.store.output() }
     }
 
-    /// Everything against the peer, at one size.
+    /// Runs all comparisons with the peer at one database size.
     fn table(&self, snapshot: &Snapshot, size: f64, restored: u64) -> Result<Vec<Outcome>> {
         let maker = self.maker(snapshot);
         let members = Site::find(["a", "b", "c"])?;
@@ -241,7 +241,7 @@ impl Bench<'_> {
         outcomes
     }
 
-    /// One size of the table that shows how cost grows.
+    /// Measures one database size for the scaling table.
     fn points(&self, size: f64) -> Result<Vec<(f64, Outcome)>> {
         let only = &self.request.only;
         if !only.is_empty() && !only.iter().any(|part| part.contains("linear")) {
@@ -252,7 +252,7 @@ impl Bench<'_> {
         let maker = self.maker(&snapshot);
         let rows = [maker.restore(), maker.status()];
         let mut outcomes = self.measure(rows.map(|row| row.into_point(&label)))?;
-        // A copy that is there only while it is needed leaves the page cache to the others.
+        // Keep the copy only while it is needed, so that it does not take page cache from other runs.
         let copy = self.store.copy(&snapshot)?;
         let row = maker.hashkv(&copy, "never compacted", 0.0);
         outcomes.extend(self.measure([row.into_point(&label)])?);
@@ -306,10 +306,10 @@ impl Bench<'_> {
     }
 }
 
-/// What was measured at the one size at which the peer is met.
+/// Results at the database size used for the comparison with the peer.
 struct Table {
     source: Snapshot,
-    /// Bytes of the db that a restore makes.
+    /// Size of the restored database in bytes.
     restored: u64,
     outcomes: Vec<Outcome>,
     requests: Vec<Vec<String>>,
@@ -318,7 +318,7 @@ struct Table {
     levels: Vec<Vec<String>>,
 }
 
-/// The size at which the peer is met.
+/// Selects the database size for the comparison with the peer.
 fn table_size(sizes: &[f64]) -> f64 {
     let largest = sizes.iter().copied().fold(0.0, f64::max);
     if sizes.contains(&TABLE_SIZE) { TABLE_SIZE } else { largest }

@@ -1,5 +1,4 @@
-//! What is measured: for each line of the table, who does it and with which commands. Nothing runs
-//! here.
+//! Defines the benchmark rows: the tools and commands that each row times. Nothing is run here.
 
 use std::path::{Path, PathBuf};
 
@@ -8,27 +7,27 @@ use super::data::Snapshot;
 use super::series::Target;
 use crate::etcd::{self, Site};
 
-/// One line of a table.
+/// One row of a results table.
 #[derive(Clone, Debug)]
 pub struct Row {
     pub name: String,
-    /// The first is ours.
+    /// The first job is Rekindle's.
     pub jobs: Vec<Job>,
     pub targets: Vec<Target>,
-    /// The most anonymous memory that ours may take. Without a limit, none is measured.
+    /// Limit on Rekindle's anonymous memory in bytes. Memory is measured only if this is set.
     pub memory_max: Option<u64>,
-    /// What ours and the peer's print must be the same.
+    /// Whether Rekindle and the peer must print the same output.
     pub same_output: bool,
-    /// Why it is as far from the limit as it is, in docs/benchmarks.md.
+    /// Explains the gap between Rekindle's time and the limit, for docs/benchmarks.md.
     pub note: &'static str,
 }
 
-/// Whose work a job is.
+/// The tool that a job measures.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Who {
     Us,
     Peer,
-    /// Something that ours is held against, by its name.
+    /// A named baseline that Rekindle is compared with.
     Reference(&'static str),
 }
 
@@ -36,17 +35,17 @@ pub enum Who {
 #[derive(Clone, Debug)]
 pub struct Job {
     pub who: Who,
-    /// Commands that run before, and are not timed.
+    /// Untimed setup commands.
     pub before: Vec<Vec<String>>,
     pub lines: Vec<Vec<String>>,
     pub input: Input,
-    /// An etcd that is then started on what they made, and waited for.
+    /// If set, the job also starts etcd on its output and waits until it serves.
     pub boots: Option<Site>,
-    /// One run is enough, as the figure is no more than a hint.
+    /// Run only once, because the figure is only indicative.
     pub once: bool,
 }
 
-/// Where the file (or the folder of files) that a job reads must be when it begins.
+/// The required page cache state of a job's input file or directory when the job starts.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
     None,
@@ -54,7 +53,7 @@ pub enum Input {
     NotInPageCache(PathBuf),
 }
 
-/// The programs by their paths.
+/// Paths of the programs that the benchmarks run.
 #[derive(Clone, Debug)]
 pub struct Programs {
     pub rekindle: String,
@@ -74,18 +73,18 @@ pub struct Programs {
     pub drain_watch: String,
 }
 
-/// Memory that never depends on the size of the db.
+/// Memory limit that is independent of the database size.
 const MEMORY_MAX: u64 = 64 << 20;
-/// And what a key that must be remembered may take besides.
+/// Additional bytes of memory allowed for each key that must be tracked.
 const MEMORY_PER_KEY: u64 = 24;
-/// Of each value, as `crates/client/examples/fill.rs` writes them.
+/// Size of each value that `crates/client/examples/fill.rs` writes.
 const VALUE_BYTES: u64 = 2000;
 
-/// Makes rows of one snapshot, with what is written at one path.
+/// Builds the rows for one snapshot and one output path.
 pub struct Maker<'a> {
     pub programs: &'a Programs,
     pub snapshot: &'a Snapshot,
-    /// What a job makes: a folder or a file. It is removed after each.
+    /// A job's output file or directory. It is removed between runs.
     pub output: PathBuf,
 }
 
@@ -142,7 +141,7 @@ impl Maker<'_> {
         }
     }
 
-    /// What a snapshot of Kubernetes gets by default.
+    /// Measures a restore with a revision bump, which is the default for a Kubernetes snapshot.
     pub fn restore_bumped(&self) -> Row {
         let jobs = self.restores(&["--bump-revision=1000000000", "--mark-compacted"]);
         Row {
@@ -167,7 +166,7 @@ impl Maker<'_> {
         }
     }
 
-    /// `restored`: bytes of the db that a restore makes.
+    /// `restored` is the size of the restored database in bytes.
     pub fn restore_unhashed(&self, restored: u64) -> Row {
         let mut jobs = self.restores(&["--skip-hash-check"]);
         let written = restored.to_string();
@@ -230,7 +229,7 @@ impl Maker<'_> {
         }
     }
 
-    /// `copy`: the same file for the peer, which modifies it.
+    /// `copy` is a copy of the snapshot for the peer, which modifies its input.
     pub fn hashkv(&self, copy: &Path, kind: &str, faster: f64) -> Row {
         let (file, copied) = (self.file(), copy.display().to_string());
         let mut peers = self.peers(&["hashkv", &copied, "-w", "simple"]);
@@ -250,7 +249,7 @@ impl Maker<'_> {
         }
     }
 
-    /// `endpoint`: of a server that has the snapshot's keys.
+    /// `endpoint` is a server that holds the snapshot's keys.
     pub fn save(&self, endpoint: &str) -> Row {
         let output = self.output();
         let etcdctl = ["snapshot", "save", &output, "--endpoints", endpoint];
@@ -274,7 +273,7 @@ impl Maker<'_> {
         }
     }
 
-    /// What every save and every base has to do before anything else.
+    /// Measures the steps that every save and every base backup must do first.
     pub fn least_save(&self, endpoint: &str) -> Row {
         let drain = |words: &[&str]| vec![line(&self.programs.drain, words)];
         let mut jobs = vec![
@@ -288,7 +287,8 @@ impl Maker<'_> {
         Row { note, ..row("minimum for a save: SHA-256 and write", jobs) }
     }
 
-    /// What every first base has to do: only a whole snapshot tells which of its pages count, and in what order.
+    /// Measures the minimum work for a first base backup. Only the complete snapshot shows which pages are in use, and
+    /// in what order.
     pub fn least_base(&self, endpoint: &str) -> Row {
         // Values do not compress.
         let packs = self.snapshot.keys * VALUE_BYTES;
@@ -313,7 +313,7 @@ impl Maker<'_> {
 }
 
 impl Row {
-    /// The same work as one point of a line over sizes: without targets, the peer once.
+    /// Converts the row to one point of the scaling series. Targets are dropped, and the peer runs once.
     pub fn into_point(mut self, size: &str) -> Self {
         self.name = format!("linear {size} GB: {}", self.name);
         self.jobs.retain(|job| matches!(job.who, Who::Us | Who::Peer));

@@ -1,4 +1,4 @@
-//! Runs the jobs of a row in turn, so that whatever the machine is doing meets all of them.
+//! Runs the jobs of a row in turn, so that background load affects all of them equally.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -14,20 +14,20 @@ use crate::etcd::Etcd;
 use crate::interrupt::Interrupt;
 use crate::{checkout, etcd};
 
-/// How long an etcd may take to read a restored db.
+/// Timeout for etcd to start on a restored database.
 const BOOT_WITHIN: Duration = Duration::from_secs(120);
 
-/// What came of one row.
+/// Results of one row.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     pub row: Row,
-    /// For each job, in the order of the row.
+    /// Times of each job, in row order.
     pub times: Vec<Series>,
-    /// Cores that were busy meanwhile, on average, those of a server included: of each job's last run.
+    /// Average busy cores during each job's last run, including any server.
     pub cores: Vec<f64>,
-    /// The peaks of anonymous memory in bytes, of ours and of the peer.
+    /// Peak anonymous memory in bytes, for Rekindle and the peer.
     pub memory: Vec<(Who, u64)>,
-    /// What ours printed in its last run.
+    /// Rekindle's stdout in its last run.
     pub said: String,
 }
 
@@ -37,7 +37,7 @@ impl Outcome {
         self.times.get(at)
     }
 
-    /// The name and the times of the job that ours is compared with, other than the peer.
+    /// Returns the name and times of the row's reference job.
     pub fn reference(&self) -> Option<(&'static str, &Series)> {
         self.row.jobs.iter().zip(&self.times).find_map(|(job, series)| match job.who {
             Who::Reference(name) => Some((name, series)),
@@ -54,7 +54,7 @@ impl Outcome {
 struct Run {
     seconds: f64,
     cores: f64,
-    /// What its last command printed.
+    /// Stdout of the job's last command.
     said: String,
 }
 
@@ -94,7 +94,7 @@ impl Runner<'_> {
             }
             ensure!(
                 !row.same_output || outputs.iter().all(|output| *output == outputs[0]),
-                "{}: we and the peer differ: {outputs:?}",
+                "{}: the outputs of rekindle and the peer differ: {outputs:?}",
                 row.name
             );
         }
@@ -109,13 +109,13 @@ impl Runner<'_> {
         self.prepare(job)?;
         let busy = measure::busy()?;
         let began = Instant::now();
-        // To end a server is none of the work.
+        // Keep the server alive so that stopping it is not timed.
         let (said, _server) = self.play(job)?;
         let seconds = began.elapsed().as_secs_f64();
         Ok(Run { seconds, cores: (measure::busy()? - busy) / seconds, said })
     }
 
-    /// All that a job does; what its last command printed, and the server that it ends with.
+    /// Runs a job. Returns the stdout of its last command and the server that it started, if any.
     fn play(&self, job: &Job) -> Result<(String, Option<Etcd>)> {
         let mut output = String::new();
         for line in &job.lines {
@@ -148,11 +148,11 @@ impl Runner<'_> {
         }
     }
 
-    /// The peaks of ours and the peer's, in runs of their own: looking costs time.
+    /// Measures the peak memory of Rekindle and the peer. This uses separate runs because sampling costs time.
     fn memory(&self, row: &Row) -> Result<Vec<(Who, u64)>> {
         let mut peaks = Vec::new();
         for job in row.jobs.iter().filter(|_| row.memory_max.is_some()) {
-            let line = job.lines.first().context("a job has a command")?;
+            let line = job.lines.first().context("the job has no command")?;
             if matches!(job.who, Who::Us | Who::Peer) {
                 self.prepare(job)?;
                 let peak = measure::peak_memory(etcd::command(line))?;
@@ -163,15 +163,15 @@ impl Runner<'_> {
         Ok(peaks)
     }
 
-    /// Runs what is ours in a row, once.
+    /// Runs a row's Rekindle job once.
     pub fn once(&self, row: &Row) -> Result<()> {
-        let job = row.jobs.first().context("a row has a job")?;
+        let job = row.jobs.first().context("the row has no job")?;
         self.time(job).map(drop)
     }
 
-    /// Bytes of the db that our restore makes. No etcd is started, because it would grow the file.
+    /// Returns the size of the database that Rekindle restores. No etcd is started, because it would grow the file.
     pub fn restored_bytes(&self, restore: &Row) -> Result<u64> {
-        let job = restore.jobs.first().context("a row has a job")?;
+        let job = restore.jobs.first().context("the row has no job")?;
         self.time(&Job { boots: None, ..job.clone() })?;
         let db: &Path = &self.store.output().join("member/snap/db");
         Ok(db.metadata().with_context(|| format!("no {}", db.display()))?.len())

@@ -1,8 +1,8 @@
-//! What several runs of one thing took, and what that says against a target.
+//! Timings of repeated runs, and their comparison with targets.
 
 use std::fmt;
 
-/// Seconds of several runs, at least one.
+/// Durations in seconds of one or more runs.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Series(Vec<f64>);
 
@@ -22,7 +22,7 @@ impl Series {
 }
 
 impl fmt::Display for Series {
-    /// The median, and the least and the most.
+    /// Formats the median, followed by the minimum and maximum.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} s", digits(self.median()))?;
         match self.0[..] {
@@ -32,29 +32,29 @@ impl fmt::Display for Series {
     }
 }
 
-/// Two digits after the point, three where it is small.
+/// Formats seconds with two decimals, or three below 0.1 s.
 fn digits(seconds: f64) -> String {
     if seconds < 0.1 { format!("{seconds:.3}") } else { format!("{seconds:.2}") }
 }
 
-/// What a measured figure must be.
+/// A performance target for a measured figure.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Target {
-    /// As many times as fast as the peer, or more.
+    /// Minimum speedup over the peer.
     FasterThanPeer(f64),
-    /// As many times the reference's time, or less.
+    /// Maximum time as a multiple of the reference's time.
     TimesReference(f64),
-    /// So many seconds, or less.
+    /// Maximum time in seconds.
     Seconds(f64),
-    /// Of so many bytes, as many GB a second, or more.
+    /// Minimum throughput in GB/s when processing `bytes`.
     Rate { bytes: u64, least: f64 },
-    /// Of so many revisions, so many a second, or more.
+    /// Minimum revisions per second when processing `count` revisions.
     Revisions { count: u64, least: f64 },
-    /// Of what ours prints as JSON, one number is at most so many hundredths of another.
+    /// In Rekindle's JSON output, field `part` is at most `most` percent of field `of`.
     Percent { of: &'static str, part: &'static str, most: f64 },
 }
 
-/// A figure beside its target.
+/// The comparison of a figure with its target.
 #[derive(Debug, PartialEq)]
 pub struct Verdict {
     pub text: String,
@@ -62,32 +62,32 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// A ratio that must not be below.
+    /// Checks a ratio against a minimum.
     pub fn at_least(ratio: f64, target: f64, what: &str) -> Self {
         let reached = ratio >= target;
         Self { text: format!("{ratio:.2}x {what} (≥ {target}x)"), reached }
     }
 
-    /// A ratio that must not be above.
+    /// Checks a ratio against a maximum.
     pub fn at_most(ratio: f64, target: f64, what: &str) -> Self {
         let reached = ratio <= target;
         Self { text: format!("{ratio:.2}x {what} (≤ {target}x)"), reached }
     }
 
-    /// A rate that must not be below.
+    /// Checks a throughput in GB/s against a minimum.
     pub fn rate(gigabytes: f64, target: f64) -> Self {
         let reached = gigabytes >= target;
         Self { text: format!("{gigabytes:.2} GB/s (≥ {target} GB/s)"), reached }
     }
 
-    /// A number each second that must not be below.
+    /// Checks revisions per second against a minimum.
     pub fn each_second(number: f64, least: f64) -> Self {
         let thousands = |number: f64| format!("{:.0},000", number / 1000.0);
         let text = format!("{} revisions/s (≥ {})", thousands(number), thousands(least));
         Self { text, reached: number >= least }
     }
 
-    /// An amount that must not be above, both as they are shown.
+    /// Checks an amount against a maximum. `shown` formats both.
     pub fn amount(amount: f64, most: f64, shown: impl Fn(f64) -> String) -> Self {
         let text = format!("{} (≤ {})", shown(amount), shown(most));
         Self { text, reached: amount <= most }

@@ -1,4 +1,4 @@
-//! What an API server keeps in etcd, read by us and beside it by kubectl.
+//! Decodes the objects that an API server stores in etcd and compares them with kubectl's output.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 use super::server::{ApiServer, Record};
 use crate::interrupt::Interrupt;
 
-/// What an API server keeps for itself, without a way to ask for it.
+/// Key prefixes that are internal to the API server and not exposed by the API.
 const INTERNAL: &[&str] =
     &["/registry/ranges/", "/registry/masterleases/", "/registry/peerserverleases/"];
 
-/// Each provider for a part of the resources.
+/// Returns an EncryptionConfiguration that uses each provider for some of the resources.
 fn encryption() -> Value {
     let keys = |byte: char| json!({"keys": [{"name": "key1", "secret": byte.to_string().repeat(43) + "="}]});
     json!({"kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1", "resources": [
@@ -38,13 +38,13 @@ pub fn check(version: &str, interrupt: &Interrupt) -> Result<()> {
         let prefix = format!("k8s:enc:{provider}:v1:key1:");
         let count =
             records.iter().filter(|record| record.value.starts_with(prefix.as_bytes())).count();
-        println!("  {count} objects by {provider}");
-        ensure!(count > 0, "the API server has encrypted nothing by {provider}");
+        println!("  {count} objects encrypted with {provider}");
+        ensure!(count > 0, "the API server has encrypted nothing with {provider}");
     }
     compare(&server, &Decoder::default().with_keys(Keys::of_configuration(&encryption)?), interrupt)
 }
 
-/// Resources of one version, as kubectl takes them, with where their keys are.
+/// Maps each versioned resource name, in kubectl's syntax, to its etcd key prefix.
 type Kinds = BTreeMap<String, String>;
 
 fn compare(server: &ApiServer, decoder: &Decoder, interrupt: &Interrupt) -> Result<()> {
@@ -58,7 +58,7 @@ fn compare(server: &ApiServer, decoder: &Decoder, interrupt: &Interrupt) -> Resu
         let object = decoder.decode(&record.key, &record.value, record.mod_revision)?;
         ensure!(
             object.is_whole,
-            "{name}, a {} of {}, is not whole",
+            "{name} ({} in {}) was not fully decoded",
             object.kind,
             object.api_version
         );
@@ -101,7 +101,7 @@ fn compare(server: &ApiServer, decoder: &Decoder, interrupt: &Interrupt) -> Resu
         }
     }
     println!(
-        "  {count} objects of {} resources are as kubectl prints them, but for {}",
+        "  compared {count} objects of {} resources with kubectl's output: {} resources differ",
         kinds.len(),
         differ.len()
     );
@@ -109,7 +109,7 @@ fn compare(server: &ApiServer, decoder: &Decoder, interrupt: &Interrupt) -> Resu
     Ok(())
 }
 
-/// All records of a kind and what kubectl prints of it, without a change in between: some leases are renewed.
+/// Returns a kind's etcd records and kubectl's output for them. Retries if they change in between, as Leases do.
 fn at_rest(server: &ApiServer, kind: &str, prefix: &str) -> Result<(Vec<Record>, String)> {
     let mut before = server.records(prefix)?;
     loop {
@@ -132,7 +132,7 @@ fn resources(server: &ApiServer, decoder: &Decoder) -> Result<Vec<Resource>> {
     Ok(Resource::built_in().chain(definitions.iter().filter_map(Resource::of_definition)).collect())
 }
 
-/// Whether every resource that can be made has an object, and is called here as the API calls it.
+/// Checks that every creatable resource has an object, and that its names and scope match the API's.
 fn check_coverage(server: &ApiServer, resources: &[Resource], kinds: &Kinds) -> Result<()> {
     let listed = server.kubectl(&["api-resources", "--verbs=create,list", "--no-headers"])?;
     let (mut wrong, mut all) = (Vec::new(), BTreeSet::new());
@@ -151,15 +151,15 @@ fn check_coverage(server: &ApiServer, resources: &[Resource], kinds: &Kinds) -> 
                 && one.namespaced == (namespaced == "true")
                 && one.short_names.join(",") == short_names
         });
-        // Events have two groups, and are kept in one.
+        // Events are served in two API groups but stored in one.
         if !known && group.as_deref() != Some("events.k8s.io") {
-            wrong.push(format!("not known so: {line}"));
+            wrong.push(format!("unknown or mismatched resource: {line}"));
         }
         if !kinds.keys().any(|kind| kind.split('.').next() == Some(plural)) {
             wrong.push(format!("without an object: {line}"));
         }
     }
-    println!("  {} resources can be made", all.len());
+    println!("  {} resources can be created", all.len());
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Kubernetes' objects: the table of how they are written, and what shows that we read them.
+//! Commands that generate the Kubernetes type table and test object decoding and `put-back`.
 
 mod live;
 mod put_back;
@@ -18,27 +18,30 @@ use crate::interrupt::Interrupt;
 
 pub const OBJECTS: Command = Command {
     name: "kubernetes-objects",
-    summary: "See that Kubernetes' objects are read as its API says them",
+    summary: "Check that decoded Kubernetes objects match what the API returns",
     help: "
 Usage: cargo xtask kubernetes-objects [--samples] [KUBERNETES...]
 
-Prints YAML beside the library that kubectl prints with. Reads the samples that Kubernetes publishes, every kind
-with every field set, and compares them as JSON and as YAML. Then starts a real API server of each KUBERNETES
-(kubernetes-1.34), has it keep an object of every resource, and compares what is in its etcd with what kubectl
-prints of it: plain, and encrypted by each provider. --samples does without.",
+Runs three checks:
+  1. Compares our YAML output with that of the library that kubectl uses.
+  2. Decodes the samples that Kubernetes publishes (every kind, with every field set) and compares their JSON and YAML.
+  3. Starts a real API server for each KUBERNETES (default: kubernetes-1.34) and creates an object of every resource.
+     Compares the objects in etcd with kubectl's output, both unencrypted and with each encryption provider.
+
+  --samples  Skip the third check",
     run: run_objects,
 };
 
 pub const PUT_BACK: Command = Command {
     name: "put-back",
-    summary: "Delete a namespace with everything in it on a real API server, and put it back",
+    summary: "Delete a namespace on a real API server and restore it with put-back",
     help: "
 Usage: cargo xtask put-back [KUBERNETES]
 
-Has a real API server (kubernetes-1.34) keep an object of every resource, saves its etcd, deletes a namespace, and
-puts it back with `rekindle put-back`: killed in the middle, run again, and once more. Compares every field of every
-object with what it was, and all other keys with what they were. Then somebody changes an object while the plan is
-being looked at.",
+Starts a real API server (default: kubernetes-1.34), creates an object of every resource, backs up its etcd and
+deletes a namespace. Then runs `rekindle put-back`, kills it midway, and reruns it until nothing is left to restore.
+Compares every field of every object with the original, and checks that all other keys are unchanged.
+Finally, checks that an object modified after the plan was shown is not overwritten.",
     run: run_put_back,
 };
 
@@ -56,12 +59,13 @@ fn run_put_back(mut args: Parser) -> Result<ExitCode> {
 
 pub const TYPES: Command = Command {
     name: "kubernetes-types",
-    summary: "Make the table of how Kubernetes' objects are written",
+    summary: "Generate the table of Kubernetes protobuf types",
     help: "
 Usage: cargo xtask kubernetes-types
 
-Writes crates/k8s/src/types.txt: numbers, names and forms of all fields, from the Go types that Kubernetes
-publishes. tools/go/kubernetes-types pins the newest minor; older ones add what is gone from it. Some minutes.",
+Generates crates/k8s/src/types.txt from the Go types that Kubernetes publishes. The table has the number, name and
+encoding of every field. tools/go/kubernetes-types pins the newest minor version. Older versions add the types and
+fields that have since been removed. Takes a few minutes.",
     run: run_types,
 };
 
@@ -94,7 +98,7 @@ fn run_objects(mut args: Parser) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Where two values differ first, and how.
+/// Describes the first difference between two values, with its path.
 fn first_difference(ours: &Value, theirs: &Value, path: &str) -> String {
     if let (Value::Object(ours), Value::Object(theirs)) = (ours, theirs) {
         for name in ours.keys().chain(theirs.keys()) {

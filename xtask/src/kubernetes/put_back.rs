@@ -1,4 +1,4 @@
-//! A namespace with an object of everything is deleted on a real API server, and put back.
+//! Deletes a namespace that holds an object of every resource on a real API server, and restores it with `put-back`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,8 +16,8 @@ use crate::{checkout, etcd};
 
 const NAMESPACE: &str = "shop";
 
-/// What is another after an object was made anew: an end of a field's path. Of jobs the id by which they know
-/// their pods, too.
+/// Suffixes of the field paths that may change when an object is recreated. `controller-uid` is the label by which a
+/// Job selects its pods.
 const MAY_DIFFER: &[&str] = &[
     "metadata.uid",
     "metadata.resourceVersion",
@@ -27,7 +27,7 @@ const MAY_DIFFER: &[&str] = &[
     "controller-uid",
 ];
 
-/// What an API server writes by itself, in its own time, or because a service has an address.
+/// Key prefixes that the API server writes on its own, in the background or when it allocates a Service address.
 const OF_SERVER: &[&str] = &[
     "/registry/leases/kube-system/",
     "/registry/masterleases/",
@@ -42,7 +42,7 @@ const OF_SERVER: &[&str] = &[
     "/registry/configmaps/kube-system/",
 ];
 
-/// So many objects are back when somebody kills it.
+/// Number of objects restored before `put-back` is killed.
 const KILLED_AFTER: usize = 10;
 
 pub fn check(version: &str, interrupt: &Interrupt) -> Result<()> {
@@ -67,11 +67,11 @@ pub fn check(version: &str, interrupt: &Interrupt) -> Result<()> {
     let deleted = scene.records()?;
     let gone = before.keys().filter(|key| is_ours(key) && !deleted.contains_key(*key)).count();
     println!("  {gone} objects deleted");
-    ensure!(!deleted.keys().any(|key| is_ours(key)), "something is left of the namespace");
+    ensure!(!deleted.keys().any(|key| is_ours(key)), "the namespace was not fully deleted");
     interrupt.check()?;
     scene.put_back_and_kill()?;
     scene.put_back(&[])?;
-    // What is left out unless it is named.
+    // These resources are skipped unless they are named.
     scene.put_back(&["events,leases,leasecandidates,secrets,jobs,pods"])?;
     let after = scene.records()?;
     compare(&before, &after)?;
@@ -83,20 +83,20 @@ pub fn check(version: &str, interrupt: &Interrupt) -> Result<()> {
         .filter(strangers)
         .filter(|key| deleted.get(*key) != after.get(*key))
         .collect();
-    ensure!(touched.is_empty(), "something else was written: {touched:?}");
-    println!("  nothing else was written, of {} keys", after.len());
+    ensure!(touched.is_empty(), "unrelated keys were modified: {touched:?}");
+    println!("  no unrelated key was modified ({} keys in total)", after.len());
     ensure!(
         scene.put_back(&[])?.contains("nothing to restore"),
-        "a third run finds something to do"
+        "a repeated run found objects to restore"
     );
     ensure!(
         scene
             .records()?
             .iter()
             .all(|(key, record)| !is_ours(key) || after.get(key) == Some(record)),
-        "it wrote again"
+        "a repeated run modified objects"
     );
-    println!("  once more: nothing is to be done");
+    println!("  repeated run: nothing to restore");
     scene.change_meanwhile()
 }
 
@@ -117,7 +117,7 @@ impl Scene {
         command
     }
 
-    /// What it says, on both streams; it must succeed.
+    /// Runs rekindle and returns its stdout followed by its stderr. Fails if rekindle fails.
     fn rekindle(&self, words: &[&str]) -> Result<String> {
         let output = checkout::run_quietly(&mut self.command(words))?;
         Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
@@ -139,7 +139,7 @@ impl Scene {
         Ok(self.server.records("/registry/")?.into_iter().map(named).collect())
     }
 
-    /// What the namespace's controller does, which does not run here.
+    /// Deletes the namespace as the namespace controller would. That controller does not run in this test.
     fn delete(&self) -> Result<()> {
         let path = self.server.path("namespace.json");
         let shop = ["-n", NAMESPACE];
@@ -174,7 +174,7 @@ impl Scene {
         Ok(())
     }
 
-    /// Begins, and is killed in the middle.
+    /// Starts `put-back` and kills it midway.
     fn put_back_and_kill(&self) -> Result<()> {
         let archive = format!("{}@latest", self.archive.display());
         let mut words = Self::put_back_words(&archive, &[]);
@@ -185,12 +185,12 @@ impl Scene {
         let seen = lines.take(KILLED_AFTER).count();
         running.kill()?;
         running.wait()?;
-        ensure!(seen == KILLED_AFTER, "only {seen} objects came back");
-        println!("  killed after {seen} objects were back");
+        ensure!(seen == KILLED_AFTER, "only {seen} objects were restored");
+        println!("  killed after {seen} objects were restored");
         Ok(())
     }
 
-    /// Somebody changes an object while another looks at the plan: it is left alone, and named.
+    /// An object modified while the plan awaits confirmation must be left unchanged and reported.
     fn change_meanwhile(&self) -> Result<()> {
         let set = |value: &str| {
             let patch = format!(r#"{{"data":{{"number":"{value}"}}}}"#);
@@ -211,7 +211,7 @@ impl Scene {
             self.rekindle.display(),
             self.archive.display()
         );
-        // It asks on a terminal only.
+        // `put-back` asks for confirmation only on a terminal.
         let mut script = Command::new("script");
         script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
         script
@@ -228,11 +228,11 @@ impl Scene {
         let status = running.wait()?;
         ensure!(
             said.contains("number: wrong -> 0123"),
-            "the plan does not say what differs:\n{said}"
+            "the plan does not show the difference:\n{said}"
         );
         ensure!(
             !status.success() && said.contains("after the plan was created"),
-            "a newer change was not seen:\n{said}"
+            "a newer change was not detected:\n{said}"
         );
         let now = self.server.kubectl(&[
             "-n",
@@ -243,8 +243,8 @@ impl Scene {
             "-o",
             "jsonpath={.data.number}",
         ])?;
-        ensure!(now == "newer", "a newer change was written over: {now}");
-        println!("  what somebody changed after the plan was left alone");
+        ensure!(now == "newer", "a newer change was overwritten: {now}");
+        println!("  an object modified after the plan was not overwritten");
         self.put_back(&["configmap/settings"])?;
         let now = self.server.kubectl(&[
             "-n",
@@ -255,8 +255,8 @@ impl Scene {
             "-o",
             "jsonpath={.data.number}",
         ])?;
-        ensure!(now == "0123", "a new plan did not put it back: {now}");
-        println!("  a new plan puts it back");
+        ensure!(now == "0123", "a new plan did not restore the object: {now}");
+        println!("  a new plan restored the object");
         Ok(())
     }
 }
@@ -264,25 +264,29 @@ impl Scene {
 fn read_until(output: &mut impl Read, end: &str) -> Result<String> {
     let (mut said, mut byte) = (Vec::new(), [0]);
     while !said.ends_with(end.as_bytes()) {
-        ensure!(output.read(&mut byte)? == 1, "it ended: {}", String::from_utf8_lossy(&said));
+        ensure!(
+            output.read(&mut byte)? == 1,
+            "output ended early: {}",
+            String::from_utf8_lossy(&said)
+        );
         said.push(byte[0]);
     }
     Ok(String::from_utf8_lossy(&said).into_owned())
 }
 
-/// Every object of the namespace is there, and is what it was.
+/// Checks that every object of the namespace exists and equals the original.
 fn compare(before: &BTreeMap<String, Record>, after: &BTreeMap<String, Record>) -> Result<()> {
     let decode = |record: &Record| {
         Decoder::default().decode(&record.key, &record.value, record.mod_revision)
     };
     let (mut count, mut different, mut wrong) = (0, BTreeSet::new(), Vec::new());
     for (key, then) in before.iter().filter(|(key, _)| is_ours(key)) {
-        let Some(now) = after.get(key) else { bail!("{key} is not back") };
+        let Some(now) = after.get(key) else { bail!("{key} was not restored") };
         let (then, now) = (decode(then)?, decode(now)?);
         count += 1;
         for path in differences(&then.value, &now.value, "") {
-            // An API server takes no change of who manages a ControllerRevision, and an event comes back by another
-            // group than the one by which it may have been made.
+            // The API server rejects changes to a ControllerRevision's managed fields. An Event may be restored through
+            // a different API group than the one that created it.
             let may = path.starts_with("status")
                 || MAY_DIFFER.iter().any(|end| path.ends_with(end))
                 || (["ControllerRevision", "Event"].contains(&then.kind.as_str())
@@ -295,15 +299,15 @@ fn compare(before: &BTreeMap<String, Record>, after: &BTreeMap<String, Record>) 
             };
         }
     }
-    ensure!(wrong.is_empty(), "these fields are others:\n{}", wrong.join("\n"));
+    ensure!(wrong.is_empty(), "these fields differ:\n{}", wrong.join("\n"));
     println!(
-        "  {count} objects are back, equal but for {}",
+        "  {count} objects restored, identical except for {}",
         different.into_iter().collect::<Vec<_>>().join(", ")
     );
     Ok(())
 }
 
-/// The paths of what differs.
+/// Returns the paths of the fields that differ.
 fn differences(one: &Value, other: &Value, path: &str) -> Vec<String> {
     match (one, other) {
         _ if one == other => Vec::new(),

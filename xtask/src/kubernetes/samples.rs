@@ -11,21 +11,21 @@ use serde_json::Value;
 use super::first_difference;
 use crate::checkout;
 
-/// What the samples have for a resourceVersion, which in etcd is the revision.
+/// The samples' placeholder for `resourceVersion`. In etcd, that field comes from the revision.
 const VERSION: &str = "resourceVersionValue";
 
-/// Fields that came to a version that was there already, and are said even where they are empty: an older Kubernetes
-/// says nothing of them, and nobody sees by the object which one wrote it.
+/// Fields that were added to an existing API version and are printed even when empty. Older Kubernetes releases omit
+/// them, and an object does not show which release wrote it.
 const CAME_LATER: &[(&str, &str)] = &[("PodCertificateRequest", "stubPKCS10Request")];
 
-/// Where the samples are, a folder for each minor.
+/// Returns the sample directories, one per minor version.
 fn folders() -> Result<Vec<PathBuf>> {
     let mut go = Command::new("go");
     go.args(["mod", "download", "-json", "k8s.io/api"])
         .current_dir(checkout::root().join("tools/go/kubernetes-types"))
         .envs([("GOTOOLCHAIN", "local"), ("GOFLAGS", "-mod=readonly")]);
     let module: Value = serde_json::from_slice(&checkout::run_quietly(&mut go)?.stdout)?;
-    let module = module["Dir"].as_str().context("`go mod download` names no folder")?;
+    let module = module["Dir"].as_str().context("`go mod download` printed no directory")?;
     let entries = fs::read_dir(Path::new(module).join("testdata"))?;
     let mut folders: Vec<PathBuf> =
         entries.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
@@ -34,13 +34,13 @@ fn folders() -> Result<Vec<PathBuf>> {
     Ok(folders)
 }
 
-/// Reads every sample, and says how many there were. Fails where one is not what Kubernetes makes of it.
+/// Decodes every sample and prints the counts. Fails if a result differs from the published JSON or YAML.
 pub fn check() -> Result<()> {
     for folder in folders()? {
         let (mut equal, mut metadata_only, mut wrong) = (0, 0, Vec::new());
         for entry in fs::read_dir(&folder)? {
             let path = entry?.path();
-            // What a newer Kubernetes makes of an older sample is no sample.
+            // Skip `.after_` files: they are a newer release's re-encoding of an older sample.
             if path.extension().is_none_or(|end| end != "pb")
                 || path.to_string_lossy().contains(".after_")
             {
@@ -65,7 +65,7 @@ pub fn check() -> Result<()> {
         }
         let minor = folder.file_name().unwrap_or_default().to_string_lossy();
         println!(
-            "samples of {minor}: {equal} equal, {} differ, {metadata_only} are of no object",
+            "samples of {minor}: {equal} equal, {} differ, {metadata_only} are not stored objects",
             wrong.len()
         );
         if !wrong.is_empty() {
@@ -87,7 +87,7 @@ fn leave_out_what_came_later(object: &mut Object, sample: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The API adds these to what it says, and the samples are without.
+/// The API adds `apiVersion` and `kind` to volume claim templates, but the samples omit them.
 fn leave_out_kinds_of_claims(object: &mut Object) {
     let claims =
         object.value.pointer_mut("/spec/volumeClaimTemplates").and_then(Value::as_array_mut);

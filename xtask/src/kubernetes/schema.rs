@@ -1,4 +1,4 @@
-//! Makes `crates/k8s/src/types.txt`: how Kubernetes' types are written, in every minor that is in use.
+//! Generates `crates/k8s/src/types.txt`, the protobuf schema of the Kubernetes types in every supported minor version.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,7 +13,7 @@ use crate::checkout;
 const GENERATOR: &str = "tools/go/kubernetes-types";
 const TABLE: &str = "crates/k8s/src/types.txt";
 
-/// Older minors, for what newer ones no longer have: a beta that is gone may still lie in etcd.
+/// Older minor versions, for types that newer ones have removed. Objects of a removed beta API may still be in etcd.
 const OLDER: &[&str] = &["0.36.0", "0.35.0", "0.34.1", "0.33.13"];
 
 const MODULES: &[&str] =
@@ -22,7 +22,7 @@ const MODULES: &[&str] =
 pub fn make() -> Result<()> {
     let pinned = checkout::root().join(GENERATOR);
     let mut table = Table::default();
-    println!("the newest minor");
+    println!("newest minor version");
     table.add(&run(&pinned, "readonly")?);
     for version in OLDER {
         println!("{version}");
@@ -58,16 +58,16 @@ fn go(folder: &Path, modules: &str) -> Command {
 
 fn run(folder: &Path, modules: &str) -> Result<String> {
     let output = checkout::run_quietly(go(folder, modules).args(["run", "."]))?;
-    String::from_utf8(output.stdout).context("the generator wrote no text")
+    String::from_utf8(output.stdout).context("the generator's output is not UTF-8")
 }
 
-/// The types of several minors; the first that is added counts most.
+/// The merged types of several minor versions. The version added first takes precedence.
 #[derive(Default)]
 struct Table {
     head: String,
-    /// By version and kind, the type.
+    /// Type name by API version and kind.
     kinds: BTreeMap<String, String>,
-    /// By name, the fields in the order of the newest.
+    /// Fields by type name, in the order of the newest version.
     types: BTreeMap<String, Vec<String>>,
 }
 
@@ -95,7 +95,7 @@ impl Table {
             if is_new {
                 known.push(field.to_owned());
             } else if !known.iter().any(|known| self::number(known) == number) {
-                // Newer minors say nothing of it where it is not there.
+                // Mark the field optional, because newer versions do not print it when it is absent.
                 let rest = field.trim_start_matches(number).trim_start_matches('?');
                 known.push(format!("{number}?{rest}"));
             }
@@ -111,7 +111,7 @@ impl Table {
             let Some((package, _)) = name.split_once('.') else { bail!("`{name}` has no package") };
             text += &format!("type {name}");
             for field in fields {
-                // What is of the same package is named without it.
+                // Types in the same package are written without the package name.
                 text += &format!(" {}", field.replace(&format!(":{package}."), ":"));
             }
             text.push('\n');

@@ -1,4 +1,4 @@
-//! A real API server on an etcd of its own, without nodes: it keeps whatever is valid.
+//! A real API server with its own etcd and no nodes. It stores any valid object.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,13 +21,13 @@ const START_WITHIN: Duration = Duration::from_secs(300);
 const OBJECTS: &str = include_str!("objects/all.yaml");
 const CUSTOM: &str = include_str!("objects/custom.yaml");
 
-/// What only a minor has.
+/// Objects specific to one minor version.
 const OF_MINORS: [(&str, &str); 2] = [
     ("kubernetes-1.34", include_str!("objects/1.34.yaml")),
     ("kubernetes-1.37", include_str!("objects/1.37.yaml")),
 ];
 
-/// Some have to be made by a program: keys and certificates, for the names in capitals in the objects.
+/// Generates the keys and certificates that replace the upper-case placeholders in the objects.
 const MAKE_KEYS: &str = r#"
 openssl genrsa -out sa.key 2048
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout ca.key -days 3650 -subj /CN=shop \
@@ -37,7 +37,7 @@ openssl pkey -in ca.key -pubout -outform DER -out public.der
 printf pod-1 | openssl dgst -sha256 -sign ca.key -out proof
 "#;
 
-/// A key of etcd with its value and the revision at which it was written.
+/// An etcd key with its value and modification revision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Record {
     pub key: Vec<u8>,
@@ -45,33 +45,34 @@ pub struct Record {
     pub mod_revision: i64,
 }
 
-/// The servers. They end with this.
+/// An API server and its etcd. Dropping it stops both.
 pub struct ApiServer {
-    /// What is made in it.
+    /// Manifests of the objects that `fill` creates.
     objects: String,
-    /// Of a Kubernetes: `kube-apiserver`, `kubectl` …
+    /// Directory with the Kubernetes binaries, such as `kube-apiserver` and `kubectl`.
     programs: PathBuf,
     etcdctl: PathBuf,
     site: Site,
-    // In the order in which they end.
+    // These fields are declared in drop order.
     others: Vec<Process>,
     _etcd: Etcd,
     folder: TempDir,
 }
 
-/// A program that is killed with this.
+/// A child process that is killed on drop.
 struct Process(Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It fails only where it has ended already.
+        // This fails only if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
 impl ApiServer {
-    /// Starts one of this Kubernetes (`kubernetes-1.34`). `encryption` is the text of an EncryptionConfiguration.
+    /// Starts an API server of the given version, such as `kubernetes-1.34`. `encryption` is the text of an
+    /// EncryptionConfiguration.
     pub fn start(
         kubernetes: &str,
         encryption: Option<&str>,
@@ -101,12 +102,12 @@ impl ApiServer {
         Ok(server)
     }
 
-    /// Where its files are.
+    /// Returns the path of a file in the server's directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
-    /// Its etcd's endpoint.
+    /// Returns the endpoint of the server's etcd.
     pub fn endpoint(&self) -> String {
         self.site.endpoint()
     }
@@ -120,7 +121,7 @@ impl ApiServer {
             format!("--etcd-servers=http://{}", self.endpoint()),
             format!("--secure-port={port}"),
             "--bind-address=127.0.0.1".to_owned(),
-            // Endpoints may not be on the loopback; nobody connects to this one.
+            // Endpoints cannot use a loopback address. Nothing connects to this one.
             "--advertise-address=192.0.2.10".to_owned(),
             format!("--cert-dir={}", file("certs")),
             format!("--token-auth-file={}", file("tokens.csv")),
@@ -129,18 +130,18 @@ impl ApiServer {
             "--service-account-issuer=https://shop.example".to_owned(),
             format!("--service-account-key-file={}", file("sa.key")),
             format!("--service-account-signing-key-file={}", file("sa.key")),
-            // Nobody makes the accounts and classes that it wants.
+            // These plugins require accounts and classes that nothing creates here.
             "--disable-admission-plugins=ServiceAccount,DefaultStorageClass,Priority,RuntimeClass"
                 .to_owned(),
             "--runtime-config=api/all=true".to_owned(),
             "--feature-gates=AllAlpha=true,AllBeta=true".to_owned(),
-            // It wants certificates for other API servers.
+            // This feature requires certificates for peer API servers.
             "--feature-gates=UnknownVersionInteroperabilityProxy=false".to_owned(),
-            // It takes no writes until it has noted all versions.
+            // This feature blocks writes until all storage versions are recorded.
             "--feature-gates=StorageVersionAPI=false".to_owned(),
-            // It takes candidates away that nobody renews.
+            // This feature deletes LeaseCandidates that are not renewed.
             "--feature-gates=CoordinatedLeaderElection=false".to_owned(),
-            // CBOR is named, and not read.
+            // The decoder recognises CBOR but does not decode it.
             "--feature-gates=CBORServingAndStorage=false".to_owned(),
         ];
         if let Some(encryption) = encryption {
@@ -158,7 +159,7 @@ impl ApiServer {
         Ok(fs::write(self.path("kubeconfig"), kubeconfig)?)
     }
 
-    /// Starts another program of that Kubernetes; what it says is in `NAME.log`.
+    /// Starts another Kubernetes binary of the same version. Its output goes to `NAME.log`.
     pub fn start_program(&mut self, name: &str, arguments: &[String]) -> Result<()> {
         let log = fs::File::create(self.path(&format!("{name}.log")))?;
         let mut command = Command::new(self.programs.join(name));
@@ -174,7 +175,7 @@ impl ApiServer {
                 let ended = child.try_wait()?;
                 ensure!(
                     ended.is_none(),
-                    "it ended:\n{}",
+                    "the API server exited:\n{}",
                     last_lines(&self.folder.path().join("kube-apiserver.log"))
                 );
             }
@@ -183,7 +184,7 @@ impl ApiServer {
         Ok(())
     }
 
-    /// What kubectl prints; it must succeed.
+    /// Runs kubectl and returns its stdout. Fails if kubectl fails.
     pub fn kubectl(&self, words: &[&str]) -> Result<String> {
         let mut kubectl = Command::new(self.programs.join("kubectl"));
         kubectl
@@ -194,7 +195,7 @@ impl ApiServer {
         Ok(String::from_utf8(checkout::run_quietly(&mut kubectl)?.stdout)?)
     }
 
-    /// Makes an object of everything.
+    /// Creates an object of every resource.
     pub fn fill(&self) -> Result<()> {
         let certificate = fs::read_to_string(self.path("ca.crt"))?;
         let mut objects = self
@@ -222,7 +223,7 @@ impl ApiServer {
         Ok(())
     }
 
-    /// All that its etcd has below a prefix, by key.
+    /// Returns all etcd records with a prefix, sorted by key.
     pub fn records(&self, prefix: &str) -> Result<Vec<Record>> {
         let mut command = etcd::command(&[&self.etcdctl]);
         command.args(["--endpoints", &self.endpoint(), "get", "--prefix", prefix, "-w", "json"]);

@@ -1,4 +1,4 @@
-//! Our YAML against that of the library with which kubectl prints.
+//! Compares our YAML output with that of the library that kubectl uses.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::checkout;
 use crate::soak::chance::Chance;
 
-/// What YAML may take for something else than a text, and what lines are broken in.
+/// Fragments that YAML may parse as something other than a string, or that cause line folding.
 const PIECES: &[&str] = &[
     "a",
     "B",
@@ -90,7 +90,7 @@ const PIECES: &[&str] = &[
 
 const TEXTS: usize = 40_000;
 
-/// Has both print the same values, made of what is hard to print.
+/// Prints the same hard-to-format values with both implementations and compares the output.
 pub fn check() -> Result<()> {
     let mut chance = Chance::of(8);
     let mut values =
@@ -107,7 +107,11 @@ pub fn check() -> Result<()> {
         .filter(|(value, theirs)| to_yaml(value) != **theirs)
         .map(|(value, theirs)| format!("{value}\nours:\n{}theirs:\n{theirs}", to_yaml(value)))
         .collect();
-    println!("YAML: {} of {} values printed alike", values.len() - differ.len(), values.len());
+    println!(
+        "YAML: {} of {} values printed identically",
+        values.len() - differ.len(),
+        values.len()
+    );
     if !differ.is_empty() {
         bail!("{}", differ.iter().take(5).map(String::as_str).collect::<Vec<_>>().join("\n"));
     }
@@ -122,8 +126,12 @@ fn printed_by_go(values: &[Value]) -> Result<Vec<String>> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped());
     let mut running = go.spawn().with_context(|| checkout::missing(&go))?;
-    // It reads all before it writes.
-    running.stdin.take().context("no way in")?.write_all(&serde_json::to_vec(values)?)?;
+    // The Go program reads all input before it writes, so this cannot deadlock.
+    running
+        .stdin
+        .take()
+        .context("the Go program has no stdin")?
+        .write_all(&serde_json::to_vec(values)?)?;
     let output = running.wait_with_output()?;
-    serde_json::from_slice(&output.stdout).context("the Go program printed no list of texts")
+    serde_json::from_slice(&output.stdout).context("the Go program did not print a list of strings")
 }

@@ -1,4 +1,4 @@
-//! The node: what starts it, runs commands in it, and ends it.
+//! A Kubernetes test node: starting it, running commands in it, and stopping it.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -15,32 +15,32 @@ use tempfile::TempDir;
 use crate::interrupt::Interrupt;
 use crate::{checkout, packages};
 
-/// Debian's packages, each with a file by which it is known to be there.
+/// Required Debian packages, each with a file that shows it is installed.
 const PACKAGES: [(&str, &str); 4] = [
     ("containerd", "/usr/bin/containerd"),
     ("runc", "/usr/sbin/runc"),
     ("containernetworking-plugins", "/usr/lib/cni/bridge"),
     ("iptables", "/usr/sbin/iptables"),
 ];
-/// The scripts that make it.
+/// The scripts that create the node.
 const SCRIPTS: [(&str, &str); 2] =
     [("up.sh", include_str!("up.sh")), ("pki.sh", include_str!("pki.sh"))];
 const END_WITHIN: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Installs what is missing.
+/// Installs any missing packages.
 pub fn install_packages() -> Result<()> {
-    packages::require_root("a node of its own takes root")?;
+    packages::require_root("the test node requires root")?;
     packages::install(&PACKAGES)
 }
 
-/// A node that runs. It ends with this at the latest.
+/// A running node. Dropping it kills all its processes.
 pub struct Node {
     folder: TempDir,
 }
 
 impl Node {
-    /// Begins one; its programs are in these folders, and it has these images beside its own, a line each.
+    /// Starts a node. `programs` are the directories with its binaries. `images` lists extra images, one per line.
     pub fn begin(programs: &[PathBuf], images: &str, interrupt: &Interrupt) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("rekindle-node-").tempdir()?;
         let node = Self { folder };
@@ -74,28 +74,28 @@ impl Node {
         Ok(node)
     }
 
-    /// Where this host finds what the node keeps.
+    /// Returns the host path of a file in the node's state directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 
-    /// A command in the node.
+    /// Builds a command that runs inside the node.
     pub fn enter(&self, words: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
         let mut command = Command::new(self.path("enter"));
         command.args(words).stdin(Stdio::null()).process_group(0);
         command
     }
 
-    /// Cuts its power, and switches it on again: what was on its disk is there, and nothing else.
+    /// Simulates a power loss and boots the node again. Only data on disk survives.
     pub fn reboot(&self) -> Result<()> {
         self.end();
         said(Command::new(self.path("boot")).stdin(Stdio::null()).process_group(0)).map(drop)
     }
 
-    /// Ends all of its processes at once.
+    /// Kills all of the node's processes at once.
     fn end(&self) {
         let Ok(pid) = fs::read_to_string(self.path("node.pid")) else { return };
-        // Process 1 of its processes: the kernel ends the rest.
+        // When PID 1 of the namespace dies, the kernel kills the other processes.
         let _ = Command::new("kill").args(["-KILL", pid.trim()]).status();
         let deadline = Instant::now() + END_WITHIN;
         let process = Path::new("/proc").join(pid.trim());
@@ -104,7 +104,7 @@ impl Node {
         }
     }
 
-    /// What kubectl prints; it must succeed.
+    /// Runs kubectl and returns its stdout. Fails if kubectl fails.
     pub fn kubectl(&self, words: &[&str]) -> Result<String> {
         let mut command = Command::new(self.path("kubectl"));
         command.args(words).stdin(Stdio::null()).process_group(0);
@@ -112,7 +112,7 @@ impl Node {
     }
 }
 
-/// What a command prints; it must succeed.
+/// Runs a command and returns its stdout. Fails if the command fails.
 pub fn said(command: &mut Command) -> Result<String> {
     let Output { status, stdout, stderr } =
         command.output().with_context(|| checkout::missing(command))?;

@@ -1,7 +1,6 @@
-//! A real node of Kubernetes, laid out as kubeadm lays one out: its etcd is followed, destroyed, and brought back.
+//! Tests a real Kubernetes node with a kubeadm layout: its etcd is continuously backed up, destroyed and recovered.
 //!
-//! Every line that is printed is of something that was seen. The first thing that does not come out as it must ends
-//! it.
+//! Each printed line reports an observed result. The test stops at the first failure.
 
 pub mod machine;
 mod steps;
@@ -18,15 +17,19 @@ use steps::Trial;
 
 pub const COMMAND: Command = Command {
     name: "node",
-    summary: "Destroy the etcd of a real Kubernetes node, and bring it back to the second before",
+    summary: "Destroy the etcd of a real Kubernetes node and test point-in-time recovery",
     help: "
 Usage: cargo xtask node
 
-Takes root, Debian's packages containerd, runc, containernetworking-plugins and iptables (installed where they are missing), and
-a Kubernetes that is built from its Go module (once; a quarter of an hour). The node has namespaces of its own, and ends with this
-command. An agent follows its etcd; objects are made; etcd's data are removed; what kubelet starts then is an empty cluster;
-a wrong flag keeps etcd from starting, and what was tried is taken back; then `rekindle recover` brings the second before back, and
-every object is compared. What is typed for that stands in docs/runbooks/kubeadm.md.",
+Requires root. Installs the Debian packages containerd, runc, containernetworking-plugins and iptables if they are
+missing. The first run builds Kubernetes from its Go module (about 15 minutes). The node runs in separate namespaces
+and stops when this command exits.
+
+The test uses the commands in docs/runbooks/kubeadm.md:
+  1. An agent continuously backs up the node's etcd while objects are created.
+  2. The etcd data is deleted, and the kubelet starts an empty cluster.
+  3. An invalid flag prevents etcd from starting, and the recovery attempt is rolled back.
+  4. `rekindle recover` restores the state just before the data loss, and every object is compared.",
     run,
 };
 

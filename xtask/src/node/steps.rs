@@ -1,4 +1,4 @@
-//! What is tried on the node, and what must be seen.
+//! The test steps for the node, and their expected results.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,14 +15,14 @@ use crate::runbooks;
 
 const WATCH: &str = "watch.log";
 const WITHIN: Duration = Duration::from_secs(120);
-/// Kinds that go on changing by themselves, and those that are no objects.
+/// Kinds excluded from the comparison, because they change on their own or are not stored objects.
 const PASSING: [&str; 3] = ["events", "leases.coordination.k8s.io", "componentstatuses"];
-/// What must be as it was. Status is what controllers make of it.
+/// Fields that must be unchanged after recovery. `status` is excluded because controllers rewrite it.
 const PARTS: [&str; 8] =
     ["spec", "data", "rules", "roleRef", "subjects", "webhooks", "value", "secrets"];
 const IMAGE: &str = "localhost/pod:pinned";
 
-/// A deployment of such an image.
+/// Returns a Deployment that runs `image`.
 fn deployment(name: &str, replicas: u32, image: &str) -> Value {
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
@@ -40,7 +40,7 @@ fn deployment(name: &str, replicas: u32, image: &str) -> Value {
     })
 }
 
-/// The node, what guards it, and who watches it.
+/// The node, with its backup agent and a watching client as background processes.
 pub struct Trial {
     node: Node,
     rekindle: PathBuf,
@@ -49,12 +49,12 @@ pub struct Trial {
     before: std::cell::RefCell<Before>,
 }
 
-/// What was there the second before.
+/// The cluster's state just before the data loss.
 #[derive(Default)]
 struct Before {
     time: String,
     objects: BTreeMap<String, Value>,
-    /// Containers by pod, and how often they were started.
+    /// Container ID and restart count, by pod.
     containers: BTreeMap<String, Value>,
 }
 
@@ -71,12 +71,12 @@ impl Trial {
         Ok(Self { node, rekindle, interrupt, background, before })
     }
 
-    /// What the agent has said, for whoever looks for what went wrong.
+    /// Returns the agent log, for diagnosing a failure.
     pub fn said(&self) -> String {
         fs::read_to_string(self.node.path("agent.log")).unwrap_or_default()
     }
 
-    /// Takes all steps, and prints of each what was seen.
+    /// Runs all steps and prints the result of each.
     pub fn run(&self) -> Result<()> {
         type Step = fn(&Trial) -> Result<String>;
         const STEPS: &[(&str, Step)] = &[
@@ -111,7 +111,7 @@ impl Trial {
         self.node.enter([&[&*program], words, &["--config", &config]].concat())
     }
 
-    /// The commands of the page for such a node, as they are typed on this one.
+    /// Returns the commands of the kubeadm runbook, adapted to this node.
     fn page(&self) -> Result<[String; 7]> {
         let config = self.node.path("agent.yaml").display().to_string();
         let (archive, before) = (self.archive(), self.before.borrow());
@@ -124,14 +124,14 @@ impl Trial {
         runbooks::commands("kubeadm", &words)
     }
 
-    /// Such a line in the node, where rekindle is in `PATH`.
+    /// Builds a command that runs a shell line in the node, with rekindle in `PATH`.
     fn typed(&self, line: &str) -> Result<Command> {
-        let folder = self.rekindle.parent().context("the binary is in a folder")?;
+        let folder = self.rekindle.parent().context("the binary has no parent directory")?;
         let line = format!("PATH={}:$PATH\n{line}", folder.display());
         Ok(self.node.enter(["sh", "-c", line.as_str()]))
     }
 
-    /// Starts something that goes on, and writes what it says.
+    /// Starts a background process and writes its output to `log`.
     fn start(&self, mut command: Command, log: &str) -> Result<()> {
         let file = File::create(self.node.path(log))?;
         command.stdout(file.try_clone()?).stderr(file).stdin(Stdio::null());
@@ -146,15 +146,15 @@ impl Trial {
     fn is_guarded(&self) -> Result<String> {
         said(&mut self.rekindle(&["archive", "init", &self.archive(), "--unencrypted"]))?;
         self.start(self.rekindle(&["agent"]), "agent.log")?;
-        self.interrupt.until("the agent follows etcd", WITHIN, || {
+        self.interrupt.until("continuous backup has started", WITHIN, || {
             Ok(self.said().contains("continuous backup started").then_some(()))
         })?;
-        Ok("the agent follows the etcd of the manifest".to_owned())
+        Ok("the agent continuously backs up the manifest's etcd".to_owned())
     }
 
     fn is_filled(&self) -> Result<String> {
         let node = &self.node;
-        // One waits until somebody gives it an image that there is.
+        // The `waits` Deployment stays unready until it is given an image that exists.
         for (name, replicas, image) in [("web", 2, IMAGE), ("waits", 1, "localhost/none")] {
             let path = node.path(&format!("{name}.json"));
             fs::write(&path, deployment(name, replicas, image).to_string())?;
@@ -169,7 +169,7 @@ impl Trial {
         let mut watch = Command::new(node.path("kubectl"));
         watch.args(["-n", "shop", "rollout", "status", "deploy/waits"]);
         self.start(watch, WATCH)?;
-        self.interrupt.until("somebody watches", WITHIN, || {
+        self.interrupt.until("the watch has started", WITHIN, || {
             Ok(self.log(WATCH).contains("0 of 1 updated replicas").then_some(()))
         })?;
         let objects = self.objects()?;
@@ -178,23 +178,23 @@ impl Trial {
         let time = time.trim().to_owned();
         let count = objects.len();
         *self.before.borrow_mut() = Before { time, objects, containers };
-        // By this the archive is known to have all of it.
+        // Once the archive has this marker's revision, it has all earlier writes.
         let made = node.kubectl(&["create", "configmap", "mark", "--output=json"])?;
         let made: Value = serde_json::from_str(&made)?;
         let revision = made["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_owned();
         let point = format!("{}@{revision}", self.archive());
-        self.interrupt.until("the archive has it", WITHIN, || {
+        self.interrupt.until("the archive has the marker", WITHIN, || {
             Ok(said(&mut self.rekindle(&["status", &point])).is_ok().then_some(()))
         })?;
         Ok(format!("{count} objects, up to revision {revision}"))
     }
 
-    /// The worst of it: etcd goes on, on an empty directory.
+    /// Simulates the worst case: etcd restarts on an empty data directory.
     fn is_destroyed(&self) -> Result<String> {
         self.node.kubectl(&["-n", "shop", "delete", "configmap", "settings"])?;
         fs::remove_dir_all(self.node.path("etcd/member"))?;
         said(&mut self.node.enter(["pkill", "-KILL", "-x", "etcd"]))?;
-        self.interrupt.until("an empty etcd serves", WITHIN, || {
+        self.interrupt.until("an empty etcd is serving", WITHIN, || {
             let health = self.rekindle(&["check", "--write-out=json"]).output()?;
             let health: Value = serde_json::from_slice(&health.stdout).unwrap_or_default();
             let revision = health["members"][0]["revision"].as_i64();
@@ -203,7 +203,7 @@ impl Trial {
         Ok("the kubelet has started etcd on an emptied directory: healthy, and empty".to_owned())
     }
 
-    /// It is well by all that it says; its backups know better.
+    /// The empty cluster reports itself healthy. `doctor` must detect the data loss from the backups.
     fn is_known_to_be_empty(&self) -> Result<String> {
         let [check, doctor, ..] = self.page()?;
         let Output { stdout, stderr, .. } = self.typed(&check)?.output()?;
@@ -216,7 +216,7 @@ impl Trial {
         Ok(found.with_context(|| format!("no WentBack:\n{printed}\n{told}"))?.to_owned())
     }
 
-    /// Neither for all of it nor for one member, as long as that serves.
+    /// Both `recover` and `replace` must refuse to run while the member is serving.
     fn guesses_nothing(&self) -> Result<String> {
         let [_, _, recover, .., replace] = self.page()?;
         let refused = |line: &str| -> Result<String> {
@@ -229,7 +229,7 @@ impl Trial {
         refused(&recover)
     }
 
-    /// A manifest that somebody has edited: what is restored does not come up, and all is as it was before.
+    /// With an invalid flag in the manifest, the restored etcd does not start. The recovery must be rolled back.
     fn takes_back_what_does_not_start(&self) -> Result<String> {
         let manifest = self.node.path("kubernetes/manifests/etcd.yaml");
         let good = fs::read_to_string(&manifest)?;
@@ -243,13 +243,10 @@ impl Trial {
             !status.success() && told.contains("all hosts were rolled back"),
             "{status}: {told}"
         );
-        let after = fs::read_to_string(&manifest).context("the manifest is not back")?;
+        let after = fs::read_to_string(&manifest).context("the manifest was not put back")?;
         ensure!(after == wrong, "the manifest has changed:\n{after}");
         fs::write(&manifest, good)?;
-        Ok(format!(
-            "it does not start; all taken back after {:.1} s",
-            began.elapsed().as_secs_f64()
-        ))
+        Ok(format!("etcd did not start; rolled back after {:.1} s", began.elapsed().as_secs_f64()))
     }
 
     fn recover(&self) -> Result<Output> {
@@ -281,42 +278,42 @@ impl Trial {
     fn every_object_is_as_it_was(&self) -> Result<String> {
         let (before, after) = (self.before.borrow(), self.objects()?);
         for (name, object) in &before.objects {
-            let found = after.get(name).with_context(|| format!("{name} is not there"))?;
+            let found = after.get(name).with_context(|| format!("{name} is missing"))?;
             ensure!(found == object, "{name} was\n{object}\nand is\n{found}");
         }
         let new: Vec<_> = after.keys().filter(|name| !before.objects.contains_key(*name)).collect();
-        ensure!(new.is_empty(), "these were not there: {new:?}");
-        Ok(format!("all {} are as they were, and no others", after.len()))
+        ensure!(new.is_empty(), "unexpected objects: {new:?}");
+        Ok(format!("all {} objects are unchanged, and none were added", after.len()))
     }
 
-    /// Containers that nobody had to start again.
+    /// Checks that no container was restarted.
     fn pods_run_on(&self) -> Result<String> {
         let after =
-            self.interrupt.until("pods are told of", WITHIN, || Ok(self.containers().ok()))?;
+            self.interrupt.until("pods can be listed", WITHIN, || Ok(self.containers().ok()))?;
         let before = &self.before.borrow().containers;
         ensure!(
             !before.is_empty() && *before == after,
-            "they were\n{before:?}\nand are\n{after:?}"
+            "containers changed from\n{before:?}\nto\n{after:?}"
         );
-        Ok(format!("{} run on in the containers that they had", after.len()))
+        Ok(format!("{} pods still run in their original containers", after.len()))
     }
 
-    /// With revisions of before: it has to be told that it must list anew.
+    /// A client that watches from a revision before the recovery must be forced to relist.
     fn who_watches_sees_it(&self) -> Result<String> {
         ensure!(!self.log(WATCH).contains("success"), "{}", self.log(WATCH));
         let image = format!("pod={IMAGE}");
         self.node.kubectl(&["-n", "shop", "set", "image", "deploy/waits", &image])?;
-        self.interrupt.until("who watched sees it", WITHIN, || {
+        self.interrupt.until("the watcher sees the rollout", WITHIN, || {
             Ok(self.log(WATCH).contains("successfully rolled out").then_some(()))
         })?;
-        Ok("a client that has watched since before sees what is done now".to_owned())
+        Ok("a watch started before the recovery receives new changes".to_owned())
     }
 
     fn is_guarded_on(&self) -> Result<String> {
         self.is_guarded_on_with("later")
     }
 
-    /// The archive gets an object that is made now.
+    /// Checks that a newly created object reaches the archive.
     fn is_guarded_on_with(&self, name: &str) -> Result<String> {
         let revision: i64 = {
             let made = self.node.kubectl(&["create", "configmap", name, "--output=json"])?;
@@ -325,13 +322,13 @@ impl Trial {
             revision.as_str().and_then(|text| text.parse().ok()).context("no resourceVersion")?
         };
         let point = format!("{}@{revision}", self.archive());
-        self.interrupt.until("the archive goes on", WITHIN, || {
+        self.interrupt.until("the archive has the new revision", WITHIN, || {
             Ok(said(&mut self.rekindle(&["status", &point])).is_ok().then_some(()))
         })?;
-        Ok(format!("the archive has revision {revision} of the cluster that came back"))
+        Ok(format!("the archive has revision {revision} of the recovered cluster"))
     }
 
-    /// Once more, and nobody types anything.
+    /// Deletes the data again and waits for automatic recovery.
     fn comes_back_alone(&self) -> Result<String> {
         let manifest = fs::read_to_string(self.node.path("kubernetes/manifests/etcd.yaml"))?;
         let flag = |name: &str| {
@@ -351,23 +348,23 @@ impl Trial {
             format!("{}  unattended: {unattended}\n", fs::read_to_string(&config)?),
         )?;
         said(&mut self.node.enter(["pkill", "-TERM", "-f", "^[^ ]*rekindle agent"]))?;
-        self.interrupt.until("the agent has ended", WITHIN, || {
+        self.interrupt.until("the agent has exited", WITHIN, || {
             let found = self.node.enter(["pgrep", "-f", "^[^ ]*rekindle agent"]).output()?;
             Ok((!found.status.success()).then_some(()))
         })?;
         self.start(self.rekindle(&["agent"]), "agent.log")?;
         let standing = self.node.path("state/clusters/node/unattended.standing.json");
-        self.interrupt.until("it would bring it back", WITHIN, || {
+        self.interrupt.until("automatic recovery is ready", WITHIN, || {
             let said = fs::read_to_string(&standing).unwrap_or_default();
             Ok(said.contains("\"ready\"").then_some(()))
         })?;
-        // As kubeadm wrote it: what brought it back has said that its cluster exists.
+        // Reset the flag to kubeadm's value. The earlier recovery set the cluster state to `existing`.
         let path = self.node.path("kubernetes/manifests/etcd.yaml");
         fs::write(
             &path,
             manifest.replace("--initial-cluster-state=existing", "--initial-cluster-state=new"),
         )?;
-        self.interrupt.until("etcd has its own flags again", WITHIN, || {
+        self.interrupt.until("etcd runs with its original flags", WITHIN, || {
             let is_new = ["pgrep", "-f", "^etcd .*initial-cluster-state=existing"];
             let gone = !self.node.enter(is_new).output()?.status.success();
             let serves = self.node.kubectl(&["get", "--raw", "/readyz"]).is_ok();
@@ -379,7 +376,7 @@ impl Trial {
         fs::remove_dir_all(self.node.path("etcd/member"))?;
         said(&mut self.node.enter(["pkill", "-KILL", "-x", "etcd"]))?;
         let began = Instant::now();
-        self.interrupt.until("it is back", 2 * WITHIN, || {
+        self.interrupt.until("the cluster has recovered", 2 * WITHIN, || {
             let is_new = self.said().contains("started etcd in the restored cluster")
                 && self.said().contains("started on an empty data directory");
             let web = || self.node.kubectl(&["-n", "shop", "get", "deploy/web"]);
@@ -387,11 +384,11 @@ impl Trial {
         })?;
         let took = began.elapsed().as_secs_f64();
         Ok(format!(
-            "the disk lost once more: back by itself, and kube-apiserver with it, after {took:.1} s"
+            "second data loss: etcd and kube-apiserver recovered automatically after {took:.1} s"
         ))
     }
 
-    /// All objects by name, without what controllers make of them.
+    /// Returns all objects by name, without the fields that controllers rewrite.
     fn objects(&self) -> Result<BTreeMap<String, Value>> {
         let kinds = self.node.kubectl(&["api-resources", "--verbs=list", "--output=name"])?;
         let kinds: Vec<_> = kinds.lines().filter(|kind| !PASSING.contains(kind)).collect();
@@ -406,14 +403,14 @@ impl Trial {
             kept.extend(PARTS.iter().map(|part| ((*part).to_owned(), item[*part].clone())));
             (format!("{kind} {}/{}", text("namespace"), text("name")), kept.into())
         };
-        // Of what a manifest starts the kubelet makes an image anew, and that of etcd has another flag.
+        // Skip mirror pods: the kubelet recreates them, and etcd's has a changed flag.
         let is_image = |item: &&Value| {
             !item["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_null()
         };
         Ok(items.iter().filter(|item| !is_image(item)).map(of).collect())
     }
 
-    /// The containers of the pods of the namespace, and how often each was started.
+    /// Returns the container ID and restart count of each pod in the `shop` namespace.
     fn containers(&self) -> Result<BTreeMap<String, Value>> {
         let pods = self.node.kubectl(&["-n", "shop", "get", "pods", "--output=json"])?;
         let pods: Value = serde_json::from_str(&pods)?;

@@ -1,12 +1,15 @@
 #!/bin/bash
-# up.sh DIR: a real Kubernetes of one node, laid out as kubeadm lays one out: etcd, kube-apiserver,
+# up.sh DIR: starts a real single-node Kubernetes cluster with a kubeadm layout. etcd, kube-apiserver,
 # kube-controller-manager and kube-scheduler are static pods of a real kubelet, over containerd and runc.
 #
-# The node has mounts, processes, network, host name and IPC of its own; all that it keeps is under DIR. Whoever ends the first
-# process of it ends all of it. DIR/enter CMD runs a command in it, DIR/kubectl is its kubectl, DIR/kubernetes and DIR/etcd are its
-# /etc/kubernetes and /var/lib/etcd. $GRACE: the grace period of static pods; kube-apiserver takes all of it.
-# DIR/boot starts it again, as it was, once it has ended.
-# $IMAGES: a file with more images, a line each: what img takes.
+# The node has its own mount, PID, network, UTS and IPC namespaces. Killing its PID 1 stops the whole node.
+# All its state is under DIR:
+#   DIR/enter CMD             runs a command in the node
+#   DIR/kubectl               kubectl for the node
+#   DIR/boot                  restarts a stopped node with its existing state
+#   DIR/kubernetes, DIR/etcd  the node's /etc/kubernetes and /var/lib/etcd
+# $GRACE: termination grace period of static pods, in seconds. kube-apiserver uses all of it.
+# $IMAGES: a file that lists extra images, one per line, as arguments of img.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 
@@ -22,11 +25,11 @@ K8S=pinned
 
 say() { printf '%6.1f s  %s\n' "$(echo "$(date +%s.%N) - $T0" | bc)" "$*"; }
 
-##### inside the namespaces: process 1 of the node
+##### inside the namespaces: PID 1 of the node
 
 if [ "${1:-}" = --node ]; then
   dir=$2
-  read -r pid _ </proc/self/stat           # the machine's /proc is still mounted: its number for us
+  read -r pid _ </proc/self/stat           # the host's /proc is still mounted, so this is the host PID
   echo "$pid" >"$dir/node.pid"
   mount --make-rslave /
   mount --make-rshared /
@@ -36,7 +39,7 @@ if [ "${1:-}" = --node ]; then
     mkdir -p "$dir/overlay/$d" "$dir/overlay-work/$d"
     mount -t overlay -o "lowerdir=/$d,upperdir=$dir/overlay/$d,workdir=$dir/overlay-work/$d" overlay "/$d"
   done
-  while read -r from to; do                # the parts with much data, or to be seen from outside
+  while read -r from to; do                # directories that are large or must be visible from the host
     mkdir -p "$dir/$from" "/$to"
     mount --bind "$dir/$from" "/$to"
   done <<END
@@ -47,7 +50,7 @@ containerd var/lib/containerd
 pods var/log/pods
 backups var/backups
 END
-  # The kubelet sets these, which belong to the whole machine; show it what it wants to see.
+  # The kubelet would set these host-wide sysctls. Mount files with the values it expects over them.
   while read -r key value; do
     f=$dir/sysctl/${key//\//.}
     mkdir -p "$dir/sysctl"
@@ -79,7 +82,7 @@ END
     while :; do
       if [ -e "$dir/$name.stop" ]; then sleep 0.2; continue; fi
       "$@" >>"$dir/log/$name.log" 2>&1 &
-      echo $! >"$dir/$name.pid"            # its number inside the node
+      echo $! >"$dir/$name.pid"            # PID inside the node
       wait $! || echo "$(date -Is) $name ended: $?" >>"$dir/log/node.log"
       sleep 0.5
     done
@@ -113,9 +116,9 @@ done
 mkdir -p "$dir"/{kubernetes/manifests,conf,images,log,etcd}
 chmod 700 "$dir/etcd"
 "$here/pki.sh" "$dir/kubernetes" $NODE $NODE_IP $SVC_IP
-say "certificates made"
+say "certificates created"
 
-# a cgroup of the node's own in every version 1 hierarchy, as the root of all its pods
+# Create a cgroup for the node in every v1 hierarchy, as the root of all its pods.
 cg=realkube.$$
 echo $cg >"$dir/cgroup"
 for h in /sys/fs/cgroup/*/; do
@@ -128,7 +131,7 @@ for h in /sys/fs/cgroup/*/; do
 done
 
 # images
-blob() { # MEDIA-TYPE: keeps what comes in, and says how an image names it
+blob() { # MEDIA-TYPE: stores stdin as a blob and prints its OCI descriptor, without the closing brace
   local part digest
   part=$(mktemp -p "$dir/conf")
   cat >"$part"
@@ -136,7 +139,7 @@ blob() { # MEDIA-TYPE: keeps what comes in, and says how an image names it
   printf '{"mediaType": "application/vnd.oci.image.%s", "digest": "sha256:%s", "size": %s' "$1" "$digest" "$(stat -c %s "$part")"
   mv "$part" "$oci/blobs/sha256/$digest"
 }
-img() { # NAME REFERENCE ENTRYPOINT FILE=PATH...: an image of one layer, of what is linked statically
+img() { # NAME REFERENCE ENTRYPOINT FILE=PATH...: builds a single-layer image that contains only the given files
   local out=$dir/images/$1.tar reference=$2 entry=$3 root=$dir/conf/root oci=$dir/conf/oci layer config manifest
   shift 3
   rm -rf "$root" "$oci"
@@ -163,7 +166,7 @@ for c in kube-apiserver kube-controller-manager kube-scheduler; do
   img $c $REG/$c:$K8S "" "$(command -v $c)=usr/local/bin/$c"
 done
 while read -r words; do img $words; done <"${IMAGES:-/dev/null}"
-say "images made"
+say "images built"
 
 cat >"$dir/conf/containerd.toml" <<END
 version = 2
@@ -216,7 +219,7 @@ syncFrequency: 2s
 nodeStatusUpdateFrequency: 4s
 END
 
-# static pods, after kubeadm's
+# Static pods, modelled on kubeadm's.
 vol() { local v=${1%:*}; v=${v#/}; echo "${v//[\/.]/-}"; }   # PATH:TYPE to a volume name
 static() { # NAME IMAGE CPU PROBE-PORT PROBE-SCHEME PROBE-PATH "PATH:TYPE..." ARGS...
   local name=$1 image=$2 cpu=$3 port=$4 scheme=$5 live=$6 mounts=$7 m; shift 7
@@ -308,8 +311,8 @@ chmod +x "$dir/boot"
 until_ok() { # WHAT SECONDS CMD...
   local what=$1 end=$((SECONDS + $2)); shift 2
   until "$@" >/dev/null 2>&1; do
-    [ $SECONDS -lt $end ] || { echo "not within its time: $what" >&2; exit 1; }
-    [ -d "/proc/$(cat "$dir/node.pid")" ] || { echo "the node ended: $dir/log/node.log" >&2; exit 1; }
+    [ $SECONDS -lt $end ] || { echo "timed out waiting for: $what" >&2; exit 1; }
+    [ -d "/proc/$(cat "$dir/node.pid")" ] || { echo "the node exited, see $dir/log/node.log" >&2; exit 1; }
     sleep 0.3
   done
   say "$what"
@@ -322,4 +325,4 @@ until_ok "node Ready" 120 "$dir/kubectl" wait --for=condition=Ready node/$NODE -
 for c in etcd kube-apiserver kube-controller-manager kube-scheduler; do
   until_ok "$c pod Ready" 120 "$dir/kubectl" -n kube-system wait --for=condition=Ready pod/$c-$NODE --timeout=60s
 done
-until_ok "service account default there" 60 "$dir/kubectl" get sa default
+until_ok "default service account created" 60 "$dir/kubectl" get sa default

@@ -1,4 +1,4 @@
-//! The whole disaster: a namespace deleted by mistake, the API server away, etcd's data destroyed.
+//! Disaster scenarios: an accidentally deleted namespace, an API server outage, and the loss of etcd's data.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -9,11 +9,11 @@ use serde_json::Value;
 use super::steps::{BACKUPS, Trial, WITHIN};
 use crate::node::machine::said;
 
-/// What lies on the node, whatever is left of Kubernetes.
+/// Files on the node that remain available when Kubernetes is down.
 const PROGRAM: &str = "/var/lib/rekindle/bin/rekindle";
 const CONFIG: &str = "/var/lib/rekindle/config.yaml";
 const ADMIN: &str = "/etc/kubernetes/admin.conf";
-/// What is put back, and has to outlive the end of etcd.
+/// Objects that `put-back` restores and that must survive the loss of etcd.
 const WEB: &str = "\
 apiVersion: v1
 kind: Namespace
@@ -44,7 +44,7 @@ impl Trial {
         format!("{BACKUPS}/archive-etcd")
     }
 
-    /// Once the archive has all that was written until now; the moment.
+    /// Waits until the archive has every write made so far. Returns the time of the call.
     fn is_saved(&self) -> Result<String> {
         let time =
             said(std::process::Command::new("date").args(["--utc", "+%Y-%m-%dT%H:%M:%S.%3NZ"]))?;
@@ -56,7 +56,7 @@ impl Trial {
         let revision =
             made["metadata"]["resourceVersion"].as_str().context("no resourceVersion")?;
         let point = format!("{}@{revision}", self.archive());
-        self.interrupt.until("the archive has it", WITHIN, || {
+        self.interrupt.until("the archive has the marker", WITHIN, || {
             Ok(said(&mut self.on_node(&["status", &point])).is_ok().then_some(()))
         })?;
         Ok(time)
@@ -91,10 +91,10 @@ impl Trial {
             "jsonpath={.data.a}",
         ])?;
         ensure!(found == "b", "{found}");
-        Ok(format!("its pods run again after {:.1} s", began.elapsed().as_secs_f64()))
+        Ok(format!("the namespace's pods run again after {:.1} s", began.elapsed().as_secs_f64()))
     }
 
-    /// Agents go on while nobody tells them anything; what they have done meanwhile is told when the API server is back.
+    /// Agents keep taking backups during an API server outage and report them afterwards. Then deletes etcd's data.
     pub fn etcd_is_destroyed(&self) -> Result<String> {
         let manifest = self.node.path("kubernetes/manifests/kube-apiserver.yaml");
         let aside = self.node.path("kube-apiserver.yaml");
@@ -104,29 +104,29 @@ impl Trial {
             Ok(names.map(str::to_owned).collect())
         };
         fs::rename(&manifest, &aside)?;
-        self.interrupt.until("the API server is away", WITHIN, || {
+        self.interrupt.until("the API server is unreachable", WITHIN, || {
             Ok(self.node.kubectl(&["get", "--raw", "/readyz"]).is_err().then_some(()))
         })?;
         let last = snapshots()?.pop().unwrap_or_default();
         let began = Instant::now();
-        let made = self.interrupt.until("snapshots go on", self.away + WITHIN, || {
+        let made = self.interrupt.until("snapshots continue", self.away + WITHIN, || {
             let new: Vec<_> = snapshots()?.into_iter().filter(|name| *name > last).collect();
             Ok((new.len() >= 3 && began.elapsed() >= self.away).then_some(new))
         })?;
         fs::rename(&aside, &manifest)?;
-        // Of many the newest are told.
+        // The status lists only the newest records.
         let is_told = |record: &Value| record["fileName"] == made[made.len() - 3].as_str();
         let has = |status: &Value| {
             status["records"].as_array().is_some_and(|all| all.iter().any(is_told))
         };
-        self.until_status("what was done meanwhile is told", has)?;
+        self.until_status("backups from the outage are reported", has)?;
         *self.saved.borrow_mut() = self.is_saved()?;
-        // Too late: it is not to be seen again.
+        // This object is created after the restore point, so it must not be restored.
         self.node.kubectl(&["create", "configmap", "too-late"])?;
         fs::remove_dir_all(self.node.path("etcd/member"))?;
         said(&mut self.node.enter(["pkill", "-KILL", "-x", "etcd"]))?;
         Ok(format!(
-            "{} snapshots without an API server, told later; then etcd's data were removed",
+            "{} snapshots taken during the API server outage and reported later; then etcd's data was deleted",
             made.len()
         ))
     }
@@ -144,11 +144,11 @@ impl Trial {
         self.node.kubectl(&["-n", "shop", "rollout", "status", "deploy/web", "--timeout=120s"])?;
         ensure!(
             self.node.kubectl(&["get", "configmap", "too-late"]).is_err(),
-            "it is later than it should be"
+            "an object created after the restore point exists"
         );
         let seconds = |time: Duration| time.as_secs_f64();
         Ok(format!(
-            "in {:.1} s, with the program that lies on the node; all is ready after {:.1} s",
+            "in {:.1} s, with the binary installed on the node; workloads ready after {:.1} s",
             seconds(took),
             seconds(began.elapsed())
         ))
@@ -162,13 +162,13 @@ impl Trial {
             .flatten()
             .map(|it| it["backupTimestamp"].clone())
             .collect();
-        ensure!(!known.is_empty(), "its records are gone");
+        ensure!(!known.is_empty(), "the backup records are missing");
         let newest = known[0].as_str().unwrap_or_default().to_owned();
         let is_new =
             |status: &Value| status["records"][0]["backupTimestamp"].as_str() > Some(&*newest);
-        self.until_status("backups go on", is_new)?;
+        self.until_status("backups resume", is_new)?;
         self.until_condition("Capturing", "True", "")?;
         let time = self.is_saved()?;
-        Ok(format!("configuration and records are there, and the archive goes on: {time}"))
+        Ok(format!("configuration and records restored; continuous backup resumed: {time}"))
     }
 }

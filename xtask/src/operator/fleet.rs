@@ -1,4 +1,4 @@
-//! One operator for many configurations.
+//! Load test of one operator with many configurations.
 
 use std::fmt::Write;
 use std::fs::{self, File};
@@ -15,15 +15,16 @@ use crate::node::machine::said;
 const ETCDS: usize = 10;
 const CONFIGURATIONS: usize = 200;
 const HOST: &str = "192.168.77.10";
-/// Their first ports, for clients and for peers.
+/// The first client port and the first peer port.
 const PORTS: (usize, usize) = (13_000, 14_000);
-/// All agents begin on two cores.
+/// Timeout for all agents to start, sized for two cores.
 const BEGIN_WITHIN: Duration = Duration::from_secs(400);
-/// What only goes on is told every other minute, of all at once where they began at once.
+/// Length of the idle measurement. Routine status is reported every two minutes, in one burst if the agents started
+/// together.
 const RESTS_FOR: Duration = Duration::from_secs(120);
 const CHANGES: usize = 20;
 
-/// Small etcds on the node's network. They end with the node.
+/// Small etcd instances on the node's network. They stop with the node.
 struct Etcds(Vec<Child>);
 
 impl Drop for Etcds {
@@ -36,7 +37,7 @@ impl Drop for Etcds {
 }
 
 impl Trial {
-    /// What 200 configurations of 10 clusters cost.
+    /// Measures the cost of 200 configurations for 10 clusters.
     pub fn fleet(&self) -> Result<()> {
         println!("installed     {}", self.is_installed()?);
         let etcds = self.start_etcds()?;
@@ -53,7 +54,7 @@ impl Trial {
         }
         let began = Instant::now();
         self.apply(&text)?;
-        self.interrupt.until("all are guarded", BEGIN_WITHIN, || {
+        self.interrupt.until("all configurations are ready", BEGIN_WITHIN, || {
             std::thread::sleep(Duration::from_secs(2));
             let all = self.json(&["get", "ebc"])?;
             let items = all["items"].as_array().context("no items")?;
@@ -62,7 +63,7 @@ impl Trial {
             Ok((items.iter().filter(is_ready).count() == CONFIGURATIONS).then_some(()))
         })?;
         println!(
-            "guarded       {CONFIGURATIONS} configurations of {ETCDS} clusters after {:.0} s",
+            "ready         {CONFIGURATIONS} configurations of {ETCDS} clusters after {:.0} s",
             began.elapsed().as_secs_f64()
         );
         println!("changes       {}", self.changes_are_told()?);
@@ -71,10 +72,13 @@ impl Trial {
         std::thread::sleep(RESTS_FOR);
         let at_rest = (self.requests()? - before) / (RESTS_FOR.as_secs_f64() / 60.0);
         println!("at rest       {at_rest:.0} requests for our resources in a minute");
-        ensure!(at_rest <= CONFIGURATIONS as f64, "that is more than one for each configuration");
+        ensure!(
+            at_rest <= CONFIGURATIONS as f64,
+            "more than one request per configuration per minute"
+        );
         let memory = self.operator_memory()?;
-        println!("memory        the operator has {memory} MiB");
-        ensure!(memory <= 128, "that is more than 128 MiB");
+        println!("memory        the operator uses {memory} MiB");
+        ensure!(memory <= 128, "the operator uses more than 128 MiB");
         drop(etcds);
         Ok(())
     }
@@ -108,21 +112,21 @@ impl Trial {
         Ok(etcds)
     }
 
-    /// From the change of a configuration until its agents' Secret has it.
+    /// Measures the time from a configuration change until the agents' Secret contains it.
     fn changes_are_told(&self) -> Result<String> {
         let mut took = Vec::new();
         for number in 0..CHANGES {
             let name = format!("c{:03}", number * 7);
             let group = self.json(&["get", "ebc", &name])?["status"]["agents"]
                 .as_str()
-                .context("nobody guards it")?
+                .context("no agents are assigned to the configuration")?
                 .to_owned();
             let schedule = format!("@every {}m", 100 + number);
             let patch = format!("{{\"spec\": {{\"schedule\": \"{schedule}\"}}}}");
             let path = self.node.path("told");
             let began = Instant::now();
             self.kubectl(&["patch", "ebc", &name, "--type=merge", "-p", &patch])?;
-            self.interrupt.until("agents are told", Duration::from_secs(30), || {
+            self.interrupt.until("the Secret is updated", Duration::from_secs(30), || {
                 let encoded = self.kubectl(&[
                     "get",
                     "secret",
@@ -139,11 +143,11 @@ impl Trial {
         took.sort_by(f64::total_cmp);
         let (median, most) = (took[CHANGES / 2], took[CHANGES - 1]);
         Ok(format!(
-            "{CHANGES}, told after {median:.2} s, {most:.2} s at most, with kubectl's own time in it"
+            "{CHANGES} changes, propagated in {median:.2} s (median), {most:.2} s (max), including kubectl's run time"
         ))
     }
 
-    /// Definitions of resources go back to what they were without a field, and forth again, while configurations change.
+    /// Repeatedly removes a field from the CRD and adds it again while configurations change.
     fn definitions_are_replaced_under_load(&self) -> Result<String> {
         let agents = || {
             let label = "app.kubernetes.io/name=rekindle-agent";
@@ -175,11 +179,11 @@ impl Trial {
             |it: &&Value| super::steps::condition(&it["status"], "Ready")["status"] == "True";
         let ready = items.iter().filter(is_ready).count();
         ensure!(ready == CONFIGURATIONS, "{ready} of {CONFIGURATIONS} are ready");
-        ensure!(agents()? == before, "agents were begun anew");
-        Ok(format!("{times} times under load: {}; every agent ran on", told?))
+        ensure!(agents()? == before, "agents were restarted");
+        Ok(format!("{times} times under load: {}; no agent restarted", told?))
     }
 
-    /// Requests for our resources that the API server has answered, but for watches, which stay open.
+    /// Counts the API server's completed requests for Rekindle resources. Watches are excluded because they stay open.
     fn requests(&self) -> Result<f64> {
         let metrics = self.node.kubectl(&["get", "--raw", "/metrics"])?;
         let is_ours = |line: &&str| {
@@ -194,7 +198,7 @@ impl Trial {
         Ok(counts.sum())
     }
 
-    /// In MiB.
+    /// Returns the operator's resident memory in MiB.
     fn operator_memory(&self) -> Result<u64> {
         let pids = said(&mut self.node.enter(["pgrep", "-f", "rekindle operator --listen"]))?;
         let pid = pids.lines().next().context("no operator runs")?.to_owned();

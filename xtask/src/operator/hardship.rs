@@ -1,4 +1,4 @@
-//! What an operator has to bear: an end at each of its calls, a node without power; and what people see of all of it.
+//! Fault tests for the operator (a kill at each API call, a node power loss), and checks of its dashboard and metrics.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,17 +13,17 @@ use super::steps::{BACKUPS, Trial, WITHIN};
 use super::storage;
 use crate::node::machine::said;
 
-/// More calls than a reconcile takes.
+/// Upper bound on the API calls of one reconcile.
 const CALLS_MAX: usize = 100;
-/// So many of those are tried that an operator makes for a backup.
+/// Number of API calls at which the operator is killed during a backup.
 const OF_BACKUP: usize = 12;
 const ADMIN: &str = "--kubeconfig=/etc/kubernetes/admin.conf";
 const FORWARDED: u16 = 18_379;
-/// What defines the resources of Prometheus' operator.
+/// The Go module that contains the Prometheus Operator CRDs.
 const PROMETHEUS_OPERATOR: &str = "github.com/prometheus-operator/prometheus-operator@v0.92.1";
 const MONITORS: [&str; 2] = ["servicemonitors", "prometheusrules"];
 
-/// What an operator has to do.
+/// The work requested from the operator.
 #[derive(Clone, Copy)]
 enum Want {
     Change,
@@ -31,7 +31,7 @@ enum Want {
 }
 
 impl Trial {
-    /// As a person reaches the operator's pages; on the node itself an agent has that port.
+    /// Forwards a port to the operator's dashboard, as a user would. On the node, an agent already uses port 8379.
     fn forward(&self) -> Result<Child> {
         let ports = format!("{FORWARDED}:8379");
         let words = [
@@ -48,7 +48,7 @@ impl Trial {
         command.spawn().context("starting kubectl port-forward")
     }
 
-    /// What the operator's pages say, asked as a person on the node asks.
+    /// Fetches a page of the operator's dashboard with curl on the node.
     fn ask(&self, path: &str, token: Option<&str>) -> Result<String> {
         let url = format!("http://localhost:{FORWARDED}{path}");
         let shown = token.map(|token| format!("Authorization: Bearer {token}"));
@@ -69,7 +69,10 @@ impl Trial {
         })?;
         ensure!(overview.contains("can be restored"), "{overview}");
         let nobody = self.ask("/", None)?;
-        ensure!(!nobody.contains("/clusters/etcd"), "whoever comes sees it: {nobody}");
+        ensure!(
+            !nobody.contains("/clusters/etcd"),
+            "the dashboard is visible without a token: {nobody}"
+        );
         let points = self.ask("/clusters/etcd/points", Some(&token))?;
         ensure!(points.contains("All clusters") && points.contains("Restore points"), "{points}");
         let live = self.ask("/api/v1/clusters/etcd/members", Some(&token))?;
@@ -81,16 +84,17 @@ impl Trial {
         let _ = forward.wait();
         self.is_monitored()?;
         Ok(format!(
-            "the overview, the agent's pages and its metrics; {} are taken by Kubernetes",
+            "the overview, the agent's pages and its metrics work; Kubernetes accepts {}",
             MONITORS.join(" and ")
         ))
     }
 
-    /// What Prometheus' operator takes is taken by its own definitions.
+    /// Checks that the monitoring manifests are valid against the Prometheus Operator CRDs.
     fn is_monitored(&self) -> Result<()> {
         let got = said(Command::new("go").args(["mod", "download", "-json", PROMETHEUS_OPERATOR]))?;
         let got: Value = serde_json::from_str(&got)?;
-        let folder = PathBuf::from(got["Dir"].as_str().context("go says no folder")?);
+        let folder =
+            PathBuf::from(got["Dir"].as_str().context("`go mod download` printed no directory")?);
         for kind in MONITORS {
             let file = format!("example/prometheus-operator-crd/monitoring.coreos.com_{kind}.yaml");
             let path = self.node.path("monitor.yaml");
@@ -103,14 +107,14 @@ impl Trial {
         self.apply(&manifests).map(drop)
     }
 
-    /// What was wanted is there in the end, and once, whichever call was its last.
+    /// Each requested change or backup must be applied exactly once, whichever API call the operator is killed at.
     pub fn an_operator_is_killed_at_each_call(&self) -> Result<String> {
         self.kubectl(&["scale", "deploy/rekindle-operator", "--replicas=0"])?;
         let left = ["get", "pods", "-l", "app.kubernetes.io/name=rekindle-operator", "-o", "name"];
         self.interrupt.until("the operator is gone", WITHIN, || {
             Ok(self.kubectl(&left)?.trim().is_empty().then_some(()))
         })?;
-        // One that was killed before may hold it for a while yet.
+        // A previously killed operator may still hold the Lease.
         self.kubectl(&["delete", "lease", "rekindle-operator"])?;
         let port = API.rsplit(':').next().unwrap_or_default();
         let words = ["kubectl", ADMIN, "proxy", "--port", port];
@@ -135,7 +139,8 @@ impl Trial {
             (Want::Backup, "before"),
             (Want::Backup, "after"),
         ] {
-            // What comes before is the same of both. A backup waits for its agent, and calls go on meanwhile.
+            // The first calls are the same for both requests, so a backup skips them. A backup waits for its agent, and
+            // the operator keeps making calls meanwhile.
             let of_backups = calls.first().map_or(1, |calls: &usize| calls.saturating_sub(3));
             let numbers = match want {
                 Want::Change => 1..CALLS_MAX,
@@ -154,7 +159,7 @@ impl Trial {
         let _ = proxy.kill();
         let _ = proxy.wait();
         self.kubectl(&["scale", "deploy/rekindle-operator", "--replicas=1"])?;
-        let all = self.interrupt.until("all that was wanted is done", WITHIN, || {
+        let all = self.interrupt.until("all requested backups are done", WITHIN, || {
             let all = self.json(&["get", "eb"])?["items"].as_array().cloned().unwrap_or_default();
             let is_done = all.iter().all(|it| it["status"]["phase"] == "Done");
             Ok(is_done.then_some(all))
@@ -165,20 +170,21 @@ impl Trial {
             let made = jobs.len();
             jobs.sort();
             jobs.dedup();
-            ensure!(made > 0 && made == jobs.len(), "not each was made once: {backup}");
+            ensure!(made > 0 && made == jobs.len(), "missing or duplicate job: {backup}");
         }
         let agents =
             self.json(&["get", "ds,secret", "-l", "app.kubernetes.io/name=rekindle-agent"])?;
         let agents = agents["items"].as_array().map_or(0, Vec::len);
-        ensure!(agents == 2, "{agents} objects of agents");
+        ensure!(agents == 2, "expected 2 agent objects, found {agents}");
         Ok(format!(
-            "before each of {} calls for a change of the configuration was heard, and after each of {} was answered; of {} and {} for a \
-             backup: the last change holds, and each backup that was wanted is made, once",
+            "killed before each of {} calls and after each of {} for a configuration change, and up to calls {} and {} for a \
+             backup: the last change is applied, and each requested backup ran once",
             calls[0], calls[1], calls[2], calls[3]
         ))
     }
 
-    /// Wants something new, and runs an operator until that call; whether it was done before it came to that.
+    /// Requests a change or a backup and runs an operator until API call `number`. Returns whether the operator
+    /// finished before that call.
     fn ends_at(
         &self,
         number: usize,
@@ -201,7 +207,7 @@ impl Trial {
         }
         let stop = self.node.path("stop");
         let _ = fs::remove_file(&stop);
-        // The file of this program may have been replaced by what was built since it began.
+        // Run a copy, because a later build may have replaced the xtask binary on disk.
         let copy = self.node.path("xtask");
         if !copy.exists() {
             fs::copy("/proc/self/exe", &copy)?;
@@ -225,10 +231,10 @@ impl Trial {
         ];
         let log = fs::File::create(self.node.path("log/interposed.log"))?;
         let mut command = self.node.enter(words);
-        // It is the same operator each time, and need not wait for its own Lease to run out.
+        // Reuse the pod name, so that the operator does not wait for its previous Lease to expire.
         command.env("POD_NAME", "tried").stdout(log.try_clone()?).stderr(log);
         let mut operator = command.spawn().context("starting the operator")?;
-        let is_done = self.interrupt.until("an end, or all is done", WITHIN, || {
+        let is_done = self.interrupt.until("the operator is killed or finishes", WITHIN, || {
             if let Some(status) = operator.try_wait()? {
                 let log = fs::read_to_string(self.node.path("log/interposed.log"))?;
                 ensure!(status.code() == Some(interposed::ENDED.into()), "{status}: {log}");
@@ -245,7 +251,7 @@ impl Trial {
         Ok(is_done)
     }
 
-    /// Its power is cut while backups are made; all of it goes on as it was.
+    /// Simulates a power loss while backups are running. Backups must resume after the reboot.
     pub fn a_node_is_rebooted(&self) -> Result<String> {
         let before =
             self.json(&["get", "ebc", "etcd"])?["status"]["records"][0]["backupTimestamp"].clone();
@@ -259,14 +265,14 @@ impl Trial {
         self.start_minio()?;
         let is_new =
             |status: &Value| status["records"][0]["backupTimestamp"].as_str() > before.as_str();
-        self.until_status("backups go on", is_new)?;
+        self.until_status("backups resume", is_new)?;
         self.until_condition("Ready", "True", "Restorable")?;
         self.until_condition("Capturing", "True", "")?;
         let archive = format!("{BACKUPS}/archive-etcd");
         said(&mut self.rekindle(&["archive", "verify", &archive, "--level", "read"]))?;
         said(&mut self.of_bucket(&["archive", "verify", &storage::archive(), "--level", "read"]))?;
         Ok(format!(
-            "the API server is back after {:.0} s, backups after {:.0} s, both archives are whole",
+            "the API server is back after {:.0} s, backups after {:.0} s, both archives are intact",
             ready.as_secs_f64(),
             began.elapsed().as_secs_f64()
         ))

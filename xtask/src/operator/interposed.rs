@@ -1,4 +1,5 @@
-//! Between an operator and its API server: it ends the operator at a call, before that is heard or once it is answered.
+//! A proxy between the operator and the API server. It kills the operator at a given call, either before forwarding the
+//! request or when the response arrives.
 
 use std::ffi::OsString;
 use std::io::{Read, Write};
@@ -12,18 +13,18 @@ use std::{io, thread};
 
 use anyhow::{Context, Result, bail};
 
-/// Where the operator finds it, and where `kubectl proxy` is.
+/// The addresses of this proxy and of `kubectl proxy`.
 pub const HERE: &str = "127.0.0.1:8002";
 pub const API: &str = "127.0.0.1:8001";
-/// The operator was ended.
+/// Exit code that means the proxy killed the operator.
 pub const ENDED: u8 = 7;
 const LOOKS_EVERY: Duration = Duration::from_millis(50);
 const METHODS: [&[u8]; 5] = [b"GET /", b"POST /", b"PUT /", b"PATCH /", b"DELETE /"];
 
 struct Ending {
-    /// The call at which it ends.
+    /// Number of the call at which the operator is killed.
     at: usize,
-    /// Once that is answered, and not before it is heard.
+    /// Whether to kill the operator when the response arrives, rather than before forwarding the request.
     answered: bool,
     seen: AtomicUsize,
     operator: Mutex<Child>,
@@ -37,22 +38,23 @@ impl Ending {
         exit(ENDED.into())
     }
 
-    /// Whether these bytes begin the call at which it ends.
+    /// Counts a request if `bytes` start one, and returns whether it is the call to kill the operator at.
     fn is_it(&self, bytes: &[u8]) -> bool {
         METHODS.iter().any(|method| bytes.starts_with(method))
             && self.seen.fetch_add(1, Ordering::SeqCst) + 1 == self.at
     }
 }
 
-/// `NUMBER before|after STOP PROGRAM...`: runs the program until its call of that number, or until the file STOP is there.
+/// `NUMBER before|after STOP PROGRAM...`: runs the program until API call NUMBER, or until the file STOP exists.
 pub fn run(mut words: impl Iterator<Item = OsString>) -> Result<ExitCode> {
     let mut word = || words.next().context("NUMBER before|after STOP PROGRAM...");
-    let at = word()?.to_string_lossy().parse().context("no number")?;
+    let at = word()?.to_string_lossy().parse().context("invalid call number")?;
     let answered = word()? == "after";
     let stop = PathBuf::from(word()?);
     let program = word()?;
     let listener = TcpListener::bind(HERE).with_context(|| format!("listening at {HERE}"))?;
-    let operator = Mutex::new(Command::new(program).args(words).spawn().context("no operator")?);
+    let operator =
+        Mutex::new(Command::new(program).args(words).spawn().context("cannot start the operator")?);
     let ending = Arc::new(Ending { at, answered, seen: AtomicUsize::new(0), operator });
     let of_calls = Arc::clone(&ending);
     thread::spawn(move || {
@@ -64,7 +66,7 @@ pub fn run(mut words: impl Iterator<Item = OsString>) -> Result<ExitCode> {
     while !stop.exists() {
         let mut operator = ending.operator.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(status) = operator.try_wait()? {
-            bail!("the operator has ended by itself: {status}");
+            bail!("the operator exited unexpectedly: {status}");
         }
         drop(operator);
         thread::sleep(LOOKS_EVERY);

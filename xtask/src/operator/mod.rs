@@ -1,6 +1,6 @@
-//! The operator on a real node of Kubernetes: its API server, its kubelet, its etcd.
+//! Tests the operator on a Kubernetes node with a real API server, kubelet and etcd.
 //!
-//! Every line that is printed is of something that was seen. The first thing that does not come out as it must ends it.
+//! Each printed line reports an observed result. The test stops at the first failure.
 
 mod disaster;
 mod fleet;
@@ -27,17 +27,23 @@ use steps::Trial;
 
 pub const COMMAND: Command = Command {
     name: "operator",
-    summary: "Install the operator on a real Kubernetes node, and try it, to the end of the cluster",
+    summary: "Install the operator on a real Kubernetes node and test it, including disaster recovery",
     help: "
 Usage: cargo xtask operator [--fleet | --away MINUTES] [--image FILE]
 
-It takes what `cargo xtask node` takes, and a MinIO. The operator is installed from its own manifests; a configuration is made, and the first record
-waited for; backups are asked for, to the node and to a bucket, with secrets that are missing, wrong and right; resources that nobody should write
-are written; the operator is killed at each of its calls, doubled, and left without an API server for --away MINUTES (1); a namespace is deleted and put back, and etcd's data are destroyed and
-recovered with what lies on the node, which is then rebooted. --fleet measures instead what 200 configurations of 10 clusters cost.
+Has the same requirements as `cargo xtask node`, plus MinIO. The test:
+  - installs the operator from its own manifests, creates a configuration and waits for the first backup record
+  - requests backups to the node and to a bucket, with a missing, a wrong and a correct Secret
+  - applies invalid resources
+  - kills the operator at each of its API calls, and runs two replicas
+  - deletes a namespace and restores it with put-back
+  - stops the API server, destroys etcd's data and recovers it with the files on the node
+  - reboots the node
 
-The operator and its agents are started from the program as it was just built; with --image from FILE, an image as `cargo xtask package`
-makes it (rekindle-VERSION-ARCH.oci.tar), which is imported as a user imports it.",
+  --away MINUTES  Duration of the API server outage (default: 1)
+  --fleet         Instead of the test, measure the cost of 200 configurations for 10 clusters
+  --image FILE    Import and use an image from `cargo xtask package` (rekindle-VERSION-ARCH.oci.tar).
+                  By default, the operator and its agents run the binary that was just built.",
     run,
 };
 
@@ -46,7 +52,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     while let Some(arg) = args.next()? {
         match arg {
             Arg::Long("fleet") => of_fleet = true,
-            // Run by the trial itself, in the node.
+            // Internal: the test runs this inside the node.
             Arg::Long("interposed") => return interposed::run(args.raw_args()?),
             Arg::Long("away") => away = args.value()?.parse()?,
             Arg::Long("image") => packaged = Some(Packaged::read(Path::new(&args.value()?))?),

@@ -1,4 +1,4 @@
-//! What nobody should write, and operators that come and go.
+//! Tests of invalid resources, operator restarts and leader election.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use super::steps::{Trial, WITHIN, condition};
 use crate::checkout;
 use crate::node::machine::said;
 
-/// The fields of a configuration that nobody should write, and what is said of each. What the schema cannot see a condition tells.
+/// Invalid specs, each with the expected error from the API server. Errors that the schema cannot detect are reported
+/// in a status condition instead.
 const REFUSED: &[(&str, &str)] = &[
     ("schedule: '@daily', localStorage: {path: /var/backups/../../etc}", "no . or .. components"),
     ("schedule: '@daily', localStorage: {path: /etc/kubernetes}", "system directory"),
@@ -30,7 +31,7 @@ const REFUSED: &[(&str, &str)] = &[
 impl Trial {
     pub fn refuses_what_nobody_should_write(&self) -> Result<String> {
         let refused = |spec: &str| match self.configure(&format!("{{{spec}}}")) {
-            Ok(_) => bail!("it was taken: {spec}"),
+            Ok(_) => bail!("an invalid spec was accepted: {spec}"),
             Err(error) => Ok(format!("{error:#}")),
         };
         for (spec, want) in REFUSED {
@@ -47,7 +48,7 @@ impl Trial {
         self.configure(absurd)?;
         let message = self.until_condition("Ready", "False", "spec.schedule")?;
         ensure!(message.contains("stays in effect"), "{message}");
-        ensure!(self.agents_are_told()? == before, "agents were told something else");
+        ensure!(self.agents_are_told()? == before, "the agents' configuration changed");
         let hidden = "{schedule: '@daily', localStorage: {path: /var/backups/etcd}, \
                       remoteStorage: {s3: {bucket: backups, endpoint: 'http://2852039166', secretRef: {name: s3}}}}";
         self.configure(hidden)?;
@@ -61,7 +62,7 @@ impl Trial {
         self.kubectl(&["get", "secret", "rekindle-control-plane", "-o", "jsonpath={.data}"])
     }
 
-    /// What `rekindle convert` makes of the settings of each other tool is taken by the API server.
+    /// The API server must accept the output of `rekindle convert` for each supported tool.
     pub fn takes_what_is_made_of_other_tools(&self) -> Result<String> {
         let mut taken = Vec::new();
         for entry in std::fs::read_dir(checkout::root().join("crates/import/samples"))? {
@@ -72,7 +73,8 @@ impl Trial {
             }
             let sample = path.display().to_string();
             let made = said(&mut self.rekindle(&["convert", &sample, "--as", "resource"]))?;
-            // Who can read archives a person has to say, and where backups of another etcd go.
+            // Fill in what the user must choose: who can decrypt archives, and where backups of an external etcd are
+            // stored.
             let made = made.replace("recipients: []", "unencrypted: true");
             let completed = made.split("---\n").map(|resource| {
                 let lacks = resource.contains("Set a bucket in remoteStorage")
@@ -98,31 +100,33 @@ impl Trial {
         self.kubectl(&["get", "pods", "-l", label, "-o", "jsonpath={.items[*].metadata.uid}"])
     }
 
-    /// It ends at once, in the middle of what it does; the agents do not notice.
+    /// Force-deletes the operator during a reconcile. The agents must be unaffected.
     pub fn an_operator_that_is_killed_is_missed_by_nobody(&self) -> Result<String> {
         let agent = self.agent()?;
         let mut seconds = Vec::new();
         for ttl in 601..606 {
             let patch = format!("{{\"spec\": {{\"localStorage\": {{\"ttl\": {ttl}}}}}}}");
             self.kubectl(&["patch", "ebc", "etcd", "--type=merge", "-p", &patch])?;
-            // Each time a little later: at another call.
+            // Wait longer each time, to interrupt a different API call.
             std::thread::sleep(Duration::from_millis((ttl - 600) * 130));
             let operator = ["-l", "app.kubernetes.io/name=rekindle-operator"];
             self.kubectl(
                 &[&["delete", "pod", "--force", "--grace-period=0"], &operator[..]].concat(),
             )?;
             let began = std::time::Instant::now();
-            self.interrupt.until("agents are told", WITHIN, || {
+            self.interrupt.until("the agents' Secret is updated", WITHIN, || {
                 Ok(self.config()?.contains(&format!("\"ttl\": {ttl}")).then_some(()))
             })?;
             seconds.push(began.elapsed().as_secs_f64());
         }
-        ensure!(self.agent()? == agent, "an agent was begun anew");
+        ensure!(self.agent()? == agent, "an agent was restarted");
         let most = seconds.iter().copied().fold(0.0, f64::max);
-        Ok(format!("5 times; what was wanted is done within {most:.1} s, and the agent ran on"))
+        Ok(format!(
+            "5 times; each change was applied within {most:.1} s, and the agent kept running"
+        ))
     }
 
-    /// What agents are told, in words.
+    /// Returns the agents' configuration, decoded from their Secret.
     pub fn config(&self) -> Result<String> {
         let path = "jsonpath={.data.config\\.json}";
         let encoded = self.kubectl(&["get", "secret", "rekindle-control-plane", "-o", path])?;
@@ -140,21 +144,22 @@ impl Trial {
             lease["spec"]["holderIdentity"]
                 .as_str()
                 .map(str::to_owned)
-                .context("nobody holds the Lease")
+                .context("the Lease has no holder")
         };
-        let first = self.interrupt.until("one holds the Lease", WITHIN, || Ok(holder().ok()))?;
+        let first =
+            self.interrupt.until("an operator holds the Lease", WITHIN, || Ok(holder().ok()))?;
         self.kubectl(&["delete", "pod", &first, "--force", "--grace-period=0"])?;
-        let second = self.interrupt.until("another one takes it", WITHIN, || {
+        let second = self.interrupt.until("another operator holds the Lease", WITHIN, || {
             Ok(holder().ok().filter(|now| *now != first))
         })?;
         let patch = "{\"spec\": {\"localStorage\": {\"ttl\": 600}}}";
         self.kubectl(&["patch", "ebc", "etcd", "--type=merge", "-p", patch])?;
-        self.interrupt.until("agents are told", WITHIN, || {
+        self.interrupt.until("the agents' Secret is updated", WITHIN, || {
             Ok(self.config()?.contains("\"ttl\": 600").then_some(()))
         })?;
         let status = self.json(&["get", "ebc", "etcd"])?["status"].clone();
         ensure!(condition(&status, "Ready")["status"] == "True", "{status}");
         self.kubectl(&["scale", "deploy/rekindle-operator", "--replicas=1"])?;
-        Ok(format!("{first} was killed, {second} goes on"))
+        Ok(format!("{first} was killed, {second} took over"))
     }
 }

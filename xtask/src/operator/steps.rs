@@ -1,4 +1,4 @@
-//! What is tried, in its order, and what all steps need.
+//! The ordered test steps, and helpers that all steps share.
 
 use std::cell::RefCell;
 use std::fs;
@@ -14,25 +14,25 @@ use crate::interrupt::Interrupt;
 use crate::node::machine::{Node, said};
 
 pub const WITHIN: Duration = Duration::from_secs(180);
-/// Where the node keeps its backups.
+/// The backup directory on the node.
 pub const BACKUPS: &str = "/var/backups/etcd";
-/// What the operator's namespace is called.
+/// The operator's namespace.
 const NAMESPACE: &str = "rekindle";
-/// Lines of the agent's and the operator's logs that are shown where something does not come out.
+/// Number of agent and operator log lines printed on failure.
 const LINES: &str = "--tail=40";
 
-/// The node, and what is tried on it.
+/// The node and the state of the operator test.
 pub struct Trial {
     pub node: Node,
-    /// What the operator and its agents are started from.
+    /// The image of the operator and its agents.
     pub image: String,
-    /// What is run beside them, as an administrator runs it.
+    /// The binary that the test runs on the node, as an administrator would.
     pub rekindle: PathBuf,
     pub interrupt: Interrupt,
     pub minio: RefCell<Option<Minio>>,
-    /// A moment up to which the archive has everything.
+    /// A time up to which the archive has every write.
     pub saved: RefCell<String>,
-    /// So long there is no API server.
+    /// Duration of the API server outage.
     pub away: Duration,
 }
 
@@ -48,7 +48,7 @@ impl Trial {
         Self { node, image, rekindle, interrupt, minio, saved, away }
     }
 
-    /// Takes all steps, and prints of each what was seen.
+    /// Runs all steps and prints the result of each.
     pub fn run(&self) -> Result<()> {
         type Step = fn(&Trial) -> Result<String>;
         const STEPS: &[(&str, Step)] = &[
@@ -82,7 +82,7 @@ impl Trial {
         Ok(())
     }
 
-    /// What the pods have said, for whoever looks for what went wrong.
+    /// Returns resource status and pod logs, for diagnosing a failure.
     pub fn said(&self) -> String {
         let mut text = String::new();
         for words in [
@@ -107,20 +107,20 @@ impl Trial {
         Ok(serde_json::from_str(&self.kubectl(&[words, &["-o", "json"]].concat())?)?)
     }
 
-    /// Has something applied, as its owner.
+    /// Applies a manifest with server-side apply.
     pub fn apply(&self, text: &str) -> Result<String> {
         let path = self.node.path("applied.yaml");
         fs::write(&path, text)?;
         self.kubectl(&["apply", "--server-side", "-f", &path.display().to_string()])
     }
 
-    /// `rekindle` on the node, as its administrator runs it.
+    /// Builds a command that runs `rekindle` on the node, as an administrator would.
     pub fn rekindle(&self, words: &[&str]) -> Command {
         let program = self.rekindle.display().to_string();
         self.node.enter([&[&*program], words].concat())
     }
 
-    /// What is written for the configuration, once it is so.
+    /// Waits until the configuration's status satisfies `is_so`. Returns the status and the time waited.
     pub fn until_status(
         &self,
         what: &str,
@@ -134,7 +134,7 @@ impl Trial {
         Ok((status, began.elapsed()))
     }
 
-    /// Waits until a condition is so, and says these words; its message.
+    /// Waits until a condition has `status` and its message contains `words`. Returns the message.
     pub fn until_condition(&self, name: &str, status: &str, words: &str) -> Result<String> {
         let what = format!("{name} is {status}: {words}");
         let is_so = |found: &Value| {
@@ -181,7 +181,7 @@ impl Trial {
         );
         self.until_condition("Ready", "True", "Restorable")?;
         said(&mut self.rekindle(&["status", &format!("{BACKUPS}/{file}")]))?;
-        Ok(format!("after {:.1} s: {file}, which is good", took.as_secs_f64()))
+        Ok(format!("after {:.1} s: {file}, which is intact", took.as_secs_f64()))
     }
 
     fn is_explained(&self) -> Result<String> {
@@ -209,7 +209,7 @@ impl Trial {
         let printed = self.by_hand("backup")?;
         ensure!(printed.contains("1 of 1 jobs done"), "{printed}");
         self.kubectl(&["annotate", "ebc", "etcd", "rekindle.dev/backup=now"])?;
-        self.interrupt.until("the annotation is heeded", WITHIN, || {
+        self.interrupt.until("the annotation has triggered a backup", WITHIN, || {
             let found = self.json(&["get", "eb"])?;
             let done = found["items"].as_array().into_iter().flatten();
             let done = done.filter(|it| it["status"]["phase"] == "Done").count();
@@ -248,7 +248,7 @@ impl Trial {
     }
 }
 
-/// One of them.
+/// Returns the status condition of type `name`, or null.
 pub fn condition<'a>(status: &'a Value, name: &str) -> &'a Value {
     let mut all = status["conditions"].as_array().into_iter().flatten();
     all.find(|it| it["type"] == name).unwrap_or(&Value::Null)

@@ -1,4 +1,4 @@
-//! Backups in a bucket: with a Secret that is not there, one that is wrong, and one that is right.
+//! Tests backups to a bucket with a missing, a wrong and a correct Secret.
 
 use std::fs::{self, File};
 use std::process::{Child, Stdio};
@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::steps::{BACKUPS, Trial, WITHIN};
 use crate::node::machine::said;
 
-/// Where it is, with the certificate of the node's API server.
+/// The MinIO endpoint. MinIO uses the certificate of the node's API server.
 const ENDPOINT: &str = "https://192.168.77.10:9000";
 const AUTHORITY: &str = "/etc/kubernetes/pki/ca.crt";
 const USER: &str = "trial-user";
@@ -18,7 +18,7 @@ const BUCKET: &str = "backups";
 const VARIABLES: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", USER), ("AWS_SECRET_ACCESS_KEY", PASSWORD)];
 
-/// A MinIO on the node's network; it ends with the node.
+/// A MinIO server on the node's network. It stops with the node.
 pub struct Minio(Child);
 
 impl Drop for Minio {
@@ -28,20 +28,20 @@ impl Drop for Minio {
     }
 }
 
-/// The bucket, as configurations name it.
+/// Returns the `remoteStorage` value for a directory in the bucket.
 pub fn remote(dir: &str) -> String {
     format!(
         "{{s3: {{endpoint: '{ENDPOINT}', bucket: {BUCKET}, dir: {dir}, secretRef: {{name: s3}}, caSecretRef: {{name: s3}}}}}}"
     )
 }
 
-/// The archive in it.
+/// Returns the URL of the archive in the bucket.
 pub fn archive() -> String {
     format!("s3://{BUCKET}/prod/archive-etcd")
 }
 
 impl Trial {
-    /// It runs, and its Secret is right.
+    /// Starts MinIO and creates a Secret with the correct credentials.
     pub fn has_a_bucket(&self) -> Result<()> {
         self.start_minio()?;
         self.make_secret(PASSWORD)
@@ -81,7 +81,7 @@ impl Trial {
         Ok(())
     }
 
-    /// The configuration with a bucket, and what else is wanted.
+    /// Applies the configuration with a bucket, and appends `more` to its spec.
     pub fn with_bucket(&self, more: &str) -> Result<String> {
         self.configure(&format!(
             "{{schedule: '@every 20s', localStorage: {{path: {BACKUPS}, ttl: 600}}, remoteStorage: {}{more}}}",
@@ -103,7 +103,7 @@ impl Trial {
         let message = self.until_condition("RemoteReachable", "False", "cannot write to")?;
         ensure!(
             !message.contains("wrong\"") && !message.contains(PASSWORD),
-            "it tells the secret: {message}"
+            "the message reveals the secret: {message}"
         );
         Ok(message)
     }
@@ -122,10 +122,10 @@ impl Trial {
         let file = record.and_then(|it| it["fileName"].as_str()).unwrap_or_default();
         let place = format!("s3://{BUCKET}/prod/{file}");
         said(&mut self.of_bucket(&["status", &place]))?;
-        Ok(format!("{place} after {:.1} s, which is good", took.as_secs_f64()))
+        Ok(format!("{place} after {:.1} s, which is intact", took.as_secs_f64()))
     }
 
-    /// A command of an administrator who knows the bucket's password.
+    /// Builds a `rekindle` command with the bucket's endpoint and credentials.
     pub fn of_bucket(&self, words: &[&str]) -> std::process::Command {
         let words = [words, &["--endpoint-url", ENDPOINT, "--store-cacert", AUTHORITY]].concat();
         let mut command = self.rekindle(&words);
@@ -149,10 +149,10 @@ impl Trial {
         Ok(message)
     }
 
-    /// What is left when nobody is there any more who has made it.
+    /// Backups must remain valid after the configuration and the operator are deleted.
     pub fn who_ends_it_keeps_all_backups(&self) -> Result<String> {
         self.kubectl(&["delete", "ebc", "etcd"])?;
-        self.interrupt.until("agents end", WITHIN, || {
+        self.interrupt.until("the agents are removed", WITHIN, || {
             let left = self.kubectl(&[
                 "get",
                 "ds,deploy,pods",
@@ -183,7 +183,7 @@ impl Trial {
             "proven",
         ]))?;
         said(&mut self.of_bucket(&["archive", "verify", &archive(), "--level", "proven"]))?;
-        Ok("configuration, definitions and namespace are gone; every backup is there, and proven"
+        Ok("configuration, CRDs and namespace deleted; the backups remain and are verified"
             .to_owned())
     }
 }

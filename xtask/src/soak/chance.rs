@@ -1,6 +1,6 @@
-//! What a seed decides: the same seed, the same choices.
+//! A deterministic random number generator: the same seed gives the same choices.
 
-/// splitmix64.
+/// A splitmix64 generator.
 #[derive(Clone, Debug)]
 pub struct Chance(u64);
 
@@ -16,7 +16,7 @@ impl Chance {
         word ^ (word >> 31)
     }
 
-    /// A number below the limit, which is not 0.
+    /// Returns a number below `limit`, which must not be 0.
     pub fn below(&mut self, limit: u64) -> u64 {
         self.next() % limit
     }

@@ -1,11 +1,11 @@
-//! Random changes, as what `etcdctl txn` reads.
+//! Generates random changes in the input format of `etcdctl txn`.
 
 use super::chance::Chance;
 
-/// Few, so that keys are often written again, deleted and written again.
+/// Number of distinct keys. It is small so that keys are often overwritten, deleted and recreated.
 const KEYS: u64 = 500;
 
-/// Of one transaction; etcd takes 128.
+/// Maximum changes per transaction. etcd allows 128.
 const CHANGES_MAX: u64 = 60;
 
 /// Values from a few bytes to several pages.

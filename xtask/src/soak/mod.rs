@@ -1,8 +1,8 @@
-//! Round after round against real servers, each different, until the time is over.
+//! Runs randomized rounds against real servers until the time is up.
 //!
-//! A round loads a cluster, kills saves and restores at random moments, and asks after each whether
-//! what is there is absent or complete. Then it starts what was restored last: HashKV of every
-//! member must be the source's, and a write must be taken.
+//! A round writes to a cluster and kills saves and restores at random times. After each kill, the output must be absent
+//! or complete. The round then starts the last restored cluster. Every member's HashKV must match the source's, and the
+//! cluster must accept a write.
 
 pub mod chance;
 mod load;
@@ -22,7 +22,7 @@ use round::{Programs, Round};
 
 pub const COMMAND: Command = Command {
     name: "soak",
-    summary: "Save and restore real clusters for as long as it is told, killing at random moments",
+    summary: "Repeatedly save and restore real clusters, killing rekindle at random times",
     help: "
 Usage: cargo xtask soak
        cargo xtask soak --minutes N [--seed NUMBER]
@@ -32,37 +32,37 @@ Usage: cargo xtask soak
        cargo xtask soak --agent
        cargo xtask soak --nights N
 
-Without an option: --worlds 100000, --orders 1500, --capture 1000 and --minutes 10, one after the other.
+Without options, runs --worlds 100000, --orders 1500, --capture 1000 and --minutes 10 in that order.
 
-With --minutes: loads an etcd 3.5, 3.6 or 3.7 of 1 or 3 members with random changes, kills
-`rekindle save` and `rekindle restore` at random moments and checks that what they leave is absent or
-complete, restores as 1, 3 or 5 members, starts them, and compares HashKV with the source.
+--minutes: writes random changes to an etcd 3.5, 3.6 or 3.7 cluster of 1 or 3 members. Kills `rekindle save` and
+`rekindle restore` at random times and checks that their output is absent or complete. Then restores 1, 3 or 5
+members, starts them, and compares their HashKV with the source.
 
-Prints a line a round, with its seed; --seed begins with that round. A round that fails ends it, and
-leaves its folder for a look.
+Prints one line per round, with its seed. --seed starts at that round. A failed round stops the run, and its
+directory is kept for inspection.
 
-With --orders: what several do on one archive at once (follow, save, prune, forget, copy, restore), in N
-orders of their operations each; and N clean histories, of which none may raise an alarm.
+--orders: runs concurrent operations on one archive (capture, save, prune, forget, copy, restore), in N interleavings
+each. Also checks N valid histories, none of which may raise an alert.
 
-With --worlds: N worlds in which capture is killed, lied to and left alone, each of another seed and in time of its own,
-built with optimisation. Whatever an archive was told to have, it has; once nothing fails any more, it has everything. A seed
-that fails is named.
+--worlds: runs N simulations in which capture is killed, given false responses and cut off. Each has its own seed and
+simulated clock, and runs in a release build. The archive must contain everything reported as written, and must catch
+up once the faults stop. A failing seed is printed.
 
-With --capture: work of every kind on an etcd 3.4, 3.5, 3.6 and 3.7 while each is followed, and a restore to each of N
-revisions of each: keys and HashKV are what they were.
+--capture: runs a mixed workload on etcd 3.4, 3.5, 3.6 and 3.7 under continuous backup. Restores N revisions of each,
+and checks their keys and HashKV.
 
-With --agent: what an idle agent costs; 20 clusters in one agent, one of them frozen and one whose disk is full, of which lag and memory are
-measured; and five minutes of two agents, with a store that is away for half of it, a full disk, certificates that
-change and 50 kills.
+--agent: measures the resource use of an idle agent. Measures lag and memory with 20 clusters in one agent, of which
+one is frozen and one has a full disk. Runs two agents for five minutes with 50 kills, a full disk, certificate
+rotation, and object storage that is unreachable half of the time.
 
-With --nights: N nights in which nobody is awake, as `cargo xtask partitions` has them, of ten clusters at once.",
+--nights: runs N automatic recovery scenarios of `cargo xtask partitions`, ten clusters at a time.",
     run,
 };
 
-/// Whose etcdctl speaks to all of them: that of 3.5 prints no revision with a HashKV.
+/// The release whose etcdctl is used for all servers. etcdctl 3.5 prints no revision with a HashKV.
 const ETCDCTL: &str = "etcd-3.6";
 
-/// Those of `cargo xtask tools` that answer HashKV with a compact revision.
+/// The releases in `cargo xtask tools` whose HashKV response includes the compact revision.
 const SERVERS: &[&str] = &["etcd-3.5", "etcd-3.6", "etcd-3.7"];
 
 const SIMULATED: &[&str] = &["--release", "--test", "machine", "--", "simulated::"];
@@ -108,7 +108,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     rounds(minutes.unwrap_or(10), seed)
 }
 
-/// See the module.
+/// Runs rounds for the given number of minutes. The module documentation describes a round.
 fn rounds(minutes: u64, seed: Option<u64>) -> Result<ExitCode> {
     let interrupt = Interrupt::listen()?;
     let rekindle = checkout::build_rekindle()?;
@@ -134,11 +134,11 @@ fn rounds(minutes: u64, seed: Option<u64>) -> Result<ExitCode> {
         println!("seed {seed}: {}, {done}", SERVERS[at]);
         (rounds, seed) = (rounds + 1, seed + 1);
     }
-    println!("{rounds} rounds, nothing found");
+    println!("{rounds} rounds, no failures");
     Ok(ExitCode::SUCCESS)
 }
 
-/// Those that take as long as they are told, one after the other: each measures.
+/// Runs the long agent tests one at a time, because each takes measurements.
 fn agents() -> Result<ExitCode> {
     for name in ["etcd-3.7", "minio"] {
         tools::folder(name)?;
@@ -151,7 +151,7 @@ fn agents() -> Result<ExitCode> {
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// What was followed of each version, restored that often.
+/// Runs the continuous backup tests, which restore `revisions` revisions for each etcd version.
 fn captures(revisions: u64) -> Result<ExitCode> {
     for name in ["etcd-3.4", "etcd-3.5", "etcd-3.6", "etcd-3.7"] {
         tools::folder(name)?;
@@ -163,7 +163,7 @@ fn captures(revisions: u64) -> Result<ExitCode> {
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Tests that try as much as they are told.
+/// Runs randomized tests with the given number of seeds.
 fn tries(seeds: u64, tests: &[&str]) -> Result<ExitCode> {
     let mut cargo = checkout::cargo();
     cargo.args(["test", "--locked", "--workspace"]).args(tests);

@@ -1,4 +1,4 @@
-//! One round.
+//! One round of the soak test.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -19,13 +19,13 @@ use crate::interrupt::Interrupt;
 
 const START_WITHIN: Duration = Duration::from_secs(60);
 
-/// How long a follower may be behind.
+/// Timeout for a follower to catch up with the leader.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(10);
 
-/// Of a save, and of a restore.
+/// Kill attempts per round, for save and for restore each.
 const KILLS: u32 = 6;
 
-/// Names enough for the largest cluster.
+/// Member names, enough for the largest cluster.
 const NAMES: &[&str] = &["a", "b", "c", "d", "e"];
 
 pub struct Programs {
@@ -41,7 +41,7 @@ pub struct Round {
     folder: TempDir,
 }
 
-/// What a round did.
+/// Summary of a completed round.
 pub struct Done {
     from: usize,
     to: usize,
@@ -52,7 +52,7 @@ pub struct Done {
 impl fmt::Display for Done {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { from, to, hash, killed } = self;
-        write!(f, "{from} to {to} members, HashKV {hash}, {killed} killed on the way")
+        write!(f, "{from} to {to} members, HashKV {hash}, {killed} processes killed")
     }
 }
 
@@ -66,7 +66,8 @@ impl Round {
         let done = self.play();
         if done.is_err() {
             let kept = self.folder.keep();
-            return done.with_context(|| format!("left for a look: {}", kept.display()));
+            return done
+                .with_context(|| format!("files kept for inspection in {}", kept.display()));
         }
         done
     }
@@ -84,7 +85,7 @@ impl Round {
         killed += self.restore(&saved, &members, &hash)?;
         let _servers = self.start(&members, "restored", |_| Vec::new())?;
         let found = self.hash_of_servers(&members)?;
-        ensure!(found == hash, "the source's HashKV is {hash}, that of its members {found}");
+        ensure!(found == hash, "HashKV mismatch: source {hash}, restored members {found}");
         let endpoints = endpoints(&members);
         self.etcdctl(&["put", "/soak/after", "yes", "--endpoints", &endpoints], None)?;
         Ok(Done { from: count, to: members.len(), hash, killed })
@@ -95,7 +96,7 @@ impl Round {
         self.start(sites, "source", |site| etcd::founding_arguments(site, sites))
     }
 
-    /// Starts a server for each site, on a folder of its name, and waits until all answer.
+    /// Starts a server for each site, in a directory with the site's name, and waits until all are healthy.
     fn start(
         &self,
         sites: &[Site],
@@ -128,7 +129,7 @@ impl Round {
             self.etcdctl(&["txn", "--endpoints", &endpoints], Some(&input))?;
             if self.chance.below(20) == 0 {
                 let revision = (1 + self.chance.below(done)).to_string();
-                // Refused where it is below an earlier one.
+                // etcd rejects a revision below an earlier compaction.
                 let _ = self.etcdctl(
                     &["compact", &revision, "--physical", "--endpoints", &endpoints],
                     None,
@@ -138,8 +139,8 @@ impl Round {
         Ok(())
     }
 
-    /// The file that was saved, and how often a save was killed. Another save of the same target is
-    /// killed at a random moment each time: the target must be absent or complete.
+    /// Saves a snapshot, then repeatedly kills saves to a second target at random times. That target must be absent or
+    /// complete. Returns the saved file and the number of kills.
     fn save(&mut self, sites: &[Site], hash: &str) -> Result<(String, u32)> {
         let endpoints = endpoints(sites);
         let save = |target| ["save", target, "--endpoints", endpoints.as_str()];
@@ -158,7 +159,7 @@ impl Round {
         Ok(("saved.db".to_owned(), killed))
     }
 
-    /// The same for a restore, and at last one that is left alone.
+    /// Kills restores in the same way as `save`, then lets one finish. Returns the number of kills.
     fn restore(&mut self, saved: &str, members: &[Site], hash: &str) -> Result<u32> {
         let cluster = etcd::initial_cluster(members);
         let restore = |target| {
@@ -184,8 +185,8 @@ impl Round {
         Ok(killed)
     }
 
-    /// What was killed while it exchanged directories refuses another restore until it is brought to
-    /// an end, one way or the other.
+    /// Resumes or rolls back a restore that was killed while swapping directories. Until then, a new restore is
+    /// refused.
     fn end_half_done(&mut self, members: &[Site]) -> Result<()> {
         for site in members {
             let member = format!("restored/{}", site.name);
@@ -195,7 +196,8 @@ impl Round {
                 let is_first = !self.has_set_aside(site)?;
                 let end = |way| self.rekindle(&["restore", way, "--data-dir", &member, "--yes"]);
                 match end(way) {
-                    // A first restore that lacks only its last step has nothing to bring back, and says what ends it.
+                    // A first restore killed before its last step has nothing to roll back to. Its error advises
+                    // `--resume`.
                     Err(told)
                         if is_first && told.to_string().contains("no previous one exists") =>
                     {
@@ -208,15 +210,15 @@ impl Round {
         Ok(())
     }
 
-    /// Whether a restore has left an earlier directory of this member, which a rollback must bring back.
+    /// Whether a restore has moved this member's previous directory aside. A rollback must restore that directory.
     fn has_set_aside(&self, site: &Site) -> Result<bool> {
         let before = format!("{}.before-", site.name);
         let mut entries = fs::read_dir(self.folder.path().join("restored"))?.flatten();
         Ok(entries.any(|it| it.file_name().to_string_lossy().starts_with(&before)))
     }
 
-    /// Runs rekindle and kills it within about as much time as it takes. True: it was killed; what
-    /// ended before must have gone well.
+    /// Runs rekindle and kills it after a random delay of up to 1.2 times `took`. Returns whether it was killed. If it
+    /// exited first, it must have succeeded.
     fn kill(&mut self, words: &[&str], took: Duration) -> Result<bool> {
         self.interrupt.check()?;
         let mut command = self.command(&self.programs.rekindle, words);
@@ -237,11 +239,11 @@ impl Round {
     fn check_hash(&self, source: &str, expected: &str) -> Result<()> {
         let found = self.rekindle(&["hashkv", source, "-w", "simple"])?;
         let found = found.split(", ").next().unwrap_or_default();
-        ensure!(found == expected, "{source}: HashKV is {found}, that of the cluster {expected}");
+        ensure!(found == expected, "{source}: HashKV is {found}, but the cluster's is {expected}");
         Ok(())
     }
 
-    /// The HashKV on which all must agree once they have caught up.
+    /// Returns the HashKV that all servers must agree on once they have caught up.
     fn hash_of_servers(&self, sites: &[Site]) -> Result<String> {
         let deadline = Instant::now() + CATCH_UP_WITHIN;
         loop {
@@ -278,7 +280,7 @@ impl Round {
     }
 }
 
-/// A restore names what it sets aside after the second, and refuses a name that is taken.
+/// Waits for the next second. A restore names the old directory by the current second and fails if that name exists.
 fn wait_for_another_second() -> Result<()> {
     let second = || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map(|d| d.as_secs());
     let now = second()?;
@@ -292,12 +294,12 @@ fn endpoints(sites: &[Site]) -> String {
     sites.iter().map(Site::endpoint).collect::<Vec<_>>().join(",")
 }
 
-/// The hash in `ENDPOINT, HASH, REVISION` lines, where all are the same after the endpoint. The
-/// revision is 0 before etcd 3.6.
+/// Returns the hash from `ENDPOINT, HASH, REVISION` lines if all lines agree on hash and revision. The revision is 0
+/// before etcd 3.6.
 fn common_hash(answer: &str) -> Result<String> {
     let mut answers = answer.lines().map(|line| line.split_once(", ").map(|(_, rest)| rest));
     let first = answers.next().flatten().context("no answer")?;
-    ensure!(answers.all(|rest| rest == Some(first)), "not the same in each line");
+    ensure!(answers.all(|rest| rest == Some(first)), "the endpoints disagree");
     Ok(first.split(", ").next().unwrap_or_default().to_owned())
 }
 

@@ -1,4 +1,4 @@
-# Makes process 1 of a machine: boot.sh ROOT WORLD CGROUP, in new namespaces of mounts, processes, IPC and host name.
+# Starts PID 1 of a test machine: boot.sh ROOT WORLD CGROUP. Runs in new mount, PID, IPC and UTS namespaces.
 set -eu
 echo 0 >"$3/cgroup.procs"
 mount -t tmpfs tmpfs "$2"
@@ -6,7 +6,7 @@ mkdir "$2/upper" "$2/work" "$2/root"
 mount -t overlay overlay -o "lowerdir=$1,upperdir=$2/upper,workdir=$2/work" "$2/root"
 cd "$2/root"
 mount -t proc proc proc
-# The kernel's settings are the host's.
+# Kernel settings are shared with the host, so they are mounted read-only.
 mount --bind proc/sys proc/sys
 mount -o remount,bind,ro proc/sys
 mount -t sysfs -o ro sysfs sys
@@ -20,7 +20,7 @@ for node in null zero full random urandom tty; do
     mount --bind "/dev/$node" "dev/$node"
 done
 mkdir run/host
-# A new root, not a chroot: in one of those no user namespace can be had, which PrivateUsers= takes.
+# Use pivot_root: a chrooted process cannot create a user namespace, which PrivateUsers= requires.
 pivot_root . run/host
 exec unshare --cgroup sh -c '
     mount -t cgroup2 cgroup2 /sys/fs/cgroup

@@ -1,7 +1,7 @@
-//! A machine of its own: Debian's files, and a real systemd as process 1.
+//! An isolated test machine: a Debian root filesystem with a real systemd as PID 1.
 //!
-//! It has a cgroup and namespaces of its own, and what it writes is in memory: the files that are kept for the
-//! next time never change, and no process and no mount outlives it. The network is this host's.
+//! The machine has its own cgroup and namespaces, and shares the host's network. Writes go to memory, so the cached
+//! root filesystem never changes. No process or mount outlives the machine.
 
 use std::fs;
 use std::io;
@@ -17,44 +17,44 @@ use tempfile::TempDir;
 use crate::interrupt::Interrupt;
 use crate::{checkout, packages, tools};
 
-/// Debian's release, and what is installed besides what every Debian has.
+/// The Debian release, and the packages installed on top of the minimal system.
 const RELEASE: &str = "bookworm";
 const PACKAGES: &str = "systemd,systemd-sysv,dbus,procps,util-linux,curl";
 
-/// How long systemd may take until all is started, and until its last process is gone.
+/// Timeouts for systemd to finish booting, and for the machine's last process to exit.
 const BOOT_WITHIN: Duration = Duration::from_secs(60);
 const END_WITHIN: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How much of the journal a failure shows.
+/// Number of journal lines printed on failure.
 const JOURNAL_LINES: usize = 60;
 
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The files of a fresh Debian, which are had once and kept. Only root may have them, and boot them.
+/// Returns a fresh Debian root filesystem, created on first use and cached. Creating and booting it require root.
 pub fn root() -> Result<PathBuf> {
-    packages::require_root("a machine of its own takes root")?;
+    packages::require_root("the test machine requires root")?;
     let folder = tools::place("machines")?;
     let root = folder.join(RELEASE);
     if root.is_dir() {
         return Ok(root);
     }
-    fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     packages::install(&[("mmdebstrap", "/usr/bin/mmdebstrap")])?;
-    eprintln!("making {} (a minute, 210 MB)", root.display());
+    eprintln!("creating {} (about a minute, 210 MB)", root.display());
     let partial = tempfile::Builder::new().prefix(".partial-").tempdir_in(&folder)?;
     let made = partial.path().join(RELEASE);
     let mut mmdebstrap = Command::new("mmdebstrap");
     mmdebstrap.args(["--variant=minbase", &format!("--include={PACKAGES}"), RELEASE]).arg(&made);
     checkout::run_quietly(&mut mmdebstrap)?;
-    fs::rename(&made, &root).with_context(|| format!("cannot make {}", root.display()))?;
+    fs::rename(&made, &root).with_context(|| format!("cannot create {}", root.display()))?;
     Ok(root)
 }
 
-/// A machine that runs. It ends with this at the latest.
+/// A running test machine. Dropping it kills all its processes.
 pub struct Machine {
-    /// What made the namespaces, and waits for process 1.
+    /// The `unshare` process that created the namespaces and waits for PID 1.
     child: Child,
-    /// Process 1, as this host numbers it.
+    /// The host's PID for the machine's PID 1.
     init: u32,
     cgroup: PathBuf,
     interrupt: Interrupt,
@@ -62,7 +62,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Boots systemd on these files.
+    /// Boots systemd on the root filesystem `root`.
     pub fn boot(root: &Path, interrupt: &Interrupt) -> Result<Self> {
         let world = tempfile::Builder::new().prefix("rekindle-machine-").tempdir()?;
         let script = world.path().join("boot.sh");
@@ -70,8 +70,8 @@ impl Machine {
         let place = world.path().join("world");
         fs::create_dir(&place)?;
         let cgroup = cgroups()?.join(format!("rekindle-machine-{}", std::process::id()));
-        fs::create_dir(&cgroup).with_context(|| format!("cannot make {}", cgroup.display()))?;
-        // It is killed with us, and process 1 with it; Ctrl-C reaches neither by itself.
+        fs::create_dir(&cgroup).with_context(|| format!("cannot create {}", cgroup.display()))?;
+        // `unshare` is killed when xtask exits, and PID 1 with it. Neither receives Ctrl-C directly.
         let mut unshare = Command::new("setpriv");
         unshare.args(["--pdeathsig", "KILL", "unshare", "--kill-child=KILL"]);
         unshare.args(["--mount", "--pid", "--fork", "--ipc", "--uts", "sh"]);
@@ -86,27 +86,27 @@ impl Machine {
 
     fn wait_until_booted(&mut self) -> Result<()> {
         let pid = self.child.id();
-        self.init = self.interrupt.clone().until("process 1 is systemd", BOOT_WITHIN, || {
+        self.init = self.interrupt.clone().until("PID 1 is systemd", BOOT_WITHIN, || {
             if let Some(status) = self.child.try_wait()? {
-                bail!("the machine ended ({status})");
+                bail!("the test machine exited ({status})");
             }
             let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
             let Ok(init) = children.trim().parse() else { return Ok(None) };
             let name = fs::read_to_string(format!("/proc/{init}/comm")).unwrap_or_default();
             Ok((name.trim() == "systemd").then_some(init))
         })?;
-        self.wait_for("all is started", BOOT_WITHIN, |machine| {
+        self.wait_for("systemd has finished booting", BOOT_WITHIN, |machine| {
             let state = machine.output(&["systemctl", "is-system-running"])?;
             Ok((state.trim() == "running").then_some(()))
         })
     }
 
-    /// Where this host finds a file of the machine.
+    /// Returns the host path of a file inside the machine.
     pub fn path(&self, inside: &str) -> PathBuf {
         PathBuf::from(format!("/proc/{}/root{inside}", self.init))
     }
 
-    /// Writes a file of the machine, and the folder that it lies in.
+    /// Writes a file inside the machine, creating its parent directory.
     pub fn write(&self, inside: &str, text: &str) -> Result<()> {
         let path = self.path(inside);
         fs::create_dir_all(path.parent().unwrap_or(&path))?;
@@ -121,7 +121,7 @@ impl Machine {
         command
     }
 
-    /// What a command of the machine prints; it must succeed.
+    /// Runs a command in the machine and returns its stdout. Fails if the command fails.
     pub fn run(&self, words: &[&str]) -> Result<String> {
         let output = self.command(words).output().context("cannot run `nsenter`")?;
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -132,19 +132,19 @@ impl Machine {
         Ok(said)
     }
 
-    /// What a command of the machine prints, however it ends.
+    /// Runs a command in the machine and returns its stdout, ignoring the exit status.
     pub fn output(&self, words: &[&str]) -> Result<String> {
         let output = self.command(words).output().context("cannot run `nsenter`")?;
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// The end of what its journal has of our units.
+    /// Returns the last journal lines of the rekindle units.
     pub fn journal_end(&self) -> Result<String> {
         let lines = format!("--lines={JOURNAL_LINES}");
         self.output(&["journalctl", "--no-pager", "--unit=rekindle*", &lines])
     }
 
-    /// Waits until there is something to see.
+    /// Polls `look` until it returns a value or the timeout expires.
     pub fn wait_for<T>(
         &self,
         what: &str,
@@ -157,7 +157,7 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // All that was started in it is in its cgroup, whatever became of namespaces and parents.
+        // Every process started in the machine is in its cgroup, even if its namespace or parent has changed.
         let _ = fs::write(self.cgroup.join("cgroup.kill"), "1");
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -172,10 +172,10 @@ impl Drop for Machine {
     }
 }
 
-/// Where this host has its cgroups of version 2.
+/// Returns the host's cgroup v2 mount point.
 fn cgroups() -> Result<PathBuf> {
     let mounts = fs::read_to_string("/proc/self/mounts")?;
-    cgroup2_in(&mounts).context("no cgroup2 is mounted here, which systemd needs")
+    cgroup2_in(&mounts).context("cgroup2 is not mounted, but systemd requires it")
 }
 
 fn cgroup2_in(mounts: &str) -> Option<PathBuf> {

@@ -1,7 +1,7 @@
-//! The units of dist/systemd under a real systemd, installed as docs/agent.md says.
+//! Tests the units of dist/systemd under a real systemd, installed as described in docs/agent.md.
 //!
-//! Every line that is printed is of something that was seen. The first thing that does not come out as it must ends
-//! it, with the end of the machine's journal.
+//! Each printed line reports an observed result. The test stops at the first failure and prints the end of the
+//! machine's journal.
 
 mod init;
 pub mod machine;
@@ -20,15 +20,19 @@ use steps::Trial;
 
 pub const COMMAND: Command = Command {
     name: "systemd",
-    summary: "Try the units of dist/systemd under a real systemd, as process 1 of a machine of its own",
+    summary: "Test the units of dist/systemd under a real systemd in an isolated test machine",
     help: "
 Usage: cargo xtask systemd
 
-Takes root, and Debian's packages: makes the files of a machine with mmdebstrap (once; they are kept in
-$REKINDLE_MACHINES, else beside the tools of `cargo xtask tools`), boots systemd on them in namespaces
-and a cgroup of its own, and installs rekindle there as docs/agent.md says. Then the agent is started,
-killed, frozen, reloaded and stopped, a timer saves a snapshot, and an etcd of a unit is fenced and brought back, with the
-commands of docs/runbooks. Of etcd it takes the newest that is pinned; that runs beside the machine, on a free port of 127.0.0.1.",
+Requires root and access to Debian packages. The first run creates a root filesystem with mmdebstrap. It is cached in
+$REKINDLE_MACHINES, or by default next to the tools of `cargo xtask tools`.
+
+Boots systemd in separate namespaces and a separate cgroup, and installs rekindle as described in docs/agent.md. Then:
+  - starts, kills, freezes, reloads and stops the agent
+  - saves a snapshot from a timer
+  - fences and recovers an etcd unit with the commands in docs/runbooks
+
+Uses the newest pinned etcd. The etcd that the agent backs up runs outside the machine, on a free port of 127.0.0.1.",
     run,
 };
 

@@ -1,5 +1,4 @@
-//! An etcd that is a unit of systemd: fenced, brought back, replaced by nobody else meanwhile. What is typed for that stands in
-//! docs/runbooks.
+//! Tests fencing, recovery and member replacement for etcd run as a systemd unit. The commands come from docs/runbooks.
 
 use std::fs;
 
@@ -13,12 +12,12 @@ const UNIT: &str = "etcd.service";
 const DATA_DIR: &str = "/var/lib/etcd";
 const BACKUP: &str = "/backup/member.db";
 const SETTINGS: &str = "/etc/systemd/system/etcd.service.d/80-rekindle.conf";
-/// What the hosts' configurations name.
+/// The archive in each host's configuration.
 const ARCHIVE: &str = "/backup/units";
-/// What reaches the hosts, and whom the etcds of three run as.
+/// The stand-in for ssh, and the user that the members of the three-member cluster run as.
 const SSH: &str = "/usr/local/bin/ssh";
 const USER: &str = "etcd";
-/// Keys that the backup has, and those that come after it.
+/// Number of keys written before the backup, and after it.
 const KEPT: usize = 5;
 const LOST: usize = 2;
 
@@ -31,7 +30,7 @@ fn data_of(site: &Site) -> String {
 }
 
 impl Trial {
-    /// Its data are removed; it comes back from a snapshot, and is what it was told to be.
+    /// Deletes a member's data, restores it from a snapshot, and checks its keys and its unit.
     pub(super) fn brings_a_member_back(&self) -> Result<String> {
         let [site] = Site::find(["one"])?;
         let [check, journal, doctor, plan, recover, undo] =
@@ -42,17 +41,17 @@ impl Trial {
         self.machine.run(&["rekindle", "save", BACKUP, "--endpoints", &endpoint])?;
         self.put(&site, KEPT..KEPT + LOST)?;
         self.nobody_starts_what_is_fenced(&site)?;
-        ensure!(self.count(&site)? == KEPT + LOST, "taking a fence back has lost keys");
-        // Its archive is not there.
+        ensure!(self.count(&site)? == KEPT + LOST, "keys were lost when the fence was removed");
+        // The configured archive does not exist, so `doctor` may exit with 10.
         for line in [check, journal, format!("{doctor} || test $? = 10")] {
             let printed = self.typed(&site, &line)?;
-            ensure!(!printed.is_empty(), "`{line}` says nothing");
+            ensure!(!printed.is_empty(), "`{line}` printed nothing");
         }
         self.machine.run(&["systemctl", "stop", UNIT])?;
         let planned = self.typed(&site, &plan)?;
         ensure!(planned.contains("no data will be lost"), "{planned}");
         self.typed(&site, &format!("{recover} --yes"))?;
-        ensure!(self.count(&site)? == KEPT + LOST, "it was not started with what it had");
+        ensure!(self.count(&site)? == KEPT + LOST, "etcd did not restart with its existing keys");
         self.lose_data()?;
         let printed =
             self.on_member(&site, &["recover", BACKUP, "--yes", "--allow-healthy-cluster"])?;
@@ -63,27 +62,27 @@ impl Trial {
         let undo = runbooks::of_recovery(&undo, &printed)?;
         let planned = self.typed(&site, &format!("{undo} --dry-run"))?;
         ensure!(planned.contains("will move the old data back"), "{planned}");
-        Ok(format!("a unit's etcd came back from {BACKUP} with {KEPT} keys, and starts again so"))
+        Ok(format!("restored an etcd unit from {BACKUP} with {KEPT} keys; it restarts cleanly"))
     }
 
-    /// Under an etcd that is started again by its unit.
+    /// Kills etcd and deletes its data. The unit then restarts etcd.
     fn lose_data(&self) -> Result<()> {
         self.machine.run(&["systemctl", "kill", "--signal=KILL", UNIT])?;
         fs::remove_dir_all(self.machine.path(DATA_DIR).join("member"))?;
         Ok(())
     }
 
-    /// With what the backup has, and its unit is what it was.
+    /// Checks that the member has the backup's keys and that its unit is unchanged.
     fn has_come_back(&self, site: &Site, printed: &str) -> Result<()> {
         ensure!(printed.contains("1 of 1 members report this HashKV"), "{printed}");
-        ensure!(self.count(site)? == KEPT, "it has not what the backup has");
+        ensure!(self.count(site)? == KEPT, "the key count differs from the backup");
         ensure!(printed.contains("+ ExecStart=/usr/local/bin/etcd"), "{printed}");
-        ensure!(!self.machine.path(SETTINGS).exists(), "its unit is not what it was");
+        ensure!(!self.machine.path(SETTINGS).exists(), "recovery left a drop-in for the unit");
         self.machine.run(&["systemctl", "restart", UNIT])?;
         self.wait_for_member(site)
     }
 
-    /// Three hosts whose etcds are units with a user of their own: all data are gone, and the directories with them.
+    /// Recovers three members whose units run as a dedicated user, after all data directories were deleted.
     pub(super) fn brings_a_cluster_back(&self) -> Result<String> {
         let sites = Site::find(["m1", "m2", "m3"])?;
         let archive = format!("{ARCHIVE}@{}", runbooks::TIME);
@@ -115,15 +114,15 @@ impl Trial {
         }
         sites.iter().try_for_each(|site| self.wait_for_member(site))?;
         self.replaces_one(&sites, [&check, &plan_one, &replace])?;
-        ensure!(self.count(&sites[1])? == KEPT, "it has not what the backup has");
+        ensure!(self.count(&sites[1])? == KEPT, "the key count differs from the backup");
         self.goes_back_and_returns(&sites, [&plan_back, &back, &undo])?;
         Ok(format!(
-            "three units of {USER}'s, their directories gone, came back with {KEPT} keys; one was replaced then; all went back \
-             to a second, and returned"
+            "restored three units of user {USER} with {KEPT} keys after deleting their data directories; replaced one \
+             member; ran a point-in-time recovery and undid it"
         ))
     }
 
-    /// To the second before the last keys, and to these again.
+    /// Restores to a time before the last keys were written, then undoes that recovery.
     fn goes_back_and_returns(&self, sites: &[Site; 3], lines: [&str; 3]) -> Result<()> {
         let ([first, other, _], [plan, back, undo]) = (sites, lines);
         self.machine.run(&["rekindle", "archive", "init", ARCHIVE, "--unencrypted"])?;
@@ -135,18 +134,18 @@ impl Trial {
         ensure!(planned.contains("All members will be restored"), "{planned}");
         let printed = self.typed(first, &format!("{back} --yes"))?;
         ensure!(printed.contains("3 of 3 members report this HashKV"), "{printed}");
-        ensure!(self.count(other)? == KEPT, "it has not what it had then");
+        ensure!(self.count(other)? == KEPT, "the key count differs from the restore point");
         let undo = runbooks::of_recovery(undo, &printed)?;
         self.typed(first, &format!("{undo} --yes"))?;
         for site in sites {
             self.wait_for_member(site)?;
             self.is_as_it_was(site)?;
         }
-        ensure!(self.count(other)? == KEPT + LOST, "what was set aside is not back");
+        ensure!(self.count(other)? == KEPT + LOST, "undo did not restore the old data");
         Ok(())
     }
 
-    /// Its disk is lost once more, while the others serve.
+    /// Deletes one member's data and replaces that member while the others keep serving.
     fn replaces_one(&self, sites: &[Site; 3], lines: [&str; 3]) -> Result<()> {
         let ([first, _, site], [check, plan, replace]) = (sites, lines);
         self.machine.run(&["systemctl", "stop", &unit_of(site)])?;
@@ -190,7 +189,7 @@ impl Trial {
         self.machine.run(&["systemctl", "daemon-reload"]).map(drop)
     }
 
-    /// Its data belong to whom it runs as, and nothing is left beside its unit.
+    /// Checks that the data belongs to the unit's user and that no drop-ins remain.
     fn is_as_it_was(&self, site: &Site) -> Result<()> {
         let database = format!("{}/member/snap/db", data_of(site));
         let owner = self.machine.run(&["stat", "--format=%U", &database])?;
@@ -203,7 +202,7 @@ impl Trial {
         Ok(())
     }
 
-    /// A unit with its data directory, and rekindle's configuration of that host.
+    /// Installs a member's unit, data directory and rekindle configuration.
     fn install_host(&self, site: &Site, all: &[Site]) -> Result<()> {
         let data = data_of(site);
         let words = [site.arguments(&data), founding_arguments(site, all)].concat().join(" ");
@@ -222,7 +221,7 @@ impl Trial {
         self.machine.run(&["systemctl", "start", "--no-block", &unit_of(site)]).map(drop)
     }
 
-    /// What rekindle is told on the host of a member.
+    /// Writes the rekindle configuration for a member's host.
     fn configure_host(&self, site: &Site, all: &[Site], data: &str, unit: &str) -> Result<()> {
         let config = format!(
             "clusters:\n- name: units\n  endpoints: [{}]\n  member: {{name: {}, peerUrls: ['{}'], dataDir: {data}, unit: {unit}}}\n  \
@@ -234,12 +233,12 @@ impl Trial {
         self.machine.write(&format!("/etc/rekindle/{}.yaml", site.name), &config)
     }
 
-    /// What comes of a line that is typed on the host of a member.
+    /// Runs a shell command on a member's host and returns its stdout.
     fn typed(&self, site: &Site, line: &str) -> Result<String> {
         self.machine.run(&["ssh", "-o", "BatchMode=yes", &site.name, line])
     }
 
-    /// Neither its unit nor the program itself.
+    /// Checks that a fenced member cannot be started, through its unit or by running etcd directly.
     fn nobody_starts_what_is_fenced(&self, site: &Site) -> Result<()> {
         self.on_member(site, &["on-host", "fence", "--id", "f1"])?;
         let started = self.machine.run(&["systemctl", "start", UNIT]);
@@ -249,10 +248,10 @@ impl Trial {
             "-c",
             &format!("timeout 20 /usr/local/bin/etcd --data-dir {DATA_DIR}/member 2>&1; echo $?"),
         ])?;
-        ensure!(!behind.trim_end().ends_with("124"), "an etcd started behind our back runs");
+        ensure!(!behind.trim_end().ends_with("124"), "etcd started manually despite the fence");
         self.on_member(site, &["on-host", "undo", "--id", "f1"])?;
         self.wait_for_member(site)?;
-        ensure!(!self.machine.path(SETTINGS).exists(), "what was taken back has left settings");
+        ensure!(!self.machine.path(SETTINGS).exists(), "undo left a drop-in for the unit");
         Ok(())
     }
 
@@ -289,7 +288,7 @@ impl Trial {
 
     fn wait_for_member(&self, site: &Site) -> Result<()> {
         let endpoint = site.endpoint();
-        self.machine.wait_for("etcd serves", WITHIN, |machine| {
+        self.machine.wait_for("etcd is healthy", WITHIN, |machine| {
             Ok(machine.run(&["rekindle", "check", "--endpoints", &endpoint]).ok().map(drop))
         })
     }

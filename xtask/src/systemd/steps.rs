@@ -1,4 +1,4 @@
-//! What is done to the units, and what must come of it.
+//! The test steps for the systemd units, and their expected results.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -19,24 +19,25 @@ const CONFIG: &str = "/etc/rekindle/config.yaml";
 const ARCHIVE: &str = "/backup/etcd";
 /// The revision of an etcd with ten keys.
 const REVISION: i64 = 11;
-/// What the agent saves once it has read its configuration anew.
+/// The snapshot that the agent saves after it reloads its configuration.
 const SNAPSHOT: &str = "/backup/agent.db";
 const SAVE: &str = "rekindle-save@.service";
 const TIMER: &str = "rekindle-save@one.timer";
 
-/// The folder that backups go to, as the unit says.
+/// Drop-in that makes the backup directory writable, as the unit's comments advise.
 const SETTINGS: &str = "[Service]\nReadWritePaths=/backup\nRestartSec=1\n";
-/// No minute of waiting.
+/// Shortens the watchdog timeout so that the test does not wait a minute.
 const WATCHDOG: &str = "WatchdogSec=3\n";
 
-/// How long anything may take that is not a unit's own timeout.
+/// Timeout for any wait that a unit's own timeout does not cover.
 pub(super) const WITHIN: Duration = Duration::from_secs(60);
 /// The unit's `TimeoutStopSec`.
 const STOP_WITHIN: Duration = Duration::from_secs(120);
-/// What `systemd-analyze security` may say of the units, from 0 to 10: a save without an agent is root's, in little else.
+/// Maximum exposure level (0 to 10) from `systemd-analyze security` for each unit. The standalone save unit has a
+/// higher limit because it runs as root; it differs in little else.
 const EXPOSURE_MAX: [(&str, f64); 2] = [(AGENT, 2.0), (SAVE, 2.2)];
 
-/// The machine, and an etcd outside of it.
+/// The test machine, and an etcd that runs outside it.
 pub struct Trial {
     pub(super) machine: Machine,
     pub(super) programs: PathBuf,
@@ -47,7 +48,7 @@ pub struct Trial {
 }
 
 impl Trial {
-    /// Starts etcd, with some keys.
+    /// Starts etcd and writes some keys.
     pub fn begin(
         machine: Machine,
         programs: &Path,
@@ -70,7 +71,7 @@ impl Trial {
         Ok(trial)
     }
 
-    /// What etcdctl says of a member.
+    /// Runs etcdctl against a member and returns its stdout.
     pub(super) fn etcdctl(&self, site: &Site, words: &[&str]) -> Result<String> {
         let etcdctl = self.programs.join("etcdctl").display().to_string();
         let endpoint = site.endpoint();
@@ -79,7 +80,7 @@ impl Trial {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Takes all steps, and prints of each what was seen.
+    /// Runs all steps and prints the result of each.
     pub fn run(&self) -> Result<()> {
         type Step = fn(&Trial) -> Result<String>;
         const STEPS: &[(&str, Step)] = &[
@@ -105,7 +106,7 @@ impl Trial {
         Ok(())
     }
 
-    /// As docs/agent.md tells a user.
+    /// Installs rekindle and its units as described in docs/agent.md.
     fn install(&self) -> Result<String> {
         let machine = &self.machine;
         machine.run(&["useradd", "--system", "rekindle"])?;
@@ -125,7 +126,7 @@ impl Trial {
         let verify = "systemd-analyze verify --man=no /etc/systemd/system/rekindle* 2>&1";
         let complaints = machine.run(&["sh", "-c", verify])?;
         ensure!(complaints.is_empty(), "systemd-analyze verify: {complaints}");
-        Ok("systemd-analyze verify has nothing to say of the units".to_owned())
+        Ok("systemd-analyze verify reports no problems in the units".to_owned())
     }
 
     fn configure(&self, snapshots: &str) -> Result<()> {
@@ -150,16 +151,16 @@ impl Trial {
         Ok(levels.join(", "))
     }
 
-    /// Type=notify: without READY it is not active.
+    /// With `Type=notify`, the unit must not become active until systemd receives READY.
     fn is_not_active_while_nobody_hears_it(&self) -> Result<String> {
         self.set(&format!(
             "{SETTINGS}UnsetEnvironment=NOTIFY_SOCKET\nTimeoutStartSec=3\nRestart=no\n"
         ))?;
         let started = self.machine.run(&["systemctl", "start", AGENT]);
-        ensure!(started.is_err(), "the agent became active although nobody heard its READY");
+        ensure!(started.is_err(), "the agent became active although systemd did not receive READY");
         let result = self.property("Result")?;
         ensure!(result == "timeout", "without READY the start ended with {result}");
-        Ok("where its READY is not heard it does not become active".to_owned())
+        Ok("the unit does not become active without READY".to_owned())
     }
 
     fn is_active_once_it_says_so(&self) -> Result<String> {
@@ -173,11 +174,11 @@ impl Trial {
         let took = active?.parse::<u64>()?.saturating_sub(began?.parse()?);
         let watchdog = self.property("WatchdogUSec")?;
         ensure!(watchdog != "0" && watchdog != "infinity", "{AGENT} has no watchdog");
-        Ok(format!("active {} ms after it was started; the watchdog waits {watchdog}", took / 1000))
+        Ok(format!("active {} ms after start; watchdog timeout: {watchdog}", took / 1000))
     }
 
     fn says_how_it_is(&self) -> Result<String> {
-        self.machine.wait_for("a status of the agent", WITHIN, |_| {
+        self.machine.wait_for("the agent reports a status", WITHIN, |_| {
             Ok(Some(self.property("StatusText")?).filter(|text| !text.is_empty()))
         })
     }
@@ -198,7 +199,7 @@ impl Trial {
         let signal = format!("--signal={signal}");
         self.machine.run(&["systemctl", "kill", "--kill-whom=main", &signal, AGENT])?;
         let line = format!("Failed with result '{result}'");
-        self.machine.wait_for(&format!("the journal says {line}"), WITHIN, |_| {
+        self.machine.wait_for(&format!("the journal contains {line}"), WITHIN, |_| {
             Ok(self.journal()?.contains(&line).then_some(()))
         })?;
         let new = self.machine.wait_for("the agent is active again", WITHIN, |_| {
@@ -207,16 +208,16 @@ impl Trial {
             Ok((is_other && self.property("ActiveState")? == "active").then_some(new))
         })?;
         let seconds = began.elapsed().as_secs_f64();
-        Ok(format!("{line}; process {pid}, after {seconds:.1} s {new}"))
+        Ok(format!("{line}; PID {pid} was replaced after {seconds:.1} s by PID {new}"))
     }
 
     fn makes_a_backup(&self) -> Result<String> {
-        self.machine.wait_for("a base in the archive", WITHIN, |_| {
+        self.machine.wait_for("the archive has a base backup", WITHIN, |_| {
             let listed = self.as_user(&["rekindle", "archive", "list", ARCHIVE, "-w", "json"])?;
             let listed: Value = serde_json::from_str(&listed).context("rekindle archive list")?;
             let Some(base) = listed["restorePoints"].get(0) else { return Ok(None) };
-            ensure!(base["revision"] == REVISION, "the base is not all that etcd has: {base}");
-            Ok(Some(format!("a base of revision {REVISION} in {ARCHIVE}")))
+            ensure!(base["revision"] == REVISION, "the base backup has the wrong revision: {base}");
+            Ok(Some(format!("base backup at revision {REVISION} in {ARCHIVE}")))
         })
     }
 
@@ -226,23 +227,21 @@ impl Trial {
             format!("  snapshots: [{{name: often, schedule: '@every 2s', to: [{SNAPSHOT}]}}]\n");
         self.configure(&to)?;
         self.machine.run(&["systemctl", "reload", AGENT])?;
-        self.machine.wait_for(
-            "the snapshot that the new configuration wants",
-            WITHIN,
-            |machine| Ok(machine.path(SNAPSHOT).is_file().then_some(())),
-        )?;
+        self.machine.wait_for("the newly configured snapshot exists", WITHIN, |machine| {
+            Ok(machine.path(SNAPSHOT).is_file().then_some(()))
+        })?;
         let line = "reloaded the configuration";
-        ensure!(self.journal()?.contains(line), "the journal does not say \"{line}\"");
+        ensure!(self.journal()?.contains(line), "the journal does not contain \"{line}\"");
         let now = self.property("MainPID")?;
-        ensure!(now == pid, "the agent was process {pid}, and is {now}");
-        Ok(format!("{line}; {SNAPSHOT} is there, of the same process"))
+        ensure!(now == pid, "the agent's PID changed from {pid} to {now}");
+        Ok(format!("{line}; the same process saved {SNAPSHOT}"))
     }
 
     fn stops_with_all_it_started(&self) -> Result<String> {
         let group = self.property("ControlGroup")?;
         let processes = self.machine.path(&format!("/sys/fs/cgroup{group}/cgroup.procs"));
         let count = || fs::read_to_string(&processes).unwrap_or_default().lines().count();
-        let before = self.machine.wait_for("a process besides the agent's own", WITHIN, |_| {
+        let before = self.machine.wait_for("the agent has a child process", WITHIN, |_| {
             Ok(Some(count()).filter(|count| *count > 1))
         })?;
         let began = Instant::now();
@@ -250,7 +249,10 @@ impl Trial {
         let took = began.elapsed();
         ensure!(took < STOP_WITHIN, "it took {} s to stop", took.as_secs());
         let (state, result) = (self.property("ActiveState")?, self.property("Result")?);
-        ensure!((&*state, &*result) == ("inactive", "success"), "stopped it is {state}: {result}");
+        ensure!(
+            (&*state, &*result) == ("inactive", "success"),
+            "after stop, the unit is {state}: {result}"
+        );
         ensure!(count() == 0, "{} of its processes are left", count());
         let seconds = took.as_secs_f64();
         Ok(format!("{before} processes before, none after {seconds:.1} s; {result}"))
@@ -263,13 +265,13 @@ impl Trial {
         let settings = format!("TARGET={target}\nETCDCTL_ENDPOINTS={endpoint}\n");
         machine.write("/etc/rekindle/save-one.env", &settings)?;
         machine.run(&["chmod", "600", "/etc/rekindle/save-one.env"])?;
-        // The first line takes away the unit's own time.
+        // The empty `OnCalendar=` clears the unit's own schedule.
         let soon =
             "[Timer]\nOnCalendar=\nOnCalendar=*:*:0/5\nRandomizedDelaySec=0\nAccuracySec=100ms\n";
         machine.write(&format!("/etc/systemd/system/{TIMER}.d/test.conf"), soon)?;
         machine.run(&["systemctl", "daemon-reload"])?;
         machine.run(&["systemctl", "enable", "--now", TIMER])?;
-        let file = machine.wait_for("the timer's snapshot", WITHIN, |machine| {
+        let file = machine.wait_for("the timer has saved a snapshot", WITHIN, |machine| {
             let names = machine.run(&["ls", "/backup"])?;
             Ok(names
                 .lines()
@@ -280,18 +282,18 @@ impl Trial {
         let status = machine.run(&["rekindle", "status", &file, "--write-out=json"])?;
         let status: Value = serde_json::from_str(&status).context("rekindle status")?;
         let is_good = status["revision"] == REVISION && status["sound"] == true;
-        ensure!(is_good, "{file} is not what etcd has: {status}");
-        Ok(format!("{file}: sound, of revision {REVISION}"))
+        ensure!(is_good, "{file} is corrupt or has the wrong revision: {status}");
+        Ok(format!("{file}: intact, at revision {REVISION}"))
     }
 
-    /// A directory is written to once a drop-in names it.
+    /// The save unit can write to a directory only after a drop-in allows it.
     fn saves_write_where_they_may(&self) -> Result<String> {
         let (machine, unit, file) = (&self.machine, "rekindle-save@two.service", "/srv/etcd.db");
         let settings = format!("TARGET={file}\nETCDCTL_ENDPOINTS={}\n", self.site.endpoint());
         machine.write("/etc/rekindle/save-two.env", &settings)?;
         let started = machine.run(&["systemctl", "start", unit]);
         let is_there = || machine.path(file).exists();
-        ensure!(started.is_err() && !is_there(), "{unit} has written {file}, where it may not");
+        ensure!(started.is_err() && !is_there(), "{unit} was not prevented from writing {file}");
         let drop_in = format!("/etc/systemd/system/{unit}.d/test.conf");
         machine.write(&drop_in, "[Service]\nReadWritePaths=/srv\n")?;
         machine.run(&["systemctl", "daemon-reload"])?;
@@ -300,13 +302,13 @@ impl Trial {
         Ok(format!("{file} is written once a drop-in allows it, and not before"))
     }
 
-    /// Takes such a drop-in for the agent.
+    /// Installs `settings` as the agent's drop-in.
     fn set(&self, settings: &str) -> Result<()> {
         self.machine.write(DROP_IN, settings)?;
         self.machine.run(&["systemctl", "daemon-reload"]).map(drop)
     }
 
-    /// As the user whom the agent runs as.
+    /// Runs a command as the agent's user.
     fn as_user(&self, words: &[&str]) -> Result<String> {
         let user = ["setpriv", "--reuid=rekindle", "--regid=rekindle", "--init-groups"];
         self.machine.run(&[&user, words].concat())
@@ -323,7 +325,7 @@ impl Trial {
     }
 }
 
-/// The number at the end of what `systemd-analyze security` says.
+/// Parses the overall exposure level from the output of `systemd-analyze security`.
 fn exposure(report: &str) -> Option<f64> {
     let line = report.lines().find(|line| line.contains("Overall exposure level"))?;
     line.rsplit(": ").next()?.split(' ').next()?.parse().ok()
@@ -334,7 +336,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// A save without an agent may do what the agent may, but for what root needs.
+    /// The standalone save unit has the same sandboxing as the agent, except for what root needs.
     #[test]
     fn saves_are_confined_as_the_agent_is() {
         let settings = |unit: &str| {
@@ -351,7 +353,7 @@ mod tests {
         let agent = settings(include_str!("../../../dist/systemd/rekindle.service"));
         let save = settings(include_str!("../../../dist/systemd/rekindle-save@.service"));
         let missing: Vec<_> = agent.difference(&save).collect();
-        // Root in a namespace of its own users reads nobody's certificates; and nothing is drilled.
+        // In a private user namespace, root cannot read other users' certificates. The save unit also runs no drills.
         assert_eq!(missing, ["PrivateUsers=yes", "SystemCallFilter=capset"]);
         assert!(agent.len() > 20 && save.is_subset(&agent));
     }

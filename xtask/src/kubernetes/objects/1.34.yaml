@@ -1,4 +1,4 @@
-# What Kubernetes 1.34 has, and others not so.
+# Objects whose resource or API version is specific to Kubernetes 1.34.
 apiVersion: certificates.k8s.io/v1alpha1
 kind: PodCertificateRequest
 metadata: {name: web-1, namespace: shop}

@@ -1,6 +1,6 @@
-# An object of every resource that Kubernetes keeps and that an API server does not make itself: what
-# `cargo xtask kubernetes-objects` and `cargo xtask put-back` fill a cluster with. What is in namespaces is in `shop`.
-# Beside this file is what only one minor has, or has in another version.
+# One object of every stored resource that the API server does not create itself.
+# `cargo xtask kubernetes-objects` and `cargo xtask put-back` create these. Namespaced objects are in `shop`.
+# Objects specific to one minor version are in the files next to this one.
 apiVersion: v1
 kind: Namespace
 metadata: {name: shop, labels: {team: "7", note: "yes"}}

@@ -1,4 +1,4 @@
-# Objects of the definitions in all.yaml.
+# Custom resources for the CRDs in all.yaml.
 apiVersion: shop.example/v1
 kind: Widget
 metadata: {name: big, namespace: shop, finalizers: [shop.example/keep]}
