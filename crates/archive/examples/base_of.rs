@@ -1,4 +1,5 @@
-//! Makes a base of a snapshot file in a new archive, to measure with: `base_of FILE DIRECTORY`.
+//! Saves a snapshot file as a base backup in a new archive, for measurements: `base_of FILE
+//! DIRECTORY`.
 
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{

@@ -1,12 +1,11 @@
-//! What zstd's levels make of records, in the blocks that packs consist of.
+//! Measures zstd levels on records, in the blocks that packs consist of.
 //!
 //! `cargo run --release -p rekindle-archive --example levels -- FILE LEVEL...`
 //!
-//! `FILE` is a snapshot, or what `kubernetes` (an example of the client) has written down of all its
-//! records, where the name ends in `.records`; a level is one of zstd's, or `dense`, as merged segments are. A
-//! line for each level: MB a second that one thread
-//! compresses (with digest and filter, as a save does) and opens again, how many times smaller blocks
-//! become, and the bytes of all of them.
+//! `FILE` is a snapshot or, if its name ends in `.records`, the output of the client's `kubernetes`
+//! example. A level is a zstd level, or `dense` for the settings of merged segments. Each level
+//! gets one output line: the single-thread compression speed (with digest and filter, as in a save)
+//! and decompression speed in MB/s, the compression ratio, and the total bytes.
 
 use rekindle_archive::format::block::{BlockSettings, Builder, RawBlock};
 use rekindle_bolt::{Halt, Pair, ReadAt, Visit, check};
@@ -35,7 +34,7 @@ fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// What a level does.
+/// The settings and measurements of one level.
 struct Level {
     name: String,
     packing: BlockSettings,
@@ -64,7 +63,7 @@ impl Level {
         Ok(self.block.add(key, value, name)?)
     }
 
-    /// Compresses what was added, and opens it.
+    /// Compresses the pending block, then decompresses it.
     fn work(&mut self) -> Result<(), Failure> {
         let Some(block) = self.block.take() else { return Ok(()) };
         let (stored, entry) =

@@ -1,7 +1,7 @@
-//! Makes an archive with many bases, to measure listings with: `many_bases DIRECTORY COUNT`.
+//! Creates an archive with many base backups, to measure listings: `many_bases DIRECTORY COUNT`.
 //!
-//! Their headers are whole, one an hour; they hold nothing. They are written as plain files: a store
-//! would sync each.
+//! There is one backup per hour, with a valid header and no data. They are written as plain files,
+//! because a store would sync each one.
 
 use rekindle_archive::format::base::Base;
 use rekindle_archive::format::header::{self, Moment};
@@ -69,7 +69,7 @@ fn facts(
     })
 }
 
-/// The base as it is stored, not sealed.
+/// A base backup as an unencrypted object.
 fn object(facts: &ObjectFacts, base: &[u8]) -> Vec<u8> {
     let body = [&facts.digest(0, Generation::NONE)[..], base].concat();
     let digest = DigestDomain::Body.digest(&[&body]);

@@ -1,4 +1,4 @@
-//! How much memory it takes, in a process of its own.
+//! Memory use tests, which need their own process.
 
 #[path = "archive/log/following.rs"]
 #[allow(dead_code, reason = "not every test needs all of it")]
@@ -10,7 +10,7 @@ use keyspaces::{now, now_is, revision};
 use rekindle_archive::{Change, SegmentBuilder, SourceMember};
 use rekindle_etcd::KeyValue;
 
-/// The most memory that this process has had since it was asked last, in MiB.
+/// The peak memory of this process since the previous call, in MiB.
 fn peak() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
@@ -18,7 +18,8 @@ fn peak() -> u64 {
     peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
 }
 
-/// A segment of some kilobytes was unpacked as a whole where a base is compared with the archive's log.
+/// Regression test: comparing a base backup with the log decompressed a small but highly compressed
+/// segment all at once.
 #[test]
 fn a_log_that_compresses_well_is_compared_block_by_block() {
     const REVISIONS: i64 = 400;

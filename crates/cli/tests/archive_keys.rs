@@ -1,4 +1,4 @@
-//! Keys of an archive as they are typed: owners from files, identities from the environment.
+//! Archive keys on the command line: recipients from files, and private keys from the environment.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -27,7 +27,7 @@ impl Desk {
         command.current_dir(self.0.path()).env_clear().envs(envs).args(args).output().unwrap()
     }
 
-    /// What it printed, and what it complained of; it must have ended with this code.
+    /// Runs `rekindle`, asserts the exit code, and returns its stdout and stderr.
     #[track_caller]
     fn run(&self, code: i32, args: &[&str], env: &[(&str, &str)]) -> (String, String) {
         let Output { status, stdout, stderr } = self.rekindle(args, env);
@@ -37,7 +37,7 @@ impl Desk {
         (stdout, stderr)
     }
 
-    /// A new owner's identity file of that name, and the public key.
+    /// Generates an identity file with this name, and returns its public key.
     fn owner(&self, name: &str) -> String {
         let archive = format!("{name}-archive");
         self.run(0, &["archive", "init", &archive, "--generate-keys", name], &[]);
@@ -70,7 +70,7 @@ fn recipients_are_read_from_file_and_listed() {
     desk.run(2, &["archive", "init", "c", "--unencrypted", "--recipient", &one], &[]);
 }
 
-/// A generated identity is for its owner's eyes, and none is written over another.
+/// A generated identity file is readable only by its owner, and never overwrites another.
 #[test]
 fn generated_identity_is_private() {
     let desk = Desk::new();
@@ -94,14 +94,14 @@ fn identities_come_from_the_environment() {
     assert!(told.contains("REKINDLE_IDENTITY"), "{told}");
     let (_, told) = desk.run(4, &add, &[("REKINDLE_IDENTITY", "other.txt")]);
     assert!(told.contains("none of the private keys"), "{told}");
-    // The first of them is none of its owners'.
+    // The first identity does not match any recipient of the archive.
     let both = [("REKINDLE_IDENTITY", "other.txt:one.txt")];
     let (plan, warned) = desk.run(0, &[&add[..4], &[&other, "--dry-run"]].concat(), &both);
     assert!(plan.contains("Key change plan") && !warned.contains(ONE_RECIPIENT), "{plan}");
     let (_, told) = desk.run(4, &["archive", "rekey", "a", "--add", &other], &both);
     assert!(told.contains("--yes"), "{told}");
     desk.run(0, &add, &both);
-    // Now the other one opens it, too.
+    // The added identity can now decrypt the archive too.
     let remove = ["archive", "rekey", "a", "--remove", &one, "--yes", "--identity", "other.txt"];
     let (told, warned) = desk.run(0, &remove, &[]);
     assert!(told.contains("can still decrypt"), "{told}");
@@ -111,7 +111,8 @@ fn identities_come_from_the_environment() {
     assert!(told.contains("one.txt"), "{told}");
 }
 
-/// One flipped bit of the newest public keys kept everybody from all that the archive has, and its repair from beginning.
+/// Regression test: a flipped bit in the newest public keys made the whole archive unreadable and
+/// prevented its repair.
 #[test]
 fn public_keys_are_repaired_from_copy() {
     let desk = Desk::new();
@@ -137,7 +138,8 @@ fn public_keys_are_repaired_from_copy() {
     }
 }
 
-/// Nothing opened the archive any more, and so its repair could not even begin.
+/// Regression test: without its encrypted keys the archive could not be opened, so the repair could
+/// not start.
 #[test]
 fn missing_encrypted_keys_are_repaired_from_copy() {
     let desk = Desk::new();

@@ -1,4 +1,4 @@
-//! Files that are no sound backup: a precise error, and the data directory stays as it was.
+//! Invalid backup files produce a precise error and leave the data directory unchanged.
 
 use rekindle_bolt::{BulkWriter, Layout};
 use serde_json::Value;
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 const PAGE: usize = 1024;
 
-/// A small sound database: what every etcd has, and a few hundred records.
+/// A small valid database, with etcd's standard buckets and a few hundred key versions.
 fn a_database() -> Vec<u8> {
     let mut writer = BulkWriter::new(Vec::new(), Layout::new(PAGE, PAGE).unwrap()).unwrap();
     for name in ["cluster", "key", "members", "members_removed", "meta"] {
@@ -71,7 +71,7 @@ impl Scene {
         self.run(&[&flags, more].concat(), bytes)
     }
 
-    /// The old data directory is as it was, and nothing stands beside it.
+    /// Asserts that the old data directory is unchanged and that nothing was created next to it.
     #[track_caller]
     fn check_untouched(&self, what: &str) {
         let old = fs::read(self.dir.path().join("data/member/snap/db")).unwrap();
@@ -132,7 +132,7 @@ fn rejects_file_truncated_at_any_offset() {
         let output = scene.run(&["status", "bad.db"], bytes);
         assert_eq!(output.status.code(), Some(3), "{length}: {}", stderr(&output));
     }
-    // Without its end it might be a database that was copied: one has to say so.
+    // A file without a checksum may be a copied database. The user must confirm that with a flag.
     let output = scene.restore(&whole, &[]);
     assert_eq!(output.status.code(), Some(3));
     assert!(stderr(&output).contains("has no SHA-256 checksum"), "{}", stderr(&output));
@@ -177,7 +177,7 @@ fn a_snapshot_is_restored_only_with_the_right_digest() {
     let output = scene.restore(&bytes, &[]);
     assert_eq!(output.status.code(), Some(3), "{}", stderr(&output));
     scene.check_untouched("a wrong digest");
-    // What it should be is said.
+    // The error reports the correct checksum.
     let told = stderr(&output);
     let (_, right) = told.split_once("computed SHA-256 is ").unwrap();
     let digits = &right.as_bytes()[..64];
@@ -186,7 +186,7 @@ fn a_snapshot_is_restored_only_with_the_right_digest() {
     let data = bytes.len() - 32;
     bytes.truncate(data);
     bytes.extend(digest);
-    // A value that was changed is found by nothing else.
+    // Only the checksum detects a changed value.
     let value = bytes.windows(8).position(|window| window == [b'v'; 8]).unwrap();
     bytes[value] ^= 1;
     let output = scene.restore(&bytes, &[]);
@@ -201,7 +201,8 @@ fn a_snapshot_is_restored_only_with_the_right_digest() {
 fn reports_snapshot_truncated_within_digest() {
     let scene = Scene::new();
     let whole = a_database();
-    // As many bytes of its 32, and one that leaves them 32 behind a sector but not behind a page.
+    // Partial checksums, and a length that is 32 bytes past a sector boundary but not past a page
+    // boundary.
     for more in [1, 16, 31, 512 + 32] {
         let bytes = [&whole[..], &vec![0; more]].concat();
         let output = scene.run(&["status", "bad.db"], &bytes);
@@ -229,7 +230,7 @@ fn external_wal_is_reported_as_unchecked() {
         let output = scene.run(&["status", "data", named], b"");
         assert_eq!(output.status.code(), Some(6), "{}", stderr(&output));
     }
-    // Empty, and not there at all.
+    // Test both an empty and a missing WAL directory.
     for is_there in [true, false] {
         if !is_there {
             fs::remove_dir(scene.dir.path().join("data/member/wal")).unwrap();
@@ -309,7 +310,8 @@ fn rejects_invalid_capture_flags() {
     }
 }
 
-/// The journal would have lain in plain text in an encrypted archive, and gone wherever that is copied.
+/// The journal would be stored as plaintext inside an encrypted archive, and be included in every
+/// copy of it.
 #[test]
 fn a_spool_within_the_archive_is_refused() {
     let archive = tempfile::tempdir().unwrap();
@@ -321,7 +323,7 @@ fn a_spool_within_the_archive_is_refused() {
     assert!(output.status.code() == Some(2) && told.contains("unencrypted journal"), "{told}");
 }
 
-/// Paths were compared as they were spelt.
+/// Regression test: paths were compared without resolving symlinks.
 #[test]
 fn rejects_spool_symlinked_into_archive() {
     let folder = tempfile::tempdir().unwrap();
@@ -337,7 +339,8 @@ fn rejects_spool_symlinked_into_archive() {
     }
 }
 
-/// Each once wrote a plain file, or said to do what could not be done.
+/// Regression test: each of these names wrote a plain file or produced advice that could not be
+/// followed.
 #[test]
 fn invalid_archive_names_get_distinct_errors() {
     let directory = tempfile::tempdir().unwrap();
@@ -365,7 +368,7 @@ fn invalid_archive_names_get_distinct_errors() {
     assert!(code == 6 && told.contains("archive.json is missing"), "{code}: {told}");
 }
 
-/// `rekindle ... 2>&1 | head`: what is being done goes on, and ends as it would.
+/// With `rekindle ... 2>&1 | head`, the command runs to completion and keeps its exit code.
 #[test]
 fn closed_output_pipe_does_not_abort_command() {
     let (out, reader) = std::os::unix::net::UnixStream::pair().unwrap();

@@ -1,4 +1,4 @@
-//! Damaged databases: whatever bbolt's checker rejects, ours rejects too.
+//! Corrupt databases: our checker rejects everything that bbolt's checker rejects.
 
 use rekindle_bolt::{Db, check};
 use rekindle_testkit::oracle::{self, Patch};
@@ -6,9 +6,9 @@ use serde_json::json;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Damaged copies in all.
+/// Total number of corrupted copies.
 const MUTANTS: u64 = 10_000;
-/// Databases that they are copies of.
+/// Number of original databases.
 const BASES: u64 = 20;
 const PAGE: u64 = 4096;
 /// A check of such a file takes some milliseconds, but damage can make bbolt walk billions of pages.
@@ -35,7 +35,7 @@ impl Random {
 /// Changes, and the length to which the file is cut.
 type Mutant = (Vec<Patch>, Option<u64>);
 
-/// Damage where it hurts: most of it in page headers, elements and metas.
+/// Generates a corruption, mostly in page headers, elements and meta pages, where it matters most.
 fn mutant(random: &mut Random, base: &[u8]) -> Mutant {
     let pages = base.len() as u64 / PAGE;
     if random.below(20) == 0 {
@@ -62,7 +62,8 @@ fn mutant(random: &mut Random, base: &[u8]) -> Mutant {
     ((0..count).map(patch).collect(), None)
 }
 
-/// Makes the metas' checksums fit, so that damage behind them is reached.
+/// Recomputes the meta page checksums, so that the checker reaches the corruption that they would
+/// mask.
 fn mend_metas(base: &[u8], mutant: &mut Mutant) {
     let bytes = apply(base, mutant);
     for slot in 0..2 {
@@ -116,14 +117,14 @@ fn rejects_files_that_bbolt_rejects() {
             rejected += u64::from(answer.verdict.is_err());
             ours_only += u64::from(!ours && answer.verdict.is_ok());
             if ours && answer.verdict.is_err() {
-                // It may only have been slow.
+                // bbolt may only have timed out, so retry with a longer timeout.
                 let again = oracle::check_changed(&path, std::slice::from_ref(&mutant), PATIENT);
                 let verdict = &again[0].verdict;
                 assert_eq!(*verdict, Ok(()), "seed {seed}: we accept {mutant:?}");
             }
         }
     }
-    // The comparison is worth something only if both kinds came up often.
+    // The comparison is meaningful only if both verdicts occur often.
     assert!(rejected > MUTANTS / 20, "bbolt rejected only {rejected}");
     println!("of {MUTANTS} bbolt rejected {rejected}, and we {ours_only} more");
 }

@@ -20,7 +20,7 @@ fn a_configuration(yaml: &str) -> EtcdBackupConfiguration {
     serde_saphyr::from_str(yaml).unwrap()
 }
 
-/// Of another cluster.
+/// A configuration for another cluster.
 fn another(name: &str) -> EtcdBackupConfiguration {
     a_configuration(&format!(
         "apiVersion: rekindle.dev/v1alpha1
@@ -60,7 +60,7 @@ fn wanted(world: &CurrentState) -> DesiredState {
     wanted
 }
 
-/// The very parser of agents takes what they are told.
+/// Asserts that the agent's own parser accepts the generated configuration.
 fn assert_read_by_agents(object: &Value) {
     if object["kind"] == "Secret" {
         let files = data(object);
@@ -74,7 +74,7 @@ fn data(secret: &Value) -> BTreeMap<String, String> {
     data.into_iter().map(|(name, value)| (name, String::from_utf8(value.0).unwrap())).collect()
 }
 
-/// What was applied is there when it is looked at next.
+/// Adds the applied Secrets to the state that the next reconciliation sees.
 fn apply(world: &mut CurrentState, wanted: &DesiredState) {
     for object in wanted.objects.iter().filter(|it| it["kind"] == "Secret") {
         let secret: Secret = serde_json::from_value(object.clone()).unwrap();
@@ -130,7 +130,8 @@ fn many_clusters_share_an_agent_and_stay_with_it() {
     assert_eq!(then.verdicts["a-new-one"].workload.as_deref(), Some("rekindle-fleet-0"));
 }
 
-/// What an agent of theirs had followed once went with its pod, and in a sealed archive the next one began another history.
+/// Without a volume, an agent's journal is lost with its pod, and the next agent starts a new
+/// timeline in an encrypted archive.
 #[test]
 fn external_cluster_agents_may_have_volumes() {
     let volume = Some(Volume { size: "20Gi".to_owned(), class: Some("fast".to_owned()) });
@@ -147,7 +148,7 @@ fn external_cluster_agents_may_have_volumes() {
     assert_eq!(state["persistentVolumeClaim"]["claimName"], claim["metadata"]["name"]);
 }
 
-/// Each would remove the other's by its retention.
+/// Each configuration's retention would delete the other's snapshots.
 #[test]
 fn rejects_second_configuration_with_same_snapshot_names() {
     let named =
@@ -163,7 +164,7 @@ fn rejects_second_configuration_with_same_snapshot_names() {
     assert!(why.contains("configuration b already writes snapshots"), "{why}");
 }
 
-/// What was told of a Secret holds when it is gone.
+/// The values last read from a Secret stay in use after it is deleted.
 #[test]
 fn deleted_secret_does_not_stop_backups() {
     let mut world = a_world([a_configuration(KUBEADM)]);
@@ -175,7 +176,7 @@ fn deleted_secret_does_not_stop_backups() {
     assert!(then.verdicts["etcd"].partial_errors[0].to_string().contains("Secret s3 not found"));
 }
 
-/// Somebody mistypes, and backups go on.
+/// Backups continue after a user saves an invalid configuration.
 #[test]
 fn invalid_update_keeps_last_valid_configuration() {
     let mut world = a_world([another("a"), another("b")]);
@@ -189,7 +190,7 @@ fn invalid_update_keeps_last_valid_configuration() {
     let faults: Vec<_> = then.verdicts["a"].errors.iter().map(ToString::to_string).collect();
     assert!(faults[0].starts_with("spec.schedule: invalid schedule \"61 * * * *\""), "{faults:?}");
     assert!(then.verdicts["b"].errors.is_empty());
-    // One that never was good is told to nobody.
+    // A configuration that was never valid is not passed to any agent.
     let fresh = wanted(&a_world([bad, another("b")]));
     assert_eq!(fresh.verdicts["a"].workload, None);
     assert_eq!(names(&fresh), ["Secret rekindle-fleet-0", "Deployment rekindle-fleet-0"]);
@@ -239,7 +240,7 @@ fn check_refused(change: impl FnOnce(&mut EtcdBackupConfiguration), want: &str) 
     assert!(wanted.objects.is_empty());
 }
 
-/// What a schema cannot see.
+/// Checks that the CRD schema cannot express.
 #[test]
 fn rejects_hostile_values_and_names_the_field() {
     let metadata = "link-local and cloud metadata addresses are not allowed";
@@ -263,7 +264,8 @@ fn rejects_hostile_values_and_names_the_field() {
     check_refused(|it| it.spec.schedule = Some("* * 31 2 *".into()), "spec.schedule: ");
 }
 
-/// A second bucket has its own copies and its own keys; what is of nodes is seen by agents only where it is wanted.
+/// A second bucket has its own copies and keys. Agents see the nodes' files only if the
+/// configuration requests it.
 #[test]
 fn configures_additional_storage_and_host_files() {
     let mut configuration = a_configuration(KUBEADM);
@@ -309,7 +311,7 @@ fn remote_snapshots_are_encrypted_unless_the_field_opts_out() {
     assert_eq!(verdict("unencrypted: true").cluster["archives"][1]["prune"]["keep"]["log"], "7d");
 }
 
-/// What Prometheus' operator is given has the very rules that are tested.
+/// The rules given to the Prometheus operator are the same as the tested rules.
 #[test]
 fn monitoring_has_the_rules_and_the_dashboard() {
     let (namespace, image) = ("rekindle".to_owned(), "rekindle:1".to_owned());

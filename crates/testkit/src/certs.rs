@@ -1,4 +1,4 @@
-//! Certificates for the tests: an authority, what it signs, and every way they can be wrong.
+//! Test certificates: a certificate authority (CA), and valid and invalid leaf certificates.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
@@ -11,9 +11,9 @@ use rcgen::{
 use tempfile::TempDir;
 use time::{Duration, OffsetDateTime};
 
-/// A certificate authority and the directory that holds it and all it signed.
+/// A CA, and the directory that holds its certificate and all that it issued.
 ///
-/// The directory disappears with it.
+/// The directory is deleted on drop.
 #[derive(Debug)]
 pub struct Ca {
     dir: TempDir,
@@ -29,7 +29,7 @@ pub struct CertFiles {
     pub key: PathBuf,
 }
 
-/// What a certificate shall say. Begin with [`Leaf::server`] or [`Leaf::client`].
+/// The contents of a leaf certificate. Start with [`Leaf::server`] or [`Leaf::client`].
 #[derive(Debug, Clone)]
 pub struct Leaf {
     common_name: String,
@@ -41,7 +41,7 @@ pub struct Leaf {
 }
 
 impl Leaf {
-    /// A certificate for a server on the loopback address, good for a day.
+    /// A certificate for a server on the loopback address, valid for a day.
     pub fn server() -> Self {
         Self {
             names: vec!["localhost".to_owned()],
@@ -50,8 +50,8 @@ impl Leaf {
         }
     }
 
-    /// A client's certificate. etcd takes `common_name` for the user where it authenticates by
-    /// certificate.
+    /// A client certificate. With certificate authentication, etcd uses `common_name` as the user
+    /// name.
     pub fn client(common_name: &str) -> Self {
         let now = OffsetDateTime::now_utc();
         Self {
@@ -68,15 +68,16 @@ impl Leaf {
         }
     }
 
-    /// Good for no server.
+    /// Restricts the certificate to client authentication.
     pub fn for_clients_alone(self) -> Self {
         Self { purposes: vec![ExtendedKeyUsagePurpose::ClientAuth], ..self }
     }
 
-    /// Good at these addresses.
+    /// Sets the IP addresses for which the certificate is valid.
     ///
     /// # Panics
-    /// Where one is none.
+    ///
+    /// If an address is invalid.
     pub fn at<'a>(self, addresses: impl IntoIterator<Item = &'a str>) -> Self {
         let addresses = addresses.into_iter().map(|address| address.parse().unwrap()).collect();
         Self { addresses, ..self }
@@ -87,7 +88,7 @@ impl Leaf {
         Self { names: vec![name.to_owned()], addresses: Vec::new(), ..self }
     }
 
-    /// Lets it have expired an hour ago.
+    /// Sets the expiry to one hour ago.
     pub fn expired(self) -> Self {
         let now = OffsetDateTime::now_utc();
         Self { not_before: now - Duration::days(2), not_after: now - Duration::hours(1), ..self }

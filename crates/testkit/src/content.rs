@@ -1,4 +1,4 @@
-//! Files to look at, to run, and bytes to fill them with.
+//! Helpers to list files, write scripts and generate test data.
 
 use std::fs;
 use std::io::Write;
@@ -20,13 +20,15 @@ pub fn files(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Writes a script that can be run at once.
+/// Writes a script that can be run immediately.
 ///
-/// Another process writes it. Were it open for writing here, a process that another thread starts at that moment would have it
-/// open, too, and whoever runs it then is told "Text file busy".
+/// A separate process writes the file. If this process had it open for writing, a child forked by
+/// another thread could inherit the descriptor. Running the script would then fail with "Text file
+/// busy".
 ///
 /// # Panics
-/// Where it cannot be written.
+///
+/// If the file cannot be written.
 pub fn program(path: &Path, text: &str) {
     let mut install = Command::new("install");
     install.args(["-m", "755", "/dev/stdin"]).arg(path).stdin(Stdio::piped());
@@ -37,7 +39,7 @@ pub fn program(path: &Path, text: &str) {
     assert!(install.wait().expect("install ends").success(), "{}", path.display());
 }
 
-/// Bytes that no compression makes smaller: always the same for one seed.
+/// Incompressible bytes, deterministic for a given seed.
 #[must_use]
 pub fn noise(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;

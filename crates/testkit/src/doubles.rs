@@ -1,9 +1,9 @@
-//! Servers that misbehave as a real etcd cannot be made to.
+//! Mock servers with faults that a real etcd cannot be made to produce.
 //!
-//! [`SnapshotDouble`] answers `Maintenance/Snapshot` on a loopback port and follows a
-//! [`SnapshotScript`]: it stalls, stops early, drips, or lies in its digest. It speaks HTTP/2 and
-//! the gRPC framing by hand, so that it can also do what a gRPC library would not let it. Every
-//! other call is answered "unimplemented".
+//! [`SnapshotDouble`] serves `Maintenance/Snapshot` on a loopback port and follows a
+//! [`SnapshotScript`]: it stalls, stops early, sends slowly, or sends a wrong digest. It implements
+//! the gRPC framing directly on HTTP/2, so that it can do what a gRPC library would prevent. Every
+//! other call returns "unimplemented".
 
 use std::time::Duration;
 
@@ -28,9 +28,9 @@ pub struct SnapshotScript {
     pub chunks: usize,
     /// How many bytes each holds.
     pub chunk_bytes: usize,
-    /// Before every message.
+    /// Delay before each message.
     pub pause: Duration,
-    /// How it ends.
+    /// How the stream ends.
     pub ending: Ending,
 }
 
@@ -41,26 +41,26 @@ pub enum Ending {
     Sound,
     /// All the data, a digest of something else, status OK.
     WrongDigest,
-    /// After so many messages nothing more comes; the connection stays alive.
+    /// The stream stalls after this number of messages. The connection stays open.
     StallAfter(usize),
-    /// After so many messages the stream ends with status OK, without a digest.
+    /// The stream ends after this number of messages, with status OK and no digest.
     EndAfter(usize),
-    /// After so many messages the connection is closed.
+    /// The connection is closed after this number of messages.
     CutAfter(usize),
 }
 
 impl SnapshotScript {
-    /// A sound stream of `chunks` messages of 32 KiB, etcd's own size.
+    /// A valid stream of `chunks` messages of 32 KiB, the size that etcd uses.
     pub fn sound(chunks: usize) -> Self {
         Self { chunks, chunk_bytes: 32 * 1024, pause: Duration::ZERO, ending: Ending::Sound }
     }
 
-    /// The same with another ending.
+    /// Sets how the stream ends.
     pub fn ending(self, ending: Ending) -> Self {
         Self { ending, ..self }
     }
 
-    /// The same with a pause before every message.
+    /// Sets the delay before each message.
     pub fn dripping(self, pause: Duration) -> Self {
         Self { pause, ..self }
     }
@@ -91,7 +91,7 @@ pub struct SnapshotDouble {
 }
 
 impl SnapshotDouble {
-    /// Starts it.
+    /// Starts the server.
     pub fn start(script: SnapshotScript) -> Self {
         Self { serving: Serving::start(move |socket| connection(socket, script.clone())) }
     }
@@ -135,7 +135,7 @@ fn status(code: &'static str) -> HeaderMap {
 }
 
 fn unimplemented(mut respond: SendResponse<Bytes>) {
-    // Whatever fails here means that the caller has gone.
+    // A failure here means that the client has disconnected.
     if let Ok(mut body) = respond.send_response(response(), false) {
         let _ = body.send_trailers(status(UNIMPLEMENTED));
     }
@@ -181,7 +181,8 @@ async fn send_messages(
     Ok(())
 }
 
-/// Sends as fast as the caller's window allows, so that a cut comes after all that was promised.
+/// Sends as fast as the client's flow-control window allows, so that the connection is cut only
+/// after all scripted data.
 async fn send(
     body: &mut SendStream<Bytes>,
     mut data: Bytes,

@@ -1,7 +1,7 @@
-//! A store that fails where a test wants it to.
+//! An object store with fault injection.
 //!
-//! [`FaultStore`] wraps any store of `object_store`, counts what is asked of it, and lets one
-//! operation fail, or all from one on. Faults are answered at once: a timeout takes no time.
+//! [`FaultStore`] wraps any `object_store` backend and counts its operations. It can fail one
+//! operation, or all from a given one on. Faults are returned immediately, including timeouts.
 //!
 //! ```
 //! use object_store::memory::InMemory;
@@ -31,65 +31,66 @@ use object_store::{
 };
 use tokio::sync::Notify;
 
-/// How long something is held for what does not come.
+/// Timeout for a held write whose releasing operation never arrives.
 const HELD: Duration = Duration::from_secs(30);
 
-/// What is asked of a store.
+/// An object store operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Op {
-    /// An object in one piece.
+    /// Upload an object in one request.
     Put,
-    /// An upload in parts begins.
+    /// Start a multipart upload.
     Begin,
-    /// A part of it.
+    /// Upload a part.
     Part,
-    /// It becomes an object.
+    /// Complete a multipart upload.
     Complete,
-    /// It is given up.
+    /// Abort a multipart upload.
     Abort,
-    /// A whole object, a range of it, or what is known of it.
+    /// Read an object, a range of it, or its metadata.
     Read,
-    /// Names.
+    /// List objects.
     List,
-    /// One object goes.
+    /// Delete one object.
     Remove,
     /// A copy within the store.
     Copy,
 }
 
-/// How an operation fails. Where a fault makes no sense for an operation, it is an [`Fault::Error`].
+/// How an operation fails. A fault that does not apply to the operation acts as [`Fault::Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// It fails, and nothing was done.
+    /// The operation fails without effect.
     Error,
-    /// No answer came, and nothing was done.
+    /// The operation times out without effect.
     Timeout,
-    /// It was done, and then no answer came.
+    /// The operation takes effect, but its response is lost.
     LostAnswer,
-    /// The store wants to be asked less often; nothing was done.
+    /// The request is rate-limited and has no effect.
     Throttled,
-    /// One may not; nothing was done.
+    /// Permission is denied. The operation has no effect.
     Denied,
-    /// The credentials are no good any more; nothing was done.
+    /// The credentials are no longer valid. The operation has no effect.
     Unauthenticated,
-    /// There is no room for anything that is put; all else succeeds.
+    /// Writes fail for lack of space. All other operations succeed.
     Full,
-    /// Of what is put: something of that name is there already, although nothing is.
+    /// A put reports that the object already exists, although it does not.
     Exists,
-    /// Of what is put: it was done and no answer came; a second try of the client's own finds it.
+    /// A put takes effect but its response is lost, so the client's own retry finds that the object
+    /// exists.
     Retried,
-    /// Of what is read: it is not there, although it is.
+    /// A read reports that an existing object is missing.
     NotFound,
-    /// Of what is read: half of it comes, and no error.
+    /// A read returns half of the data, without an error.
     Truncated,
 }
 
 /// Which operations fail; they are counted from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
-    /// That one.
+    /// Only this operation.
     Once(u64),
-    /// That one and all behind it.
+    /// This operation and all later ones.
     From(u64),
 }
 
@@ -102,7 +103,8 @@ impl When {
     }
 }
 
-/// The wrapper. It is given away as an `Arc<dyn ObjectStore>`, and steered by its clones.
+/// The fault-injecting wrapper. Pass it as an `Arc<dyn ObjectStore>`, and control it through a
+/// clone.
 #[derive(Debug, Clone)]
 pub struct FaultStore {
     inner: Arc<dyn ObjectStore>,
@@ -115,7 +117,7 @@ struct Script {
     log: Vec<(Op, String)>,
     bytes_read: u64,
     plan: Option<(Fault, When)>,
-    /// Listings leave out what was put within that many operations.
+    /// Listings omit objects written within this number of operations.
     lag: u64,
     put_at: BTreeMap<Path, u64>,
     held: Option<(String, String)>,
@@ -130,38 +132,38 @@ impl Script {
 }
 
 impl FaultStore {
-    /// One that does what `inner` does, until it is told to fail.
+    /// Wraps `inner`, initially without faults.
     pub fn new(inner: Arc<dyn ObjectStore>) -> Arc<Self> {
         Arc::new(Self { inner, script: Arc::default(), asked: Arc::default() })
     }
 
-    /// One of its own, in memory.
+    /// Wraps a new in-memory store.
     pub fn in_memory() -> Arc<Self> {
         Self::new(Arc::new(object_store::memory::InMemory::new()))
     }
 
-    /// Lets operations fail, in place of what was planned before.
+    /// Schedules a fault, replacing any earlier one.
     pub fn fail(&self, fault: Fault, when: When) {
         self.script().plan = Some((fault, when));
     }
 
-    /// Lets everything succeed again. The count goes on.
+    /// Clears the fault. The operation count is not reset.
     pub fn heal(&self) {
         self.script().plan = None;
     }
 
-    /// Lets listings leave out what was put in the last `operations` operations.
+    /// Makes listings omit objects written in the last `operations` operations.
     pub fn lag_listings(&self, operations: u64) {
         self.script().lag = operations;
     }
 
-    /// Holds what is put under a name that ends so until something is asked of a name that ends in the other way; where
-    /// that does not come, it fails.
+    /// Blocks writes to names ending in `end` until there is an operation on a name ending in
+    /// `until`. The write fails if no such operation arrives.
     pub fn hold(&self, end: &str, until: &str) {
         self.script().held = Some((end.to_owned(), until.to_owned()));
     }
 
-    /// How many operations were asked for, those that failed included.
+    /// The number of operations requested, including failed ones.
     pub fn operations(&self) -> u64 {
         self.script().log.len() as u64
     }
@@ -180,7 +182,7 @@ impl FaultStore {
         self.script.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts an operation, and says how it is to fail.
+    /// Counts an operation and returns the fault to inject, if any.
     fn begin(&self, op: Op, name: &Path) -> Option<Fault> {
         let mut script = self.script();
         script.log.push((op, name.to_string()));
@@ -223,7 +225,7 @@ impl FaultStore {
 }
 
 impl Fault {
-    /// Whether it is another one than an [`Fault::Error`] in such an operation.
+    /// Whether this fault applies to `op`. If not, it acts as [`Fault::Error`].
     #[must_use]
     pub fn fits(self, op: Op) -> bool {
         match self {

@@ -1,10 +1,9 @@
 //! Real etcd servers, faulty disks, generators and oracles for the tests.
 //!
-//! Development only: nothing that ships depends on this crate. What fails here panics, with the
-//! logs of the servers concerned, because a test has no better use for an error than to end.
+//! Development only: nothing that ships depends on this crate. Failures panic and print the logs of
+//! the servers involved, because a test cannot recover from them.
 //!
-//! No function here waits by sleeping for a fixed time: each waits for a condition, up to a
-//! deadline.
+//! No function sleeps for a fixed time. Each waits for a condition, up to a deadline.
 
 pub mod certs;
 pub mod content;
@@ -26,8 +25,8 @@ pub use ports::HeldPort;
 use std::time::{Duration, Instant};
 pub use tools::{Version, tool};
 
-/// Pauses between two looks at a condition, and says whether there is time for another. A test that spins takes a core from
-/// what it waits for.
+/// Sleeps for one polling interval and returns whether the deadline is still ahead. A busy loop
+/// would take a core from the process that the test waits for.
 #[must_use]
 pub fn poll_again(deadline: Instant) -> bool {
     const POLL_INTERVAL: Duration = Duration::from_millis(50);

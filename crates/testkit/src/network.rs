@@ -1,7 +1,8 @@
-//! Hosts with a network of their own: each in a network namespace, on one bridge, with an sshd, and a link that can be cut.
+//! Simulated hosts on one bridge. Each has a network namespace, an sshd, and a link that can be
+//! cut.
 //!
-//! For processes that are root in a network and a mount namespace of their own (`unshare --net --mount`): nothing of the
-//! machine's network is touched, and all of it goes with them.
+//! The calling process must be root in its own network and mount namespaces (`unshare --net
+//! --mount`). The machine's network is not touched, and everything is removed with the namespaces.
 
 use std::fs;
 use std::net::TcpStream;
@@ -9,7 +10,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Of documentation (RFC 5737): no machine has it.
+/// A range reserved for documentation (RFC 5737), so no real machine uses it.
 const NET: &str = "192.0.2";
 const BRIDGE: &str = "hub";
 const SSHD: &str = "/usr/sbin/sshd";
@@ -24,10 +25,11 @@ pub struct Network {
 }
 
 impl Network {
-    /// Makes it.
+    /// Creates the network.
     ///
     /// # Panics
-    /// Where it cannot be made.
+    ///
+    /// If the setup fails.
     #[must_use]
     pub fn new(hosts: usize) -> Self {
         run("mount", &["-t", "tmpfs", "tmpfs", "/run"]);
@@ -65,23 +67,24 @@ impl Network {
         format!("to-m{host}")
     }
 
-    /// Where a host is.
+    /// The IP address of a host.
     ///
     /// # Panics
-    /// Where there is none of this number.
+    ///
+    /// If `host` is out of range.
     #[must_use]
     pub fn address(&self, host: usize) -> String {
         assert!(host < self.hosts);
         format!("{NET}.{}", 11 + host)
     }
 
-    /// Where whoever has made it is, to all hosts.
+    /// The address at which all hosts reach this process.
     #[must_use]
     pub fn hub(&self) -> String {
         format!("{NET}.1")
     }
 
-    /// The words before a command that is to run on a host.
+    /// The command prefix that runs a program on a host.
     #[must_use]
     pub fn on(&self, host: usize) -> String {
         assert!(host < self.hosts);
@@ -96,17 +99,17 @@ impl Network {
         command
     }
 
-    /// Its cable is pulled: whatever is sent is lost, and nobody is told.
+    /// Disconnects a host. Its packets are dropped silently.
     pub fn cut(&self, host: usize) {
         run("ip", &["link", "set", &Self::link(host), "nomaster"]);
     }
 
-    /// And put back.
+    /// Reconnects a host after [`Self::cut`].
     pub fn mend(&self, host: usize) {
         run("ip", &["link", "set", &Self::link(host), "master", BRIDGE]);
     }
 
-    /// Two of them hear nothing of each other any more; all others hear both.
+    /// Partitions two hosts from each other. All other hosts still reach both.
     pub fn part(&self, one: usize, other: usize) {
         for (here, there) in [(one, other), (other, one)] {
             let (name, address) = (Self::name(here), self.address(there));
@@ -114,7 +117,7 @@ impl Network {
         }
     }
 
-    /// They do again.
+    /// Heals the partition between two hosts.
     pub fn join(&self, one: usize, other: usize) {
         for (here, there) in [(one, other), (other, one)] {
             let (name, address) = (Self::name(here), self.address(there));
@@ -122,7 +125,7 @@ impl Network {
         }
     }
 
-    /// What reaches a host as root, by its address.
+    /// The ssh command that logs in to a host as root, given the host's address.
     #[must_use]
     pub fn ssh(&self) -> String {
         format!("ssh -F {}", self.path("ssh_config").display())
@@ -132,7 +135,7 @@ impl Network {
         self.directory.path().join(name)
     }
 
-    /// One on each host. What is run there has the host's name in `$NAME`.
+    /// Starts an sshd on each host. Remote commands find the host's name in `$NAME`.
     fn start_sshd(&mut self) {
         let (host_key, key) = (self.path("host_key"), self.path("key"));
         for key in [&host_key, &key] {

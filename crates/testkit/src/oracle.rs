@@ -1,4 +1,4 @@
-//! The real bbolt as a judge: the program in `tools/go/oracle`, asked about many files at once.
+//! The real bbolt as a test oracle. Runs the program in `tools/go/oracle` on batches of files.
 
 use crate::tool;
 use serde_json::{Value, json};
@@ -8,12 +8,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// What it says of one job.
+/// The oracle's result for one job.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// It was done, or found good; else why not.
+    /// `Ok` if the job succeeded or the file is valid, otherwise the reason.
     pub verdict: Result<(), String>,
-    /// What else there is to say.
+    /// Additional output of the job.
     pub detail: Value,
 }
 
@@ -22,14 +22,15 @@ pub struct Answer {
 pub struct Patch {
     /// Byte offset.
     pub at: u64,
-    /// The bytes that go there.
+    /// The bytes to write at the offset.
     pub bytes: Vec<u8>,
 }
 
-/// Makes databases shaped as etcd's, one for each path and seed; `more` states fields of the shape.
+/// Generates an etcd-like database for each path and seed. `more` sets additional generator fields.
 ///
 /// # Panics
-/// Where the oracle cannot be run, or cannot make one.
+///
+/// If the oracle cannot be run, or cannot generate a database.
 pub fn generate<'a>(jobs: impl IntoIterator<Item = (&'a Path, u64)>, more: &Value) -> Vec<Value> {
     let jobs = jobs.into_iter().map(|(path, seed)| {
         let mut job = json!({ "path": path, "seed": seed });
@@ -51,11 +52,12 @@ pub fn check<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Vec<Answer> {
     ask("check", &[], paths.into_iter().map(|path| json!({ "path": path })))
 }
 
-/// bbolt's own check of changed copies of one file. Damage may keep bbolt busy for ever: what takes
-/// longer than `timeout` is rejected with a reason that begins with `timeout`.
+/// Runs bbolt's check on patched copies of one file. Corruption can make bbolt loop forever, so a
+/// check that exceeds `timeout` is rejected with a reason that begins with `timeout`.
 ///
 /// # Panics
-/// Where the oracle cannot be run.
+///
+/// If the oracle cannot be run.
 #[must_use]
 pub fn check_changed(
     path: &Path,
@@ -79,10 +81,12 @@ pub fn check_changed(
     ask("check", &["-timeout", &format!("{}ms", timeout.as_millis())], jobs)
 }
 
-/// Every bucket of a file: number of pairs, digest of them, and of all but `key` the pairs.
+/// Dumps every bucket of each file: the number of pairs, their digest and, except for the `key`
+/// bucket, the pairs.
 ///
 /// # Panics
-/// Where the oracle cannot be run, or cannot read a file.
+///
+/// If the oracle cannot be run, or cannot read a file.
 #[must_use]
 pub fn dump<'a>(paths: impl IntoIterator<Item = &'a Path>) -> Vec<BTreeMap<String, Value>> {
     let jobs = paths.into_iter().map(|path| json!({ "path": path, "pairs": true }));

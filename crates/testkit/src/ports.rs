@@ -1,9 +1,9 @@
-//! Loopback ports for servers that insist on being told theirs.
+//! Loopback ports for servers that require a fixed port number.
 //!
-//! Ports come from below the range that the kernel hands out to outgoing connections, so that no
-//! unrelated connection can take one while its server is down. A port is held by a bound socket
-//! until right before its server starts, and never given out twice by one process. What remains is
-//! another process binding it in that moment: etcd then says so, and the whole start is repeated.
+//! Ports are below the kernel's ephemeral range, so no outgoing connection can take one while its
+//! server is down. A bound socket reserves each port until just before its server starts. A process
+//! never allocates the same port twice. Another process can still bind the port in that short gap:
+//! etcd then reports it, and the whole start is retried.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -18,8 +18,8 @@ const PORTS: std::ops::Range<u16> = 12_000..32_000;
 
 static GIVEN_OUT: LazyLock<Mutex<HashSet<u16>>> = LazyLock::new(Mutex::default);
 
-/// A port of the loopback address that nobody else can bind while this lives. Connections to it are
-/// refused: nothing listens.
+/// A loopback port that is reserved until this value is dropped. Nothing listens on it, so
+/// connections are refused.
 #[derive(Debug)]
 pub struct HeldPort {
     socket: Socket,
@@ -57,13 +57,13 @@ impl HeldPort {
         self.port
     }
 
-    /// Lets the port go, for the server that starts now.
+    /// Releases the port for the server that is about to start.
     pub fn release(self) {
         drop(self.socket);
     }
 }
 
-/// Binds without `SO_REUSEADDR`, with which others could bind it too as long as nobody listens.
+/// Binds without `SO_REUSEADDR`, which would let others bind the port while nothing listens on it.
 fn bind(port: u16) -> io::Result<Socket> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into())?;

@@ -1,4 +1,4 @@
-//! A proxy before a real server that does to its answers what a bad network does.
+//! A TCP proxy that injects network faults into a real server's responses.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -6,19 +6,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
-/// What happens to a connection once so many bytes have come from the server on it.
+/// The fault to inject once the server has sent the given number of bytes on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// Nothing more is passed on; the connection stays open.
     StallAfter(u64),
     /// The connection is closed.
     CutAfter(u64),
-    /// One bit is turned over, as some network cards do: the first after that place which stands
-    /// among equal bytes, and so in someone's data rather than in the protocol.
+    /// One bit is flipped, as by a faulty network card. The bit is in the first run of equal bytes
+    /// after the offset, so that it hits payload and not protocol framing.
     FlipAfter(u64),
 }
 
-/// That many equal bytes are data.
+/// A run of this many equal bytes is assumed to be payload.
 const RUN: usize = 256;
 
 /// A running proxy. Its connections end with it.
@@ -39,7 +39,7 @@ struct Shared {
 }
 
 impl Proxy {
-    /// Starts one before the server at this URL of a loopback address.
+    /// Starts a proxy in front of the server at this loopback URL.
     pub fn start(server_url: &str, fault: Fault) -> Self {
         let (_, authority) = server_url.split_once("://").expect("a URL");
         let server = authority.parse().expect("an address and port");
@@ -62,7 +62,7 @@ impl Proxy {
 impl Drop for Proxy {
     fn drop(&mut self) {
         self.shared.stopping.store(true, Ordering::SeqCst);
-        // Wakes the acceptor; nothing else can be wrong with it.
+        // Wake the acceptor. The result of the connection does not matter.
         drop(TcpStream::connect(self.address));
         if let Some(acceptor) = self.acceptor.take() {
             let _ = acceptor.join();
@@ -131,7 +131,7 @@ fn pass(mut from: TcpStream, mut to: TcpStream, mut fault: Option<Fault>) {
     close(to);
 }
 
-/// Turns over one bit of data, if there are any.
+/// Flips one payload bit. Returns whether `bytes` contained any payload.
 fn flip(bytes: &mut [u8]) -> bool {
     let run = bytes.windows(RUN).position(|run| run.iter().all(|byte| *byte == run[0]));
     run.map(|start| bytes[start + RUN / 2] ^= 1).is_some()

@@ -5,7 +5,7 @@ use std::thread::{self, JoinHandle};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-/// One that runs until it is dropped. Its connections end with it.
+/// A server that runs until it is dropped. Dropping it closes its connections.
 #[derive(Debug)]
 pub(crate) struct Serving {
     address: SocketAddr,
@@ -14,7 +14,7 @@ pub(crate) struct Serving {
 }
 
 impl Serving {
-    /// Starts one that does this with each connection.
+    /// Starts a server that calls `connection` for each accepted connection.
     pub(crate) fn start<C>(connection: impl Fn(TcpStream) -> C + Send + 'static) -> Self
     where
         C: Future<Output: Send> + Send + 'static,

@@ -1,9 +1,9 @@
-//! A file system in memory that fails on command and forgets what was not synced.
+//! An in-memory file system that injects failures and loses unsynced data.
 //!
-//! Every operation counts. [`SimDisk::fail_at`] makes one of them fail, or all from one on;
-//! [`SimDisk::cut_power_at`] ends the world there. After a cut, [`SimDisk::after_power_cut`] is what a
-//! disk would hold: what was synced, and of the rest as many directory changes as the seed says, in
-//! their order, and of the files' bytes any part.
+//! Every operation is counted. [`SimDisk::fail_at`] fails one operation, and
+//! [`SimDisk::cut_power_at`] fails all from that one on. [`SimDisk::after_power_cut`] returns what
+//! a real disk could hold afterwards: everything that was synced, a prefix of the pending directory
+//! changes chosen by the seed, and any part of the unsynced file data.
 
 use rekindle_datadir::{Disk, Identity, Lock, NewFile, Stat};
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ struct State {
 #[derive(Clone, Copy, Debug)]
 struct Fault {
     at: u64,
-    /// All operations from there on.
+    /// Whether all later operations fail too.
     sticky: bool,
 }
 
@@ -51,7 +51,7 @@ enum Node {
 
 type Entries = BTreeMap<String, u64>;
 
-/// A name that now means something else, or nothing.
+/// A change to a directory entry: the name gets another inode, or is removed.
 #[derive(Clone, Debug)]
 struct Edit {
     directory: u64,
@@ -123,7 +123,7 @@ impl SimDisk {
         state.locked.push(inode);
     }
 
-    /// What is there after the process was killed: everything that it did.
+    /// The disk after the process was killed. All its writes survive.
     #[must_use]
     pub fn after_kill(&self) -> Self {
         let mut state = self.state().clone();
@@ -132,8 +132,8 @@ impl SimDisk {
         Self::of(state)
     }
 
-    /// What is there after the power was cut. Seed 0: only what was synced; seed 1: everything but
-    /// unsynced bytes; others: something between.
+    /// The disk after a power cut. Seed 0 keeps only synced changes. Seed 1 keeps everything except
+    /// unsynced file data. Other seeds keep something in between.
     #[must_use]
     pub fn after_power_cut(&self, seed: u64) -> Self {
         let mut state = self.state().clone();
@@ -151,7 +151,7 @@ impl SimDisk {
                 Node::Directory { entries, durable, .. } => entries.clone_from(durable),
                 Node::File { data, durable, .. } if seed < 2 => data.clone_from(durable),
                 Node::File { data, durable, .. } => {
-                    // Some of the new bytes have come through, from the start.
+                    // A prefix of the unsynced bytes has reached the disk.
                     let survived = random.below(data.len() as u64 + 1) as usize;
                     let mut bytes = durable.clone();
                     bytes.resize(bytes.len().max(survived), 0);
@@ -167,7 +167,7 @@ impl SimDisk {
         Self::of(state)
     }
 
-    /// Every file and directory below a path, with the files' bytes; nothing counts.
+    /// Every file and directory below a path, with file contents. Not counted as an operation.
     #[must_use]
     pub fn tree(&self, path: &Path) -> BTreeMap<String, Option<Vec<u8>>> {
         let state = self.state();
@@ -178,7 +178,7 @@ impl SimDisk {
         tree
     }
 
-    /// Puts a durable file there, with the directories above it; nothing counts.
+    /// Creates a durable file and its parent directories. Not counted as an operation.
     pub fn put(&self, path: &Path, bytes: &[u8]) {
         let mut state = self.state();
         let mut at = ROOT;
@@ -442,7 +442,7 @@ impl Disk for SimDisk {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>> {
         self.operation()?;
-        // One process has this disk: its locks keep nobody out.
+        // Only one process uses this disk, so its locks need not exclude anything.
         self.state().must_find(path)?;
         Ok(Box::new(Unlocked))
     }

@@ -1,8 +1,8 @@
 //! Finds the real servers that `cargo xtask tools` put into the cache.
 //!
-//! The pinned versions stand in the repository's `tools/versions`, one `<name> <version>` a line.
-//! A tool lies in `<root>/<name>-<version>/`, with `<root>` from `REKINDLE_TOOLS`, or else
-//! `rekindle/tools` in the user's cache directory.
+//! The repository's `tools/versions` pins the versions, one `<name> <version>` per line. A tool is
+//! stored in `<root>/<name>-<version>/`. `<root>` is `REKINDLE_TOOLS`, or else `rekindle/tools` in
+//! the user's cache directory.
 
 use std::env;
 use std::fmt;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// An etcd release line that the tests run against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Version {
-    /// 3.4: the oldest that is still met; Debian's package, without etcdutl.
+    /// 3.4: the oldest version still in use. Debian's package, without etcdutl.
     V3_4,
     /// 3.5.16: an old patch release whose database keeps promoted members as learners.
     /// Not part of [`Version::ALL`].

@@ -1,8 +1,9 @@
-//! Stores that several use in turns: each operation waits until it is let go, by a seed.
+//! Deterministic scheduling of concurrent object store operations.
 //!
-//! [`Turns::store`] gives each actor a store of its own over the same objects. One operation is let
-//! go when everybody who has not finished waits for one: so what happens depends on the seed alone,
-//! not on the machine. Time goes on only then, too, and the stores' clock is this one.
+//! [`Turns::store`] gives each actor its own store over the same objects. When every unfinished
+//! actor is waiting, the seed selects one operation to run. The interleaving therefore depends only
+//! on the seed, not on the machine. The simulated clock, which the stores use, also advances only
+//! at those points.
 //!
 //! ```
 //! use object_store::memory::InMemory;
@@ -30,16 +31,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 use tokio::sync::oneshot;
 
-/// How time goes on, in milliseconds.
+/// How the simulated clock advances, in milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
-    /// When it begins, since 1970.
+    /// The start time, since the Unix epoch.
     pub begins: i64,
-    /// With each operation.
+    /// The advance for each operation.
     pub step: i64,
-    /// With some operations, at most.
+    /// The maximum of the occasional random jumps.
     pub jump_max: i64,
-    /// No operation waits longer.
+    /// Jumps are capped so that no operation waits longer than this.
     pub wait_max: i64,
 }
 
@@ -49,10 +50,10 @@ impl Default for Pace {
     }
 }
 
-/// An operation that was done: by whom, what, and the object.
+/// A completed operation: the actor, the operation and the object name.
 pub type Done = (usize, Op, String);
 
-/// Whose turn it is. Clones are the same.
+/// The scheduler. Clones share its state.
 #[derive(Debug, Clone)]
 pub struct Turns {
     state: Arc<Mutex<State>>,
@@ -61,7 +62,7 @@ pub struct Turns {
 #[derive(Debug)]
 struct State {
     chance: u64,
-    /// Of so many turns one goes to somebody else.
+    /// On average, the next actor is chosen at random once in this many turns.
     change: u64,
     pace: Pace,
     now: i64,
@@ -75,7 +76,7 @@ struct State {
 
 #[derive(Debug, Default)]
 struct Actor {
-    /// Since when operations wait, and how they are let go.
+    /// The waiting operations: when each began to wait, and the channel that releases it.
     waiting: VecDeque<(i64, oneshot::Sender<Turn>)>,
     finished: bool,
 }
@@ -83,7 +84,7 @@ struct Actor {
 /// The right to do one operation.
 #[derive(Debug)]
 struct Turn {
-    /// None where nobody waits for it.
+    /// `None` if the operation runs outside the schedule.
     turns: Option<Turns>,
 }
 
@@ -97,7 +98,7 @@ impl Drop for Turn {
 }
 
 impl Turns {
-    /// So many actors, and the order by this seed.
+    /// Creates a scheduler for `actors` actors, with the order determined by `seed`.
     #[must_use]
     pub fn new(seed: u64, actors: usize, pace: Pace) -> Self {
         let state = State {
@@ -120,8 +121,8 @@ impl Turns {
         Arc::new(TurnStore { turns: self.clone(), actor, inner })
     }
 
-    /// An actor has done its work: nobody waits for it any more. What threads of its own still ask
-    /// for is done at once.
+    /// Marks an actor as finished, so that the scheduler no longer waits for it. Later operations
+    /// of its threads run immediately.
     pub fn finish(&self, actor: usize) {
         let waiting = {
             let mut state = self.state();
@@ -143,7 +144,7 @@ impl Turns {
         self.state().now += ms;
     }
 
-    /// What was done so far.
+    /// The operations completed so far.
     #[must_use]
     pub fn log(&self) -> Vec<Done> {
         self.state().log.clone()
@@ -183,8 +184,8 @@ impl Turns {
         turn
     }
 
-    /// Lets the next operation go, once everybody waits. One that is not wanted any more gives its
-    /// turn back by dropping it.
+    /// Releases the next operation once all actors are waiting. A cancelled operation returns its
+    /// turn by dropping it.
     fn go_on(&self) {
         let next = self.state().next();
         if let Some(next) = next {
@@ -192,7 +193,7 @@ impl Turns {
         }
     }
 
-    /// When an object was created by this clock, where it was created here.
+    /// The simulated creation time of an object, if it was created through this scheduler.
     fn created(&self, name: &Path) -> Option<SystemTime> {
         let ms = *self.state().created.get(name)?;
         Some(SystemTime::UNIX_EPOCH + Duration::from_millis(ms.unsigned_abs()))
@@ -230,7 +231,7 @@ impl State {
         self.now += self.below(room.unsigned_abs() + 1).cast_signed();
     }
 
-    /// A number below that one: splitmix64.
+    /// A random number below `end` (splitmix64).
     fn below(&mut self, end: u64) -> u64 {
         self.chance = self.chance.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.chance;
@@ -325,7 +326,7 @@ mod tests {
     use object_store::ObjectStoreExt;
     use object_store::memory::InMemory;
 
-    /// Two that put three objects each; the order in which they did.
+    /// Runs two actors that put three objects each, and returns the order of the operations.
     fn order(seed: u64) -> Vec<Done> {
         let (turns, objects) = (Turns::new(seed, 2, Pace::default()), Arc::new(InMemory::new()));
         std::thread::scope(|scope| {
@@ -351,7 +352,7 @@ mod tests {
         let mut distinct = orders.clone();
         distinct.sort_by_key(|done| format!("{done:?}"));
         distinct.dedup();
-        // Of twenty that there are.
+        // There are 20 possible orders.
         assert!(distinct.len() > 10, "{}", distinct.len());
         assert!(orders.iter().all(|done| done.len() == 6));
     }

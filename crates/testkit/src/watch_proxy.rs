@@ -1,8 +1,8 @@
-//! A proxy before a real etcd whose watches lie.
+//! A proxy that injects faults into the watch responses of a real etcd.
 //!
-//! All calls are passed on as they are, but what a watch says can be dropped, said twice, said in another
-//! order, cut in pieces, or be preceded by the progress that it makes. A real etcd has done some of that
-//! (issue 15220 of etcd: progress that overtakes events).
+//! All calls are forwarded unchanged, except that a watch response can be dropped, duplicated,
+//! reordered, fragmented, or preceded by its own progress notification. Real etcd has had such bugs
+//! (etcd issue 15220: progress notifications overtake events).
 
 use crate::serving::Serving;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::net::TcpStream;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
-/// A flag and a length stand before each message of gRPC.
+/// Length of the gRPC message prefix: a flag and a length.
 const PREFIX: usize = 5;
 /// Fields of a `WatchResponse` (etcd, `rpc.proto`).
 const HEADER: u64 = 1;
@@ -24,25 +24,25 @@ const WATCH_ID: u64 = 2;
 const FRAGMENT: u64 = 7;
 const EVENTS: u64 = 11;
 
-/// What becomes of the next message that tells of changes.
+/// The fault to apply to the next watch response that contains events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lie {
-    /// It never comes.
+    /// The response is dropped.
     DropMessage,
-    /// The last of its events, of which it has several, never comes.
+    /// The last event of a response with several events is dropped.
     DropEvent,
-    /// It comes twice.
+    /// The response is sent twice.
     Twice,
-    /// It comes behind the next one.
+    /// The response is sent after the next one.
     Later,
-    /// Each of its events comes in a piece of its own.
+    /// Each event is sent in its own fragment.
     Pieces,
-    /// That it has come is said before it comes.
+    /// A progress notification for the response's revision is sent before the response.
     EarlyProgress,
 }
 
 impl Lie {
-    /// All of them.
+    /// All faults.
     pub const ALL: [Self; 6] = [
         Self::Twice,
         Self::Pieces,
@@ -68,7 +68,8 @@ struct Lies {
 }
 
 impl WatchProxy {
-    /// Starts one before a server that has, or will have, this URL of a loopback address.
+    /// Starts a proxy in front of the server at this loopback URL. The server need not be running
+    /// yet.
     pub fn start(server_url: &str) -> Self {
         let (_, authority) = server_url.split_once("://").expect("a URL");
         let server = authority.parse().expect("an address and port");
@@ -84,21 +85,22 @@ impl WatchProxy {
         self.serving.url()
     }
 
-    /// Tells that lie once, at the next occasion.
+    /// Injects the fault once, at the next opportunity.
     pub fn lie(&self, lie: Lie) {
         *self.lies.next.lock().unwrap_or_else(PoisonError::into_inner) = Some(lie);
     }
 
-    /// Waits until a lie has been told.
+    /// Waits until a fault has been injected.
     ///
     /// # Panics
-    /// When there was no occasion within a minute.
+    ///
+    /// If there was no opportunity within a minute.
     pub fn wait_until_told(&self) -> Lie {
         self.told.recv_timeout(std::time::Duration::from_secs(60)).expect("there is an occasion")
     }
 }
 
-/// What fails in here means that one side has gone.
+/// Proxies one connection. Any failure means that one side has disconnected.
 async fn connection(socket: TcpStream, server: SocketAddr, lies: Arc<Lies>) -> Option<()> {
     let mut calls = h2::server::handshake(socket).await.ok()?;
     let upstream = TcpStream::connect(server).await.ok()?;
@@ -159,12 +161,12 @@ async fn pass(
     }
 }
 
-/// Says what a watch says, but for the lies.
+/// Forwards a watch stream and applies the faults.
 struct Liar {
     lies: Arc<Lies>,
-    /// What has come of the next message.
+    /// The bytes received so far of the next message.
     heard: BytesMut,
-    /// What comes behind the next one.
+    /// A response that is held back until after the next one.
     held: Option<Bytes>,
 }
 
@@ -191,7 +193,7 @@ impl Liar {
         said.freeze()
     }
 
-    /// What is said instead of a message.
+    /// Returns the messages to send in place of `message`.
     fn say(&mut self, message: Bytes) -> Vec<Bytes> {
         let fields = fields(&message);
         let events = fields.iter().filter(|(number, _)| *number == EVENTS).count();
@@ -205,7 +207,7 @@ impl Liar {
         let Some(lie) = next.take_if(|lie| *lie != Lie::DropEvent || events > 1) else {
             return vec![message];
         };
-        // Whoever waits for it may have gone.
+        // The receiver may have been dropped.
         let _ = self.lies.told.send(lie);
         let with = |wanted: &dyn Fn(u64) -> bool| -> Vec<_> {
             fields.iter().filter(|(number, _)| wanted(*number)).cloned().collect()

@@ -1,4 +1,4 @@
-//! What a capture makes of a Kubernetes cluster's updates, beside what they are as gzipped JSON.
+//! Compares the size of captured Kubernetes updates with their size as gzipped JSON.
 
 use crate::{Failure, Merged, WITNESS, start};
 use base64::Engine;
@@ -10,25 +10,25 @@ use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// As a capture flushes by default, in milliseconds.
+/// The default flush interval of capture, in milliseconds.
 const FLUSH: i64 = 5_000;
-/// What is one file of JSON.
+/// The time span of one JSON file, in milliseconds.
 const FILE: i64 = 20_000;
 const MINUTE: i64 = 60_000;
 
-/// Bytes of some updates.
+/// The size of a set of updates in each format.
 #[derive(Default)]
 struct Bytes {
     updates: u64,
-    /// As they were written every few seconds.
+    /// Bytes of the segments as flushed, before merging.
     flushed: u64,
-    /// Those of the records themselves.
+    /// Bytes of the raw records.
     records: u64,
     json: u64,
     gzipped: u64,
 }
 
-/// A capture, as far as it writes.
+/// The writing half of a capture.
 struct Capture {
     cutter: SegmentBuilder,
     writer: LogWriter,
@@ -38,7 +38,8 @@ struct Capture {
     file: String,
 }
 
-/// Writes the records of files, one a minute, into the log of an empty archive; what they come to there.
+/// Writes the records of the files, one file per minute, to the log of an empty archive. Returns
+/// the resulting sizes.
 pub(crate) fn run(archive: &Archive, spool: &Path, minutes: &[String]) -> Result<String, Failure> {
     let (writer, next) = start(archive, super::PREFIX, 1)?;
     let (cutter, log) = (SegmentBuilder::new(next), Merged::new(spool)?);
@@ -64,7 +65,7 @@ pub(crate) fn run(archive: &Archive, spool: &Path, minutes: &[String]) -> Result
     ))
 }
 
-/// The values of records as etcd stores them, 4 bytes of length before each.
+/// Splits a file into record values in etcd's encoding, each prefixed by a 4-byte length.
 fn split(mut bytes: &[u8]) -> Result<Vec<KeyValue<'_>>, Failure> {
     let mut records = Vec::new();
     while let Some((len, rest)) = bytes.split_first_chunk::<4>() {
@@ -77,7 +78,7 @@ fn split(mut bytes: &[u8]) -> Result<Vec<KeyValue<'_>>, Failure> {
 }
 
 impl Capture {
-    /// The time goes from one moment to another.
+    /// Advances the clock from `from` to `to`, flushing what is due.
     fn pass(&mut self, from: i64, to: i64) -> Result<(), Failure> {
         let passes = |length: i64| from.div_euclid(length) != to.div_euclid(length);
         if passes(FLUSH) && self.cutter.bytes() > 0 {
@@ -95,7 +96,7 @@ impl Capture {
 
     fn tell(&mut self, record: &KeyValue<'_>, at: Moment) -> Result<(), Failure> {
         let is_delete = record.create_revision == 0;
-        // Those that were written down are reckoned, and not all there.
+        // Renumber the revisions, because the recorded ones are computed and have gaps.
         let revision = self.cutter.next().get();
         let kv = KeyValue { create_revision: revision, mod_revision: revision, ..*record };
         self.bytes.updates += 1;
@@ -125,7 +126,7 @@ fn json(kv: &KeyValue<'_>, is_delete: bool, at: Moment) -> String {
     )
 }
 
-/// Bytes of a file after gzip, at its own level.
+/// The size of a file after gzip at its default level.
 fn gzipped(json: String) -> Result<u64, Failure> {
     let mut gzip = Command::new("gzip");
     let mut gzip = gzip.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;

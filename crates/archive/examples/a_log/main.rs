@@ -1,13 +1,15 @@
-//! Puts a base and a log behind it into an empty archive, as a capture would, to measure with.
+//! Writes a base backup and a log to an empty archive, as capture would, for measurements.
 //!
-//! - `a_log DIRECTORY KEYS UPDATES`: of values of 1 KB that do not compress, in segments as large as those that
-//!   a busy capture writes. With `--merged IDENTITY` behind it they are merged in an encrypted archive, and what they were
-//!   made of is pruned; it prints how many objects are left.
-//!   With `--registry` behind it, the keys are under `/registry/`, so that a restore takes them for Kubernetes'.
-//! - `a_log DIRECTORY --kubernetes SPOOL FILE...`: of records of Kubernetes, a minute in each file, as
-//!   `crates/client/examples/kubernetes` writes them down. Prints what they come to, as JSON: `updates`, and their
-//!   `recordBytes`; `flushedBytes`, as written every 5 s; `logBytes` and `logObjects`, when that was merged; `jsonBytes` and
-//!   `gzippedBytes` of etcdbrctl's format, 20 s in a file, without its sum.
+//! - `a_log DIRECTORY KEYS UPDATES` uses incompressible 1 KB values, in segments as large as those
+//!   of a busy capture. With a trailing `--merged IDENTITY`, the archive is encrypted, the segments
+//!   are merged, their inputs are pruned, and the number of remaining objects is printed. With a
+//!   trailing `--registry`, the keys are under `/registry/`, so a restore treats them as Kubernetes
+//!   data.
+//! - `a_log DIRECTORY --kubernetes SPOOL FILE...` uses Kubernetes records, one minute per file, as
+//!   written by `crates/client/examples/kubernetes`. It prints their sizes as JSON: `updates` and
+//!   their `recordBytes`; `flushedBytes`, as written every 5 s; `logBytes` and `logObjects` after
+//!   merging; and `jsonBytes` and `gzippedBytes` in etcdbrctl's format, with 20 s per file and
+//!   without the checksum.
 
 mod kubernetes;
 mod merged;
@@ -33,13 +35,13 @@ type Failure = Box<dyn Error>;
 const PREFIX: &str = "/bench/";
 const PAGE: usize = 4096;
 const VALUE_BYTES: usize = 1000;
-/// The capture's default.
+/// The default segment size of capture.
 const SEGMENT_BYTES: usize = 4 << 20;
 const CLUSTER: ClusterId = ClusterId(1);
 const MEMBER: MemberId = MemberId(2);
 const TERM: RaftTerm = RaftTerm(5);
 const WITNESS: SourceMember = SourceMember { cluster: CLUSTER, member: MEMBER, term: TERM };
-/// So many updates a millisecond.
+/// Updates per millisecond.
 const RATE: i64 = 10;
 
 fn main() -> Result<(), Failure> {
@@ -74,7 +76,7 @@ println!("{objects}");
     }
 }
 
-/// A base of so many keys; who writes behind it, and the next revision.
+/// Writes a base backup with `keys` keys. Returns a log writer and the next revision.
 fn start(archive: &Archive, prefix: &str, keys: i64) -> Result<(LogWriter, Revision), Failure> {
     let origin = SnapshotOrigin {
         cluster: CLUSTER,

@@ -1,4 +1,4 @@
-//! A log that is merged while it is written, as a capture does it.
+//! A log that is merged while it is written, as capture does.
 
 use crate::Failure;
 use rekindle_archive::format::header::Moment;
@@ -23,7 +23,7 @@ impl Merged {
         })
     }
 
-    /// Writes a segment, and merges what is due; its bytes.
+    /// Writes a segment and runs the merges that are due. Returns the segment's size in bytes.
     pub(crate) fn append(
         &mut self,
         writer: &mut LogWriter,
@@ -37,7 +37,8 @@ impl Merged {
         self.merge(writer, now).map(|()| bytes)
     }
 
-    /// Bytes of the log some days later, when what was merged is gone, and objects.
+    /// The log's size in bytes and its number of objects some days later, after the merge inputs
+    /// are pruned.
     pub(crate) fn finish(
         mut self,
         archive: &Archive,

@@ -38,21 +38,22 @@ const FAULTS: [Fault; 9] = [
     Fault::Truncated,
 ];
 
-/// An archive, a copy of it or an empty place, and a host that saves a keyspace into the archive.
+/// An archive, a second store that is empty or holds a copy, and a host that saves a keyspace to
+/// the archive.
 struct World {
     objects: Arc<InMemory>,
     other: Arc<InMemory>,
     spool: TempDir,
-    /// What is saved next.
+    /// The keyspace that the next save stores.
     keyspace: Keyspace,
     owners: Vec<Identity>,
     /// The expected records of each base backup, by name.
     points: BTreeMap<String, Pairs>,
-    /// Of them those that a prune keeps.
+    /// The number of those base backups that a prune keeps.
     kept: usize,
-    /// Marks that there are.
+    /// The existing deletion marks.
     marks: Vec<String>,
-    /// Keys that may be gone from them.
+    /// Prefix of the keys that may have been erased from the base backups.
     forgotten: Option<&'static str>,
     /// The expected records at the end of the log after the newest base backup, if it was captured.
     tail: Option<Pairs>,
@@ -63,7 +64,7 @@ fn store_of(objects: &Arc<InMemory>) -> Store {
 }
 
 impl World {
-    /// Nothing yet.
+    /// A world with no archive.
     fn empty() -> Self {
         Self {
             objects: Arc::default(),
@@ -132,7 +133,8 @@ impl World {
         self
     }
 
-    /// The end of the log is a restore point as it was, or without what may be gone.
+    /// Checks that the end of the log is still restorable, either unchanged or without the erased
+    /// keys.
     fn check_tail(&self) {
         let Some(whole) = &self.tail else { return };
         let archive = self.archive();
@@ -140,7 +142,7 @@ impl World {
         let newest = newest.max_by_key(|it| (it.header.facts.last, it.header.facts.has_erased));
         let (entry, end) = (newest.unwrap(), Revision::new(self.keyspace.revision).unwrap());
         if entry.header.facts.last == end {
-            // A base was made of it since, and a prune may have come by.
+            // A base backup now covers that revision, so the log may have been pruned.
             return;
         }
         let base = read_base(&archive, &entry).unwrap();
@@ -152,7 +154,7 @@ impl World {
         }
         let (mut less, mut least) = (whole.clone(), whole.clone());
         if let Some(forgotten) = self.forgotten {
-            // From the base it goes first.
+            // Records are erased from the base backup before the log.
             let own = less.partition_point(|(key, _)| {
                 key[..8] <= entry.header.facts.last.get().to_be_bytes()[..]
             });
@@ -166,13 +168,13 @@ impl World {
         assert!([whole, &less, &least].contains(&&pairs), "the log brings back something else");
     }
 
-    /// With a whole copy beside it.
+    /// Adds a complete copy in the second store.
     fn with_copy(self) -> Self {
         copy(&self, &store_of(&self.objects), &store_of(&self.other)).unwrap();
         self
     }
 
-    /// The keyspace goes on by some transactions and a compaction.
+    /// Advances the keyspace by several transactions and a compaction.
     fn go_on(&mut self) {
         let before = self.keyspace.revision;
         for n in 0..12 {
@@ -182,7 +184,7 @@ impl World {
         self.keyspace.compact(before);
     }
 
-    /// The same once more, to be harmed.
+    /// An independent copy of this world, to inject faults into.
     fn fork(&self) -> Self {
         let spool = a_spool();
         for found in std::fs::read_dir(self.spool.path()).unwrap() {
@@ -203,7 +205,7 @@ impl World {
         }
     }
 
-    /// Of all that is in its places, and in the spool.
+    /// A digest of the contents of both stores and the spool.
     fn digest(&self) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new();
         let mut add = |name: &str, bytes: &[u8]| {
@@ -240,8 +242,8 @@ impl World {
         Ok(())
     }
 
-    /// What was listed before is there and restores, but for what a prune may have taken; whatever
-    /// else is listed restores as what was to be saved. Nothing is lost.
+    /// Checks that no data is lost. Every earlier base backup is restorable unless a prune may have
+    /// deleted it, and every new one restores the saved keyspace.
     fn check_sound(&self) {
         let archive = self.archive();
         let listing = archive.list().unwrap();
@@ -286,22 +288,22 @@ impl World {
     }
 }
 
-/// The name of a base, but for its id: another one may stand for it.
+/// A base backup's name without its ID, which changes if the backup is replaced.
 fn of_point(name: &str) -> &str {
     name.rsplit_once('-').unwrap().0
 }
 
-/// What is done while a store fails, and what must hold of it then.
+/// An action to run against a failing store, and the checks to run afterwards.
 struct Scenario {
     name: &'static str,
     given: World,
     act: fn(&World, &Store) -> Result<(), Error>,
-    /// It is the other place that fails.
+    /// Whether the faults are injected into the second store.
     fails_elsewhere: bool,
     then: fn(&World),
 }
 
-/// Lets every operation of a scenario fail in every way that it can.
+/// Fails every operation of a scenario with every applicable fault.
 fn every_fault(scenario: &Scenario) {
     // Keep the shared runtime alive, or its threads would be restarted for each fault.
     let _keeps_them = Store::memory().unwrap();
@@ -310,7 +312,8 @@ fn every_fault(scenario: &Scenario) {
     assert!(log.len() > 2, "{}: nothing was done", scenario.name);
     let mut looked_at = BTreeSet::new();
     for fault in FAULTS {
-        // Some more than there were: what several threads do is not always as much.
+        // Go slightly past the recorded count, because the number of operations varies with thread
+        // scheduling.
         for number in 1..log.len() + 3 {
             if log.get(number - 1).is_some_and(|(op, _)| !fault.fits(*op)) {
                 continue;
@@ -319,10 +322,10 @@ fn every_fault(scenario: &Scenario) {
                 let world = scenario.given.fork();
                 let (log, outcome) = interrupted(scenario, &world, fault, when);
                 let hit = log.get(number - 1);
-                // It stands on the test's output, before whatever went wrong.
+                // Print the case, so that it precedes any failure in the test output.
                 println!("{}: {fault:?} {when:?}: {hit:?}: {outcome:?}", scenario.name);
                 assert!(hit.is_some() || outcome.is_ok(), "it fails in a store that is whole");
-                // Where nothing differs from an earlier one, nothing else comes of it.
+                // Skip states that were already checked.
                 if looked_at.insert(world.digest()) {
                     (scenario.then)(&world);
                 }
@@ -408,7 +411,7 @@ fn faults_during_encrypted_base() {
     check_save("sealed base", World::sealed().with_bases(1));
 }
 
-/// A base that shares nothing, for the host's table is gone.
+/// The base backup shares no objects, because the host's digest table is missing.
 #[test]
 fn faults_during_full_base() {
     let world = World::unencrypted().with_bases(1);
@@ -434,8 +437,8 @@ fn faults_during_prune() {
     every_fault(&Scenario { name: "prune", given, act, fails_elsewhere: false, then: goes_on });
 }
 
-/// There is a mark of an earlier one. What a killed one leaves of it names nothing that a base needed
-/// when it began: that has still to wait for its whole grace.
+/// An earlier prune left a deletion mark. The mark that a killed prune leaves must not list objects
+/// that a base backup needed when the prune began, because those are owed a full grace period.
 #[test]
 fn faults_during_garbage_collection() {
     let mut given = World::unencrypted().with_bases(5);
@@ -446,13 +449,14 @@ fn faults_during_garbage_collection() {
     every_fault(&Scenario { name, given, act, fails_elsewhere: false, then: goes_on });
 }
 
-/// A base needs again what a mark names; it goes, and the mark does not outlive it.
+/// A base backup reuses marked objects and is then pruned. The old mark must not outlive it.
 #[test]
 fn faults_during_prune_of_reused_objects() {
     let mut given = World::unencrypted().with_bases(3);
     let archive = given.archive();
     let old = std::fs::read(table(&given)).unwrap();
-    // The table of the last base; two bases in full, then the others go, and all is marked.
+    // Keep the last digest table and save two full base backups. Then prune the others, which marks
+    // all their objects.
     for _ in 0..2 {
         std::fs::remove_file(table(&given)).unwrap();
         given.save(&archive).unwrap();
@@ -464,7 +468,7 @@ fn faults_during_prune_of_reused_objects() {
     let third = (before[2].clone(), store.read(&before[2], 1 << 20).unwrap());
     prune(&archive, 2).unwrap();
     assert_eq!(store.list("prune").unwrap().len(), 1);
-    // As one comes that was made at the same time.
+    // Simulate a base backup that was being written during the prune.
     store.create(&third.0, third.1.to_vec()).unwrap();
     std::fs::write(table(&given), old).unwrap();
     given.points.retain(|name, _| names(&archive).contains(name));
@@ -495,7 +499,7 @@ fn faults_during_erasure() {
         world.check_sound();
         act(world, &store_of(&world.objects)).unwrap();
         assert!(world.archive().list().unwrap().bases.iter().all(|it| it.header.facts.has_erased));
-        // Of what was made twice one goes.
+        // The prune deletes one of each pair of duplicate base backups.
         prune(&world.archive(), 1000).unwrap();
         assert_eq!(world.archive().list().unwrap().bases.len(), 2);
         world.check_goes_on();
@@ -572,7 +576,7 @@ fn faults_during_repair() {
 /// Checks that every current recipient can read everything, and that no recipient lost access.
 fn rekey_goes_on(world: &World) {
     world.check_sound();
-    // The first owner stays, whatever became of it.
+    // The first recipient keeps access, whatever the outcome of the key change.
     let first = World { owners: world.owners[..1].to_vec(), ..world.fork() };
     first.check_sound();
     rekey(&first, &store_of(&first.objects), Identity::generate()).unwrap();
@@ -596,7 +600,7 @@ fn faults_during_rekey() {
     every_fault(&Scenario { name: "rekey", given, act, fails_elsewhere: false, then });
 }
 
-/// There is an archive, or one can be made.
+/// Checks that the archive exists, or can still be created.
 fn init_goes_on(world: &World) {
     let store = store_of(&world.objects);
     let made = match world.open(&store) {

@@ -1,13 +1,14 @@
-//! No false alarm: histories of all kinds, saved from members at their own pace, are called good.
+//! No false alarms: random histories, saved from members that compact at their own pace, must
+//! verify.
 //!
-//! `REKINDLE_SEEDS` says how many; there are few without it.
+//! `REKINDLE_SEEDS` sets the number of histories. The default is small.
 
 use crate::keyspaces::{Keyspace, Saving, now_is, seeds, verdict};
 use rekindle_archive::{BaseComparison, VerificationLevel};
 use rekindle_testkit::content::noise;
 use std::collections::BTreeSet;
 
-/// Numbers by a seed.
+/// A seeded random number generator.
 struct Chance {
     seed: u64,
     drawn: u64,
@@ -25,7 +26,7 @@ impl Chance {
     }
 }
 
-/// A cluster that changes, and what etcd does with deletes at the compact revision.
+/// A simulated cluster, and how its etcd treats tombstones at the compact revision.
 struct History {
     chance: Chance,
     cluster: Keyspace,
@@ -40,7 +41,7 @@ impl History {
         Self { chance, cluster: Keyspace::new(), living: BTreeSet::new(), keeps_deletes }
     }
 
-    /// A transaction of some keys, each once; what is deleted was there.
+    /// Writes a transaction with distinct keys. It deletes only keys that exist.
     fn write(&mut self) {
         let first = self.chance.below(12);
         let names = (0..=self.chance.below(3)).map(|n| format!("/key/{}", (first + n * 5) % 12));
@@ -57,7 +58,7 @@ impl History {
         self.cluster.write(&changes, 20);
     }
 
-    /// A compaction is asked for, often just where something was deleted.
+    /// Schedules a compaction, often at the revision of a delete.
     fn compact(&mut self) {
         let deletes = self.cluster.records.keys().filter(|(_, _, tombstone)| *tombstone);
         let deletes: Vec<_> = deletes.map(|(revision, ..)| *revision).collect();
@@ -69,7 +70,7 @@ impl History {
         self.cluster.schedule(at.max(scheduled));
     }
 
-    /// A member that has done what it came to.
+    /// A member that has completed a random part of the scheduled compaction.
     fn member(&mut self) -> Keyspace {
         let mut member = self.cluster.clone();
         let came = match self.chance.below(3) {
@@ -115,7 +116,7 @@ fn check_history(seed: u64) {
     assert_eq!(proven.count(), 4);
 }
 
-/// All that the member has, but for garbage, which may be left out.
+/// Checks that `got` has all of the member's records. Compaction garbage may be omitted.
 fn check_brings_back(got: &crate::keyspaces::Pairs, member: &Keyspace, step: u64) {
     let mut kept = member.clone();
     kept.remove(false, |_| true);

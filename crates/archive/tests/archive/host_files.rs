@@ -1,4 +1,4 @@
-//! Files of hosts: always sealed, verified, copied and pruned as everything else in an archive.
+//! Host files are always encrypted, and are verified, copied and pruned like other objects.
 
 use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
 use rekindle_archive::format::header::Moment;
@@ -55,7 +55,7 @@ impl Place {
         Store::directory(&self.path(name)).unwrap()
     }
 
-    /// As a host has it: with public keys only.
+    /// Opens the archive as a host does, with public keys only.
     fn archive(&self, name: &str) -> Archive {
         Archive::open(self.store(name)).unwrap()
     }

@@ -1,6 +1,6 @@
-//! Several at once on one archive, in every order: a seed says whose operation is next.
+//! Concurrent operations on one archive, interleaved in an order determined by a seed.
 //!
-//! `REKINDLE_SEEDS` says how many orders each test tries; there are few without it.
+//! `REKINDLE_SEEDS` sets the number of interleavings for each test. The default is small.
 
 use crate::keyspaces::{
     CLUSTER, Keyspace, Pairs, a_spool, all_of, cut_at, forget, forget_in, prepare, read_back,
@@ -32,7 +32,7 @@ const SLOW: Pace =
 /// A capture may be frozen for days, and then continues unaware of the pause.
 const FROZEN: Pace = Pace { wait_max: i64::MAX, ..SLOW };
 
-/// An archive with some bases, as it was before anything began.
+/// The initial state: an archive with several base backups.
 struct Given {
     objects: InMemory,
     spool: TempDir,
@@ -66,7 +66,7 @@ fn go_on(keyspace: &mut Keyspace) {
     keyspace.compact(before);
 }
 
-/// One order of what several do.
+/// One interleaving of the actors' operations.
 struct Round {
     turns: Turns,
     objects: Arc<InMemory>,
@@ -83,7 +83,7 @@ impl Round {
         Archive::open(Store::from_backend(objects, "turns").unwrap())
     }
 
-    /// The archive as it is when everybody has finished.
+    /// The archive after all actors have finished.
     fn after(&self) -> Archive {
         Archive::open(Store::from_backend(self.objects.clone(), "after").unwrap()).unwrap()
     }
@@ -92,7 +92,7 @@ impl Round {
         Moment(self.turns.now())
     }
 
-    /// Does something as an actor, and finishes whatever comes of it.
+    /// Runs `work` as an actor, and marks the actor as finished even on a panic.
     fn act<T>(&self, actor: usize, work: impl FnOnce() -> T) -> T {
         struct Finish<'a>(&'a Turns, usize);
         impl Drop for Finish<'_> {
@@ -122,7 +122,7 @@ impl Round {
         plan_prune(archive, &request)?.execute(archive)
     }
 
-    /// Prunes some times, as one that is called again and again.
+    /// Prunes several times, as a scheduled job would.
     fn prune_often(&self, actor: usize, grace: i64) {
         for last in [3, 2, 1, 1] {
             let archive = self.archive(actor).unwrap();
@@ -131,7 +131,7 @@ impl Round {
         }
     }
 
-    /// Every base there is is proven. Tells their records by their names.
+    /// Checks that every base backup verifies. Returns their names and records.
     fn check_sound(&self) -> Vec<(String, Pairs)> {
         let archive = self.after();
         let verdict = verdict(&archive, self.now()).unwrap();
@@ -156,7 +156,7 @@ impl Round {
     }
 }
 
-/// It says which object is not there.
+/// Whether the error reports a missing object.
 fn was_gone(error: &Error) -> bool {
     match error {
         Error::Store(fault) => fault.kind == rekindle_archive::StoreErrorKind::NotFound,
@@ -165,7 +165,7 @@ fn was_gone(error: &Error) -> bool {
     }
 }
 
-/// A spool of another host, or of the one that has saved so far.
+/// A copy of the original host's spool if `is_same`, otherwise the empty spool of a new host.
 fn spool(given: &Given, is_same: bool) -> TempDir {
     let spool = a_spool();
     for found in std::fs::read_dir(given.spool.path()).unwrap().filter(|_| is_same) {
@@ -175,7 +175,7 @@ fn spool(given: &Given, is_same: bool) -> TempDir {
     spool
 }
 
-/// Each order on its own; which one it was stands before whatever went wrong.
+/// Runs `check` for each seed. The seed is printed first, so that it precedes any failure.
 fn every_order(name: &str, few: u64, check: impl Fn(u64)) {
     for seed in seeds(few) {
         println!("{name}: seed {seed}");
@@ -212,7 +212,7 @@ fn two_writers() {
     });
 }
 
-/// With the real grace, and with a store that may take hours for an answer.
+/// Uses the real grace period, and a store that may take hours to respond.
 #[test]
 fn write_during_prune() {
     let given = Given::new(4);
@@ -242,8 +242,8 @@ fn write_during_prune() {
     });
 }
 
-/// Without a grace a prune may take what a base is being made of: then there is no such base. What
-/// else is listed is whole.
+/// Without a grace period, a prune may delete objects that a base backup in progress needs. That
+/// backup then does not appear. All other listed backups are complete.
 #[test]
 fn write_during_prune_without_grace() {
     let given = Given::new(3);
@@ -262,8 +262,8 @@ fn write_during_prune_without_grace() {
                 let gone = !store.list("timelines").unwrap().iter().any(|it| it.name == name);
                 assert!(gone, "{name} is there");
                 let points = round.check_sound();
-                // Where the prune took what is older for the sake of that base, none is left: that
-                // is what the grace is for.
+                // If the prune deleted the older backups in favour of that one, none remains. The
+                // grace period exists to prevent this.
                 if !points.is_empty() {
                     round.check_collects();
                 }
@@ -273,7 +273,7 @@ fn write_during_prune_without_grace() {
     });
 }
 
-/// Whatever a base lacks went after its writer had looked for the last time.
+/// Checks that any object missing from a base backup was deleted after its writer's last check.
 fn check_lost_later(round: &Round, written: &PublishedBase) {
     let log = round.turns.log();
     let looked = log.iter().rposition(|(actor, ..)| *actor == 0).unwrap();
@@ -289,8 +289,8 @@ fn check_lost_later(round: &Round, written: &PublishedBase) {
     assert!(others.into_iter().all(|point| !lost(point.level)), "{verdict:?}");
 }
 
-/// Who saves while something is forgotten may bring it along; forgotten once more it is gone, and
-/// every base is whole at any time.
+/// A save during an erasure may reintroduce the records. A second erasure removes them, and every
+/// base backup is complete at all times.
 #[test]
 fn write_during_erasure_and_prune() {
     let given = Given::new(3);
@@ -330,7 +330,8 @@ fn write_during_erasure_and_prune() {
     });
 }
 
-/// Two at once, of the same key or of two, and a prune beside them: once restore points were lost.
+/// Regression test: two concurrent erasures, of the same or different keys, lost restore points
+/// during a prune.
 #[test]
 fn two_erasures_during_prune() {
     let given = Given::new(2);
@@ -387,7 +388,7 @@ fn two_erasures_during_prune() {
     });
 }
 
-/// A restore gives everything, or says what is gone.
+/// A restore either returns all records or reports the missing object.
 #[test]
 fn restore_during_prune() {
     let given = Given::new(4);
@@ -412,7 +413,7 @@ fn restore_during_prune() {
     });
 }
 
-/// What a prune takes meanwhile was called lost.
+/// Regression test: objects pruned during a verification were reported as lost.
 #[test]
 fn verification_during_prune() {
     let given = Given::new(4);
@@ -451,7 +452,7 @@ fn copy_during_source_prune() {
             })
         });
         assert!(done.as_ref().err().is_none_or(was_gone), "{done:?}");
-        // Once a copy was called damaged where a prune had taken something while it was made.
+        // Regression test: a copy was reported as corrupt if the source was pruned while it ran.
         let left = done.iter().flat_map(|done| &done.skipped);
         assert!(left.clone().all(|left| left.is_expected), "{:?}", left.collect::<Vec<_>>());
         round.check_sound();
@@ -503,7 +504,7 @@ struct LogTurn {
 }
 
 impl Round {
-    /// Follows a cluster into the log, in two turns at most, and merges beside that.
+    /// Captures a cluster into the log with at most two claims, and merges segments along the way.
     fn follow(&self, actor: usize, keyspace: &Keyspace, turns: &Mutex<Vec<LogTurn>>) {
         let (archive, spool) = (self.archive(actor).unwrap(), a_spool());
         let mut journal = Journal::open(spool.path(), 1 << 20, self.now()).unwrap();
@@ -551,9 +552,9 @@ impl Round {
     }
 }
 
-/// Two captures of a cluster, each of which may be frozen at any operation while the other one takes over, merging, and a prune
-/// beside them. The second one may have seen another history from some revision on: then that is said, and neither of them
-/// is taken for the other.
+/// Two captures merge segments while a prune runs. Either may be frozen at any operation while the
+/// other takes over. The second may see a different history from some revision on. That fork must
+/// be reported, and the two histories never confused.
 #[test]
 fn two_captures_during_prune() {
     let given = Given::new(2);
@@ -610,8 +611,9 @@ fn check_told_before(turns: &[LogTurn]) {
     }
 }
 
-/// A host that has not saved for some days goes on from its last base, and the log behind that waits for a prune, for another
-/// host saved in full: a base came to need what went at that moment.
+/// A host that has not saved for days builds on its last base backup. The log after it is marked
+/// for deletion, because another host saved a full backup. The new backup must not depend on
+/// objects that are being deleted.
 #[test]
 fn stalled_writer_during_prune() {
     let mut given = Given::new(1);
@@ -643,7 +645,7 @@ fn stalled_writer_during_prune() {
                 });
             });
             round.act(0, || {
-                // It begins at any time of the grace.
+                // Start the save at a varying point in the grace period.
                 (0..seed % 60).for_each(|_| drop(round.archive(0).unwrap()));
                 let saved = round.save(0, spool.path(), &given.keyspace);
                 match saved {

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 const HOUR: i64 = 3_600_000;
 
 fn request(policy: RetentionPolicy) -> PruneRequest {
-    // The store's clock is the machine's, so the grace is none where time is to pass.
+    // The store uses the system clock, so tests simulate elapsed time with a grace period of zero.
     PruneRequest { policy, max_deletions: 1000, grace_ms: 0, now: now_is() }
 }
 
@@ -34,7 +34,7 @@ fn count(saving: &Saving, kind: &str) -> usize {
     found.iter().filter(|found| found.name.ends_with(kind)).count()
 }
 
-/// Every base is proven. Tells how many packs no base names.
+/// Checks that every base backup verifies. Returns the number of unreferenced packs.
 fn check_sound(saving: &Saving) -> usize {
     let request =
         VerifyRequest { level: VerificationLevel::HashVerified, only: None, now: now_is() };
@@ -79,7 +79,7 @@ fn unneeded_objects_are_marked_then_deleted() {
     assert!(0 < packs && packs < marked, "segments, too");
     assert_eq!(count(&saving, ".base"), 12, "a plan touches nothing");
 
-    // Time has not passed: the grace is a day.
+    // The grace period of one day has not ended, so the objects are only marked.
     let done = prune(&saving, &PruneRequest { grace_ms: GRACE_PERIOD_MS, ..request.clone() });
     let want = PruneSummary { bases: 10, marked, ..PruneSummary::default() };
     assert_eq!(done, want);
@@ -94,7 +94,7 @@ fn unneeded_objects_are_marked_then_deleted() {
     assert!(saving.archive.store().list("prune").unwrap().is_empty(), "marks are gone, too");
     assert_eq!(prune(&saving, &request), PruneSummary::default());
 
-    // And the next base goes on from what is left.
+    // The next base backup builds on what remains.
     keyspace.write(&[("/key/1", true)], 0);
     saving.save_agrees(&keyspace);
     check_sound(&saving);
@@ -125,8 +125,8 @@ fn a_store_that_is_full_is_pruned() {
     check_sound(&saving);
 }
 
-/// A writer that was asleep for days publishes its base while a prune is about to take what that needs: the prune looks
-/// again before it takes anything.
+/// A writer that stalled for days publishes its base backup just as a prune is about to delete its
+/// objects. The prune checks again before it deletes anything.
 #[test]
 fn objects_of_last_moment_base_are_kept() {
     let saving = Saving::new();
@@ -144,7 +144,7 @@ fn objects_of_last_moment_base_are_kept() {
     check_sound(&saving);
 }
 
-/// What was kept of a host stays as long as a restore point may want it, and the newest always.
+/// Host files are kept as long as a restore point may need them. The newest ones are always kept.
 #[test]
 fn host_files_are_pruned_with_restore_points() {
     let saving = Saving::new();
@@ -177,7 +177,8 @@ fn copy(saving: &Saving, to: &Archive) -> Vec<SkippedObject> {
     transfer.run(unwatched()).unwrap().skipped
 }
 
-/// Where a copy is pruned more strictly, night by night, the next copies failed, and said that they would not a day later.
+/// Regression test: if the destination had stricter retention, nightly copies kept failing, each
+/// claiming that a retry a day later would succeed.
 #[test]
 fn copy_skips_objects_about_to_be_pruned() {
     let saving = Saving::new();
@@ -200,18 +201,19 @@ fn copy_skips_objects_about_to_be_pruned() {
         |left: &SkippedObject| left.is_expected && left.reason.contains("rekindle archive prune");
     assert!(left.iter().all(is_told), "{left:?}");
 
-    // The newest one, which another host has made of an old one, is missed.
+    // The newest base backup, which another host built on an old one, is reported as not copied.
     std::fs::write(&table, old).unwrap();
     keyspace.write(&[("/late", false)], 10);
     let newest = saving.save(&keyspace).name;
     let missed: Vec<_> = copy(&saving, &to).into_iter().filter(|left| !left.is_expected).collect();
     assert!(matches!(&missed[..], [left] if left.name == newest), "{missed:?}");
-    // What the reason says to do.
+    // Follow the advice in the error.
     prune_there(0);
     assert_eq!(copy(&saving, &to), []);
 }
 
-/// A segment that was marked to go was called lost when it was damaged, and no repair could end that.
+/// Regression test: a corrupt segment that was marked for deletion was reported as lost, and no
+/// repair could clear the finding.
 #[test]
 fn corrupt_marked_object_is_not_reported_lost() {
     let saving = Saving::new();
@@ -244,7 +246,8 @@ fn corrupt_marked_object_is_not_reported_lost() {
     }
 }
 
-/// A small cluster was lost twice on one day. A later history got further than the first, of which the nightly prune left nothing.
+/// Regression test: a small cluster was lost twice in one day. A later timeline passed the first
+/// one's revision, and the nightly prune deleted all of the first.
 #[test]
 fn last_base_of_abandoned_timeline_is_kept_for_a_week() {
     let saving = Saving::new();
@@ -267,7 +270,8 @@ fn last_base_of_abandoned_timeline_is_kept_for_a_week() {
     assert!(!is_there());
 }
 
-/// An etcd was started on an emptied directory, and the nightly prune took away all that there had been.
+/// Regression test: after etcd restarted on an empty directory, the nightly prune deleted all
+/// earlier backups.
 #[test]
 fn timeline_with_higher_revision_is_kept() {
     let saving = Saving::new();
@@ -289,7 +293,7 @@ fn timeline_with_higher_revision_is_kept() {
     );
     prune(&saving, &request(policy.clone()));
     assert!(is_there(&before) && is_there(&anew));
-    // Until the new one has got further.
+    // The old timeline is kept until the new one has passed its revision.
     while anew.revision <= before.revision {
         anew.write(&[("/key", false)], 10);
     }
@@ -310,13 +314,13 @@ fn reused_marked_objects_are_kept() {
         saving.save(&keyspace);
     }
     let with_grace = PruneRequest { grace_ms: GRACE_PERIOD_MS, ..request(last(1)) };
-    // A writer that has listed before everything went, and publishes afterwards.
+    // A writer lists the archive before the prune, and publishes after it.
     std::fs::write(&table, old).unwrap();
     keyspace.write(&[("/late", false)], 10);
     let prepared = saving.prepare_between(&keyspace, || drop(prune(&saving, &with_grace)));
     assert!(prepared.is_ok(), "its data are there: {:?}", prepared.err());
     check_sound(&saving);
-    // The mark is old enough now, but a base needs what it names.
+    // The mark is past its grace period, but a base backup needs the objects that it lists.
     prune(&saving, &request(last(5)));
     check_sound(&saving);
 }
@@ -338,7 +342,7 @@ fn newest_and_unreadable_bases_are_kept() {
     assert!(refused.to_string().contains("end of data in the object header"), "{refused}");
 }
 
-/// Loses a pack that only the newest base needs, which shares nothing with older ones; or cuts it short.
+/// Saves a full base backup, then deletes one of its packs, or truncates it if `is_cut`.
 fn save_broken(saving: &Saving, keyspace: &Keyspace, is_cut: bool) {
     std::fs::remove_file(saving.table()).unwrap();
     let store = saving.archive.store();
@@ -356,7 +360,8 @@ fn save_broken(saving: &Saving, keyspace: &Keyspace, is_cut: bool) {
     }
 }
 
-/// Nothing was left that could be restored: of the newest base a pack was gone, and the older ones went by the rules.
+/// Regression test: the newest base backup lacked a pack and retention deleted the older ones, so
+/// nothing was restorable.
 #[test]
 fn last_complete_base_is_kept_despite_newer_broken_one() {
     for is_cut in [false, true] {
@@ -373,7 +378,8 @@ fn last_complete_base_is_kept_despite_newer_broken_one() {
     }
 }
 
-/// It led from the last whole base to what the cluster had since, and no base that could be restored needed it.
+/// The log after the last complete base backup leads to the newest data. It must be kept although
+/// no restorable backup refers to it.
 #[test]
 fn log_after_last_complete_base_is_kept() {
     let saving = Saving::new();
@@ -388,7 +394,7 @@ fn log_after_last_complete_base_is_kept() {
     assert_eq!((bases.len(), last.get()), (2, keyspace.revision));
 }
 
-/// What stays by `--keep-last 1` of a cluster that is at this revision.
+/// Checks that `--keep-last 1` keeps the base backup at the keyspace's revision.
 fn check_last_is(saving: &Saving, keyspace: &Keyspace) {
     prune(saving, &request(last(1)));
     let bases = saving.archive.list().unwrap().bases;
@@ -396,7 +402,7 @@ fn check_last_is(saving: &Saving, keyspace: &Keyspace) {
     assert_eq!(left, [keyspace.revision]);
 }
 
-/// Its base was newer, and its clock an hour behind that of the host that had saved before.
+/// The newest base backup comes from a host whose clock is an hour behind the previous host's.
 #[test]
 fn newest_base_is_kept_despite_slow_clock() {
     let saving = Saving::new();
@@ -408,7 +414,8 @@ fn newest_base_is_kept_despite_slow_clock() {
     check_last_is(&saving, &keyspace);
 }
 
-/// A clock was wrong for one save, which stayed the newest for years; also after the cluster was restored.
+/// Regression test: a base backup saved with a wrong clock counted as the newest for years, even
+/// after the cluster was restored.
 #[test]
 fn future_dated_base_does_not_displace_newer_bases() {
     for is_restored in [false, true] {
@@ -429,7 +436,7 @@ fn future_dated_base_does_not_displace_newer_bases() {
     }
 }
 
-/// What a verification has found of these bases.
+/// Verifies these base backups and records the result.
 fn verify(saving: &Saving, only: &[&BaseEntry], level: VerificationLevel) {
     let names = only.iter().map(|base| base.name.clone()).collect();
     let request = VerifyRequest { level, only: Some(names), now: now_is() };
@@ -462,7 +469,7 @@ fn last_hash_verified_base_is_kept() {
     verify(&saving, &[&bases[1], &bases[3]], VerificationLevel::HashVerified);
     verify(&saving, &[&bases[5]], VerificationLevel::Read);
     assert_eq!((kept(), notes().len()), (vec![name(3)], 1));
-    // That all of it can be read, or that the store does not answer, does not unsay it.
+    // Neither a read-level verification nor an unreachable store revokes the earlier result.
     advance(HOUR);
     verify(&saving, &[&bases[3]], VerificationLevel::Read);
     let mut verdict = Verdict::default();
@@ -520,7 +527,8 @@ fn missing_base_is_reported_unless_pruned() {
     assert!(found().is_empty());
 }
 
-/// A verification had found the newest one damaged, and the rules took all others.
+/// Regression test: verification had found the newest base backup corrupt, and retention deleted
+/// all others.
 #[test]
 fn newest_base_not_known_corrupt_is_kept() {
     let saving = Saving::new();
@@ -567,7 +575,8 @@ fn a_prune_whose_clock_is_ahead_removes_nothing() {
     assert_eq!(prune(&saving, &at(now)).bases, 5);
 }
 
-/// All of the log was once said to go that the bases that go had stood for.
+/// Regression test: the plan reported all revisions of the pruned base backups as lost, although a
+/// later backup contains them.
 #[test]
 fn revisions_in_later_base_stay_restorable() {
     let saving = Saving::new();
@@ -612,13 +621,15 @@ fn log_in_pitr_window_is_kept() {
     for _ in 0..2 {
         prune(&saving, &request(policy.clone()));
     }
-    // The newest, the one that the log stands on, and the last one of the day before.
+    // Kept: the newest base backup, the one that the log starts from, and the last one of the
+    // previous day.
     assert_eq!(count(&saving, ".base"), 3);
     assert!((5..segments).contains(&count(&saving, ".seg")), "{segments}");
     check_sound(&saving);
 }
 
-/// Each base went before the log could stand on it: the first one stayed for ever, with all of the log behind it.
+/// Regression test: each base backup was pruned before the retained log could start from it. The
+/// first one was therefore kept forever, with the entire log.
 #[test]
 fn retained_log_size_is_bounded() {
     let saving = Saving::new();
@@ -639,7 +650,7 @@ fn retained_log_size_is_bounded() {
     check_sound(&saving);
 }
 
-/// A process that was killed leaves files that are no objects.
+/// A killed process leaves unfinished files that are not objects.
 #[test]
 fn unfinished_files_are_deleted_after_grace() {
     let directory = tempfile::tempdir().unwrap();
@@ -677,7 +688,7 @@ fn grace_must_expire_by_both_clocks() {
     let marked = prune(&saving, &with_grace(now_is())).marked;
     assert!(marked > 0);
     let later = Moment(now_is().0 + 2 * GRACE_PERIOD_MS);
-    // The file of the mark is a moment old.
+    // The mark's file was only just written.
     assert_eq!(prune(&saving, &with_grace(later)).collected, 0, "by the store's clock");
     let mark = directory.path().join("prune").read_dir().unwrap().next().unwrap().unwrap().path();
     let days = std::time::Duration::from_millis(2 * GRACE_PERIOD_MS.unsigned_abs());

@@ -1,4 +1,4 @@
-//! What went into an archive comes out of it, or an error does.
+//! Reading an archive returns exactly what was written, or an error.
 
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
@@ -159,8 +159,8 @@ fn bases_share_a_timeline_until_rollback() {
     assert!(timelines.iter().all(|timeline| same(*timeline) == 2), "{timelines:?}");
 }
 
-/// Each byte of each object changed, each object cut at each byte: never is anything else read than
-/// what was written.
+/// Changes each byte of each object, and truncates each object at each length. A read must never
+/// return wrong data.
 #[test]
 fn any_corruption_is_detected() {
     let directory = tempfile::tempdir().unwrap();
@@ -203,7 +203,7 @@ fn any_corruption_is_detected() {
     assert!(everything().unwrap() == content);
 }
 
-/// A pack under another's name, as a confused copy would leave it.
+/// A pack is stored under another pack's name, as after a faulty copy.
 #[test]
 fn swapped_objects_are_detected() {
     let directory = tempfile::tempdir().unwrap();
@@ -225,7 +225,7 @@ fn swapped_objects_are_detected() {
     }
 }
 
-/// A base that was copied is no second restore point.
+/// A base backup copied to another name is not a second restore point.
 #[test]
 fn renamed_object_is_reported() {
     let directory = tempfile::tempdir().unwrap();
@@ -260,7 +260,7 @@ fn unpublished_base_removes_its_packs() {
     assert_eq!(objects(archive), 4, "packs and no base");
     drop(prepared);
     assert_eq!(objects(archive), 0);
-    // Stopped while packs are on their way.
+    // Stop the save while packs are being uploaded.
     std::thread::scope(|threads| {
         let prepared = threads.spawn(prepare);
         while objects(archive) == 0 && !prepared.is_finished() {

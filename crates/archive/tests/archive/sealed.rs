@@ -27,7 +27,7 @@ fn now() -> Moment {
     Moment(NOW.fetch_add(1000, Ordering::Relaxed))
 }
 
-/// Letters that stand in every value: where they are seen, nothing was sealed.
+/// A marker in every value. Finding it in an object means that the data is not encrypted.
 const CANARY: &[u8] = b"a canary in the keyspace";
 
 fn records(count: i64) -> Pairs {
@@ -44,7 +44,7 @@ fn save(archive: &Archive, records: &Pairs) -> Result<(), Error> {
     save_while(archive, records, || ())
 }
 
-/// With something that happens before the base is published.
+/// Saves, and calls `meanwhile` before the base backup is published.
 fn save_while(archive: &Archive, records: &Pairs, meanwhile: impl FnOnce()) -> Result<(), Error> {
     let layout = Layout::new(4096, 4096).unwrap();
     let mut bucket = BulkWriter::new(Vec::new(), layout).unwrap().bucket(schema::KEY).unwrap();
@@ -67,7 +67,7 @@ fn save_while(archive: &Archive, records: &Pairs, meanwhile: impl FnOnce()) -> R
     prepared.publish(now()).map(drop)
 }
 
-/// The records of the newest base; whatever of the archive cannot be read is an error.
+/// The records of the newest base backup. Any unreadable object in the archive is an error.
 fn read(archive: &Archive) -> Result<Pairs, Failed> {
     let mut listing = archive.list()?;
     if let Some(unreadable) = listing.unreadable.pop() {
@@ -83,7 +83,7 @@ fn read(archive: &Archive) -> Result<Pairs, Failed> {
     Ok(pairs)
 }
 
-/// An archive in a directory, its owners, and who signs for it.
+/// An archive in a directory, with its recipients' private keys and its signing key.
 struct Place {
     directory: TempDir,
     owners: [Identity; 2],
@@ -117,7 +117,7 @@ impl Place {
         Archive::open(Store::directory(self.path()).unwrap())
     }
 
-    /// As a capturer has it: public keys, and what signs.
+    /// Opens the archive as capture does, with the public keys and the signing key.
     fn writer(&self) -> Archive {
         let archive = self.open().unwrap();
         match &self.signer {
@@ -147,7 +147,7 @@ impl Place {
     }
 }
 
-/// Whatever is wrong is an error that says so.
+/// Asserts that the result is an error whose message contains `want`.
 #[track_caller]
 fn check_told<T>(result: Result<T, Failed>, want: &str) {
     let told = result.err().expect("an error").to_string();
@@ -208,8 +208,8 @@ fn rejects_empty_recipient_list() {
     assert_eq!(store.is_empty(), Ok(true));
 }
 
-/// Each byte of each object and of each sealed key changed, each cut at each byte: never is anything
-/// else read than what was written.
+/// Changes each byte of each object and encrypted key, and truncates each at each length. A read
+/// must never return wrong data.
 #[test]
 fn any_corruption_is_detected() {
     let place = Place::sealed_and_signed();
@@ -242,7 +242,7 @@ fn any_corruption_is_detected() {
     assert!(everything().unwrap() == records);
 }
 
-/// What counts in the JSON files is under the fingerprint or the endorsement.
+/// Every significant field of the JSON files is covered by the fingerprint or the endorsement.
 #[test]
 fn public_keys_cannot_be_changed() {
     let place = Place::sealed_and_signed();
@@ -258,7 +258,7 @@ fn public_keys_cannot_be_changed() {
             let mut changed = whole.clone();
             changed[at] ^= 1;
             std::fs::write(&path, &changed).unwrap();
-            // Names of people's fields and the date may be anything.
+            // The names of informational fields and the date may change freely.
             let Ok(archive) = place.open() else { continue };
             assert_eq!(archive.fingerprint(), fingerprint, "{} at {at}", path.display());
         }
@@ -273,7 +273,7 @@ fn parts(object: &[u8]) -> (Header, &[u8]) {
     (header, body)
 }
 
-/// A header that says that this is its body, without a signature.
+/// An unsigned header that matches `body`.
 fn unsigned(header: &Header, body: &[u8]) -> Vec<u8> {
     let digest = DigestDomain::Body.digest(&[body]);
     let (flags, generation) = (header.flags & !FLAG_SIGNED, header.generation);
@@ -320,7 +320,7 @@ fn rejects_and_names_unprotected_objects() {
     let newer = Header { generation: Generation(9), ..header.clone() };
     check(&unsigned(&newer, body), "generation 9): the archive has no such key");
 
-    // The other way round: an archive that is not encrypted takes nothing that is.
+    // Conversely, an unencrypted archive rejects encrypted objects.
     let open = Place::sealed();
     save(&open.writer(), &records(5)).unwrap();
     let store = Store::memory().unwrap();
@@ -481,7 +481,7 @@ fn signers_change_with_a_generation() {
 /// An attacker with write access to the store replaces the archive's keys.
 #[test]
 fn an_attackers_own_keys_are_refused() {
-    // A generation that a stranger's archive has.
+    // Use a key generation from an unrelated archive.
     let (place, attacker) = (Place::sealed(), Place::sealed());
     save(&place.writer(), &records(5)).unwrap();
     attacker.remove_second_owner();

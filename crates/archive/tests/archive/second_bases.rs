@@ -1,4 +1,4 @@
-//! Bases after the first: they share what is the same, and notice what contradicts.
+//! Later base backups share unchanged data and detect contradictions.
 
 use crate::keyspaces::{Keyspace, Saving, a_spool, now, verdict};
 use rekindle_archive::format::header::Moment;
@@ -35,12 +35,13 @@ fn second_base_writes_only_new_records() {
     let some = saving.check_agrees(&keyspace, "1000 known, 4 new, 0 garbage, 0 unverified");
     assert_eq!(some.objects, 1);
     assert!(some.facts.new_bytes * 10 < first.facts.new_bytes, "{}", some.facts.new_bytes);
-    // The log of two bases, one behind the other.
+    // The log now has consecutive ranges from two base backups.
     keyspace.write(&[("/c", true)], 50);
     saving.check_agrees(&keyspace, "1004 known, 1 new, 0 garbage, 0 unverified");
 }
 
-/// A pack was damaged within, which its size did not show, and each later base went on needing it.
+/// Regression test: a pack was corrupt but had the right size, and every later base backup kept
+/// depending on it.
 #[test]
 fn later_bases_do_not_depend_on_lost_objects() {
     let saving = Saving::new();
@@ -105,21 +106,22 @@ fn uncaptured_compacted_records_are_counted() {
     let known = keyspace.records.keys().filter(|key| before.records.contains_key(key)).count();
     let new = living - known;
     let want = format!("{known} known, {new} new, 0 garbage, 1 unverified");
-    // What is left of the gap is no log.
+    // The records that survive from the gap are not stored as log.
     assert_eq!(saving.check_agrees(&keyspace, &want).objects, 2);
     let want = format!("{living} known, 0 new, 0 garbage, 0 unverified");
     saving.check_agrees(&keyspace, &want);
 }
 
-/// Members compact at their own pace: what one has still to remove, another has not any more.
+/// Members compact at their own pace, so one may still hold records that another has removed.
 #[test]
 fn partial_compaction_is_not_a_contradiction() {
     for seed in 0..30 {
         let saving = Saving::new();
         let mut keyspace = a_keyspace(200);
-        // At the compact revision lies a delete; whether it stays depends on etcd's version.
+        // There is a delete at the compact revision. Whether its tombstone survives depends on the
+        // etcd version.
         keyspace.write(&[("/registry/pods/7", true)], 0);
-        // etcd removes from the front, and may have come anywhere.
+        // etcd removes records in revision order, and may have reached any point.
         let come = |seed: u64| move |revision: i64| revision < i64::from(noise(seed, 2)[1]) * 2;
         for step in 0..6_u64 {
             if step % 2 == 1 {
@@ -149,8 +151,8 @@ fn partial_compaction_is_not_a_contradiction() {
     }
 }
 
-/// One record changed, dropped, added or moved, anywhere: an alarm, and everything is saved all the
-/// same, as a history of its own.
+/// Any changed, dropped, added or moved record is a contradiction. The snapshot is still saved in
+/// full, on a new timeline.
 #[test]
 fn one_differing_record_is_a_contradiction() {
     let mut keyspace = a_keyspace(60);
@@ -176,7 +178,7 @@ fn one_differing_record_is_a_contradiction() {
         dropped.records.remove(place);
         let newest = place.0 == later.revision;
         let want = match place.0 > keyspace.revision {
-            // The last one is not missed by anybody: the revision is one less.
+            // Dropping the last record only lowers the revision, so it does not count as missing.
             true => (!newest).then_some(ContradictionKind::Gap),
             false => Some(ContradictionKind::Missing),
         };
@@ -188,7 +190,7 @@ fn one_differing_record_is_a_contradiction() {
         let want = match place.0 > keyspace.revision {
             true => ContradictionKind::Gap,
             false if place.0 > 50 => ContradictionKind::Missing,
-            // For its key it is newer than the one that is gone.
+            // The moved record is a newer version of its key than the dropped one.
             false => ContradictionKind::Added,
         };
         check_alarm(&keyspace, &moved, place.0, Some(want));
@@ -241,7 +243,7 @@ fn without_its_table_a_base_is_written_in_full() {
     check("has not backed up this cluster");
     std::fs::write(&table, &whole[1..]).unwrap();
     check("checksum mismatch in the digest table");
-    // A base that is gone takes nothing with it that others are made of.
+    // If the digest table's base backup is deleted, the next save shares nothing with it.
     saving.archive.store().remove(&first.name).unwrap();
     std::fs::write(&table, &whole).unwrap();
     check("is not in the archive");
@@ -269,7 +271,8 @@ fn lost_objects_are_rewritten() {
     }
 }
 
-/// That some of it is damaged shows only where it is read: each later base stood on it.
+/// Regression test: corruption shows only when an object is read, so every later base backup kept
+/// depending on the corrupt object.
 #[test]
 fn objects_found_corrupt_are_rewritten() {
     let saving = Saving::new();
@@ -292,8 +295,8 @@ fn objects_found_corrupt_are_rewritten() {
     assert!(saving.read(&written) == keyspace.pairs());
 }
 
-/// Sixty bases, one after the other, with compaction every five: what is dead goes, and few small
-/// objects stay.
+/// Sixty base backups, with a compaction after every fifth. Dead records are dropped, and few small
+/// objects remain.
 #[test]
 fn many_bases_stay_small() {
     let saving = Saving::new();
@@ -354,8 +357,8 @@ fn interrupted_walk_is_not_a_contradiction() {
     saving.save_agrees(&keyspace);
 }
 
-/// A host that saves for the first time has no table to compare with. What a cluster had that was restored under the same ids went
-/// into the old history, and a revision then named what either of them had.
+/// A host's first save has no digest table to compare with. If the cluster was restored with the
+/// same IDs, its data must not join the old timeline, or a revision would be ambiguous.
 #[test]
 fn first_save_from_a_host_detects_different_history() {
     let mut saving = Saving::new();
@@ -389,8 +392,8 @@ fn base_written_to_another_archive_is_not_published() {
     assert!(matches!(refused, Error::Misplaced { .. }), "{refused}");
 }
 
-/// A prune does not know of a base that is being made: what that shares may be gone when it is published. And who took so
-/// long that a prune could have begun and ended meanwhile publishes nothing.
+/// A prune cannot see a base backup in progress, so the shared objects may be gone at publication.
+/// A save that took long enough for a whole prune to run must not publish at all.
 #[test]
 fn publish_requires_shared_objects_and_time_limit() {
     let saving = Saving::new();
@@ -434,7 +437,7 @@ fn corrupt_archive_gets_complete_bases() {
     store.remove(&bases[0].name).unwrap();
     store.create(&bases[0].name, b"rekindle".to_vec()).unwrap();
     keyspace.write(&[("/newer", false)], 50);
-    // The oldest is none of its business.
+    // The save does not depend on the oldest base backup.
     let written = saving.save(&keyspace);
     assert!(
         matches!(written.comparison, BaseComparison::Agreed { .. }),

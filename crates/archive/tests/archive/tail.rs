@@ -18,7 +18,7 @@ fn revision(number: i64) -> Revision {
     Revision::new(number).unwrap()
 }
 
-/// A base, and what follows it up to a revision.
+/// Plans a restore of revision `to` from a base backup and the log after it.
 fn up_to(archive: &Archive, entry: &BaseEntry, to: i64) -> Result<(Base, Tail), Error> {
     archive.log_after(entry)?.plan_restore(read_base(archive, entry)?, revision(to))
 }
@@ -44,7 +44,7 @@ fn check(archive: &Archive, entry: &BaseEntry, want: &Keyspace) {
     assert!(tail.records >= (want.revision - entry.header.facts.last.get()).unsigned_abs());
 }
 
-/// Bases with several revisions between them, each of which is known.
+/// Base backups with several revisions between them, and the expected state at each revision.
 struct History {
     saving: Saving,
     keyspace: Keyspace,
@@ -63,7 +63,7 @@ impl History {
                 let changes = [(&*names[0], number == 5), (&*names[1], false), ("/always", n == 4)];
                 this.write(&changes[..1 + (number as usize) % 3], 300);
             }
-            // Not beyond the last base.
+            // Do not compact past the last base backup.
             let compact = this.keyspace.revision - 10;
             this.keyspace.compact(compact.max(1));
             this.save();
@@ -96,7 +96,8 @@ fn restores_every_revision_between_two_bases() {
             let [from, to] = [0, 1].map(|place: usize| pair[place].header.facts.last.get());
             let following = history.saving.archive.log_after(&pair[0]).unwrap();
             assert!(following.last().get() >= to);
-            // That of the later base has compacted more: it is another state of the same revision.
+            // The later base backup's own revision is excluded. It is compacted further, so its
+            // state differs.
             for (_, want) in history.states.range(from + 1..to) {
                 check(&history.saving.archive, &pair[0], want);
             }
@@ -106,7 +107,7 @@ fn restores_every_revision_between_two_bases() {
     }
 }
 
-/// A restore's plan names what it reads: with that and nothing else the records come back, and each of it is needed.
+/// A restore plan lists the objects that it reads. They are sufficient, and each is necessary.
 #[test]
 fn objects_to_read_are_known_in_advance() {
     let history = History::new(3);
@@ -143,7 +144,8 @@ fn objects_to_read_are_known_in_advance() {
     }
 }
 
-/// What was compacted away before the later base was saved is not there, and nothing else is given for it.
+/// Revisions compacted before the later base backup was saved are reported as missing, and nothing
+/// is substituted.
 #[test]
 fn gap_is_reported() {
     let mut history = History::new(1);
@@ -192,7 +194,8 @@ fn times_resolve_to_revisions() {
     assert_eq!((tail.at.0, tail.is_estimated), (before + (after - before) / 4, true));
 }
 
-/// Where the base before a time is gone, the later one tells it, as far as it has all records of then.
+/// If the base backup before a time is gone, the later one resolves the time, provided that it has
+/// all records of that revision.
 #[test]
 fn later_base_resolves_times() {
     let mut history = History::new(2);
@@ -213,7 +216,7 @@ fn later_base_resolves_times() {
     assert_eq!(seen(&later, from - 1).0.map(|it| it.0), Some(-10), "that of the base before");
     assert_eq!(seen(&later, middle), (Some((0, from)), Some(100)));
     assert_eq!(seen(&later, to), (Some((100, to)), None), "that is the base itself");
-    // That is when the cluster was there.
+    // The truncated base backup has the time at which the cluster was at that revision.
     let base = read_base(&archive, &later).unwrap();
     let earlier = archive.truncate_base(&later, base, revision(begin), None).unwrap();
     assert_eq!((earlier.entry.header.facts.state_at.0, earlier.is_estimated), (from, false));
@@ -270,7 +273,7 @@ fn truncated_base_has_earlier_users_and_leases_of_both() {
     check(None, [("eve", false), ("adam", true)], [false, true]);
 }
 
-/// A log of several segments, of which one is damaged or gone.
+/// One of several log segments is corrupt or missing.
 #[test]
 fn corrupt_log_is_reported() {
     let mut history = History::new(3);
@@ -305,7 +308,8 @@ fn corrupt_log_is_reported() {
     assert!(verdict.findings.iter().any(|found| found.object == middle.name), "{verdict:?}");
 }
 
-/// A mark says what was erased from the log: where one is damaged, bases come back, and nothing else.
+/// Deletion marks record erasures from the log. If one is corrupt, only the base backups are
+/// restorable.
 #[test]
 fn corrupt_deletion_mark_does_not_affect_bases() {
     let history = History::new(5);
@@ -361,7 +365,7 @@ fn restores_uncompacted_revisions_before_base() {
             let base = read_base(archive, &later).unwrap();
             archive.truncate_base(&later, base, revision(to), Some(&before))
         };
-        // At the revision up to which it was compacted nothing is missing yet.
+        // The compact revision itself is still complete.
         for number in compact..history.keyspace.revision {
             let mut want = history.states[&number].clone();
             want.compact(compact);
@@ -390,7 +394,8 @@ fn restores_uncompacted_revisions_before_base() {
     }
 }
 
-/// The last record of a revision tells that it was there: where it was erased, nothing else stands for it.
+/// A revision's last record proves that the revision existed. If it was erased, an empty
+/// placeholder must keep the revision.
 #[test]
 fn restores_earlier_revision_with_erased_last_record() {
     let mut history = History::new(2);

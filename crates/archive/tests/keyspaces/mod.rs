@@ -39,7 +39,7 @@ pub fn cut(keyspace: &Keyspace, first: i64, last: i64) -> PendingSegment {
     cut_at(keyspace, first, last, |_| now())
 }
 
-/// The same, where each revision came at its moment.
+/// Like [`cut`], with a given time for each revision.
 pub fn cut_at(
     keyspace: &Keyspace,
     first: i64,
@@ -66,7 +66,7 @@ pub fn cut_at(
 }
 
 thread_local! {
-    /// The test's clock: tests run beside each other.
+    /// The test's clock. It is thread-local, because tests run in parallel.
     static NOW: Cell<i64> = const { Cell::new(1_790_000_000_000) };
 }
 
@@ -76,7 +76,7 @@ pub fn now() -> Moment {
     now_is()
 }
 
-/// The clock, which does not go on.
+/// Reads the test's clock without advancing it.
 pub fn now_is() -> Moment {
     Moment(NOW.get())
 }
@@ -95,7 +95,7 @@ pub struct Keyspace {
     pub records: BTreeMap<(i64, i64, bool), (String, Vec<u8>)>,
     pub revision: i64,
     pub scheduled: i64,
-    /// What other buckets have, by their names and keys.
+    /// The contents of the other buckets, by bucket name and key.
     pub small: BTreeMap<(&'static [u8], Vec<u8>), Vec<u8>>,
     /// Elections since the cluster started.
     pub elections: u64,
@@ -121,19 +121,20 @@ impl Keyspace {
         }
     }
 
-    /// What a restore raises the revision with: a record of nothing.
+    /// Bumps the revision as a restore does, with an empty record.
     pub fn raise(&mut self, by: i64) {
         self.revision += by;
         self.records.insert((self.revision, 0, false), (String::new(), Vec::new()));
     }
 
-    /// What a compaction is asked for, without its work.
+    /// Schedules a compaction without removing any records.
     pub fn schedule(&mut self, compact: i64) {
         self.scheduled = compact;
         self.index += 1;
     }
 
-    /// Removes what the scheduled compaction has no use for, among those that `picked` names.
+    /// Removes the records that the scheduled compaction makes obsolete, at the revisions that
+    /// `picked` selects.
     pub fn remove(&mut self, at_revision: bool, mut picked: impl FnMut(i64) -> bool) {
         let compact = self.scheduled;
         let mut newest: BTreeMap<String, (i64, i64, bool)> = BTreeMap::new();
@@ -296,20 +297,20 @@ pub fn unwatched() -> VerifyProgress<'static> {
     VerifyProgress { done: &DONE, stop: &STOP }
 }
 
-/// What a verification of everything, to the last record, says.
+/// The verdict of a full verification, including hashes.
 pub fn verdict(archive: &Archive, now: Moment) -> Result<Verdict, Error> {
     let request = VerifyRequest { level: VerificationLevel::HashVerified, only: None, now };
     let progress = VerifyProgress { done: &AtomicU64::new(0), stop: &AtomicBool::new(false) };
     Verification::begin(archive, &request)?.run(progress)
 }
 
-/// All keys that begin so.
+/// Selects all keys with this prefix.
 pub fn all_of(prefix: &str) -> KeySelector {
     KeySelector { key: prefix.as_bytes().to_vec(), is_prefix: true, max_revision: None }
 }
 
-/// What is left of records when all keys that begin so are forgotten: of the last record that it was
-/// there.
+/// Erases the keys with this prefix from the expected records. An erased last record leaves a
+/// placeholder.
 pub fn forget_in(pairs: &mut Pairs, prefix: &str) {
     let last = pairs.last().map(|(key, _)| key.clone());
     let is_gone = |value: &[u8]| KeyValue::parse(value).unwrap().key.starts_with(prefix.as_bytes());
@@ -333,14 +334,14 @@ pub fn forget(
     plan_forget(archive, &request)?.execute(archive, &request)
 }
 
-/// A directory for a spool, in memory where the machine has such a one: tables are synced.
+/// A spool directory. It is on tmpfs if available, because digest tables are synced to disk.
 pub fn a_spool() -> tempfile::TempDir {
     let memory = Path::new("/dev/shm");
     let place = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
     tempfile::tempdir_in(place).unwrap()
 }
 
-/// How much a test tries: so much, or what `REKINDLE_SEEDS` says.
+/// The seeds to try: `REKINDLE_SEEDS` of them if that is set, otherwise `few`.
 pub fn seeds(few: u64) -> std::ops::Range<u64> {
     let seeds = std::env::var("REKINDLE_SEEDS").ok();
     0..seeds.map_or(few, |seeds| seeds.parse().unwrap())
@@ -370,7 +371,7 @@ impl Saving {
         self.prepare(keyspace, tables, |prepared| prepared.publish(now()))
     }
 
-    /// Does something else between preparing and publishing.
+    /// Saves, and calls `meanwhile` between preparing and publishing.
     pub fn prepare_between(
         &self,
         keyspace: &Keyspace,
@@ -388,7 +389,7 @@ impl Saving {
         tables: Option<&Path>,
         then: impl FnOnce(PreparedBase<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        // Other threads have no clock of this test.
+        // The test's clock is thread-local, so pass a fixed time to other threads.
         let began = now();
         prepare(&self.archive, keyspace, tables, &move || began, then)
     }

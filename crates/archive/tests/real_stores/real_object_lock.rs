@@ -1,4 +1,4 @@
-//! S3's object lock: what is saved cannot be removed before its time, by MinIO.
+//! S3 object lock on MinIO: saved objects cannot be deleted before their retention ends.
 
 use crate::keyspaces::{Keyspace, a_spool, now, prepare};
 use http::{HeaderMap, Method, Request};
@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Asks a store what we have no calls for.
+/// A raw S3 client, for requests that `Store` does not support.
 struct S3 {
     runtime: Runtime,
     client: HttpClient,
@@ -28,7 +28,7 @@ struct S3 {
 
 impl S3 {
     fn new(bucket: Bucket) -> Self {
-        // Another test may have done it.
+        // Another test may have installed the provider already.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let options = ClientOptions::new().with_allow_http(true);
@@ -84,7 +84,7 @@ fn save(archive: &Archive, keyspace: &Keyspace, spool: &Path) {
     prepare(archive, keyspace, Some(spool), &now, |prepared| prepared.publish(now())).unwrap();
 }
 
-/// Of each object of the archive: mode and days of its lock.
+/// The name, lock mode and lock duration in days of each object in the archive.
 fn locks(s3: &S3, archive: &Archive) -> Vec<(String, String, i64)> {
     let found = archive.store().list("timelines").unwrap();
     let lock = |name: String| {
@@ -124,7 +124,8 @@ fn save_locks_new_and_shared_objects() {
     assert_eq!(first.len(), 3, "timeline, pack, base: {first:?}");
     assert!(first.iter().all(|(_, mode, days)| (mode.as_str(), *days) == ("COMPLIANCE", 1)));
 
-    // What the next base shares is locked as long as that; the older base stays as it is.
+    // Objects shared with the next base backup get its longer lock. The older base backup's lock is
+    // unchanged.
     let archive = Archive::open(open(&s3.bucket, Some((compliance, 10 * DAY)))).unwrap();
     keyspace.write(&[("/key/new", false)], 100);
     save(&archive, &keyspace, spool.path());
@@ -150,7 +151,7 @@ fn save_locks_new_and_shared_objects() {
     assert_ne!(s3.ask(Method::DELETE, &versioned, None).0, 204, "it is locked");
     assert_eq!(s3.ask(Method::HEAD, &versioned, None).0, 200);
 
-    // What goes in parts is locked, too.
+    // Multipart uploads are locked too.
     let governed = open(&s3.bucket, Some((RetentionMode::Governance, DAY)));
     let mut upload = governed.upload("snapshot.db");
     (0..3).for_each(|_| upload.write(vec![1; 8 << 20].into()).unwrap());

@@ -1,4 +1,4 @@
-//! Stores of real servers: all do the same.
+//! All real storage backends behave the same.
 
 use crate::store_check::check;
 use rekindle_archive::{Location, Store, StoreErrorKind, StoreOptions};
@@ -18,7 +18,7 @@ fn open(bucket: &Bucket, prefix: &str) -> Store {
     Store::open(&Location::parse(&bucket.url(prefix)).unwrap(), &options(bucket)).unwrap()
 }
 
-/// The whole of a bucket, a part of it, and one that is not there.
+/// Checks a whole bucket, a prefix in it, and a missing bucket.
 fn check_all(bucket: &Bucket) {
     check(&open(bucket, "a/prefix"));
     let whole = open(bucket, "");
@@ -119,7 +119,7 @@ fn certificates() {
     assert_eq!(plain.kind, StoreErrorKind::Tls, "{plain}");
 }
 
-/// Who has never answered is not asked for minutes.
+/// An endpoint that has never answered is not retried for minutes.
 #[test]
 fn unreachable_endpoint_is_reported() {
     let bucket = Minio::start().bucket("bucket");
@@ -149,6 +149,6 @@ fn bandwidth_is_limited() {
     let began = Instant::now();
     store.create("a", vec![1; 4 << 20]).unwrap();
     store.read("a", u64::MAX).unwrap();
-    // Two seconds' worth, less the frames that go at once.
+    // The transfer takes two seconds, minus the initial burst.
     assert!(began.elapsed().as_millis() > 1800, "{:?}", began.elapsed());
 }

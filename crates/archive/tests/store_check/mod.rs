@@ -2,7 +2,7 @@
 
 use rekindle_archive::{Probe, Store, StoreErrorKind};
 
-/// Does everything once, in an empty store.
+/// Runs every operation once, starting from an empty store.
 #[track_caller]
 pub fn check(store: &Store) {
     assert_eq!(store.is_empty(), Ok(true));

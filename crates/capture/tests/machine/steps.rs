@@ -920,7 +920,7 @@ fn stalled_log_backs_off_snapshots() {
         told = scene.say(0, WatchUpdate::Progress { revision: revision(6) });
         told.extend(scene.tick(Duration::from_secs(1)));
     }
-    // After 60 s each, and 10, 20, 40 s and so on.
+    // Each retry takes 60 s plus a backoff of 10, 20, 40 s and so on.
     assert!((2..=9).contains(&snapshots), "{snapshots} snapshots within an hour");
 }
 

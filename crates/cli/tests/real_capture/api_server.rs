@@ -1,5 +1,5 @@
-//! As much of a Kubernetes API server as keeps objects: they are made, read, and changed by merge patches that name the
-//! version which they are for. `cargo xtask put-back` has a real one.
+//! A minimal Kubernetes API server. It supports create, get, and merge patches with a resource
+//! version precondition. `cargo xtask put-back` tests against a real one.
 
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ pub struct Kept {
 }
 
 impl Kept {
-    /// Takes an object, with what an API server says of it by itself.
+    /// Stores an object and adds the metadata that an API server generates.
     pub fn put(&mut self, path: &str, mut object: Value) -> Value {
         self.written.push(path.to_owned());
         let version = self.written.len().to_string();
@@ -71,7 +71,7 @@ fn merge(object: &mut Value, patch: Value) {
     }
 }
 
-/// Serves until the test's process ends; writes a kubeconfig that leads there.
+/// Serves until the test process exits. Writes a kubeconfig that points to the server.
 pub fn serve(kubeconfig: &Path) -> Arc<Mutex<Kept>> {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let server = format!("http://{}", listener.local_addr().unwrap());
@@ -90,7 +90,7 @@ pub fn serve(kubeconfig: &Path) -> Arc<Mutex<Kept>> {
     kept
 }
 
-/// Answers one request; none where nobody asks any more.
+/// Answers one request. Returns `None` if the client has disconnected.
 fn converse(stream: &TcpStream, kept: &Mutex<Kept>) -> Option<()> {
     let mut reader = BufReader::new(stream);
     let mut line = String::new();

@@ -1,4 +1,5 @@
-//! What a cluster goes through while it is followed: the log goes on, or says what it has not.
+//! Cluster events during continuous backup. The change log either continues or reports what is
+//! missing.
 
 use crate::harness::{
     Capturing, DEADLINE, Place, archived_hash, done, hash, put, put_at, rekindle,
@@ -10,7 +11,7 @@ use rekindle_testkit::etcd::{Cluster, Hosts, Member, Members, etcdutl};
 use std::fs;
 use std::path::Path;
 
-/// Of a member that is watched at and hears nothing any more, nothing else tells but that it is silent.
+/// If the watched member stops receiving updates, its silence is the only symptom.
 #[test]
 fn fails_over_from_silent_member() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
@@ -18,7 +19,7 @@ fn fails_over_from_silent_member() {
     let mut capturing = place.capture(&cluster, "host", &[]);
     capturing.wait_for("writing to archive");
     let before = put(&cluster, "a", "1");
-    // It is the first that is asked.
+    // Capture tries this member first.
     let silent = cluster.member(0);
     silent.freeze();
     put_at(&cluster, 1, "a", "2");
@@ -31,7 +32,8 @@ fn fails_over_from_silent_member() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
-/// The databases are full, are compacted and defragmented, and take writes again: nothing is missing.
+/// No change is lost while the databases fill up, are compacted and defragmented, and accept writes
+/// again.
 #[test]
 fn capture_continues_when_database_is_full() {
     let quota = "--quota-backend-bytes=16777216";
@@ -66,7 +68,7 @@ fn capture_continues_when_database_is_full() {
     place.wait_until_it_has(last);
 }
 
-/// Certificates are renewed by another authority, on disk alone: capture is not told of it.
+/// The certificate files are replaced with ones from another CA, without notifying capture.
 #[test]
 fn certificates_are_renewed() {
     let (ca, renewed) = (Ca::new("etcd-ca"), Ca::new("another-ca"));
@@ -103,8 +105,8 @@ fn certificates_are_renewed() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last), "{said:#?}");
 }
 
-/// What was compacted away while nobody followed is a gap, which is told, listed, and refused to a restore;
-/// what is behind it is whole.
+/// Revisions compacted while capture was down form a gap. The gap is reported and listed, and a
+/// restore into it is refused. Later revisions are complete.
 #[test]
 fn compaction_during_downtime_leaves_gap() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -143,7 +145,7 @@ fn compaction_during_downtime_leaves_gap() {
     assert_eq!(refused.status.code(), Some(6));
 }
 
-/// Before anything is done, a plan says which keys going back takes away, and which it brings back.
+/// The restore plan lists the keys that the restore will remove and those that it will recreate.
 #[test]
 fn restore_plan_lists_unrestored_changes() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -182,8 +184,9 @@ fn restore_plan_lists_unrestored_changes() {
     assert!(!restore(last).contains("not restored"));
 }
 
-/// What is saved of a cluster that was restored while it was followed is of the new one. Under the id of the old one whoever
-/// looked for its newest point found none, and brought it back from where it had begun.
+/// Backups of a cluster that was restored during capture must carry the new cluster ID. Under the
+/// old ID, a search for the new cluster's latest restore point finds none, and recovery falls back
+/// to its initial state.
 #[test]
 fn cluster_restored_during_capture_is_saved_as_new_cluster() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);
@@ -213,8 +216,8 @@ fn cluster_restored_during_capture_is_saved_as_new_cluster() {
     assert_eq!(clusters, [format!("{before:x}"), format!("{:x}", id())]);
 }
 
-/// An archive was away when the cluster was lost and begun anew. What it had not got lay on the host, and went when the next
-/// history began, whether that has the ids of the one before or not.
+/// The archive is unreachable while the cluster is lost and recreated. The pending changes on the
+/// host must survive the start of the next timeline, whether or not the cluster keeps its IDs.
 #[test]
 fn pending_changes_survive_loss_of_cluster() {
     for (token, is_killed) in [("etcd-cluster", false), ("another", false), ("another", true)] {
@@ -263,7 +266,8 @@ fn pending_changes_survive_loss_of_cluster() {
     }
 }
 
-/// What one archive lacked kept the others from going on after a new start: each needed another base first.
+/// Regression test: after a restart, one lagging archive forced every other archive to wait for a
+/// new base backup.
 #[test]
 fn up_to_date_archive_continues_while_another_is_unreachable() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);
@@ -303,8 +307,8 @@ fn up_to_date_archive_continues_while_another_is_unreachable() {
     assert_eq!(said.iter().find(is_needless), None, "{said:#?}");
 }
 
-/// An endpoint of another cluster stood among the others: when its turn came, that cluster was followed, and the first one never
-/// again.
+/// Regression test: if the endpoints included one of another cluster, failover switched to that
+/// cluster and never returned.
 #[test]
 fn distinguishes_endpoints_of_two_clusters() {
     let (cluster, other) =
@@ -320,7 +324,7 @@ fn distinguishes_endpoints_of_two_clusters() {
     let told = String::from_utf8(refused.stderr).unwrap();
     assert_eq!(refused.status.code(), Some(2), "{told}");
     assert!(told.contains("belong to different clusters"), "{told}");
-    // Most are of one: that is the one that is meant.
+    // The cluster with the majority of the endpoints is selected.
     let mut capturing = Capturing::start(capture(&format!("{strange},{}", own.join(","))));
     capturing.wait_for("ignoring endpoints");
     capturing.wait_for("writing to archive");
@@ -329,7 +333,8 @@ fn distinguishes_endpoints_of_two_clusters() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
-/// It was down when capture began, and was followed for good as soon as the right one was down for a moment.
+/// Regression test: an endpoint of another cluster was down when capture started. Capture switched
+/// to it permanently during a brief outage of the right cluster.
 #[test]
 fn another_cluster_does_not_take_over_from_one_that_is_down() {
     let [cluster, other] = [(); 2].map(|()| Cluster::start(Version::LATEST, Members(1)));
@@ -353,7 +358,7 @@ fn another_cluster_does_not_take_over_from_one_that_is_down() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
-/// Many revisions at once; the last one.
+/// Writes many revisions quickly and returns the last one.
 fn flood(cluster: &Cluster, count: usize, bytes: usize) -> i64 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let mut config = Config::new(cluster.client_urls());
@@ -363,7 +368,8 @@ fn flood(cluster: &Cluster, count: usize, bytes: usize) -> i64 {
     (0..count).fold(0, |_, _| put())
 }
 
-/// etcd reads everything again and again for a watch that lags: what it has not said comes from a snapshot, all of it.
+/// etcd repeatedly rereads its history for a lagging watch. Capture instead reads all the missing
+/// revisions from a snapshot.
 #[test]
 fn lagging_capture_catches_up_by_snapshot() {
     let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
@@ -380,7 +386,8 @@ fn lagging_capture_catches_up_by_snapshot() {
     }
 }
 
-/// More is written than a member holds for a watch that nobody listens to, and compacted before it is told.
+/// More is written than a member buffers for an unread watch, and it is compacted before the watch
+/// delivers it.
 #[test]
 fn a_compaction_that_outruns_capture_leaves_a_named_gap() {
     let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(3)));
@@ -398,8 +405,8 @@ fn a_compaction_that_outruns_capture_leaves_a_named_gap() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
-/// With the token and the URLs that it had, its ids are the same, and with a raised revision nothing has gone back: it was taken
-/// for one history with a gap of a billion revisions.
+/// A cluster restored with the same token and URLs keeps its IDs, and a bumped revision hides the
+/// rollback. This must start a new timeline, not look like a gap of a billion revisions.
 #[test]
 fn restore_with_same_ids_starts_timeline() {
     let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
@@ -429,7 +436,7 @@ fn restore_with_same_ids_starts_timeline() {
         ],
     );
     member.start();
-    // Its raft index gets beyond what it was.
+    // Advance the raft index past its value before the restore.
     let last = flood(&cluster, 30, 1);
     let mut capturing = place.capture(&cluster, "host", &[]);
     capturing.wait_for("saved base backup");

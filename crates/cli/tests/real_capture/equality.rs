@@ -1,7 +1,8 @@
-//! Whatever is done to a cluster while it is followed: a restore to any revision has every key as it was then, and the
-//! hash that the member said.
+//! For any workload during capture, a restore to any revision has the keys and the member hash of
+//! that revision.
 //!
-//! `REKINDLE_REVISIONS=N` (as `cargo xtask soak --capture N` sets it) compares N of each version; 100 without it.
+//! `REKINDLE_REVISIONS=N` (set by `cargo xtask soak --capture N`) compares N revisions for each
+//! etcd version. The default is 100.
 
 use crate::harness::{KvHash, Place, done, hash, put};
 use crate::workload::{Done, Keyspace, Workload};
@@ -13,9 +14,9 @@ use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER, Sites};
 use std::collections::BTreeSet;
 
-/// Revisions that are compared without being told.
+/// Default number of revisions to compare.
 const REVISIONS: usize = 100;
-/// Revisions that are there when it begins, and not compacted yet.
+/// Number of uncompacted revisions that exist before capture starts.
 const BEFORE: usize = 5;
 
 #[test]
@@ -44,7 +45,7 @@ fn check_every_revision(version: Version) {
     let mut cluster = Cluster::start(version, Members(1));
     let place = Place::new();
     let mut work = Workload::of(&cluster);
-    // Of these the archive has what its first base has.
+    // The archive gets these revisions only through its first base backup.
     work.go_on_until(BEFORE);
     let user = format!("--user={ROOT_USER}:{ROOT_PASSWORD}");
     let mut capturing = place.capture(&cluster, "host", &[&user]);
@@ -60,13 +61,14 @@ fn check_every_revision(version: Version) {
     for (revision, Done { changes, hash }) in &work.done {
         changes.iter().for_each(|change| change.make(*revision, &mut keys));
         let sites = restored(&place.at(revision));
-        // A base of this very revision may be from after a compaction, and the member's hash from before: then keys alone compare.
+        // A base backup at this revision may postdate a compaction that the member hash predates.
+        // In that case only the keys are comparable.
         let bases = listed["restorePoints"].as_array().unwrap().iter();
         let bases = bases.filter(|base| base["revision"] == *revision);
         let compact = bases.filter_map(|base| base["compactRevision"].as_i64());
         let compact = compact.fold(hash.compact_revision, i64::max);
         let (found, found_hash) = read(&sites, compact, work.tombstones);
-        // A compaction may also come while the cluster stays at this revision, but never a later one.
+        // The compaction may have run while the cluster was at this revision, but not later.
         let next =
             work.done.get(&(revision + 1)).map_or(i64::MAX, |next| next.hash.compact_revision);
         assert!(found_hash.compact_revision <= next, "{revision}");
@@ -82,7 +84,7 @@ fn check_every_revision(version: Version) {
     assert!(verdict.contains("OK"), "{verdict}");
 }
 
-/// A data directory for a cluster of one.
+/// Restores `point` into a data directory for a single-member cluster.
 fn restored(point: &str) -> Sites {
     let sites = Sites::new(Members(1));
     let site = sites.iter().next().unwrap();
@@ -93,13 +95,13 @@ fn restored(point: &str) -> Sites {
         &format!("--initial-cluster={}", sites.initial_cluster()),
         &format!("--initial-advertise-peer-urls={}", site.peer_url()),
         &format!("--data-dir={}", site.data_dir().display()),
-        // Before users were asked who they are nobody was.
+        // The early revisions predate authentication.
         "--accept-auth-from=point",
     ]);
     sites
 }
 
-/// The keys that a database has, and the hash that a member with that compact revision says of it.
+/// Returns the keys in a database, and its HashKV for the given compact revision.
 fn read(sites: &Sites, compact: i64, tombstones: TombstonesAtCompaction) -> (Keyspace, KvHash) {
     let database = sites.iter().next().unwrap().data_dir().join("member/snap/db");
     let backend = Backend::open(FileSource::open(&database).unwrap()).unwrap();
@@ -120,13 +122,15 @@ fn read(sites: &Sites, compact: i64, tombstones: TombstonesAtCompaction) -> (Key
     (keys.finish(), KvHash { hash: hash.hash.into(), compact_revision })
 }
 
-/// An etcd that is started on it is the same still after a compaction and more writes.
+/// Asserts that an etcd started on the restored data still matches the original after a compaction
+/// and more writes.
 fn check_it_goes_on(cluster: &Cluster, sites: Sites) {
     let restored = Cluster::with(cluster.version()).on(sites).auth_is_on().start();
     let hashes = [cluster, &restored].map(|cluster| {
         let compacted = put(cluster, "afterwards", "1");
         cluster.etcdctl(["compact", "--physical", &compacted.to_string()]);
-        // What etcd says of the compacted revision itself it has reckoned before.
+        // For the compacted revision itself, etcd returns a hash that it computed earlier. Use a
+        // later revision.
         let last = put(cluster, "afterwards", "2");
         (last, hash(cluster, last))
     });
@@ -134,6 +138,6 @@ fn check_it_goes_on(cluster: &Cluster, sites: Sites) {
     let leases = |cluster: &Cluster| -> BTreeSet<String> {
         cluster.etcdctl(["lease", "list"]).lines().skip(1).map(str::to_owned).collect()
     };
-    // Of others nobody has seen that they ended.
+    // The restored cluster may have extra leases, whose end capture could not observe.
     assert!(leases(cluster).is_subset(&leases(&restored)));
 }

@@ -1,4 +1,4 @@
-//! What goes wrong around a capture, and what becomes of it.
+//! Failures during capture, and how it recovers from them.
 
 use crate::harness::{
     Capturing, Place, archived_hash, done, hash, opened_hash, put, put_at, rekindle,
@@ -11,7 +11,7 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// The member that is watched dies: another one goes on, without a hole.
+/// If the watched member dies, capture continues on another one without a gap.
 #[test]
 fn fails_over_from_dead_member() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
@@ -32,14 +32,14 @@ fn fails_over_from_dead_member() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
-/// A second one stands by, and takes over when the first falls silent.
+/// A second capture stands by, and takes over when the first stops responding.
 #[test]
 fn a_second_capture_takes_over() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();
     let mut first = place.capture(&cluster, "one", &[]);
     first.wait_for("writing to archive");
-    // What came before the second one is nowhere but in the archive.
+    // Only the archive has the changes from before the second capture starts.
     place.wait_until_it_has(put(&cluster, "a", "1"));
     let mut second = place.capture(&cluster, "two", &[]);
     second.wait_for("standing by");
@@ -51,8 +51,8 @@ fn a_second_capture_takes_over() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
-/// Of a log that it cannot read a second one knows that it is of the same cluster, for it was told the same at the same
-/// moments: it goes on in that very history, and leaves nothing out.
+/// The standby cannot decrypt the change log, but it observed the same revisions at the same times,
+/// which identifies the cluster. It continues the same timeline without a gap.
 #[test]
 fn takeover_continues_encrypted_log() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -84,7 +84,7 @@ fn takeover_continues_encrypted_log() {
     }
 }
 
-/// Whoever was frozen and comes again finds that another one writes: he stands by.
+/// A capture that resumes after a freeze finds that another one is writing, and stands by.
 #[test]
 fn a_capture_that_was_frozen_stands_by() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -102,7 +102,7 @@ fn a_capture_that_was_frozen_stands_by() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
-/// An archive that is not there delays no other, and has everything once it is there again.
+/// An unreachable archive does not delay the others, and catches up when it returns.
 #[test]
 fn an_archive_that_fails_catches_up() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -125,8 +125,8 @@ fn an_archive_that_fails_catches_up() {
     }
 }
 
-/// One that is not there when capture begins keeps the cluster from none of the others; and one that is there later has
-/// what came meanwhile.
+/// An archive that is unreachable at startup does not block the others. When it appears, it
+/// receives the changes made in the meantime.
 #[test]
 fn archive_unreachable_at_startup_is_opened_later() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -154,7 +154,8 @@ fn archive_unreachable_at_startup_is_opened_later() {
     }
 }
 
-/// Only a base brought an archive on that was away, and with that it knew no times of what had been followed meanwhile.
+/// Regression test: after an outage, an archive caught up only through a base backup and lost the
+/// times of the revisions in between.
 #[test]
 fn revision_times_survive_archive_outage() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -163,7 +164,7 @@ fn revision_times_survive_archive_outage() {
     let archives = [&*archive, &*other];
     put(&cluster, "a", "0");
     capturing.stop();
-    // No log leads over this.
+    // This compaction leaves a gap in the change log.
     put(&cluster, "a", "1");
     let compact = put(&cluster, "a", "2");
     cluster.etcdctl(["compact", "--physical", &compact.to_string()]);
@@ -185,7 +186,8 @@ fn revision_times_survive_archive_outage() {
     }
 }
 
-/// What had been followed while an archive was away was passed over where the cluster had been compacted meanwhile.
+/// Regression test: changes journaled during an archive outage were skipped if the cluster had been
+/// compacted in the meantime.
 #[test]
 fn journal_is_written_before_a_gap() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -203,7 +205,7 @@ fn journal_is_written_before_a_gap() {
     }
 }
 
-/// What came while nobody followed was said to have come when somebody followed again.
+/// Regression test: changes made while capture was down were dated to the time of its restart.
 #[test]
 fn changes_during_downtime_have_no_observed_time() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -227,7 +229,7 @@ fn changes_during_downtime_have_no_observed_time() {
     assert!(told.contains(&unseen), "{told}");
 }
 
-/// Where none is there, and none will be by itself, it says so and ends.
+/// If no archive exists and waiting cannot help, capture reports that and exits.
 #[test]
 fn capture_fails_without_any_archive() {
     let directory = tempfile::tempdir().unwrap();
@@ -241,10 +243,10 @@ fn capture_fails_without_any_archive() {
     assert!(said.starts_with("error: ") && said.contains("what to do: "), "{said}");
 }
 
-/// Another member takes the place of all: those that were named at the beginning are all gone.
+/// A new member replaces all the members that capture was started with.
 #[test]
 fn members_are_replaced() {
-    // It would first watch for seconds whether the new one stays.
+    // The strict check would wait several seconds for the new member to prove stable.
     let hasty = "--strict-reconfig-check=false";
     let cluster = Cluster::with(Version::LATEST).members(Members(3)).flag(hasty).start();
     let place = Place::new();
@@ -282,7 +284,7 @@ fn members_are_replaced() {
     assert_eq!(archived_hash(&place.at(last)), hash(&another, last), "{said:#?}");
 }
 
-/// One changed byte on a follower's disk once became the newest state of the archive.
+/// Regression test: a changed byte on a follower's disk became the newest state of the archive.
 #[test]
 fn snapshot_of_diverged_member_is_not_a_base() {
     let cluster = Cluster::start(Version::V3_6, Members(3));
@@ -299,7 +301,7 @@ fn snapshot_of_diverged_member_is_not_a_base() {
         let status = &status[0]["Status"];
         status["leader"] != status["header"]["member_id"]
     };
-    // Snapshots are taken of the first one that does not lead.
+    // Snapshots are taken from the first follower.
     let bad = cluster.members().iter().find(is_follower).unwrap();
     bad.stop();
     let database = bad.data_dir().join("member/snap/db");
@@ -315,7 +317,8 @@ fn snapshot_of_diverged_member_is_not_a_base() {
     capturing.wait_for("conflicts with the changes");
     capturing.wait_for("consistent with the archive");
     let said = capturing.stop();
-    // Nor does it where nothing shows that the cluster was followed all the time; and the others name it.
+    // The snapshot is also rejected without a journal to compare it with. The other members
+    // identify the diverged one.
     for entry in std::fs::read_dir(place.path().join("host")).unwrap().map(Result::unwrap) {
         if entry.file_name().to_string_lossy().starts_with("journal-") {
             std::fs::remove_dir_all(entry.path()).unwrap();
@@ -339,14 +342,14 @@ fn snapshot_of_diverged_member_is_not_a_base() {
     let listed = place.listed();
     let points = listed["restorePoints"].as_array().unwrap();
     assert!(points.iter().all(|it| it["timeline"] == points[0]["timeline"]), "{listed:#}");
-    // Nor does its watch make the cluster look restored.
+    // Watching the diverged member must not make the cluster look restored.
     let capturing = watching(bad, "--hash-check-interval=0s");
     place.wait_until_it_has(put(&cluster, "b", "later"));
     let said = capturing.stop();
     assert!(!said.iter().any(|line| line.contains("differs from what was recorded")), "{said:#?}");
 }
 
-/// Into a sealed archive, by a host that cannot read it.
+/// A host can write to an encrypted archive that it cannot decrypt.
 #[test]
 fn writes_encrypted_archive_without_identity() {
     let keys = tempfile::tempdir().unwrap();
@@ -377,7 +380,7 @@ fn writes_encrypted_archive_without_identity() {
     }
 }
 
-/// It ends while an archive has not everything: that is not called success, and the next run mends it.
+/// Capture exits with an error if an archive is still missing changes. The next run writes them.
 #[test]
 fn reports_unwritten_changes_at_exit() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -400,7 +403,8 @@ fn reports_unwritten_changes_at_exit() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
-/// Follows a new cluster up to a revision that only the journal has, for the archive was away.
+/// Captures a new cluster while the archive is unreachable, so that only the journal has revision
+/// `last`.
 fn follow_while_away(place: &Place, cluster: &Cluster, last: i64) {
     let mut capturing = place.capture(cluster, "host", &[]);
     capturing.wait_for("writing to archive");
@@ -412,7 +416,8 @@ fn follow_while_away(place: &Place, cluster: &Cluster, last: i64) {
     std::fs::rename(&away, place.archive()).unwrap();
 }
 
-/// What came while the archive was away lay on the host, and nothing brought it there where the cluster was lost meanwhile.
+/// Changes journaled during an archive outage must reach the archive even if the cluster has been
+/// lost.
 #[test]
 fn journal_survives_loss_of_cluster() {
     let (place, cluster, last) = (Place::new(), Cluster::start(Version::LATEST, Members(1)), 10);
@@ -441,7 +446,7 @@ fn cluster_id(cluster: &Cluster) -> u64 {
     cluster.etcdctl_json(["member", "list"])["header"]["cluster_id"].as_u64().unwrap()
 }
 
-/// The same where the next cluster is followed at once.
+/// The journal of a lost cluster is also written if capture starts on its successor immediately.
 #[test]
 fn journal_of_lost_cluster_is_written_alongside_successor() {
     let (place, cluster, last) = (Place::new(), Cluster::start(Version::LATEST, Members(1)), 10);
@@ -458,7 +463,7 @@ fn journal_of_lost_cluster_is_written_alongside_successor() {
     capturing.stop();
 }
 
-/// Where the spool is full, the oldest of the journal makes room, and following goes on.
+/// If the spool is full, the oldest part of the journal is deleted and capture continues.
 #[test]
 fn full_spool_does_not_stop_capture() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -474,7 +479,7 @@ fn full_spool_does_not_stop_capture() {
     command.arg("--spool").arg(&spool);
     let mut capturing = Capturing::start(command);
     capturing.wait_for("writing to archive");
-    // Nothing of it can be compressed.
+    // The values are incompressible.
     let mut last = 0;
     for number in 0..100 {
         let mut noise = vec![0; 500_000];
@@ -493,7 +498,8 @@ fn full_spool_does_not_stop_capture() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
-/// Users were as they had been when capture ended, up to an hour long: whoever was removed meanwhile came back with a restore.
+/// A change of users while capture is down triggers a base backup. Otherwise a restore could
+/// recreate a deleted user for up to an hour.
 #[test]
 fn auth_change_during_downtime_triggers_base() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -513,7 +519,8 @@ fn auth_change_during_downtime_triggers_base() {
     capturing.stop();
 }
 
-/// Others may fill the disk: capture ended then, though the archive could be written into.
+/// Other programs may fill the spool's disk. Capture must continue as long as the archive is
+/// writable.
 #[test]
 fn spool_without_any_space_does_not_stop_capture() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -540,8 +547,8 @@ fn spool_without_any_space_does_not_stop_capture() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
-/// A member's disk goes back to what it was, under the same ids, as a virtual machine's does: what it had until
-/// then and what it has now are two histories, and both come back. Whether it was followed meanwhile or not.
+/// A member's disk is rolled back and keeps its IDs, as with a VM snapshot. The states before and
+/// after are two timelines, and both are restorable. This holds whether or not capture was running.
 #[test]
 fn cluster_rollback_starts_timeline() {
     goes_back(true);
@@ -596,7 +603,7 @@ fn goes_back(is_followed: bool) {
     assert_eq!(archived_hash(&place.at(format!("{then}:{before}"))), was, "{said:#?}");
     assert_eq!(archived_hash(&place.at(format!("{now}:{last}"))), hash(&cluster, last));
     assert_ne!(archived_hash(&place.at(format!("{now}:{before}"))), was);
-    // Whoever goes back to the old history is told that the new one goes.
+    // The plan for a restore to the old timeline warns that the newer one will be lost.
     let target = format!("--data-dir={}", place.path().join("restored").display());
     let point = place.at(format!("{then}:{before}"));
     let plan = done(["restore", &point, &target, "--dry-run"]);
@@ -606,7 +613,8 @@ fn goes_back(is_followed: bool) {
     assert!(String::from_utf8(output.stderr).unwrap().contains("--timeline"));
 }
 
-/// A member that takes calls and answers none once kept it from hearing that it was to end.
+/// Regression test: a member that accepted requests but never answered made capture ignore the
+/// interrupt.
 #[test]
 fn interrupted_before_first_change() {
     let place = Place::new();
@@ -625,7 +633,8 @@ fn copy_directory(from: &std::path::Path, to: &std::path::Path) {
     assert!(done.success());
 }
 
-/// Part of the log was gone, or the newest base, and what was left was called the newest without a word.
+/// Regression test: if part of the change log or the newest base backup was missing, an older point
+/// was silently treated as the latest.
 #[test]
 fn detects_missing_newest_restore_point() {
     let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
@@ -661,7 +670,8 @@ fn detects_missing_newest_restore_point() {
     assert!(lost.is_some_and(|row| row.contains("the rest of the change log")), "{table}");
     std::fs::rename(place.path().join("lost"), &segment).unwrap();
 
-    // Where it is damaged, that shows when it is read, and what is still there is said.
+    // A corrupt segment is detected when it is read, and the error reports what is still
+    // restorable.
     let whole = std::fs::read(&segment).unwrap();
     let mut damaged = whole.clone();
     damaged[whole.len() / 2] ^= 1;

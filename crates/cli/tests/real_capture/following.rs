@@ -1,4 +1,4 @@
-//! What was followed is what comes back.
+//! A restore reproduces the captured changes.
 
 use crate::harness::{
     KvHash, Place, Terminal, archived_hash, done, hash, put, revision_of, transaction,
@@ -8,7 +8,7 @@ use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use std::collections::BTreeMap;
 
-/// Changes of all sorts, and what the member says of the revisions that they make.
+/// Makes changes of every kind, and records the member hash of each resulting revision in `known`.
 pub fn work(cluster: &Cluster, round: i64, known: &mut BTreeMap<i64, KvHash>) {
     let granted = cluster.etcdctl(["lease", "grant", "600"]);
     let lease = format!("--lease={}", granted.split(' ').nth(1).unwrap());
@@ -25,7 +25,7 @@ pub fn work(cluster: &Cluster, round: i64, known: &mut BTreeMap<i64, KvHash>) {
     }
 }
 
-/// Killed again and again amid its work, it goes on where it was: no snapshot, no hole.
+/// Capture resumes after repeated kills, without a new snapshot or a gap.
 #[test]
 fn killed_capture_resumes() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -48,7 +48,8 @@ fn killed_capture_resumes() {
     for (revision, hash) in &known {
         assert_eq!(archived_hash(&place.at(revision)), *hash, "{revision}");
     }
-    // A copy of the newest point once had the base alone, hours before that.
+    // Regression test: `--latest` copied only the base backup, which can be hours older than the
+    // newest point.
     let (archive, copied) = (place.archive(), place.path().join("copied"));
     let [from, to] = [&archive, &copied].map(|it| it.to_str().unwrap());
     done(["archive", "copy", from, to, "--latest"]);
@@ -58,11 +59,11 @@ fn killed_capture_resumes() {
     assert_eq!(listed["restorePoints"].as_array().unwrap().len(), 1, "{listed}");
 }
 
-/// What members say of their keyspaces is kept with what was followed of them, and agrees, on each etcd:
-/// before and behind a compaction.
+/// On every etcd version, member hashes are stored with the change log and match it, before and
+/// after a compaction.
 #[test]
 fn member_hashes_are_recorded_as_witnesses() {
-    // Most of the time each waits to say it again.
+    // Run the versions in parallel, because each mostly waits for the next hash check.
     std::thread::scope(|threads| {
         for version in Version::ALL {
             threads.spawn(move || hear_witnesses(version));
@@ -92,8 +93,8 @@ fn hear_witnesses(version: Version) {
     assert_eq!(told["verdict"], "OK", "{version}: {told}");
 }
 
-/// etcd 3.4 drops the deletes of the revision that it is compacted at. A watch that began there said half a transaction, which
-/// went into the log, and the deleted key came back.
+/// etcd 3.4 drops the deletes of the revision at which it is compacted. A watch that starts there
+/// delivers half a transaction. Logging it would resurrect the deleted key.
 #[test]
 fn partial_transaction_is_not_logged() {
     let cluster = Cluster::start(Version::V3_4, Members(1));
@@ -104,7 +105,8 @@ fn partial_transaction_is_not_logged() {
     capturing.stop();
     transaction(&cluster, "del secret\nput other 1\n");
     cluster.etcdctl(["compact", "--physical", &half.to_string()]);
-    // The first snapshot finds its name taken, so that revisions come between the watch and the base.
+    // Block the first snapshot's file name, so that revisions are written between the start of the
+    // watch and the base backup.
     let id = cluster.etcdctl_json(["get", "other"])["header"]["cluster_id"].as_u64().unwrap();
     let taken = place.path().join(format!("host/capture-{}.db.part", ClusterId(id)));
     std::fs::create_dir(&taken).unwrap();

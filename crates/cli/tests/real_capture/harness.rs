@@ -1,4 +1,4 @@
-//! A capture that runs, and what a member says of revisions.
+//! Helpers that run capture and query member hashes.
 
 use rekindle_testkit::etcd::Cluster;
 use rekindle_testkit::poll_again;
@@ -10,17 +10,17 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-/// Far more than anything takes here, for a machine that is busy.
+/// Timeout for every wait. Generous, so that tests pass on a busy machine.
 pub const DEADLINE: Duration = Duration::from_secs(90);
 
-/// `rekindle` with nothing in its environment and nobody at its terminal.
+/// Builds a `rekindle` command with an empty environment and no terminal.
 pub fn rekindle<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
     command.env_clear().args(args).stdin(Stdio::null());
     command
 }
 
-/// Runs it; what it printed.
+/// Runs `rekindle`, asserts success and returns its standard output.
 pub fn done<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> String {
     let output = rekindle(args).output().unwrap();
     assert!(output.status.success(), "{}", told(&output));
@@ -42,7 +42,7 @@ impl Place {
         Self::with(&["--unencrypted"])
     }
 
-    /// With an archive that was made with these flags.
+    /// Creates the archive with these `archive init` flags.
     pub fn with(flags: &[&str]) -> Self {
         let this = Self { directory: tempfile::tempdir().unwrap() };
         let archive = this.archive();
@@ -63,7 +63,7 @@ impl Place {
         format!("{}@{point}", self.archive().display())
     }
 
-    /// What `archive list` says of it.
+    /// The JSON output of `archive list`.
     pub fn listed(&self) -> Value {
         serde_json::from_str(&done([
             "archive",
@@ -74,14 +74,14 @@ impl Place {
         .unwrap()
     }
 
-    /// Plans a restore of a point: the exit code, and all that was said.
+    /// Plans a restore of `point`, and returns the exit code and all output.
     pub fn plan(&self, point: impl std::fmt::Display, more: &[&str]) -> (Option<i32>, String) {
         let mut restore = rekindle(["restore", &self.at(point), "--dry-run", "--data-dir"]);
         let output = restore.arg(self.path().join("planned")).args(more).output().unwrap();
         (output.status.code(), told(&output))
     }
 
-    /// Waits until the archive's log has come to a revision.
+    /// Waits until the archive's change log reaches `revision`.
     pub fn wait_until_it_has(&self, revision: i64) {
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -94,7 +94,7 @@ impl Place {
         }
     }
 
-    /// Follows the cluster into the archive, from the host of that name.
+    /// Starts capture into the archive, using the spool of `host`.
     pub fn capture(&self, cluster: &Cluster, host: &str, more: &[&str]) -> Capturing {
         let archive = self.archive();
         self.capture_into(cluster, host, &[&archive], more)
@@ -116,7 +116,8 @@ impl Place {
         Capturing::start(command)
     }
 
-    /// Follows the cluster while the archive is away: revisions that lie in the journal alone, and where the archive is.
+    /// Captures while the archive is moved away. Returns the revisions that only the journal has,
+    /// and the archive's temporary path.
     pub fn follow_while_away(&self, cluster: &Cluster) -> (Vec<(i64, KvHash)>, PathBuf) {
         let away = self.path().join("away");
         let mut capturing = self.capture(cluster, "host", &[]);
@@ -132,7 +133,7 @@ impl Place {
         (hashed, away)
     }
 
-    /// Follows the cluster into the archive and a second one, which it makes, and waits until it writes into both.
+    /// Creates a second archive, starts capture into both, and waits until it writes to both.
     pub fn capture_into_two(&self, cluster: &Cluster) -> ([PathBuf; 2], Capturing) {
         let archives = [self.archive(), self.path().join("other")];
         let [archive, other] = &archives;
@@ -145,12 +146,12 @@ impl Place {
     }
 }
 
-/// A capture, and what it has said.
+/// A running capture and its log.
 pub struct Capturing {
     child: Child,
     lines: Receiver<String>,
     said: Vec<String>,
-    /// What was said up to here was waited for.
+    /// Number of log lines that previous waits have consumed.
     heard: usize,
 }
 
@@ -165,12 +166,12 @@ impl Capturing {
         Self { child, lines, said: Vec::new(), heard: 0 }
     }
 
-    /// Waits until it says this, behind what was waited for before; the line.
+    /// Waits for the next log line that contains `text`, and returns it.
     pub fn wait_for(&mut self, text: &str) -> String {
         self.wait_for_all(&[text])
     }
 
-    /// The same of all of these, in whatever order; the last line.
+    /// Waits for all of `texts` in any order, and returns the last matching line.
     pub fn wait_for_all(&mut self, texts: &[&str]) -> String {
         let deadline = Instant::now() + DEADLINE;
         let mut texts = texts.to_vec();
@@ -190,12 +191,12 @@ impl Capturing {
         }
     }
 
-    /// Asks for a base at once.
+    /// Requests an immediate base backup.
     pub fn make_base(&self) {
         signal("-USR1", self.child.id());
     }
 
-    /// Has a base made, which must be what the log said, record by record.
+    /// Requests a base backup and asserts that it matches the change log in every key version.
     pub fn prove(&mut self) {
         self.make_base();
         let told = self.wait_for("saved base backup");
@@ -205,28 +206,28 @@ impl Capturing {
         );
     }
 
-    /// Stops it amid whatever it does, until it is thawed.
+    /// Suspends the process until [`Self::thaw`].
     pub fn freeze(&self) {
         signal("-STOP", self.child.id());
     }
 
-    /// Lets it go on.
+    /// Resumes the process.
     pub fn thaw(&self) {
         signal("-CONT", self.child.id());
     }
 
-    /// Kills it, as nobody can guard against.
+    /// Kills the process with SIGKILL.
     pub fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// Interrupts it, and waits until it has written everything; what it said.
+    /// Interrupts capture, asserts a clean exit and returns its log.
     pub fn stop(self) -> Vec<String> {
         self.stop_with(0)
     }
 
-    /// The same where it ends with another code.
+    /// Like [`Self::stop`], but expects this exit code.
     pub fn stop_with(mut self, code: i32) -> Vec<String> {
         signal("-INT", self.child.id());
         let status = self.child.wait().unwrap();
@@ -252,7 +253,7 @@ pub fn signal(signal: &str, pid: u32) {
     assert!(done.success());
 }
 
-/// Somebody at a terminal, who reads before he answers.
+/// An interactive session on a pseudo-terminal.
 pub struct Terminal {
     child: Child,
     keyboard: ChildStdin,
@@ -261,7 +262,7 @@ pub struct Terminal {
 }
 
 impl Terminal {
-    /// Runs `rekindle` there.
+    /// Runs `rekindle` on a pseudo-terminal.
     pub fn run(words: &[&str]) -> Self {
         let quoted = words.iter().map(|word| format!(" '{word}'")).collect::<String>();
         let line = format!("exec '{}'{quoted}", env!("CARGO_BIN_EXE_rekindle"));
@@ -283,7 +284,7 @@ impl Terminal {
         }
     }
 
-    /// Types a line, and reads until the end: the exit code, and all that was to be seen.
+    /// Types a line and waits for the exit. Returns the exit code and all output.
     pub fn answer(mut self, line: &str) -> (Option<i32>, String) {
         writeln!(self.keyboard, "{line}").unwrap();
         self.screen.read_to_end(&mut self.seen).unwrap();
@@ -299,7 +300,7 @@ pub struct KvHash {
     pub compact_revision: i64,
 }
 
-/// What the first member says of a revision.
+/// The first member's HashKV at `revision`.
 pub fn hash(cluster: &Cluster, revision: i64) -> KvHash {
     let mut command = cluster.etcdctl_for(cluster.member(0));
     let revision = format!("--rev={revision}");
@@ -313,12 +314,12 @@ pub fn hash(cluster: &Cluster, revision: i64) -> KvHash {
     }
 }
 
-/// What the archive gives for it.
+/// The HashKV of a restore point, computed from the archive.
 pub fn archived_hash(point: &str) -> KvHash {
     opened_hash(point, &[])
 }
 
-/// The same of a sealed archive, with what opens it.
+/// Like [`archived_hash`], with the flags that decrypt the archive.
 pub fn opened_hash(point: &str, keys: &[&str]) -> KvHash {
     let told = done(["hashkv", "-w=json", point].iter().chain(keys));
     let told: Value = serde_json::from_str(&told).unwrap();
@@ -331,8 +332,7 @@ pub fn revision_of(response: &Value) -> i64 {
     response["header"]["revision"].as_i64().unwrap()
 }
 
-/// Puts a key at one of the members, which may have to elect a leader first: what it gives up then is
-/// asked of it again.
+/// Puts a key through one member. Retries on failure, because a leader election may be in progress.
 pub fn put_at(cluster: &Cluster, member: usize, key: &str, value: &str) {
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -345,7 +345,7 @@ pub fn put_at(cluster: &Cluster, member: usize, key: &str, value: &str) {
     }
 }
 
-/// Puts a key; the revision.
+/// Puts a key and returns the revision.
 pub fn put(cluster: &Cluster, key: &str, value: &str) -> i64 {
     revision_of(&cluster.etcdctl_json(["put", "--", key, value]))
 }
@@ -354,7 +354,7 @@ pub fn put(cluster: &Cluster, key: &str, value: &str) -> i64 {
 pub fn transaction(cluster: &Cluster, changes: &str) {
     let mut command = cluster.etcdctl_command();
     let mut child = command.arg("txn").stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-    // No conditions; the changes; nothing else to be done.
+    // The input has no comparisons, `changes` as the success branch, and an empty failure branch.
     write!(child.stdin.take().unwrap(), "\n{changes}\n\n").unwrap();
     assert!(child.wait().unwrap().success());
 }

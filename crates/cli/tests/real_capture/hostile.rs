@@ -1,5 +1,5 @@
-//! Whatever bytes somebody puts into an etcd: looking at them ends, says the same of every source, and tells a terminal
-//! nothing to do.
+//! For arbitrary bytes in etcd, the inspection commands terminate, give the same output for every
+//! source, and emit no terminal control sequences.
 
 use crate::harness::{Place, Terminal, done, rekindle};
 use rekindle_testkit::Version;
@@ -9,12 +9,12 @@ use std::io::Write;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::process::{Output, Stdio};
 
-/// Renames a terminal's window, and empties its screen.
+/// Escape sequences that set a terminal's window title and clear its screen.
 const ORDER: &str = "\x1b]0;owned\x07\x1b[2J";
-/// etcd takes 1.5 MiB for a request.
+/// Just below etcd's request size limit of 1.5 MiB.
 const LARGE: usize = 1_500_000;
 
-/// Keys and values that are to do harm.
+/// Malicious keys and values.
 fn traps() -> Vec<(Vec<u8>, Vec<u8>)> {
     let key = |name: &str| format!("/registry/{name}").into_bytes();
     let escaped = r"\u001b]0;owned\u0007";
@@ -32,7 +32,7 @@ fn traps() -> Vec<(Vec<u8>, Vec<u8>)> {
         (b"traps/large".to_vec(), vec![0x1b; LARGE]),
         ([key("pods/shop/"), ORDER.into()].concat(), object("Pod", &named).into()),
         (key("pods/shop/named"), object("Pod", &named).into()),
-        // The type of an envelope that breaks off.
+        // A protobuf envelope whose type field is truncated.
         (key("pods/shop/cut"), b"k8s\0\x0a\x7f\x0a\x02v1".to_vec()),
         (
             key("pods/shop/longer-than-all"),
@@ -55,7 +55,8 @@ fn put(cluster: &Cluster, key: &[u8], value: &[u8]) {
     assert!(child.wait().unwrap().success());
 }
 
-/// What is looked at, in the place of `SOURCE`; whether of a running cluster, too; and how it ends.
+/// The commands to test. Each has its arguments (with a `SOURCE` placeholder), whether it also
+/// applies to a running cluster, and its exit code.
 fn questions() -> Vec<(Vec<OsString>, bool, i32)> {
     let words = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
     let mut all: Vec<_> = [
@@ -93,7 +94,7 @@ fn ask(question: &[OsString], source: &str, before: &str, more: &[String]) -> Ou
     rekindle(question.iter().map(word).chain(more)).output().unwrap()
 }
 
-/// Nothing in it is obeyed by a terminal, and no secret is told.
+/// Asserts that the output contains no terminal control sequences and no secrets.
 #[track_caller]
 fn assert_tame(question: &[OsString], output: &Output) {
     for bytes in [&output.stdout, &output.stderr] {
@@ -134,7 +135,7 @@ fn all_sources_agree_on_hostile_bytes() {
             let got = ask(&question, source, &before, more);
             assert_eq!(got.status.code(), Some(code), "{source} {question:?}: {got:.2000?}");
             assert_tame(&question, &got);
-            // An archive knows times.
+            // The history of an archive also has timestamps, so its output differs.
             if question[0] != "history" {
                 assert!(got.stdout == want.stdout, "{source} {question:?}: {got:.2000?}");
             }
@@ -147,7 +148,7 @@ fn all_sources_agree_on_hostile_bytes() {
     check(&cluster.member(0).data_dir().display().to_string(), false, &[]);
 }
 
-/// Into a file a value comes as it is, to the last byte; on a terminal nothing of it is obeyed.
+/// A value is written to a file byte for byte, but is escaped on a terminal.
 fn check_values(snapshot: &str) {
     for (key, value) in traps().into_iter().take(3) {
         let words = [OsStr::new("get"), OsStr::new(snapshot), OsStr::from_bytes(&key)];

@@ -1,4 +1,4 @@
-//! A watch that says what is not so: what it leaves out is found, and nothing comes twice.
+//! Capture with a faulty watch: omitted events are detected, and no event is stored twice.
 
 use crate::following::work;
 use crate::harness::{Place, archived_hash, done, hash, transaction};
@@ -20,7 +20,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const DEADLINE: Duration = Duration::from_secs(90);
 
-/// A capture in this process, of a cluster of one whose watches lie.
+/// An in-process capture of a single-member cluster, through a proxy that injects watch faults.
 struct Scene {
     proxy: WatchProxy,
     cluster: Cluster,
@@ -35,7 +35,7 @@ impl Scene {
         let sites = Sites::new(Members(1));
         let site = sites.iter().next().unwrap();
         let proxy = WatchProxy::start(&site.client_url());
-        // The cluster tells nobody where it can be had without the proxy.
+        // Advertise only the proxy, so that capture cannot discover the direct URL.
         let advertised = format!("--advertise-client-urls={}", proxy.url());
         let cluster = Cluster::with(version).on(sites).flag(advertised).start();
         let place = Place::new();
@@ -64,12 +64,12 @@ impl Scene {
         scene
     }
 
-    /// Waits until this is told, and passes over what comes before.
+    /// Waits for a matching event, skipping earlier ones.
     fn wait_for(&self, is_it: impl Fn(&CaptureEvent) -> bool) {
         while !is_it(&self.told.recv_timeout(DEADLINE).unwrap()) {}
     }
 
-    /// Ends it; what it has told.
+    /// Stops capture and returns the events that it reported.
     fn end(self) -> (Cluster, Place, Vec<CaptureEvent>) {
         self.stop.store(true, Ordering::Relaxed);
         let ended = self.capture.join().unwrap();
@@ -83,8 +83,8 @@ fn now() -> Moment {
     Moment(passed.as_millis().try_into().unwrap())
 }
 
-/// What does not come at all, or too early, is noticed by the revisions that are there, and asked for
-/// again; what comes twice or in pieces is taken once.
+/// Missing or reordered responses are detected by their revisions and requested again. Duplicated
+/// or fragmented responses are stored once.
 #[test]
 fn revisions_skipped_by_watch_are_requested_again() {
     for version in [Version::V3_4, Version::LATEST] {
@@ -115,8 +115,8 @@ fn revisions_skipped_by_watch_are_requested_again() {
     }
 }
 
-/// Of a revision with several changes nobody sees that one is missing, but the next base does: it says so,
-/// and begins a history that is whole.
+/// An event missing from a multi-key revision cannot be detected in the watch. The next base backup
+/// detects and reports it, and starts a complete timeline.
 #[test]
 fn next_base_detects_incomplete_revision() {
     let settings = CaptureSettings {
@@ -152,7 +152,7 @@ fn next_base_detects_incomplete_revision() {
         verdict.contains("OK") && verdict.contains("may be wrong from revision 2 "),
         "{verdict}"
     );
-    // What the watch had said came back for that time, without a word.
+    // Regression test: a restore to that time silently used the faulty watch data.
     let (code, told) = place.plan(then, &[]);
     assert!(code == Some(4) && told.contains("may be wrong"), "{told}");
     let dispute = &place.listed()["disputed"][0];

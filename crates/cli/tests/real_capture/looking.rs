@@ -1,4 +1,5 @@
-//! Looking inside: a running cluster, a snapshot, a stopped member and an archive say the same as etcd does.
+//! Inspecting a running cluster, a snapshot, a stopped member or an archive gives the same results
+//! as etcd.
 
 use crate::harness::{Place, done, put, rekindle, revision_of, transaction};
 use rekindle_testkit::Version;
@@ -13,18 +14,18 @@ const HOSTILE: &str = "hostile/\x1b]0;owned\x07";
 const SECRET: &str =
     r#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s"},"data":{"p":"aHVzaA=="}}"#;
 
-/// A cluster that was followed while it worked, and what it has said itself.
+/// A cluster that was captured during a workload, with its own responses for comparison.
 struct Followed {
     cluster: Cluster,
     place: Place,
-    /// What opens the archive, and where that lies.
+    /// The flags that decrypt the archive. `_identity` holds the key file.
     keys: Vec<String>,
     _identity: tempfile::TempDir,
-    /// Revisions of before and after a compaction.
+    /// Revisions from before and after a compaction.
     points: Vec<i64>,
-    /// What the cluster has said of them.
+    /// The cluster's keys at each of those revisions.
     known: BTreeMap<i64, Value>,
-    /// What `/config/app` was from when on; nothing where it was deleted.
+    /// The versions of `/config/app` by revision. `None` is a deletion.
     versions: Vec<(i64, Option<&'static str>)>,
 }
 
@@ -80,7 +81,7 @@ impl Followed {
         transaction(&self.cluster, &many(80, "third"));
         self.set(Some("anew again"));
         capturing.stop();
-        // A base that has dead records, and knows no more of what was deleted.
+        // Save a base backup that has superseded key versions and no trace of the deleted keys.
         let endpoints = self.cluster.client_urls().join(",");
         let spool = self.place.path().join("spool").display().to_string();
         done(["save", &self.archive(), "--endpoints", &endpoints, "--spool", &spool]);
@@ -91,7 +92,7 @@ impl Followed {
         self.place.archive().display().to_string()
     }
 
-    /// What it prints as JSON.
+    /// Runs a command and parses its JSON output.
     fn json(&self, args: &[&str]) -> Value {
         let keys = if args.iter().any(|it| it.contains("archive")) { &self.keys[..] } else { &[] };
         let args = args.iter().copied().chain(keys.iter().map(String::as_str)).chain(["-w=json"]);
@@ -100,7 +101,7 @@ impl Followed {
     }
 }
 
-/// What etcdctl says of keys, without their values.
+/// etcdctl's key list without the values.
 fn without_values(kvs: &Value) -> Value {
     let bytes = |kv: &Value| {
         let text = kv["value"].as_str().unwrap_or_default();
@@ -117,7 +118,7 @@ fn without_values(kvs: &Value) -> Value {
     kvs.as_array().unwrap().iter().map(shown).collect()
 }
 
-/// Keys that two lists differ in: with the changes of those that are in both.
+/// The keys that differ between two lists, each with the kind of change.
 fn differing(before: &Value, after: &Value) -> BTreeSet<(String, &'static str)> {
     let by_key = |kvs: &Value| -> BTreeMap<String, Value> {
         let kvs = kvs.as_array().unwrap().iter();
@@ -133,7 +134,8 @@ fn differing(before: &Value, after: &Value) -> BTreeSet<(String, &'static str)> 
     keys.into_iter().filter_map(change).collect()
 }
 
-/// The same as a diff says it. Its keys are printable; those here are, but for one that never changes.
+/// The keys and changes in a diff's JSON output. A diff escapes its keys, but the only unprintable
+/// key here never changes.
 fn told(diff: &Value) -> BTreeSet<(String, String)> {
     let keys = diff["keys"].as_array().unwrap().iter();
     let text = |value: &Value| value.as_str().unwrap().to_owned();
@@ -143,12 +145,13 @@ fn told(diff: &Value) -> BTreeSet<(String, String)> {
 fn check(followed: &Followed, snapshot: &str) {
     let archive = followed.archive();
     let last = *followed.points.last().unwrap();
-    // Each point of the archive is what etcd said then; so is a snapshot, and the cluster itself.
+    // Each restore point must match etcd's response at that revision. So must a snapshot and the
+    // cluster itself.
     for (revision, kvs) in &followed.known {
         let listed = followed.json(&["keys", &format!("{archive}@{revision}")]);
         assert_eq!(listed["kvs"], without_values(kvs), "{revision}");
         assert_eq!(listed["header"]["revision"], *revision);
-        // One by one, too: of what does not exist there is nothing.
+        // Also get single keys. A key that does not exist must not be found.
         for key in ["doomed", "/many/005", "/many/045", "/many/100", "/config/app"] {
             let want = kvs.as_array().unwrap().iter().find(|kv| kv["key"] == encoded(key));
             let mut args = vec!["get".to_owned(), format!("{archive}@{revision}"), key.to_owned()];
@@ -167,7 +170,7 @@ fn check(followed: &Followed, snapshot: &str) {
     }
     let want = without_values(&followed.known[&last]);
     assert_eq!(followed.json(&["keys", snapshot])["kvs"], want);
-    // Points are compared by the log, or by all that they hold.
+    // Restore points are compared either through the change log or by their full contents.
     let [first, second, _] = followed.points[..] else { panic!("three points") };
     let decoded = |found: BTreeSet<(String, &str)>| -> BTreeSet<(String, String)> {
         found.into_iter().map(|(key, change)| (decoded(&key), change.to_owned())).collect()
@@ -192,13 +195,14 @@ fn check_history(followed: &Followed) {
     let size = |value: &str| value.len() as u64;
     let want = followed.versions.iter().map(|(at, value)| (*at, value.map(size), value.is_none()));
     assert_eq!(got, want.collect::<Vec<_>>());
-    // What lay there before anybody followed was there before a time, and all else was seen.
+    // The version from before capture started has only an upper time bound. The others have
+    // observed times.
     let times: Vec<_> = versions.iter().map(|it| it["timeIs"].as_str().unwrap()).collect();
     assert_eq!(times, ["notAfter", "seen", "seen", "seen", "seen"]);
     assert_eq!(versions[1]["changes"], json!([{"field": "size", "before": 1, "after": 2}]));
 }
 
-/// Who looks for what was deleted is told where it is still.
+/// A query for a deleted key reports where the key still exists.
 fn check_deleted(followed: &Followed) {
     let get = |source: &str| {
         let words = ["get", source, "doomed"].into_iter();
@@ -248,7 +252,7 @@ fn all_sources_match_etcd() {
     }
 }
 
-/// Neither what Secrets hold nor what terminals obey is printed.
+/// Neither Secret contents nor terminal control sequences are printed.
 fn check_what_is_hidden(followed: &Followed, snapshot: &str) {
     let listed = done(["keys", snapshot]);
     assert!(listed.contains("hostile/\\x1b]0;owned\\x07") && !listed.contains('\x1b'), "{listed}");
@@ -269,7 +273,7 @@ fn check_what_is_hidden(followed: &Followed, snapshot: &str) {
     }
 }
 
-/// Who has read enough ends it, and that is no failure.
+/// A reader that closes the pipe early ends the command without an error.
 fn check_a_closed_pipe(snapshot: &str) {
     let mut child = rekindle(["keys", snapshot, "-w=simple"])
         .stdout(Stdio::piped())
@@ -282,7 +286,7 @@ fn check_a_closed_pipe(snapshot: &str) {
     assert_eq!((output.status.code(), &output.stderr[..]), (Some(0), &b""[..]));
 }
 
-/// A user may look at what he may read, though he may not read everything.
+/// A user with limited permissions can inspect the keys that those permissions cover.
 #[test]
 fn restricted_user_browses_permitted_keys() {
     let cluster = Cluster::start(Version::V3_6, Members(1));

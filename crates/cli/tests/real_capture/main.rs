@@ -1,5 +1,5 @@
-//! `rekindle capture` against real servers: every revision that came comes back, whatever was killed. And looking
-//! into what it has written, and into everything else that has keys.
+//! Tests of `rekindle capture` against real servers: every captured revision is restorable, even if
+//! processes are killed. Also tests the inspection of archives and other sources.
 
 mod api_server;
 mod clusters;

@@ -1,4 +1,5 @@
-//! Others write into the same archive: a save, or a capture on another host. What came here meanwhile is not forgotten.
+//! A save or another host's capture writes to the same archive. The changes pending on this host
+//! must not be lost.
 
 use crate::harness::{Capturing, DEADLINE, Place, archived_hash, hash, put, rekindle};
 use rekindle_testkit::Version;
@@ -9,7 +10,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// So long two captures are told the same, until one of them may take the other's log for its own.
+/// How long two captures must observe the same changes before one may continue the other's change
+/// log.
 const TOGETHER: Duration = Duration::from_secs(6);
 
 /// Waits until a capture has put something into its journal.
@@ -22,8 +24,8 @@ fn wait_until_it_keeps(spool: &Path) {
     }
 }
 
-/// Somebody saved the cluster before capture wrote into the archive again that had been away: it went on from that base, and all
-/// that came before stayed in the journal.
+/// Regression test: after an archive outage, a save ran before capture resumed writing. Capture
+/// continued from that base backup, and the earlier changes stayed in the journal.
 #[test]
 fn changes_before_a_save_are_not_skipped() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -44,8 +46,8 @@ fn changes_before_a_save_are_not_skipped() {
     }
 }
 
-/// The cluster was restored while two captures followed it. Whoever took over later took the new history for the one that had
-/// been left, and began another one.
+/// Regression test: the cluster was restored while two captures were running. The one that later
+/// took over mistook the new timeline for the abandoned one, and started a third.
 #[test]
 fn takeover_after_restore_continues_its_timeline() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);
@@ -64,7 +66,7 @@ fn takeover_after_restore_continues_its_timeline() {
     hosts.put("/a", "2");
     wait_until_it_keeps(&place.path().join("two"));
     host.lose();
-    // With the ids that it had.
+    // Restart with the same IDs.
     host.begin_with(&[
         ("ETCD_INITIAL_CLUSTER", &host.initial()),
         ("ETCD_INITIAL_CLUSTER_TOKEN", "etcd-cluster"),
@@ -86,8 +88,8 @@ fn takeover_after_restore_continues_its_timeline() {
     assert_eq!(histories.len(), 2, "{listed:#}");
 }
 
-/// The archive was away when the cluster was lost, and the host that wrote into it: what came meanwhile lay with the capture that
-/// stood by, and nothing brought it into the archive without a cluster.
+/// The cluster and the writing host are lost during an archive outage. The standby must write its
+/// pending changes to the archive without a cluster.
 #[test]
 fn standby_changes_survive_loss_of_cluster_and_writer() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -126,8 +128,8 @@ fn standby_changes_survive_loss_of_cluster_and_writer() {
     assert!(!told.contains(&warning), "{told}");
 }
 
-/// A cluster was restored, and somebody saved it before capture began again: what only the journal had of the history before went
-/// with that.
+/// Regression test: a restored cluster was saved before capture restarted, which discarded the
+/// journaled changes of the previous timeline.
 #[test]
 fn pending_changes_survive_save_of_restored_cluster() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);

@@ -1,5 +1,5 @@
-//! `rekindle put-back` into a real etcd, and through an API: what was named is as it was, and nothing else is another
-//! than before.
+//! Tests of `rekindle put-back` into a real etcd and through a Kubernetes API. The selected keys
+//! are restored, and all others are unchanged.
 
 use crate::api_server;
 use crate::harness::{Place, Terminal, done, put, rekindle, signal, transaction};
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const SECRET: &str = r#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s","uid":"1"},"data":{"p":"aHVzaA=="}}"#;
 const MAP: &str = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"m","labels":{"app":"web"},"uid":"1"},"data":{"a":"b"}}"#;
 
-/// A running etcd, and a snapshot of what it was.
+/// A running etcd, and a snapshot of its earlier state.
 struct Scene {
     cluster: Cluster,
     place: Place,
@@ -49,14 +49,15 @@ impl Scene {
         [&["put-back", snapshot, "--as=raw", &self.endpoints], what].concat()
     }
 
-    /// The exit code, and what it said: a plan that was asked for is what it prints.
+    /// Runs `put-back`. Returns the exit code, and stdout for a dry run or stderr otherwise.
     fn put_back(&self, what: &[&str]) -> (Option<i32>, String) {
         let output = rekindle(self.words(&self.snapshot(), what)).output().unwrap();
         let said = if what.contains(&"--dry-run") { output.stdout } else { output.stderr };
         (output.status.code(), String::from_utf8(said).unwrap())
     }
 
-    /// Those that begin so have their values of then; all others are what they were a moment ago.
+    /// Asserts that keys with a `selected` prefix have their snapshot values, and that all others
+    /// still match `damaged`.
     #[track_caller]
     fn assert_back(&self, selected: &[&str], damaged: &BTreeMap<String, Value>) {
         let now = self.records();
@@ -111,7 +112,7 @@ fn restores_only_selected_keys_and_objects() {
     assert_eq!(scene.records(), after);
     assert_eq!(scene.put_back(&["app/9", "--yes"]).0, Some(6));
 
-    // Objects by what they are called, also where only who runs the cluster can read them.
+    // Select objects by name, including ones that are encrypted at rest.
     let (code, said) = scene.put_back(&["secret/s", "cm/sealed", "-n=shop", "--yes"]);
     assert!(code == Some(0) && said.contains("bypasses the Kubernetes API"), "{said}");
     let objects = ["/registry/secrets/shop/s", "/registry/configmaps/shop/sealed"];
@@ -140,10 +141,11 @@ fn skips_keys_changed_after_planning() {
     assert_eq!(values(), "1\n1\n1\n1\n");
 }
 
-/// So many keys that a pipe does not hold their names: whoever puts them back waits for a reader.
+/// Enough keys for their names to fill a pipe, so that `put-back` blocks until the test reads.
 const MANY: usize = 1000;
 
-/// Begins, and has put one back at least; what it says of it is in the file `said`.
+/// Starts `put-back` and waits until it has restored at least one key. Its messages go to the file
+/// `said`.
 fn begin(scene: &Scene) -> (Child, BufReader<ChildStdout>) {
     let snapshot = scene.snapshot();
     let mut command = rekindle(scene.words(&snapshot, &["many/", "--prefix", "--yes"]));
@@ -189,7 +191,8 @@ fn interrupted_run_can_be_repeated() {
     scene.assert_back(&["many/"], &damaged);
 }
 
-/// What kubectl takes: without what one cluster has said of them, and without secrets unless these are asked for.
+/// The manifests are suitable for kubectl. They omit cluster-generated fields, and omit secrets
+/// unless requested.
 #[test]
 fn prints_objects_as_manifests() {
     let scene = Scene::new(|cluster| {
@@ -267,7 +270,8 @@ fn restores_objects_through_the_api() {
     assert_eq!((value(&secret), value(&owned)), ("owner".into(), "newer".into()));
 }
 
-/// An old backup has objects in versions that no API server has any more: each is named, and none is waited for.
+/// An old backup has objects in API versions that are no longer served. Each is reported, without
+/// waiting for it.
 #[test]
 fn reports_resources_no_longer_served() {
     let scene = Scene::new(|cluster| {
@@ -293,7 +297,7 @@ fn reports_resources_no_longer_served() {
     );
 }
 
-/// Whoever gets a namespace back without its secrets is told so.
+/// The user is told if a namespace is restored without its secrets.
 #[test]
 fn unreadable_object_fails_the_command() {
     let scene = Scene::new(|cluster| {

@@ -1,4 +1,4 @@
-//! Users change while a cluster is followed, and no base gets them.
+//! Authentication changes during capture that no base backup records.
 
 use crate::harness::{DEADLINE, Place, put, rekindle};
 use rekindle_testkit::Version;
@@ -6,7 +6,8 @@ use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER};
 use rekindle_testkit::poll_again;
 use std::time::Instant;
 
-/// Waits until the plan for the newest point says this, which the next heartbeat brings about; its exit code.
+/// Waits until the plan for the latest point contains `text`, which takes until the next heartbeat.
+/// Returns the plan's exit code.
 fn plan_that_says(place: &Place, text: &str) -> Option<i32> {
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -18,7 +19,8 @@ fn plan_that_says(place: &Place, text: &str) -> Option<i32> {
     }
 }
 
-/// What was written was followed on, nobody saved users and passwords, and all came back open to everybody without a word.
+/// Regression test: capture kept logging writes but could not save users and passwords. A restore
+/// then silently disabled authentication.
 #[test]
 fn restore_needs_auth_choice_after_capture_is_locked_out() {
     let (place, mut cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
@@ -49,7 +51,8 @@ fn reports_password_change_missing_from_bases() {
     assert_eq!(plan_that_says(&place, warning), Some(0));
 }
 
-/// It has the ids of the one before, and nobody in it: those passed for the newest users, and `latest` opened the cluster.
+/// Regression test: an emptied etcd has the old IDs and no users. That counted as the newest auth
+/// state, so `latest` disabled authentication.
 #[test]
 fn emptied_etcd_is_ignored_in_auth_comparison() {
     let (place, mut cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));

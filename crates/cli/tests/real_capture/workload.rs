@@ -1,5 +1,5 @@
-//! Work of every kind on a cluster, a revision at a time: what was changed at each, and the hash that the member said
-//! of it then.
+//! A varied workload that writes one revision at a time. It records the changes and the member hash
+//! of each revision.
 
 use crate::harness::KvHash;
 use rekindle_browse::Entry;
@@ -13,26 +13,27 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
-/// As many as etcd takes at once.
+/// etcd's limit on operations in one transaction.
 const CHANGES_MAX: i64 = 128;
-/// etcd takes 1.5 MiB for a request.
+/// Just below etcd's request size limit of 1.5 MiB.
 const LARGE: usize = 1_500_000;
-/// Of a lease that ends by itself, and until it has on a machine that is busy.
+/// TTL of a lease that expires during the test. `ENDS_WITHIN` is the timeout for that on a busy
+/// machine.
 const TTL_S: i64 = 2;
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
-/// The keys that exist, with all that etcd knows of them.
+/// The existing keys, with their values and metadata.
 pub type Keyspace = BTreeMap<Box<[u8]>, Entry>;
 
-/// What is done to keys.
+/// A change to the keyspace.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// Key, value, and the lease that it hangs on; 0: none.
+    /// Key, value and lease ID (0 for no lease).
     Put(Vec<u8>, Vec<u8>, i64),
     Delete(Vec<u8>),
-    /// All that begin so.
+    /// Deletes all keys with this prefix.
     DeleteBelow(Vec<u8>),
-    /// Nobody asked for it: this lease has ended.
+    /// This lease expired.
     End(i64),
 }
 
@@ -41,7 +42,7 @@ fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Change {
 }
 
 impl Change {
-    /// Makes it by etcd's rules, as we have understood them.
+    /// Applies the change to `keys`, following our model of etcd's rules.
     pub fn make(&self, revision: i64, keys: &mut Keyspace) {
         match self {
             Self::Put(key, value, lease) => {
@@ -62,7 +63,7 @@ impl Change {
         }
     }
 
-    /// What etcd is asked for.
+    /// The etcd operation for this change.
     fn op(&self) -> Op {
         match self.clone() {
             Self::Put(key, value, lease) => Op::Put(Put::new(key, value).lease(lease)),
@@ -73,31 +74,31 @@ impl Change {
     }
 }
 
-/// What was done at a revision.
+/// The changes and the member hash of one revision.
 pub struct Done {
-    /// In their order.
+    /// The changes, in order.
     pub changes: Vec<Change>,
-    /// What the member said right afterwards.
+    /// The member's HashKV right after the changes.
     pub hash: KvHash,
 }
 
-/// Somebody who works alone on a cluster of one.
+/// The only writer to a single-member cluster.
 pub struct Workload {
     runtime: Runtime,
     client: Client,
-    /// What the member does with tombstones in its hashes.
+    /// How the member treats tombstones in its hashes.
     pub tombstones: TombstonesAtCompaction,
-    /// At each revision from the first one on.
+    /// Every revision, from the first one on.
     pub done: BTreeMap<i64, Done>,
     steps: i64,
     /// A lease that outlives the test.
     lasting: i64,
-    /// One that ends by itself, at a revision that is known when it has.
+    /// A lease that will expire. The revision of its expiry is known only afterwards.
     ending: Option<i64>,
 }
 
 impl Workload {
-    /// Nobody has written there before.
+    /// Creates a workload for a cluster that has had no writes.
     pub fn of(cluster: &Cluster) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let mut config = Config::new(cluster.client_urls());
@@ -115,7 +116,7 @@ impl Workload {
         self.done.last_key_value().map_or(1, |(revision, _)| *revision)
     }
 
-    /// Works until so many revisions are known.
+    /// Runs until `revisions` revisions are recorded.
     pub fn go_on_until(&mut self, revisions: usize) {
         while self.done.len() < revisions {
             self.step();
@@ -125,7 +126,7 @@ impl Workload {
     fn step(&mut self) {
         let changes = self.next_changes();
         let revision = self.runtime.block_on(async {
-            // What is asked for alone is no transaction.
+            // A single operation is sent without a transaction.
             let header = match &changes.iter().map(Change::op).collect::<Vec<_>>()[..] {
                 [Op::Put(put)] => self.client.put(put.clone()).await,
                 [Op::Delete(keys)] => self.client.delete(keys.clone()).await.map(|it| it.header),
@@ -144,7 +145,7 @@ impl Workload {
         self.steps += 1;
     }
 
-    /// Each kind in its turn; whatever is deleted is there.
+    /// Cycles through the kinds of change. Deletes target only existing keys.
     fn next_changes(&mut self) -> Vec<Change> {
         let (round, step) = (self.steps / 10, self.steps % 10);
         match step {
@@ -180,7 +181,7 @@ impl Workload {
         });
     }
 
-    /// Waits until no lease is left that is to end.
+    /// Waits until the short-lived lease, if any, has expired.
     pub fn wait_for_the_end_of_leases(&mut self) {
         if self.ending.is_none() {
             return;
@@ -193,7 +194,7 @@ impl Workload {
         self.lease_has_ended();
     }
 
-    /// Nobody else writes: a revision that came unasked is of that.
+    /// Records the lease expiry. There is no other writer, so it explains any unexpected revision.
     fn lease_has_ended(&mut self) {
         let lease = self.ending.take().unwrap();
         self.note(self.last() + 1, vec![Change::End(lease)]);
@@ -207,8 +208,8 @@ impl Workload {
     }
 }
 
-/// A transaction as large as etcd takes it, in an order that is not that of the keys. Every fifth key is deleted, and comes back
-/// with the next one.
+/// A transaction of the maximum size, with its keys out of order. Every fifth key is deleted, and
+/// is recreated in the next round.
 fn many(round: i64) -> Vec<Change> {
     let change = |n: i64| {
         let key = format!("many/{:03}", n * 37 % CHANGES_MAX).into_bytes();

@@ -1,4 +1,4 @@
-//! The pages of the documentation, their commands typed as they stand there.
+//! Runs the commands in the documentation as they are written.
 
 use crate::command::{self, only};
 use crate::others::Druid;
@@ -174,7 +174,7 @@ fn etcdbrctl_guide_works() {
     let settings = format!("{SAMPLES}/druid.yaml");
     let words = [
         ("/var/lib/etcd", data.to_str().unwrap()),
-        // The changes are noted as of a day that may be far from today.
+        // The changes have fixed timestamps, which may be far from today.
         ("--to-time 10m", "--to-revision 30"),
         ("etcd.yaml", &settings),
     ];

@@ -1,4 +1,4 @@
-//! Bases that are saved into an archive.
+//! Saving base backups to an archive.
 
 use crate::command::{Target, done, endpoints, failed, rekindle};
 use rekindle_testkit::Version;
@@ -64,7 +64,7 @@ fn bases_are_listed_with_their_contents() {
     for path in left {
         assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600);
     }
-    // By etcdbrctl's flags, too.
+    // etcdbrctl's flags also select the archive.
     let local = format!("--store-container={}", target.dir().display());
     for verb in ["list", "stats", "verify", "prune"] {
         done(rekindle().args(["archive", verb, "archive", "--storage-provider=Local", &local]));
@@ -76,7 +76,8 @@ fn bases_are_listed_with_their_contents() {
     copy.args(["archive", "copy", "archive", "copied", "--storage-provider=Local", &local]);
     let told = failed(2, &mut copy);
     assert!(told.contains("--storage-provider cannot be used"), "{told}");
-    // Where the archive was, no plain snapshot is written: a mount may be missing.
+    // No plain snapshot is written at the path of a missing archive, because a mount may be
+    // missing.
     let gone = target.dir().join("gone");
     fs::rename(&place, &gone).unwrap();
     let told = failed(4, &mut save(&cluster, &place, &spool));
@@ -119,8 +120,8 @@ fn non_archive_is_refused_with_both_remedies() {
     assert!(told.contains("format version 9") && told.contains("up to 1"), "{told}");
 }
 
-/// A damaged archive once made every member send its snapshot, one after the other; and a damaged
-/// restore point once kept everybody from making new ones.
+/// Regression test: a corrupt archive made `save` fetch a snapshot from every member in turn, and a
+/// corrupt restore point blocked all new backups.
 #[test]
 fn corrupt_archive_is_not_blamed_on_members() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
@@ -135,7 +136,7 @@ fn corrupt_archive_is_not_blamed_on_members() {
         warned.contains("a restore point cannot be read") && warned.contains(&base),
         "{warned}"
     );
-    // What a later version has written may be anything.
+    // An object in a newer format cannot be interpreted, so the save is refused.
     let id = fs::read_dir(place.join("timelines")).unwrap().next().unwrap().unwrap().file_name();
     let newer = format!("timelines/{}/bases/x.base", id.to_str().unwrap());
     fs::write(place.join(newer), [b"rekindle", &[9; 400][..]].concat()).unwrap();
@@ -143,7 +144,7 @@ fn corrupt_archive_is_not_blamed_on_members() {
     assert_eq!(told.matches("saving from").count(), 1, "{told}");
 }
 
-/// A part that a killed run has left counted as used, for ever.
+/// Regression test: a partial file left by a killed run counted as in use forever.
 #[test]
 fn leftover_spool_file_is_replaced() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -180,7 +181,7 @@ fn an_unreadable_base_is_named_and_the_others_are_listed() {
     assert!(told.contains(&format!("{object}: unexpected end of data")), "{told}");
 }
 
-/// Where a restore point cannot be brought back, its user is told of one that can.
+/// If a restore point is corrupt, the error names an intact one.
 #[test]
 fn corruption_error_names_intact_restore_point() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -249,12 +250,13 @@ fn prune_deletes_old_points_after_confirmation() {
     let points = listed(&place);
     assert_eq!(points.len(), 1);
     assert_eq!(points[0]["revision"], 4);
-    // What the newest needs of the older ones is there, and the next one goes on from it.
+    // The newest base backup still has the data that it shares with older ones, and the next save
+    // builds on it.
     done(&mut archive(&["verify", "--level=proven"], &place));
     cluster.etcdctl(["put", "a", "4"]);
     let (told, _) = done(&mut save(&cluster, &place, &spool));
     assert!(told.contains("consistent with the base backup of revision 4;"), "{told}");
-    // By no rule nothing goes; by this one, one of a day stays.
+    // Without a retention rule nothing is deleted. With the daily rule, one backup per day is kept.
     let prune = |words: &[&str]| {
         let (json, warned) = done(archive(words, &place).args(["--yes", "-w=json"]));
         (serde_json::from_str::<Value>(&json).unwrap()["removed"].clone(), warned)

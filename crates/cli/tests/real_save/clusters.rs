@@ -17,7 +17,7 @@ fn write_some_keys(cluster: &Cluster) {
     cluster.etcdctl(["del", "c"]);
 }
 
-/// Keys of before and after a compaction: both kinds are counted.
+/// Writes keys after a compaction, so that the counts cover keys from before and after it.
 fn compact_and_write_more(cluster: &Cluster) {
     cluster.etcdctl(["compact", "6", "--physical"]);
     cluster.etcdctl(["del", "b"]);
@@ -27,7 +27,7 @@ fn compact_and_write_more(cluster: &Cluster) {
     cluster.etcdctl(["del", "d"]);
 }
 
-/// What etcd's own tool says of a snapshot.
+/// etcdutl's status of a snapshot.
 fn etcds_status(path: &Path) -> Value {
     let path = path.display().to_string();
     serde_json::from_str(&etcdutl(Version::LATEST, ["snapshot", "status", "-w", "json", &path]))
@@ -54,7 +54,7 @@ fn etcd_tools_read_snapshots_of_every_version() {
         for field in ["hash", "revision", "totalKey", "totalSize"] {
             assert_eq!(printed[field], status[field], "{version}: {field}");
         }
-        // Its restore compares the SHA-256.
+        // etcdutl's restore verifies the SHA-256.
         let restored = target.dir().join("restored").display().to_string();
         let file = target.file().display().to_string();
         etcdutl(Version::LATEST, ["snapshot", "restore", &file, "--data-dir", &restored]);
@@ -95,7 +95,8 @@ fn prefers_followers_and_skips_dead_members() {
     let first = save();
     assert_eq!((&first["role"], &first["revision"]), (&"follower".into(), &6.into()));
 
-    // The one that served is gone now: the other follower does, or the leader that is elected.
+    // Kill the member that sent the snapshot. The other follower or a newly elected leader takes
+    // over.
     let served = |url: &str| first["endpoint"].as_str() == Some(url);
     let gone = cluster.members().iter().find(|member| served(member.client_url())).unwrap();
     gone.kill();
@@ -103,7 +104,7 @@ fn prefers_followers_and_skips_dead_members() {
     assert_ne!(second["endpoint"], first["endpoint"]);
     assert_eq!(second["revision"], 6);
 
-    // One endpoint and --cluster reach all members that are there.
+    // With `--cluster`, one endpoint is enough to find all running members.
     let alive = cluster.members().iter().find(|member| !served(member.client_url())).unwrap();
     let (stdout, _) = done(target.save(alive.client_url()).args(["--cluster", "-w=json"]));
     let third: Value = serde_json::from_str(&stdout).unwrap();
@@ -159,7 +160,7 @@ fn skips_corrupt_follower() {
         };
         let (first, _) = save();
         assert_eq!(first["role"], "follower");
-        // Whoever would be asked first from now on.
+        // Find the member that the next save would try first.
         let member_id = call(&cluster, async |client| {
             let endpoint = first["endpoint"].as_str();
             let is_first = |member: &&Member| Some(&*member.endpoint().to_string()) == endpoint;
@@ -182,7 +183,8 @@ fn nothing_is_written_to_the_cluster() {
         write_some_keys(&cluster);
         let target = Target::new();
         let index = || call(&cluster, async |client| client.members()[0].status().await).raft_index;
-        // A new cluster writes of itself now and then; a save that writes does so every time.
+        // A new cluster occasionally writes on its own, so retry. A save that writes would advance
+        // the index every time.
         let stays = (0..5).any(|_| {
             let before = index();
             done(&mut target.save(&endpoints(&cluster)));
@@ -231,7 +233,7 @@ fn expands_date_pattern_and_creates_directories() {
     assert!(name.starts_with("etcd-20") && found.len() == 1, "{name}");
 }
 
-/// What kubeadm writes, for an etcd of ours.
+/// Writes a kubeadm-style manifest for the test cluster.
 fn manifest(directory: &Path, cluster: &Cluster, ca: &Ca, files: [&Path; 2]) -> String {
     let [cert, key] = files;
     let url = cluster.member(0).client_url();

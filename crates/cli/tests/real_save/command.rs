@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use tempfile::TempDir;
 
-/// `rekindle` with nothing in its environment and nobody at its terminal.
+/// Builds a `rekindle` command with an empty environment and no terminal.
 pub fn rekindle() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
     command.env_clear().stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -51,7 +51,7 @@ pub fn endpoints(cluster: &Cluster) -> String {
     cluster.client_urls().join(",")
 }
 
-/// What a command printed on its two streams, which must have gone well.
+/// Runs a command, asserts success, and returns its stdout and stderr.
 #[track_caller]
 pub fn done(command: &mut Command) -> (String, String) {
     let output = command.output().unwrap();
@@ -59,7 +59,7 @@ pub fn done(command: &mut Command) -> (String, String) {
     (text(&output.stdout), text(&output.stderr))
 }
 
-/// What a command complained of, which must have ended with this exit code.
+/// Runs a command, asserts the exit code, and returns its stderr.
 #[track_caller]
 pub fn failed(code: i32, command: &mut Command) -> String {
     let output = command.output().unwrap();

@@ -1,5 +1,5 @@
-//! What administrators get wrong most often: each is told apart, with the flag and the remedy, and
-//! leaves nothing behind.
+//! Common configuration mistakes. Each has its own error with the flag and the remedy, and leaves
+//! no files behind.
 
 use crate::command::{Target, endpoints, failed};
 use rekindle_testkit::Version;
@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 use std::process::Command;
 
-/// Runs a save that must fail with this exit code, and say all of this.
+/// Runs a save that must fail with `code` and print all of `wants`.
 #[track_caller]
 fn check(code: i32, target: &Target, command: &mut Command, wants: &[&str]) {
     let stderr = failed(code, command);
@@ -142,11 +142,11 @@ fn does_not_replace_special_or_locked_file() {
     assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
     refused(&fifo, "not a regular file", "specify a regular file");
     refused(Path::new("/dev/null"), "not a regular file", "specify a regular file");
-    // Also one that leads nowhere.
+    // A dangling symlink is also refused.
     let link = target.dir().join("link");
     std::os::unix::fs::symlink("nowhere", &link).unwrap();
     refused(&link, "symbolic link", "specify the link's target");
-    // It once cost somebody the identity of an archive.
+    // Regression test: a save overwrote an archive's private key.
     let key = target.dir().join("key");
     fs::write(&key, "AGE-SECRET-KEY-1").unwrap();
     refused(&key, "not an etcd snapshot", "choose another file name");

@@ -1,5 +1,5 @@
-//! Saves that are cut short: whatever happens, a file under the name is whole, and an earlier one
-//! stays until then.
+//! Interrupted saves. A file with the final name is always complete, and an earlier file is kept
+//! until it is replaced.
 
 use crate::command::{Target, done, endpoints, failed, rekindle};
 use rekindle_client::{Client, Config, Put};
@@ -13,16 +13,16 @@ use std::os::unix::fs::FileExt;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-/// More than what fits into the socket buffers on the way.
+/// Larger than the socket buffers along the connection.
 const MEGABYTES: usize = 24;
-/// In the midst of it.
+/// An offset in the middle of the snapshot stream.
 const MIDST: u64 = 12 << 20;
 
 fn full_cluster() -> Cluster {
     cluster_of(|_| vec![7; 1 << 20])
 }
 
-/// With values that no compression makes smaller.
+/// A cluster with incompressible values.
 fn noisy_cluster() -> Cluster {
     cluster_of(|index| noise(index as u64, 1 << 20))
 }
@@ -66,19 +66,19 @@ fn the_next_member_is_tried_when_one_fails_midway() {
     let cluster = full_cluster();
     let proxy = Proxy::start(cluster.member(0).client_url(), Fault::CutAfter(MIDST));
     let target = Target::new();
-    // Both endpoints are one member, which is as good as two.
+    // Both endpoints lead to one member, which is enough to test failover.
     let both = format!("{},{}", proxy.url(), endpoints(&cluster));
     let (_, stderr) = done(&mut target.save(&both));
     assert!(stderr.contains("warning: "), "{stderr}");
     assert_eq!(target.names(), ["snap.db"]);
 }
 
-/// A save that hangs in the midst of its stream.
+/// Starts a save that stalls in the middle of its stream.
 fn hanging_save(proxy: &Proxy, target: &Target) -> Child {
     let mut child = target.save(&proxy.url()).spawn().unwrap();
     let part = target.file().with_added_extension("part");
     let deadline = Instant::now() + Duration::from_secs(60);
-    // Nothing announces it but the file.
+    // The partial file is the only sign of progress.
     while !fs::metadata(&part).is_ok_and(|found| found.len() > 0) {
         assert!(Instant::now() < deadline, "nothing is being saved");
         assert!(child.try_wait().unwrap().is_none(), "it ended");
@@ -115,7 +115,7 @@ fn next_run_replaces_partial_file_of_killed_save() {
     let proxy = Proxy::start(cluster.member(0).client_url(), Fault::StallAfter(MIDST));
     let target = Target::new();
     let mut child = hanging_save(&proxy, &target);
-    // A second one would write the same file.
+    // A second save is refused, because it would write the same file.
     let stderr = failed(5, &mut target.save(&endpoints(&cluster)));
     assert!(stderr.contains("snap.db.part"), "{stderr}");
     signal(&child, "-KILL");
@@ -155,7 +155,7 @@ fn full_or_read_only_disk_fails_without_leftovers() {
     }
 }
 
-/// The base is not there, nor are the packs that were written for it.
+/// Neither the base backup nor its packs are left behind.
 #[test]
 fn full_disk_leaves_no_partial_base() {
     let cluster = noisy_cluster();
@@ -181,7 +181,7 @@ fn full_disk_leaves_no_partial_base() {
     assert_eq!(fs::read_dir(spool.path()).unwrap().count(), 1, "only what init printed");
 }
 
-/// A copy once said that the data were bad where the disk was full.
+/// Regression test: a copy reported corrupt data when the disk was full.
 #[test]
 fn copy_to_full_disk_reports_no_space() {
     let cluster = noisy_cluster();
@@ -200,8 +200,8 @@ fn copy_to_full_disk_reports_no_space() {
     done(rekindle().args(["archive", "verify", &to]));
 }
 
-/// Makes the last leaf with overflow pages no leaf, in the database of a running member: its
-/// snapshots are copies of that.
+/// Corrupts the type of the last leaf with overflow pages in a running member's database. Its
+/// snapshots inherit the corruption.
 fn damage(cluster: &Cluster) {
     const PAGE: usize = 4096;
     let path = cluster.member(0).data_dir().join("member/snap/db");
@@ -215,7 +215,7 @@ fn damage(cluster: &Cluster) {
 #[test]
 fn corrupt_member_database_is_not_saved() {
     let cluster = full_cluster();
-    // Everything is on disk then, and every leaf is in use.
+    // After defragmentation, all data is on disk and every leaf is in use.
     cluster.etcdctl(["defrag"]);
     damage(&cluster);
     let target = Target::new();

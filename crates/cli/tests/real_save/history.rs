@@ -1,4 +1,5 @@
-//! Single snapshots, plain and encrypted, in a directory and in a bucket, of a cluster that goes back.
+//! Single snapshots of a cluster that is rolled back: plain and encrypted, in a directory and in a
+//! bucket.
 
 use crate::command::{done, endpoints, failed, rekindle};
 use age::secrecy::ExposeSecret;
@@ -196,7 +197,8 @@ fn every_rule_keeps_the_last_snapshot_from_before_an_empty_restart() {
     check(&["--ttl=60"], &[2, 4]);
     assert_eq!(scene.revision(&day(&folders[3].0, 2), &scene.identity()), 5);
 
-    // After a week it goes, because the cluster has passed it. Day 4 is ahead of the empty cluster, and stays.
+    // After a week that snapshot is deleted, because the cluster has passed its revision. Day 4 is
+    // ahead of the empty cluster, and is kept.
     let folder = &folders[0].0;
     scene.restart_empty();
     scene.save(&day(folder, 5), &[]);

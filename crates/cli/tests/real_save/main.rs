@@ -1,4 +1,5 @@
-//! `rekindle save` against real servers: what it saves, from whom, and what is left when it fails.
+//! Tests of `rekindle save` against real servers: what it saves, from which member, and what a
+//! failure leaves behind.
 
 mod archives;
 mod clusters;

@@ -14,7 +14,7 @@ fn archive(bucket: &Bucket, words: &[&str]) -> Command {
     command
 }
 
-/// Bases go in, are listed, and come back.
+/// Saves, lists and restores base backups.
 fn check(bucket: &Bucket) {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let scratch = tempfile::tempdir().unwrap();
@@ -102,11 +102,11 @@ fn probe_reports_its_findings() {
     let json: Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["good"], true);
     assert_eq!(json["findings"].as_array().unwrap().len(), 13);
-    // Nothing of it stays: the place is still good for an archive.
+    // The probe leaves nothing behind, so an archive can still be created there.
     done(&mut archive(&bucket, &["init", "--unencrypted", &url]));
 }
 
-/// From one server to another, each with an address and credentials of its own, and back.
+/// Each server has its own address and credentials.
 #[test]
 fn copies_archive_to_another_server_and_back() {
     let servers = (Minio::start(), Minio::start());

@@ -1,4 +1,4 @@
-//! `rekindle` with a store, and what it said.
+//! Helpers that run `rekindle` against object storage.
 
 use rekindle_testkit::etcd::Cluster;
 use rekindle_testkit::stores::Bucket;
@@ -14,18 +14,18 @@ impl Drop for Background {
     }
 }
 
-/// `rekindle` with nothing in its environment but what reaches a bucket.
+/// A `rekindle` command with only the bucket's variables added to the environment of [`bare`].
 pub fn rekindle(bucket: &Bucket) -> Command {
     let mut command = bare();
     command.envs(bucket.variables.iter().map(|(name, value)| (name, value)));
     command
 }
 
-/// `rekindle` with an empty environment, but for all that could make it talk.
+/// A `rekindle` command with a minimal environment and the most verbose logging.
 pub fn bare() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
     command.env_clear().env("RUST_LOG", "trace").env("HOME", "/nonexistent");
-    // What stands between a test and the world must not be asked for hosts of this machine.
+    // Requests to local servers must not go through a proxy.
     command.env("NO_PROXY", "*");
     command
 }
@@ -40,7 +40,7 @@ pub fn endpoints(cluster: &Cluster) -> String {
     format!("--endpoints={}", cluster.client_urls().join(","))
 }
 
-/// What a command printed, which must have gone well.
+/// Runs a command, asserts success, and returns its output.
 #[track_caller]
 pub fn done(command: &mut Command) -> String {
     let output = run(command);
@@ -48,7 +48,7 @@ pub fn done(command: &mut Command) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// What a command complained of, which must have ended with this exit code.
+/// Runs a command, asserts the exit code, and returns its error message.
 #[track_caller]
 pub fn failed(code: i32, command: &mut Command) -> String {
     let output = run(command);
@@ -56,7 +56,7 @@ pub fn failed(code: i32, command: &mut Command) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
-/// Secrets of all tests begin so, plainly or in base64, and are never shown.
+/// The prefix of every test secret, plain and in base64. It must never appear in output.
 const CANARIES: [&str; 2] = ["canary-", "Y2FuYXJ5"];
 
 #[track_caller]

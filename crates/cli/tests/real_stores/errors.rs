@@ -1,12 +1,12 @@
-//! What goes wrong most often on the way to a store: each is told apart, with the remedy. That no
-//! secret is shown is looked at in every run.
+//! Common errors in reaching object storage. Each has its own message and remedy. Every run also
+//! checks that no secret is printed.
 
 use crate::command::{bare, endpoint, failed, rekindle};
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::stores::{Azurite, Bucket, Minio};
 use std::process::Command;
 
-/// Lists an archive, which must fail with this exit code, and say all of this.
+/// Runs a command that must fail with `code` and print all of `wants`.
 #[track_caller]
 fn check(code: i32, command: &mut Command, wants: &[&str]) {
     let told = failed(code, command);

@@ -1,4 +1,4 @@
-//! Archives and snapshots in the stores of real servers.
+//! Tests of archives and snapshots on real object storage servers.
 
 mod archives;
 mod command;

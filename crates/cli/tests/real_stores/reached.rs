@@ -1,4 +1,4 @@
-//! Ways to a store: by a proxy, and with what a cloud gives to whoever has a token of another service.
+//! Reaching object storage through a proxy, and with temporary cloud credentials.
 
 use crate::command::{bare, done, endpoint, failed, rekindle};
 use rekindle_testkit::certs::{Ca, Leaf};
@@ -21,7 +21,7 @@ fn head(from: &mut impl BufRead) -> Vec<String> {
     lines.take_while(|line| !line.is_empty()).collect()
 }
 
-/// A proxy that makes a way to whatever is asked for, and tells to what.
+/// Starts a proxy that tunnels to any requested address, and reports each address.
 fn proxy() -> (String, Receiver<String>) {
     let (tell, asked) = channel();
     let connect = |client: TcpStream, tell: Sender<String>| -> std::io::Result<()> {
@@ -46,7 +46,7 @@ fn proxy() -> (String, Receiver<String>) {
     (url, asked)
 }
 
-/// A proxy that passes on requests to the only server that it knows, and tells their heads.
+/// Starts a proxy that forwards all requests to `server`, and reports their heads.
 fn proxy_before(server: String) -> (String, Receiver<String>) {
     let (tell, asked) = channel();
     let pass = |client: TcpStream, server: String, tell: Sender<String>| -> std::io::Result<()> {
@@ -54,7 +54,7 @@ fn proxy_before(server: String) -> (String, Receiver<String>) {
         let head = head(&mut from_client);
         let _ = tell.send(head.join("\n"));
         let mut server = TcpStream::connect(server)?;
-        // One connection, one request: the next may be for another host.
+        // Allow one request per connection, because the next may be for another host.
         let head = head.join("\r\n") + "\r\nConnection: close\r\n\r\n";
         server.write_all(head.as_bytes())?;
         let mut to_server = server.try_clone()?;
@@ -69,8 +69,8 @@ fn proxy_before(server: String) -> (String, Receiver<String>) {
     (url, asked)
 }
 
-/// The bucket is part of the host's name, which only the proxy can make anything of. It sees, too, that the store is told a
-/// digest of each object.
+/// The bucket is part of the host name, which only the proxy can resolve. The proxy also shows that
+/// each upload carries a checksum.
 #[test]
 fn connects_with_virtual_hosted_addressing() {
     let minio = Minio::start();
@@ -112,7 +112,7 @@ fn connects_through_proxy() {
     done(&mut archive(&["init", "--unencrypted"]));
     let asked_for: Vec<_> = asked.try_iter().collect();
     assert!(!asked_for.is_empty() && asked_for.iter().all(|it| it == at), "{asked_for:?}");
-    // Whom the proxy is not for is asked himself.
+    // Hosts in `NO_PROXY` are contacted directly.
     done(archive(&["stats"]).env("NO_PROXY", "127.0.0.1"));
     assert_eq!(asked.try_iter().count(), 0);
     let nobody = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
@@ -120,17 +120,18 @@ fn connects_through_proxy() {
     assert!(told.contains("cannot connect to") && told.contains("what to do: "), "{told}");
 }
 
-/// What a role is given for an hour, as AWS answers it.
+/// Temporary credentials for a role, as AWS STS returns them.
 const GIVEN: &str = "<AssumeRoleWithWebIdentityResponse><AssumeRoleWithWebIdentityResult><Credentials>\
     <AccessKeyId>canary-key</AccessKeyId><SecretAccessKey>canary-secret</SecretAccessKey>\
     <SessionToken>canary-session</SessionToken><Expiration>2999-01-01T00:00:00Z</Expiration></Credentials>\
     </AssumeRoleWithWebIdentityResult></AssumeRoleWithWebIdentityResponse>";
 
-/// The same as a machine of AWS is told it.
+/// The same credentials, as the EC2 metadata service returns them.
 const GIVEN_TO_MACHINE: &str = r#"{"Code": "Success", "AccessKeyId": "canary-key", "SecretAccessKey": "canary-secret",
     "Token": "canary-session", "Expiration": "2999-01-01T00:00:00Z"}"#;
 
-/// Both in one: who gives credentials for a token or to a machine, and a store without an object that wants these.
+/// Starts a mock that issues credentials for a web identity token or an instance. It also acts as
+/// an empty store that requires them.
 fn cloud() -> String {
     let answer = |head: &[String]| -> (&str, &str) {
         let has = |text: &str| head.iter().any(|line| line.contains(text));
@@ -164,7 +165,7 @@ fn cloud() -> String {
             format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n");
         let _ = (&client).write_all((head + body).as_bytes());
         let _ = client.shutdown(Shutdown::Write);
-        // Who is not heard to the end may lose the answer.
+        // Read the whole request, or closing the socket may discard the response.
         let _ = from.read_to_end(&mut Vec::new());
     })
 }

@@ -1,4 +1,4 @@
-//! What the policy of `docs/security.md` lets a host do, and what not.
+//! What the policy in `docs/security.md` allows and denies to a host.
 
 use crate::command::{done, endpoint, endpoints, failed, rekindle};
 use rekindle_testkit::Version;
@@ -38,7 +38,7 @@ fn saving_host_can_neither_read_nor_delete() {
         done(&mut command(&host, &["save", &url, "--spool", &spool, &own]));
         cluster.etcdctl(["put", "a", value]);
     }
-    // It follows the cluster as well.
+    // The policy also permits continuous backup.
     let mut capture = command(
         &host,
         &["capture", "--archive", &url, "--spool", &spool, &own, "--flush-interval=1s"],
@@ -60,10 +60,10 @@ fn saving_host_can_neither_read_nor_delete() {
     capture.kill().unwrap();
     capture.wait().unwrap();
     done(&mut command(&owner, &["archive", "verify", &url, "--level=proven", &identity]));
-    // Even with an identity it reads nothing, and it removes nothing.
+    // The host cannot read or delete data, even with a private key.
     let told = failed(1, &mut command(&host, &["hashkv", &url, &identity]));
     assert!(told.contains("ccess"), "{told}");
-    // That removes what it has written.
+    // The probe is refused, because it must delete what it writes.
     let told = failed(4, &mut command(&host, &["archive", "probe", &url]));
     assert!(told.contains("remov") || told.contains("delet"), "{told}");
     done(&mut command(&owner, &["archive", "verify", &url, "--level=proven", &identity]));

@@ -29,7 +29,7 @@ fn a_snapshot_is_one_object_that_all_commands_read() {
     let bucket = minio.bucket("bucket");
     let scratch = tempfile::tempdir().unwrap();
     let spool = scratch.path().join("spool");
-    // Larger than what goes in one piece.
+    // Make the snapshot large enough for a multipart upload.
     let value = scratch.path().join("value");
     fs::write(&value, "x".repeat(1_000_000)).unwrap();
     for number in 0..20 {
@@ -60,21 +60,21 @@ fn a_snapshot_is_one_object_that_all_commands_read() {
     assert!(dir.join("member/snap/db").exists());
     assert_eq!(fs::read_dir(&spool).unwrap().count(), 0, "nothing stays in the spool");
 
-    // Another one takes its place.
+    // A second save replaces the object.
     cluster.etcdctl(["put", "more", "1"]);
     done(save(&bucket, object, &spool).arg(endpoints(&cluster)));
     let json = done(&mut reading(&bucket, &["status", "-w=json", object], &spool));
     assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["revision"], 22);
 }
 
-/// What came damaged is never seen, and an older snapshot of that name stays.
+/// A corrupt snapshot never becomes visible, and an older snapshot of that name is kept.
 #[test]
 fn incomplete_upload_leaves_no_object() {
     let minio = Minio::start();
     let bucket = minio.bucket("bucket");
     let scratch = tempfile::tempdir().unwrap();
     let url = bucket.url("snapshot.db");
-    // More than one part, so that parts have gone when it ends.
+    // Use several parts, so that some are already uploaded when the stream fails.
     let script = SnapshotScript::sound(1200);
     for ending in [Ending::WrongDigest, Ending::EndAfter(1000), Ending::CutAfter(1000)] {
         let double = SnapshotDouble::start(script.clone().ending(ending));
@@ -98,7 +98,7 @@ fn a_folder_without_an_archive_is_refused_with_both_remedies() {
     assert!(told.contains("rekindle archive init"), "{told}");
 }
 
-/// etcdbrctl's flags and variables for the same place.
+/// etcdbrctl's flags and variables select the same location.
 #[test]
 fn accepts_etcdbrctl_flags() {
     let cluster = Cluster::start(Version::LATEST, Members(1));

@@ -14,12 +14,13 @@ pub(super) fn etcdctl(version: Version, endpoints: &str) -> Command {
     command
 }
 
-/// One of a version's tools, in an environment that is empty.
+/// A command for one of a version's tools, with an empty environment.
 fn of(version: Version, tool: &str) -> Command {
     let mut command = Command::new(version.binary(tool));
     command.env_clear();
     if version == Version::V3_4 {
-        // Built by a distribution it may default to the v2 API. Later ones warn of it each time.
+        // A distribution's build may default to the v2 API. Later versions warn about this variable
+        // on every run.
         command.env("ETCDCTL_API", "3");
     }
     command

@@ -1,7 +1,7 @@
-//! Asks a member's own client port whether it answers a linearizable read.
+//! Checks through a member's client port whether it answers a linearizable read.
 //!
-//! etcd's `/health` performs one (`etcdserver/api/etcdhttp`), needs no user, and is there in every
-//! version. Alarms make it fail too, which is not what is asked here, so they are left out.
+//! etcd's `/health` performs such a read (`etcdserver/api/etcdhttp`), requires no user, and exists
+//! in every version. Alarms would also fail the check, so they are excluded.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -22,10 +22,10 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 const REQUEST: &[u8] = b"GET /health?exclude=NOSPACE&exclude=CORRUPT HTTP/1.1\r\n\
     Host: localhost\r\nConnection: close\r\n\r\n";
 
-/// Asks over plain HTTP, or over TLS with a client certificate.
+/// A health check over plain HTTP, or over TLS with a client certificate.
 #[derive(Clone, Debug)]
 pub(super) struct Probe {
-    /// Read each time: a test may renew them.
+    /// The files are read on every probe, because a test may renew them.
     client: Option<CertFiles>,
 }
 
@@ -34,7 +34,8 @@ impl Probe {
         Self { client: client.cloned() }
     }
 
-    /// `Ok` when the member on `port` answered a linearizable read, else what it did instead.
+    /// Returns `Ok` if the member on `port` answered a linearizable read, otherwise the response or
+    /// error.
     pub(super) fn ask(&self, port: u16) -> Result<(), String> {
         let answer = self.answer(port).map_err(|error| error.to_string())?;
         let status = answer.lines().next().unwrap_or_default();
@@ -60,7 +61,7 @@ fn exchange(stream: &mut (impl Read + Write)) -> io::Result<String> {
     stream.write_all(REQUEST)?;
     let mut answer = Vec::new();
     match stream.read_to_end(&mut answer) {
-        // Go closes the connection without TLS's own goodbye.
+        // Go closes the connection without a TLS `close_notify`.
         Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error),
         _ => Ok(String::from_utf8_lossy(&answer).into_owned()),
     }
@@ -79,7 +80,7 @@ fn tls_config(client: &CertFiles) -> ClientConfig {
         .expect("key and certificate match")
 }
 
-/// Accepts every server: a test may have given it a certificate that nobody should accept.
+/// Accepts any server certificate, because a test may deliberately use an invalid one.
 #[derive(Debug)]
 struct AnyServer(Arc<CryptoProvider>);
 

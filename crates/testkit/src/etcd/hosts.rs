@@ -1,4 +1,4 @@
-//! Etcds that scripts start and stop, as administrators do: for commands that are told how.
+//! etcd members managed by start and stop scripts, for testing commands that take such scripts.
 
 use std::fs;
 use std::io::{self, BufRead, BufReader, Write};
@@ -19,7 +19,8 @@ use crate::network::Network;
 use crate::ports::HeldPort;
 use crate::tools::Version;
 
-/// Longer than one that is frozen may hold up a write that another one takes.
+/// Timeout for a write. It exceeds the time for which a frozen member can delay a write to another
+/// member.
 const PUT_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Hosts, each with one member of a cluster.
@@ -31,17 +32,17 @@ pub struct Hosts {
     _directory: tempfile::TempDir,
 }
 
-/// What members show to clients and to each other, and trust.
+/// The certificates that members present to clients and peers, and the CA that they trust.
 #[derive(Clone, Debug)]
 pub struct Certificates {
-    /// The authority that has signed all.
+    /// The CA that signed all certificates.
     pub ca: PathBuf,
-    /// Of all members, for 127.0.0.1, and of clients.
+    /// The certificate shared by all members and clients, valid for 127.0.0.1.
     pub own: CertFiles,
 }
 
 impl Certificates {
-    /// The flags of tools that reach them.
+    /// The TLS flags for client tools.
     #[must_use]
     pub fn flags(&self) -> [String; 3] {
         let Self { ca, own: CertFiles { cert, key, .. } } = self;
@@ -91,10 +92,11 @@ impl HostsSetup<'_> {
         self
     }
 
-    /// Starts the cluster and waits until every member serves.
+    /// Starts the cluster and waits until every member is healthy.
     ///
     /// # Panics
-    /// If a member does not serve in time.
+    ///
+    /// If a member does not become healthy in time.
     #[must_use]
     pub fn start(self) -> Hosts {
         let Self { version, members, supervised, certificates, network, .. } = self;
@@ -122,33 +124,36 @@ impl HostsSetup<'_> {
 pub struct Host {
     /// Its member's name.
     pub name: String,
-    /// Where clients reach it.
+    /// The member's client URL.
     pub client_url: String,
-    /// Where peers reach it.
+    /// The member's peer URL.
     pub peer_url: String,
     /// Its data directory.
     pub data_dir: PathBuf,
-    /// Starts it, with what the environment says that it is to be, and returns.
+    /// The script that starts etcd in the background, configured by the script's environment.
     pub start: String,
-    /// Ends it, and returns when it has ended.
+    /// The script that stops etcd and waits for it to exit.
     pub stop: String,
     directory: PathBuf,
 }
 
 impl Hosts {
-    /// A cluster whose members serve; `supervised` ones are started again whenever they end, until they are stopped.
+    /// Starts a cluster and waits until it is healthy. A `supervised` member is restarted whenever
+    /// it exits, until its stop script runs.
     ///
     /// # Panics
-    /// Where they do not come to serve.
+    ///
+    /// If a member does not become healthy in time.
     #[must_use]
     pub fn start(version: Version, members: Members, supervised: bool) -> Self {
         Self::start_with(version, members, supervised, None, None)
     }
 
-    /// The same, where nobody is heard without a certificate, and on hosts that have a network of their own.
+    /// Like [`Self::start`], optionally with mutual TLS and with a network namespace for each host.
     ///
     /// # Panics
-    /// Where they do not come to serve.
+    ///
+    /// If a member does not become healthy in time.
     #[must_use]
     pub fn start_with(
         version: Version,
@@ -217,27 +222,28 @@ impl Hosts {
         }
     }
 
-    /// One of them.
+    /// The host with this index.
     #[must_use]
     pub fn host(&self, number: usize) -> &Host {
         &self.hosts[number]
     }
 
-    /// All of them.
+    /// All hosts.
     pub fn iter(&self) -> std::slice::Iter<'_, Host> {
         self.hosts.iter()
     }
 
-    /// Where clients reach all of them.
+    /// The client URLs of all members, separated by commas.
     #[must_use]
     pub fn endpoints(&self) -> String {
         self.hosts.iter().map(|host| &*host.client_url).collect::<Vec<_>>().join(",")
     }
 
-    /// Runs etcdctl with all endpoints; what it printed, or why it failed.
+    /// Runs etcdctl against all endpoints and returns its output.
     ///
     /// # Errors
-    /// What it said.
+    ///
+    /// Returns etcdctl's error message if it fails.
     pub fn try_etcdctl(&self, words: &[&str]) -> Result<String, String> {
         self.try_etcdctl_at(&self.endpoints(), words)
     }
@@ -256,22 +262,24 @@ impl Hosts {
         }
     }
 
-    /// The same; it must do it.
+    /// Runs etcdctl against all endpoints and returns its output.
     ///
     /// # Panics
-    /// Where it does not.
+    ///
+    /// If etcdctl fails.
     #[track_caller]
     pub fn etcdctl(&self, words: &[&str]) -> String {
         self.try_etcdctl(words).unwrap_or_else(|said| panic!("etcdctl {words:?}: {said}"))
     }
 
-    /// Writes a key through whichever member takes it.
+    /// Writes a key through the first member that accepts it.
     ///
     /// # Panics
-    /// Where none does.
+    ///
+    /// If no member accepts the write.
     #[track_caller]
     pub fn put(&self, key: &str, value: &str) {
-        // As a request: hundreds of them cost as many starts of etcdctl otherwise.
+        // Try a direct HTTP request first, to avoid starting etcdctl hundreds of times.
         let is_put =
             |host: &Host| host.put(key, value).is_ok_and(|status| status.contains(" 200 "));
         if self.certificates.is_some() || !self.hosts.iter().any(is_put) {
@@ -279,10 +287,11 @@ impl Hosts {
         }
     }
 
-    /// From now on the cluster has a user, root, and answers nobody else.
+    /// Creates the user root and enables authentication.
     ///
     /// # Panics
-    /// Where it does not do that.
+    ///
+    /// If etcdctl fails.
     #[track_caller]
     pub fn enable_users(&self) {
         self.etcdctl(&["user", "add", "root:right"]);
@@ -290,19 +299,21 @@ impl Hosts {
         self.etcdctl(&["auth", "enable"]);
     }
 
-    /// What it prints as JSON.
+    /// Runs etcdctl and parses its JSON output.
     ///
     /// # Panics
-    /// Where it is none.
+    ///
+    /// If etcdctl fails or its output is not JSON.
     #[track_caller]
     pub fn etcdctl_json(&self, words: &[&str]) -> Value {
         serde_json::from_str(&self.etcdctl(&[words, &["-w=json"]].concat())).unwrap()
     }
 
-    /// The names of those that vote, sorted.
+    /// The names of the voting members, sorted.
     ///
     /// # Panics
-    /// Where no list can be had.
+    ///
+    /// If the member list is unavailable.
     #[track_caller]
     pub fn voters(&self) -> Vec<String> {
         let list = self.etcdctl_json(&["member", "list"]);
@@ -314,19 +325,21 @@ impl Hosts {
         names
     }
 
-    /// Waits until each answers a read as of now.
+    /// Waits until every member answers a linearizable read.
     ///
     /// # Panics
-    /// Where one does not in time.
+    ///
+    /// On timeout.
     #[track_caller]
     pub fn wait_until_they_serve(&self) {
         self.wait_until_healthy(&self.endpoints());
     }
 
-    /// The same of some, by their names.
+    /// Waits until the named members answer a linearizable read.
     ///
     /// # Panics
-    /// Where one does not in time.
+    ///
+    /// On timeout.
     #[track_caller]
     pub fn wait_until_serving(&self, names: &[&str]) {
         let is_named = |host: &&Host| names.contains(&&*host.name);
@@ -378,7 +391,8 @@ impl Host {
         let Self { name, client_url, peer_url, data_dir, directory, .. } = self;
         let etcd = format!("{} {}", on.unwrap_or_default(), run.etcd.display());
         let (data, at) = (data_dir.display(), directory.display());
-        // Databases are far behind their logs, so that whoever is killed shows it.
+        // The long batch interval keeps the database well behind the WAL, so that a killed member
+        // shows the lag.
         let flags = format!(
             "--name {name} --data-dir {data} --listen-client-urls {client_url} --advertise-client-urls {client_url} \
              --listen-peer-urls {peer_url} --initial-advertise-peer-urls {peer_url} --quota-backend-bytes 8589934592 --backend-batch-interval 2s --heartbeat-interval 50 \
@@ -388,7 +402,7 @@ impl Host {
         );
         let run = match run.supervised {
             false => format!("exec {etcd} {flags}"),
-            // One that ends is there again at once.
+            // Restart etcd as soon as it exits.
             true => format!(
                 "while [ ! -e {at}/held ]; do {etcd} {flags} & echo $! > {at}/child; wait $!; done"
             ),
@@ -398,8 +412,8 @@ impl Host {
             "start",
             &format!("rm -f {at}/held\nsetsid {at}/run >> {at}/log 2>&1 < /dev/null &"),
         );
-        // One without a quorum ends after some seconds; nobody waits for that here. A zombie whose threads still end has its
-        // sockets.
+        // A member without quorum takes seconds to shut down, so the script falls back to SIGKILL.
+        // A zombie keeps its sockets until all its threads have exited.
         let stop = format!(
             "touch {at}/held\nfor file in {at}/pid {at}/child; do\n[ -e $file ] || continue\npid=$(cat $file)\n\
              kill -CONT $pid 2>/dev/null; kill $pid 2>/dev/null\ntries=0\nwhile [ -e /proc/$pid ] && {{ ! grep -q '^State:.Z' /proc/$pid/status || [ -n \"$(ls /proc/$pid/task | grep -v ^$pid$)\" ]; }}; do\n\
@@ -413,7 +427,7 @@ impl Host {
         program(&self.directory.join(name), text);
     }
 
-    /// As `--initial-cluster` has it.
+    /// The member's entry in `--initial-cluster`.
     #[must_use]
     pub fn initial(&self) -> String {
         format!("{}={}", self.name, self.peer_url)
@@ -425,29 +439,29 @@ impl Host {
         assert!(command.status().expect("a script runs").success(), "{script}");
     }
 
-    /// Starts it with what it has.
+    /// Starts etcd on its existing data directory.
     pub fn begin(&self) {
         self.run(&self.start, &[]);
     }
 
-    /// Starts it with these variables in its environment.
+    /// Starts etcd with these environment variables.
     pub fn begin_with(&self, env: &[(&str, &str)]) {
         self.run(&self.start, env);
     }
 
-    /// Starts it as the one member of a cluster of its own.
+    /// Starts etcd as a new single-member cluster.
     pub fn begin_new(&self) {
         self.run(&self.start, &[("ETCD_INITIAL_CLUSTER", &self.initial())]);
     }
 
-    /// Starts it with what it is to be.
+    /// Starts etcd with this initial cluster and initial cluster state.
     pub fn begin_as(&self, initial_cluster: &str, state: &str) {
         let env =
             [("ETCD_INITIAL_CLUSTER", initial_cluster), ("ETCD_INITIAL_CLUSTER_STATE", state)];
         self.run(&self.start, &env);
     }
 
-    /// Ends it.
+    /// Stops etcd.
     pub fn end(&self) {
         self.run(&self.stop, &[]);
     }
@@ -459,10 +473,11 @@ impl Host {
         database.is_ok_and(|file| matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)))
     }
 
-    /// Waits until it has written a database and a log, whether it serves or not.
+    /// Waits until the member has written a database and a WAL. It need not be healthy.
     ///
     /// # Panics
-    /// Where it does not in time.
+    ///
+    /// On timeout.
     pub fn wait_until_it_has_data(&self) {
         let deadline = Instant::now() + START_DEADLINE;
         let has = |path| self.data_dir.join(path).exists();
@@ -472,28 +487,32 @@ impl Host {
         }
     }
 
-    /// The disk of the host is gone: it ends, and nothing is left.
+    /// Simulates the loss of the host's disk: kills etcd and deletes its data directory.
     ///
     /// # Panics
-    /// Where it cannot be removed.
+    ///
+    /// If the directory cannot be deleted.
     pub fn lose(&self) {
         self.run(&self.stop, &[("PATIENCE", "0")]);
         fs::remove_dir_all(&self.data_dir).unwrap();
     }
 
-    /// Tells its process, and what looks after it.
+    /// Sends a signal to etcd and its supervisor.
     ///
     /// # Panics
-    /// Where there is none.
+    ///
+    /// If neither is running.
     pub fn signal(&self, signal: Signal) {
         let told = self.pids().into_iter().filter(|pid| kill_process(*pid, signal).is_ok()).count();
         assert!(told > 0, "{} does not run", self.name);
     }
 
-    /// Its disk takes so long for each write that is to last, until what is returned goes. That takes strace.
+    /// Delays every `fsync` and `fdatasync` of the member by `each`, until the returned guard is
+    /// dropped. Requires strace.
     ///
     /// # Panics
-    /// Where it does not run.
+    ///
+    /// If the member is not running.
     #[must_use]
     pub fn slow_disk(&self, each: Duration) -> SlowDisk {
         let pid = self.pids().pop().expect("it runs").as_raw_nonzero().to_string();
@@ -513,7 +532,7 @@ impl Host {
         SlowDisk(strace.args(["-p", &pid]).stdin(Stdio::null()).spawn().expect("strace runs"))
     }
 
-    /// The status line of the answer.
+    /// Writes a key over HTTP and returns the status line of the response.
     fn put(&self, key: &str, value: &str) -> io::Result<String> {
         let body =
             json!({ "key": STANDARD.encode(key), "value": STANDARD.encode(value) }).to_string();
@@ -542,19 +561,19 @@ impl Host {
     }
 }
 
-/// What makes the disk of a host slow.
+/// The strace process that delays a host's disk syncs.
 #[derive(Debug)]
 pub struct SlowDisk(Child);
 
 impl Drop for SlowDisk {
     fn drop(&mut self) {
-        // It lets go of etcd first.
+        // SIGTERM makes strace detach from etcd before it exits.
         let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
         let _ = self.0.wait();
     }
 }
 
-/// Those of etcd.
+/// etcd's TLS flags for client and peer connections.
 fn flags(certificates: &Certificates) -> String {
     let Certificates { ca, own: CertFiles { cert, key, .. } } = certificates;
     let (ca, cert, key) = (ca.display(), cert.display(), key.display());
@@ -571,7 +590,7 @@ impl Drop for Host {
         if std::thread::panicking() {
             eprintln!("{}", self.log_tail());
         }
-        // One that is frozen hears nothing else.
+        // A frozen process must be resumed before it can handle other signals.
         for pid in self.pids() {
             let _ = kill_process(pid, Signal::CONT);
         }

@@ -13,10 +13,10 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use super::health::Probe;
 use super::{START_DEADLINE, Site};
 
-/// Between two looks at a condition that nothing announces.
+/// Interval for polling a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long a member may take to end when asked to.
+/// Timeout for a graceful shutdown.
 const STOP_DEADLINE: Duration = Duration::from_secs(30);
 
 /// How long a line may take to appear in a log.
@@ -49,9 +49,9 @@ pub(super) struct Launch {
 /// Why a member did not start.
 #[derive(Debug)]
 pub(super) enum StartFailure {
-    /// Another process has one of its ports; the text is the log's end.
+    /// Another process holds one of the member's ports. Contains the end of the log.
     AddressInUse(String),
-    /// Anything else, in full.
+    /// Any other failure, with its full description.
     Other(String),
 }
 
@@ -83,17 +83,17 @@ impl Member {
         &self.name
     }
 
-    /// The URL where it serves clients.
+    /// The member's client URL.
     pub fn client_url(&self) -> &str {
         &self.client_url
     }
 
-    /// The same without the scheme: `127.0.0.1:PORT`.
+    /// The client URL without the scheme: `127.0.0.1:PORT`.
     pub fn client_address(&self) -> String {
         format!("127.0.0.1:{}", self.client_port)
     }
 
-    /// The URL where it serves its peers.
+    /// The member's peer URL.
     pub fn peer_url(&self) -> &str {
         &self.peer_url
     }
@@ -128,17 +128,18 @@ impl Member {
         self.process().as_ref().expect("the member runs").id()
     }
 
-    /// Ends it at once, as a power cut would.
+    /// Kills the member immediately, as a power cut would.
     pub fn kill(&self) {
         if let Some(mut child) = self.process().take() {
             end(&mut child);
         }
     }
 
-    /// Asks it to end and waits until it has.
+    /// Stops the member gracefully and waits for it to exit.
     ///
     /// # Panics
-    /// When it does not.
+    ///
+    /// On timeout.
     pub fn stop(&self) {
         let Some(mut child) = self.process().take() else {
             return;
@@ -160,11 +161,11 @@ impl Member {
         let process = self.process();
         let child = process.as_ref().expect("the member runs");
         signal(child, Signal::STOP);
-        // The signal is taken by each thread in its own time; this waits for the last.
+        // Each thread handles the signal separately. Wait until the last one has stopped.
         waitid(WaitId::Pid(pid(child)), WaitIdOptions::STOPPED).expect("the child is ours");
     }
 
-    /// Lets it go on after [`Member::freeze`].
+    /// Resumes the member after [`Member::freeze`].
     pub fn thaw(&self) {
         signal(self.process().as_ref().expect("the member runs"), Signal::CONT);
     }

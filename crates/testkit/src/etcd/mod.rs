@@ -34,7 +34,7 @@ pub use hosts::{Certificates, Host, Hosts, HostsSetup, SlowDisk};
 pub use member::Member;
 pub use sites::{Site, Sites};
 
-/// How long a cluster may take to start: far more than it needs, for a machine that is busy.
+/// Timeout for starting a cluster. It is generous, to allow for a busy machine.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
 /// How often a start is repeated because another process took one of its ports.
@@ -54,7 +54,7 @@ pub struct Members(pub usize);
 #[derive(Debug)]
 pub struct Cluster {
     version: Version,
-    // Before the directory that it lives in: fields are dropped in this order.
+    // Fields are dropped in order, so the members must come before the directory that they use.
     members: Vec<Member>,
     sites: Sites,
     tls: Option<Tls>,
@@ -107,8 +107,7 @@ impl Cluster {
         &self.sites
     }
 
-    /// etcdctl with everything it needs to reach this cluster, for a test that wants to see how it
-    /// ends.
+    /// An etcdctl command configured for this cluster, for tests that check its exit status.
     pub fn etcdctl_command(&self) -> Command {
         self.etcdctl_at(&self.client_urls().join(","))
     }
@@ -158,13 +157,13 @@ impl Cluster {
     }
 }
 
-/// How the members serve TLS to clients. Between themselves they always speak plain HTTP.
+/// TLS settings for client connections. Peer connections always use plain HTTP.
 #[derive(Debug, Clone)]
 struct Tls {
     server: CertFiles,
-    /// Whose client certificates are demanded, if any are.
+    /// The CA for client certificates, if the members require them.
     client_ca: Option<std::path::PathBuf>,
-    /// What the harness itself presents.
+    /// The client certificate of the harness.
     harness: CertFiles,
 }
 
@@ -182,7 +181,7 @@ impl Tls {
     }
 
     fn add_client_flags(&self, command: &mut Command) {
-        // A test may have chosen a certificate that nobody should accept.
+        // A test may deliberately use an invalid server certificate.
         command.arg("--insecure-skip-tls-verify");
         command.arg("--cert").arg(&self.harness.cert).arg("--key").arg(&self.harness.key);
     }
@@ -196,7 +195,7 @@ enum Auth {
     On,
 }
 
-/// What a cluster shall be like. [`Setup::start`] starts it.
+/// The description of a cluster. [`Setup::start`] starts it.
 #[derive(Debug)]
 pub struct Setup {
     version: Version,
@@ -229,7 +228,7 @@ impl Setup {
         Self { tls: Some(tls), ..self }
     }
 
-    /// Serves clients over TLS and demands certificates of them that `ca` signed.
+    /// Serves clients over TLS and requires client certificates signed by `ca`.
     pub fn mutual_tls(self, ca: &Ca, server: &CertFiles) -> Self {
         let mut setup = self.tls(ca, server);
         if let Some(tls) = &mut setup.tls {
@@ -243,13 +242,13 @@ impl Setup {
         Self { auth: Auth::Enable, ..self }
     }
 
-    /// Says that authentication is on already, with [`ROOT_USER`], in the data directories that
-    /// are used.
+    /// Declares that the existing data directories already have authentication enabled, with
+    /// [`ROOT_USER`].
     pub fn auth_is_on(self) -> Self {
         Self { auth: Auth::On, ..self }
     }
 
-    /// Lets the servers sync their files, which they otherwise do not where they can be told.
+    /// Enables fsync. By default it is disabled on versions that have a flag for that.
     pub fn durable(self) -> Self {
         Self { durable: true, ..self }
     }
@@ -283,16 +282,18 @@ impl Setup {
         self.start_on(Sites::new(self.members)).unwrap_or_else(|failure| panic!("{failure}"))
     }
 
-    /// Starts only so many of the members, the first ones.
+    /// Starts only the first `members` members.
     pub fn only_first(mut self, members: usize) -> Self {
         self.only_first = members;
         self
     }
 
-    /// Starts what must not start, and returns what the first member to end has said.
+    /// Starts a cluster that is expected to fail, and returns the output of the first member that
+    /// exits.
     ///
     /// # Panics
-    /// When every member answers.
+    ///
+    /// If every member becomes healthy.
     pub fn start_in_vain(mut self) -> String {
         crate::install_crypto_provider();
         let sites = self.sites.take().unwrap_or_else(|| Sites::new(self.members));
@@ -343,7 +344,8 @@ impl Setup {
             format!("--initial-advertise-peer-urls={}", site.peer_url()),
             format!("--initial-cluster={initial_cluster}"),
             "--initial-cluster-token=testkit".to_owned(),
-            // Elections in tenths of a second; not less, or a busy machine holds them all day.
+            // Elections take tenths of a second. Shorter timeouts cause constant elections on a
+            // busy machine.
             "--heartbeat-interval=30".to_owned(),
             "--election-timeout=300".to_owned(),
             "--log-level=warn".to_owned(),

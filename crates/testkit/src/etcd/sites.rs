@@ -1,5 +1,5 @@
-//! Where a cluster's members are: names, URLs, data directories. Known before anything starts, so
-//! that a restore can be told.
+//! The names, URLs and data directories of a cluster's members. They are allocated before anything
+//! starts, so that they can be passed to a restore.
 
 use std::path::{Path, PathBuf};
 
@@ -8,14 +8,14 @@ use tempfile::TempDir;
 use super::{Members, scratch};
 use crate::ports::HeldPort;
 
-/// The places of a cluster's members, in one temporary directory, with their ports held.
+/// The locations of a cluster's members, in one temporary directory, with their ports reserved.
 #[derive(Debug)]
 pub struct Sites {
     dir: TempDir,
     sites: Vec<Site>,
 }
 
-/// The place of one member.
+/// The name, ports and data directory of one member.
 #[derive(Debug)]
 pub struct Site {
     name: String,
@@ -27,7 +27,7 @@ pub struct Site {
 }
 
 impl Sites {
-    /// Places for members called `m0`, `m1` and so on.
+    /// Allocates sites for members named `m0`, `m1` and so on.
     pub fn new(members: Members) -> Self {
         let dir = scratch("rekindle-etcd-");
         let sites = (0..members.0).map(|index| Site::new(dir.path(), index)).collect();
@@ -49,7 +49,7 @@ impl Sites {
         self.sites.is_empty()
     }
 
-    /// Every place, in the order of the names.
+    /// All sites, ordered by name.
     pub fn iter(&self) -> std::slice::Iter<'_, Site> {
         self.sites.iter()
     }
@@ -105,7 +105,7 @@ impl Site {
     }
 
     pub(super) fn log_path(&self) -> PathBuf {
-        // Beside the data directory, which must hold nothing of ours.
+        // The log is stored next to the data directory, which must contain only etcd's files.
         self.data_dir.with_extension("log")
     }
 

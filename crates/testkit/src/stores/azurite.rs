@@ -1,4 +1,4 @@
-//! Azurite, which speaks Azure Blob Storage's language.
+//! Azurite, an Azure Blob Storage emulator.
 
 use std::env;
 use std::process::Command;
@@ -24,7 +24,7 @@ pub struct Azurite {
 }
 
 impl Azurite {
-    /// Starts one.
+    /// Starts Azurite.
     pub fn start() -> Self {
         let server = Server::start(Ready::Answers("/"), |port, dir| {
             let mut command = Command::new(tool("azurite", "azurite-blob"));
@@ -33,7 +33,7 @@ impl Azurite {
                 .args(["--silent", "--disableTelemetry", "--skipApiVersionCheck", "--location"])
                 .arg(dir.join("blobs"))
                 .env_clear()
-                // It is a script for node.
+                // Azurite is a Node.js script and needs `node` in the path.
                 .env("PATH", env::var_os("PATH").unwrap_or_default())
                 .env("AZURITE_ACCOUNTS", format!("{ACCOUNT}:{KEY}"));
             command
@@ -44,7 +44,7 @@ impl Azurite {
     /// Makes a container.
     pub fn container(&self, name: &str) -> Bucket {
         let path = format!("/{ACCOUNT}/{name}");
-        // Its own clock, in the form that it wants.
+        // Use the server's own `Date` header, which has the right time and format.
         let now = self.server.ask("GET", "/", &[], "").expect("it answers");
         let now = now.header("Date").expect("a date").to_owned();
         let signed = format!(

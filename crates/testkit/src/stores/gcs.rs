@@ -1,4 +1,4 @@
-//! fake-gcs-server, which speaks Google Cloud Storage's language.
+//! fake-gcs-server, a Google Cloud Storage emulator.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use super::gcs_door::Door;
 use super::server::{Ready, Server};
 use crate::tool;
 
-/// A running fake-gcs-server. It knows no credentials.
+/// A running fake-gcs-server. It does not check credentials.
 #[derive(Debug)]
 pub struct FakeGcs {
     server: Server,
@@ -15,7 +15,7 @@ pub struct FakeGcs {
 }
 
 impl FakeGcs {
-    /// Starts one.
+    /// Starts the server.
     pub fn start() -> Self {
         let server = Server::start(Ready::Answers("/storage/v1/b"), |port, _| {
             let mut command = Command::new(tool("fake-gcs-server", "fake-gcs-server"));

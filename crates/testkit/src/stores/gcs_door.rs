@@ -1,6 +1,7 @@
-//! A door before fake-gcs-server that speaks the XML API, of which it knows only reading and listing
-//! (its issues 331 and 852). Writing becomes what its JSON API calls the same; uploads in parts are
-//! kept here until they are completed. What is not there is named as Google names it.
+//! A proxy that adds the XML API to fake-gcs-server, which implements only its reads and listings
+//! (upstream issues 331 and 852). Writes are translated to the JSON API. Multipart uploads are
+//! buffered here until they are completed. Missing resources are reported with Google's error
+//! codes.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -9,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
-/// A running door.
+/// A running proxy.
 #[derive(Debug)]
 pub(super) struct Door {
     address: SocketAddr,
@@ -26,7 +27,7 @@ struct Shared {
 }
 
 impl Door {
-    /// Opens one before the server at this address.
+    /// Starts a proxy in front of the server at this address.
     pub(super) fn open(server: String) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let address = listener.local_addr().expect("it is bound");
@@ -37,7 +38,7 @@ impl Door {
         Self { address, shared, acceptor: Some(acceptor) }
     }
 
-    /// Where it is.
+    /// The proxy's URL.
     pub(super) fn url(&self) -> String {
         format!("http://{}", self.address)
     }
@@ -46,7 +47,7 @@ impl Door {
 impl Drop for Door {
     fn drop(&mut self) {
         self.shared.stopping.store(true, Ordering::Relaxed);
-        // Wakes the acceptor; who is being served is left to end by itself.
+        // Wake the acceptor. Requests in progress finish on their own.
         let _ = TcpStream::connect(self.address);
         if let Some(acceptor) = self.acceptor.take() {
             let _ = acceptor.join();
@@ -54,13 +55,13 @@ impl Drop for Door {
     }
 }
 
-/// A request, and what it is about.
+/// A parsed request.
 struct Request {
     method: String,
     path: String,
     query: BTreeMap<String, String>,
     target: String,
-    /// Those that are passed on.
+    /// The headers to forward.
     headers: Vec<String>,
     create: bool,
     body: Vec<u8>,
@@ -73,7 +74,7 @@ impl Shared {
                 return;
             }
             let shared = Arc::clone(self);
-            // Whoever asks sees a connection that breaks.
+            // The client sees a failure as a broken connection.
             thread::spawn(move || stream.map(|stream| shared.serve(stream)));
         }
     }
@@ -147,7 +148,8 @@ impl Shared {
         self.exchange(&request.method, &request.target, &request.headers, &request.body)
     }
 
-    /// One request to the server, in HTTP/1.0: its answer ends with the connection.
+    /// Sends one request to the server. With HTTP/1.0, the response ends when the connection
+    /// closes.
     fn exchange(
         &self,
         method: &str,

@@ -12,10 +12,10 @@ use super::server::{Ready, Server};
 use crate::certs::CertFiles;
 use crate::tool;
 
-/// Its user, and that user's secret; both are easily found where they should not be.
+/// MinIO's user and secret. Both contain "canary", so that a leak is easy to detect.
 const USER: &str = "canary-minio-user";
 const SECRET: &str = "canary-minio-secret";
-/// Buckets are subdomains of it, too.
+/// The domain for virtual-hosted-style bucket addresses.
 const DOMAIN: &str = "store.test";
 
 /// A running MinIO.
@@ -26,19 +26,20 @@ pub struct Minio {
 }
 
 impl Minio {
-    /// Starts one that speaks plain HTTP.
+    /// Starts MinIO over plain HTTP.
     pub fn start() -> Self {
         Self::start_at("127.0.0.1")
     }
 
-    /// The same at another address, or at all of them, for hosts with a network of their own.
+    /// Starts MinIO on another address, or on all addresses, for hosts in their own network
+    /// namespaces.
     pub fn start_at(address: &str) -> Self {
         let command = |port, dir: &Path| command(address, port, dir);
         let server = Server::start(Ready::Answers("/minio/health/cluster"), command);
         Self { server, scheme: "http" }
     }
 
-    /// Starts one that speaks TLS with this certificate.
+    /// Starts MinIO over TLS with this certificate.
     pub fn start_tls(files: &CertFiles) -> Self {
         let server = Server::start(Ready::Connects, |port, dir| {
             let certs = dir.join("certs");
@@ -62,7 +63,7 @@ impl Minio {
         self.server.signal(Signal::STOP);
     }
 
-    /// Lets it go on after [`Self::freeze`].
+    /// Resumes the server after [`Self::freeze`].
     pub fn thaw(&self) {
         self.server.signal(Signal::CONT);
     }
@@ -74,10 +75,11 @@ impl Minio {
         self.unmade_bucket(name)
     }
 
-    /// The same bucket for whoever may do no more than a policy of AWS says.
+    /// The same bucket, with credentials restricted by an AWS policy.
     ///
     /// # Panics
-    /// Where MinIO does not take the policy.
+    ///
+    /// If MinIO rejects the policy.
     pub fn limited(&self, bucket: &Bucket, policy: &str) -> Bucket {
         let encoded = |byte: u8| match byte.is_ascii_alphanumeric() {
             true => char::from(byte).to_string(),
@@ -119,12 +121,12 @@ impl Minio {
         Bucket { variables, ..bucket.clone() }
     }
 
-    /// A bucket that is to be made, by a request for a special one.
+    /// Describes a bucket without creating it, for tests that create it with special options.
     pub fn unmade_bucket(&self, name: &str) -> Bucket {
         let variables = [
             ("AWS_ACCESS_KEY_ID", USER),
             ("AWS_SECRET_ACCESS_KEY", SECRET),
-            // Nothing but this is to be found in the environment.
+            // Set the region, so that the client needs nothing else from the environment.
             ("AWS_REGION", "us-east-1"),
         ];
         Bucket {
@@ -135,7 +137,7 @@ impl Minio {
         }
     }
 
-    /// Objects of a bucket whose names end so, as the directories in which MinIO keeps them.
+    /// The directories in which MinIO stores the bucket's objects whose names end in `end`.
     pub fn folders(&self, bucket: &str, end: &str) -> Vec<PathBuf> {
         let mut found = Vec::new();
         let mut folders = vec![self.server.dir().join("drive").join(bucket)];
@@ -150,7 +152,7 @@ impl Minio {
         found
     }
 
-    /// How many requests it has answered, those for this number not among them.
+    /// The number of API requests served, excluding requests for this metric.
     pub fn requests(&self) -> u64 {
         let said = self.server.ask("GET", "/minio/metrics/v3/api/requests", &[], "");
         let said = said.expect("it answers").text;
@@ -159,7 +161,7 @@ impl Minio {
         counts.filter_map(count).sum::<f64>() as u64
     }
 
-    /// What is in a bucket, uploads that were never completed included, by MinIO's own files.
+    /// The number of incomplete multipart uploads, according to MinIO's own files.
     pub fn unfinished_uploads(&self) -> usize {
         let folder = self.server.dir().join("drive/.minio.sys/multipart");
         fs::read_dir(folder).map_or(0, Iterator::count)
@@ -177,7 +179,7 @@ fn command(address: &str, port: u16, dir: &Path) -> Command {
         .env("MINIO_ROOT_USER", USER)
         .env("MINIO_ROOT_PASSWORD", SECRET)
         .env("MINIO_DOMAIN", DOMAIN)
-        // No console, no look for a newer one, and a drive on the root disk.
+        // Disable the console and the update check, and allow a drive on the root disk.
         .env("MINIO_BROWSER", "off")
         .env("MINIO_UPDATE", "off")
         .env("MINIO_CI_CD", "1")

@@ -32,26 +32,26 @@ pub use s3_proxy::S3Proxy;
 pub struct Bucket {
     scheme: &'static str,
     name: String,
-    /// Where the store is.
+    /// The store's endpoint.
     pub endpoint_url: String,
-    /// Credentials, and what else the environment has to hold.
+    /// The credentials and other required environment variables.
     pub variables: Vec<(String, String)>,
 }
 
 impl Bucket {
-    /// The URL of what begins with `prefix` in it.
+    /// The URL of `prefix` in this bucket.
     pub fn url(&self, prefix: &str) -> String {
         format!("{}://{}/{prefix}", self.scheme, self.name)
     }
 
-    /// The same with a variable of another value.
+    /// Sets or replaces an environment variable.
     pub fn with(mut self, name: &str, value: &str) -> Self {
         self.variables.retain(|(known, _)| known != name);
         self.variables.push((name.to_owned(), value.to_owned()));
         self
     }
 
-    /// A bucket beside it that was never made.
+    /// A nonexistent bucket on the same server.
     pub fn missing(&self) -> Self {
         Self { name: "never-made".to_owned(), ..self.clone() }
     }

@@ -15,10 +15,10 @@ use tempfile::TempDir;
 use crate::etcd::scratch;
 use crate::ports::HeldPort;
 
-/// How long a server may take to start: far more than it needs, for a machine that is busy.
+/// Timeout for starting a server. It is generous, to allow for a busy machine.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Between two looks at a condition that nothing announces.
+/// Interval for polling a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often a start is repeated because another process took the port.
@@ -27,7 +27,7 @@ const PORT_ATTEMPTS: u32 = 5;
 /// How much of a log is shown on failure, in lines from its end.
 const LOG_LINES_SHOWN: usize = 40;
 
-/// A process that serves on a port, and the directory that it lives in.
+/// A server process, with its port and working directory.
 #[derive(Debug)]
 pub(super) struct Server {
     process: Child,
@@ -40,14 +40,14 @@ pub(super) struct Server {
 pub(super) enum Ready {
     /// The process was started; it does not listen on the port.
     Started,
-    /// It takes connections.
+    /// The server accepts connections.
     Connects,
-    /// It answers a GET of this path, whatever the answer, if it is no fault of its own.
+    /// The server answers a GET of this path with anything but a server error.
     Answers(&'static str),
 }
 
 impl Server {
-    /// Starts what `command` makes for a port and a directory.
+    /// Starts the command that `command` builds for a port and a directory.
     pub(super) fn start(ready: Ready, command: impl Fn(u16, &Path) -> Command) -> Self {
         for _ in 1..PORT_ATTEMPTS {
             if let Ok(server) = Self::try_start(ready, &command) {
@@ -90,7 +90,7 @@ impl Server {
             let ended = self.process.try_wait().expect("the child is ours");
             if let Some(status) = ended {
                 let log = self.log();
-                // Another process may have taken the port; everything else is as it is.
+                // A port conflict is retried. Any other failure is fatal.
                 assert!(log.contains("in use"), "the store ended with {status}\n{log}");
                 return Err(log);
             }
@@ -115,7 +115,7 @@ impl Server {
         self.dir.path()
     }
 
-    /// Sends one request and returns what came back.
+    /// Sends one request and returns the response.
     pub(super) fn ask(
         &self,
         method: &str,
@@ -180,11 +180,11 @@ impl Drop for Server {
     }
 }
 
-/// What came back.
+/// An HTTP response.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub status: u16,
-    /// All of it.
+    /// The full response, including the headers.
     pub text: String,
 }
 
@@ -198,7 +198,7 @@ impl Answer {
         })
     }
 
-    /// Panics with everything, unless it was a success.
+    /// Panics with the full response unless the status is 2xx.
     #[track_caller]
     pub(super) fn succeed(&self) {
         assert!((200..300).contains(&self.status), "{}", self.text);

@@ -24,7 +24,8 @@ fn cut_off(archive: &Archive, what: &KeySelector) -> (String, String) {
     (old, new)
 }
 
-/// What two have made of one base at once: one has erased `/a`, the other `/b`, and it is gone.
+/// The result of two concurrent erasures of one base backup. One erased `/a`, the other `/b`, and
+/// the original is deleted.
 fn of_two() -> Saving {
     let saving = Saving::new();
     let mut keyspace = Keyspace::new();
@@ -39,7 +40,7 @@ fn of_two() -> Saving {
     saving
 }
 
-/// A base of secrets and one key that is none.
+/// A base backup with `secrets` secrets and one other key.
 fn saved(secrets: u64) -> Saving {
     let saving = Saving::new();
     let mut keyspace = Keyspace::new();
@@ -82,8 +83,8 @@ fn deletes_no_more_than_planned() {
     }
 }
 
-/// Two have made of one base what each was to erase, and each base was once taken for what stands for
-/// the other: none was left.
+/// Regression test: two erasures each rewrote the same base backup. Each result was treated as the
+/// other's replacement, so both were deleted.
 #[test]
 fn two_bases_do_not_replace_each_other() {
     let saving = of_two();
@@ -103,7 +104,8 @@ fn two_bases_do_not_replace_each_other() {
     assert_eq!(records(archive), [1], "of those that are the same");
 }
 
-/// The whole base once went for one whose pack was gone.
+/// Regression test: an intact base backup was deleted in favour of a replacement with a missing
+/// pack.
 #[test]
 fn incomplete_base_is_not_a_replacement() {
     let saving = saved(1);
@@ -126,7 +128,8 @@ fn duplicate_base_is_pruned_later() {
     forget(&saving.archive, &all_of("/secret/"), &now).unwrap();
     assert_eq!(records(&saving.archive), [1, 1]);
     assert_eq!(prune_after(&saving.archive, GRACE_PERIOD_MS).bases, 0);
-    // By our own clock the grace is over, and by the store's, which is the machine's here, it is not.
+    // The grace period has ended by the test's clock, but not by the store's, which is the system
+    // clock.
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
     let minutes = |count: i64| count * 60_000;
     let request = PruneRequest {
@@ -143,7 +146,7 @@ fn duplicate_base_is_pruned_later() {
     check_sound(&saving.archive);
 }
 
-/// Bases of the same moment, as long, of as many records and keys; but not the same.
+/// The base backups have the same time, size, and record and key counts, but different data.
 #[test]
 fn base_with_equal_header_but_other_data_is_kept() {
     let saving = of_two();
@@ -186,7 +189,7 @@ fn erasure_marks_keep_their_flag() {
     check_sound(&saving.archive);
 }
 
-/// What was erased from a base is counted, however often.
+/// A base backup's count of erased records accumulates over several erasures.
 #[test]
 fn erased_counts_accumulate() {
     let saving = Saving::new();
@@ -205,8 +208,8 @@ fn erased_counts_accumulate() {
     check_sound(&saving.archive);
 }
 
-/// What was written for one restore point serves the next one, but not for ever: a prune that knows of no base that names it
-/// may have begun to take it away.
+/// Packs written for one restore point are reused for the next, but only for a limited time. Later,
+/// a prune that sees no reference to them may have started to delete them.
 #[test]
 fn slow_erasure_does_not_reuse_old_packs() {
     let packs = |pause: i64| {

@@ -1,4 +1,5 @@
-//! Erasing records: they are gone everywhere, the rest is as it was, and nothing says that it is whole.
+//! Erasure removes the records everywhere, leaves all others unchanged, and never presents the
+//! result as complete.
 
 mod again;
 mod refused;
@@ -16,10 +17,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 const HOUR: i64 = 3_600_000;
-/// In a block of noise, which does not compress, it stands as it is.
+/// A key that is stored verbatim, because its block is incompressible.
 const CANARY: &str = "/secret/4711-a-canary";
 
-/// Bases of a keyspace with secrets: packs, ranges of the log, dead records, small packs.
+/// Saves base backups of a keyspace with secrets. They include packs, log ranges, dead records and
+/// small packs.
 fn some_history(saving: &Saving) -> (Keyspace, BTreeMap<i64, Pairs>) {
     let (mut keyspace, mut points) = (Keyspace::new(), BTreeMap::new());
     for round in 0..9 {
@@ -41,7 +43,8 @@ fn some_history(saving: &Saving) -> (Keyspace, BTreeMap<i64, Pairs>) {
     (keyspace, points)
 }
 
-/// Every restore point gives what it gave, but for what was forgotten, and is proven.
+/// Checks that every restore point verifies, and has its original records except for the erased
+/// ones.
 fn check_points(archive: &Archive, points: &BTreeMap<i64, Pairs>, forgotten: &str) {
     let bases = archive.list().unwrap().bases;
     assert_eq!(bases.len(), points.len());
@@ -82,7 +85,7 @@ fn prune(archive: &Archive) {
     }
 }
 
-/// Whether any object has these bytes, as they are.
+/// Whether any object contains these bytes verbatim.
 fn is_anywhere(archive: &Archive, bytes: &[u8]) -> bool {
     let store = archive.store();
     let found = store.list("timelines").unwrap();
@@ -116,11 +119,12 @@ fn erased_records_are_removed_everywhere() {
     check_points(&saving.archive, &points, "/secret/");
     assert_eq!(verdict(&saving.archive, now_is()).unwrap().findings, [], "nothing is left over");
 
-    // Once more there is nothing to do.
+    // A repeated erasure has nothing to do.
     assert_eq!(plan_points(&saving.archive, &what), []);
     assert_eq!(forget(&saving.archive, &what, &now).unwrap(), ForgetSummary::default());
 
-    // The host's table is of a base that is gone. What the cluster still has comes back with the next.
+    // The host's digest table refers to a deleted base backup. The next save stores the secrets
+    // that the cluster still has.
     keyspace.write(&[("/late", false)], 10);
     let full = saving.save(&keyspace);
     assert!(matches!(full.comparison, BaseComparison::Unknown { .. }), "{:?}", full.comparison);
@@ -130,7 +134,7 @@ fn erased_records_are_removed_everywhere() {
     assert_eq!(forget(&saving.archive, &what, &now).unwrap().bases, 2);
 }
 
-/// Of a cluster that was restored with a raised revision nothing could be erased, for there is an empty record in it.
+/// Regression test: the empty record that a revision bump leaves made every erasure fail.
 #[test]
 fn revision_bump_record_is_kept() {
     let saving = Saving::new();
@@ -167,7 +171,7 @@ fn repeated_erasure() {
     }
 }
 
-/// Old versions of a key may go, and the one that is in use stay.
+/// Old versions of a key can be erased while the current one is kept.
 #[test]
 fn erases_versions_up_to_a_revision() {
     let saving = Saving::new();
@@ -177,7 +181,7 @@ fn erases_versions_up_to_a_revision() {
         saving.save(&keyspace);
         advance(HOUR);
     }
-    // Revisions 2 to 5, one a base.
+    // There is one base backup for each of the revisions 2 to 5.
     let to = Revision::new(3);
     let what = KeySelector { key: b"/password".to_vec(), is_prefix: false, max_revision: to };
     assert_eq!(plan_points(&saving.archive, &what), [(2, 1, 1), (3, 2, 1), (4, 2, 0), (5, 2, 0)]);
@@ -196,7 +200,7 @@ fn erases_versions_up_to_a_revision() {
     assert_eq!(last, want.map(|(key, at)| (key.into(), at)).collect::<Vec<_>>());
 }
 
-/// A restored etcd would begin at an earlier revision if the last record were none.
+/// Without its last record, a restored etcd would start at an earlier revision.
 #[test]
 fn the_last_record_keeps_its_revision() {
     let saving = Saving::new();
@@ -214,7 +218,7 @@ fn the_last_record_keeps_its_revision() {
     assert!(!base.frame.windows(8).any(|window| window == b"/secret/"), "the frame has it, too");
 }
 
-/// All of it.
+/// Erases the entire keyspace.
 #[test]
 fn erasing_all_keys_leaves_only_the_last_record() {
     let saving = Saving::new();
@@ -230,11 +234,12 @@ fn erases_from_concurrently_saved_base() {
     let (mut keyspace, _) = some_history(&saving);
     keyspace.write(&[("/late", false)], 10);
     let what = all_of("/secret/");
-    // It shares data that are forgotten while it is being made: they are there still, and it is whole.
+    // The new base backup shares data that is erased while it is being written. The objects still
+    // exist, so it is complete.
     let late = saving.prepare_between(&keyspace, || drop(forget(&saving.archive, &what, &now)));
     let late = late.unwrap();
     assert!(saving.read(&late) == keyspace.pairs());
-    // A prune whose grace is over does not take them from it.
+    // A prune keeps those objects even after the grace period.
     prune(&saving.archive);
     assert!(saving.read(&late) == keyspace.pairs());
     assert_eq!(forget(&saving.archive, &what, &now).unwrap().bases, 1);
@@ -285,9 +290,10 @@ fn copy_does_not_reintroduce_erased_records() {
     assert_eq!(left.len(), 9, "{left:?}");
     assert!(left.iter().all(|it| it.reason.contains("erase them from the source")), "{left:?}");
     assert!(!is_anywhere(&copied, CANARY.as_bytes()));
-    // What is new comes over, if it has none of it.
+    // New data is copied if it contains no erased records.
     forget(&saving.archive, &all_of("/secret/"), &now).unwrap();
-    // Once it was asked for on and on, though it was erased in both.
+    // Regression test: the copy kept reporting skipped objects although both archives had erased
+    // the records.
     assert_eq!(copy().skipped, []);
     keyspace.records.retain(|_, (name, _)| !name.starts_with("/secret/"));
     keyspace.write(&[("/new", false)], 10);
@@ -313,8 +319,8 @@ fn check_sound(archive: &Archive) {
     assert!(!verdict.has(FindingKind::Lost), "{verdict:?}");
 }
 
-/// Two hosts: a segment of one reaches over those of the other, and a base that takes none of the
-/// secret takes part of that segment.
+/// One host's segment overlaps another's. A base backup refers to a part of that segment that does
+/// not contain the secret.
 #[test]
 fn erases_from_overlapping_segments() {
     let (saving, other) = (Saving::new(), crate::keyspaces::a_spool());
@@ -348,7 +354,7 @@ fn erases_from_overlapping_segments() {
     );
 }
 
-/// A range of the log in several segments, and the secret at both ends of each.
+/// A log range spans several segments, and each has the secret at both ends.
 #[test]
 fn erases_from_range_of_several_segments() {
     let saving = Saving::new();
@@ -374,7 +380,7 @@ fn erases_from_range_of_several_segments() {
     for (entry, (_, mut want)) in bases[1..].iter().zip(points) {
         forget_in(&mut want, "/secret/");
         assert!(read_back(&saving.archive, entry).unwrap() == want);
-        // What is gone counts no more: half of it was the secret's.
+        // The logical size excludes the erased records, which were half of the data.
         let bytes: usize = want.iter().map(|(_, value)| value.len()).sum();
         let logical = entry.header.facts.logical_bytes;
         assert!(
@@ -413,7 +419,7 @@ fn grace_period_restarts_when_marked_object_was_reused() {
     assert!(!plan_prune(&saving.archive, &request).unwrap().collected.is_empty());
 }
 
-/// What a prune has still to take has it, too, and so has what a killed save has left.
+/// Objects that await pruning, and leftovers of a killed save, may also contain the records.
 #[test]
 fn unreferenced_objects_are_searched() {
     let saving = Saving::new();
@@ -424,7 +430,7 @@ fn unreferenced_objects_are_searched() {
     let mut other = Keyspace::new();
     (0..50).for_each(|n| other.write(&[(&format!("/key/{n}"), false)], 100));
     saving.try_save(&other, None).unwrap();
-    // Until then the history that was left has its last one.
+    // The abandoned timeline keeps its last base backup for a week.
     advance(8 * 24 * HOUR);
     let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
     let request =
@@ -439,7 +445,7 @@ fn unreferenced_objects_are_searched() {
     check_sound(&saving.archive);
 }
 
-/// A base whose HashKV is not that of its records does not become a good one.
+/// A base backup whose HashKV does not match its records must not become valid through an erasure.
 #[test]
 fn erasure_does_not_mask_corruption() {
     use rekindle_archive::format::{DigestDomain, header};
@@ -464,7 +470,7 @@ fn erasure_does_not_mask_corruption() {
     assert!(verdict(&saving.archive, now_is()).unwrap().has(FindingKind::Lost));
 }
 
-/// Two at once: none of what either was to erase is left, and nothing else is gone.
+/// After two concurrent erasures, the records of both are gone and all others remain.
 #[test]
 fn concurrent_erasures() {
     let saving = Saving::new();
@@ -477,7 +483,8 @@ fn concurrent_erasures() {
         }
         now()
     };
-    // Of what it has still to read some is gone: it says so, and goes on when it is called again.
+    // The first erasure may find that objects it needs were deleted. It reports that, and resumes
+    // when run again.
     let first = forget(&saving.archive, &all_of("/secret/"), &meanwhile);
     assert!(calls.get() >= 4);
     if first.is_err() {
@@ -495,11 +502,11 @@ fn concurrent_erasures() {
     assert!(!is_anywhere(&saving.archive, CANARY.as_bytes()));
 }
 
-/// One who erases has made another base of it, and has still to remove the old one: a prune that keeps
-/// one base must not keep the old one and remove the other.
+/// An erasure has written a replacement base backup but not yet deleted the original. A prune that
+/// keeps one backup must not delete the replacement in favour of the original.
 #[test]
 fn prune_keeps_replacement_base() {
-    // In one case only the last record is erased, which stays in its place.
+    // In one case only the last record is erased, which leaves a placeholder.
     for prefix in ["/secret/2", "/secret/4"] {
         let saving = Saving::new();
         let mut keyspace = Keyspace::new();
@@ -535,8 +542,8 @@ fn prune_keeps_replacement_base() {
     }
 }
 
-/// One key in several blocks of a pack, old versions of it beside those that stay; and where it was, no
-/// filter knows it any more.
+/// One key has versions in several blocks of a pack, and only the old ones are erased. The key
+/// filters of the blocks that lost the key must no longer match it.
 #[test]
 fn erases_some_versions_in_multi_block_pack() {
     use rekindle_archive::format::filter::{KeyHash, may_contain};

@@ -1,5 +1,5 @@
-//! What cannot be read, or must not be written: nothing is erased then, and nothing is taken for damaged
-//! that is not.
+//! If an object cannot be read or must not be written, nothing is erased, and no intact object is
+//! treated as corrupt.
 
 use super::{HOUR, names};
 use crate::keyspaces::{Keyspace, Saving, advance, all_of, forget, now, now_is};
@@ -28,7 +28,7 @@ fn check_refused(archive: &Archive, what: &KeySelector, want: &str) -> Error {
     refused
 }
 
-/// A segment that is sealed to keys that are not at hand once counted as damaged, and went.
+/// Regression test: a segment encrypted to an unavailable key was treated as corrupt and deleted.
 #[test]
 fn object_for_another_identity_is_not_corrupt() {
     let (one, two) = (Identity::generate(), Identity::generate());
@@ -47,7 +47,7 @@ fn object_for_another_identity_is_not_corrupt() {
     saving.archive = owned.rekey(&plan, now_is()).unwrap();
     keyspace.write(&[("/key", false)], 40);
     saving.try_save(&keyspace, None).unwrap();
-    // The older bases go, and the log stays.
+    // Prune the older base backups but keep the log.
     let policy = RetentionPolicy {
         pitr_window: Some(30 * 24 * HOUR),
         last: 1,

@@ -1,4 +1,4 @@
-//! Bases beside the log: compared with it, and made of it only where it is theirs.
+//! Base backups are compared with the log, and refer to it only if it belongs to their timeline.
 
 use super::following::{Following, again, agreed, save, save_as, save_plainly, segments};
 use crate::keyspaces::{CLUSTER, cut, cut_at, now, revision, witness};
@@ -19,7 +19,7 @@ fn base_verifies_and_reuses_captured_log() {
         following.follow();
         following.write(9);
         following.follow();
-        // Of what the snapshot is of, the log may have more.
+        // The log may extend past the snapshot's revision.
         let at = following.keyspace.clone();
         following.write(5);
         following.follow();
@@ -46,7 +46,7 @@ fn base_verifies_and_reuses_captured_log() {
     }
 }
 
-/// Where the snapshot is ahead of what was written, the rest comes from the snapshot.
+/// If the snapshot is ahead of the log, the remaining revisions come from the snapshot.
 #[test]
 fn uncaptured_revisions_come_from_snapshot() {
     let mut following = Following::new();
@@ -58,7 +58,7 @@ fn uncaptured_revisions_come_from_snapshot() {
     let entry = following.saving.archive.list().unwrap().bases.pop().unwrap();
     let back = crate::keyspaces::read_back(&following.saving.archive, &entry).unwrap();
     assert!(back == following.keyspace.pairs());
-    // And the next one goes on from both.
+    // The next base backup builds on both.
     following.end = following.keyspace.revision;
     following.write(3);
     following.follow();
@@ -66,7 +66,7 @@ fn uncaptured_revisions_come_from_snapshot() {
     assert_eq!(agreed(&base).new, 0);
 }
 
-/// Any record of the log that the snapshot has otherwise, or not at all, is an alarm.
+/// A log record that differs from the snapshot, or is missing from it, is a contradiction.
 #[test]
 fn log_that_differs_from_snapshot_is_a_contradiction() {
     let mut following = Following::new();
@@ -111,7 +111,8 @@ fn base_does_not_refer_to_foreign_log() {
         following.follow();
         let case =
             format!("sealed {}, followed {followed}", following.saving.archive.is_encrypted());
-        // What the journal was fed from is what it goes on from, be it sealed or not.
+        // The base backup builds on the log that the journal fed, whether or not the archive is
+        // encrypted.
         let (archive, spool) = (&following.saving.archive, following.saving.spool.path());
         let view = following.view();
         let base = save_as(archive, &following.keyspace, spool, (Some(&view), false)).unwrap();
@@ -121,7 +122,7 @@ fn base_does_not_refer_to_foreign_log() {
         following.write(3);
         following.follow();
         let timeline = following.writer.timeline();
-        // As many revisions, and as many records.
+        // The other history has the same numbers of revisions and records.
         for (number, records) in [(0, 3), (1, 1), (2, 2)] {
             let names = ["a", "b", "c"].map(|name| format!("/new/{number}/{name}"));
             let changes: Vec<_> = names.iter().map(|name| (&**name, false)).collect();
@@ -151,7 +152,8 @@ fn base_does_not_refer_to_foreign_log() {
     }
 }
 
-/// The archive's log goes on beyond the snapshot: it came while that was taken, or the cluster went back.
+/// The log extends past the snapshot. Either changes arrived while the snapshot was taken, or the
+/// cluster was rolled back.
 #[test]
 fn snapshot_older_than_the_log() {
     for followed in [true, false] {
@@ -169,8 +171,9 @@ fn snapshot_older_than_the_log() {
     }
 }
 
-/// A machine went back to an older disk, and was saved before it had come as far as the log of a sealed archive: the base went
-/// into the old history, and what the log had behind it was restored as if it went on from there.
+/// Regression test: a machine was rolled back to an older disk, and saved before it reached the end
+/// of an encrypted archive's log. The base backup joined the old timeline, and the later log was
+/// restored on top of it.
 #[test]
 fn save_after_rollback_starts_new_timeline() {
     let owner = Identity::generate();
@@ -245,7 +248,8 @@ fn new_writer_compares_the_log() {
     }
 }
 
-/// A log whose second revision the cluster has otherwise, that revision, and what the cluster has.
+/// Returns a log whose second revision differs from the cluster's, that revision, and the cluster's
+/// keyspace.
 fn a_log_with_a_lie() -> (Following, i64, Keyspace) {
     let mut following = Following::new();
     following.write(1);
@@ -265,7 +269,8 @@ fn check_is_disputed(archive: &Archive, first: i64) {
     assert_eq!(disputes.iter().map(|it| it.first.get()).collect::<Vec<_>>(), [first]);
 }
 
-/// A stand-by had no digests of the last base, and its first base compared nothing: a wrong value was restored without a word.
+/// Regression test: a standby had no digest table, so its first base backup compared nothing. A
+/// wrong value was then restored silently.
 #[test]
 fn new_writer_detects_log_mismatch() {
     for is_compacted in [false, true] {
@@ -281,7 +286,8 @@ fn new_writer_detects_log_mismatch() {
     }
 }
 
-/// All before the newest base passed for compared, though that was a save of a host that had compared nothing.
+/// Regression test: the log before the newest base backup counted as compared, although the host
+/// that saved it had compared nothing.
 #[test]
 fn save_by_another_host_does_not_hide_log_mismatch() {
     let (mut following, wrong, mut cluster) = a_log_with_a_lie();
@@ -294,7 +300,8 @@ fn save_by_another_host_does_not_hide_log_mismatch() {
     check_is_disputed(&following.saving.archive, wrong);
 }
 
-/// A save on the host of a capture took a later snapshot and was done first: the capture's base blamed a healthy member.
+/// Regression test: a save on the capture's host took a later snapshot and finished first. The
+/// capture's base backup then blamed a healthy member.
 #[test]
 fn concurrent_older_base_is_not_a_contradiction() {
     let mut following = Following::new();
@@ -322,7 +329,7 @@ fn concurrent_older_base_is_not_a_contradiction() {
     assert_eq!(base.facts.timeline, following.writer.timeline());
 }
 
-/// What cannot be read of the log is said, and the base needs none of it.
+/// Unreadable parts of the log are reported, and the base backup does not depend on them.
 #[test]
 fn corrupt_log_does_not_fail_base_backup() {
     let mut following = Following::new();
@@ -423,7 +430,7 @@ fn host_with_same_observations_continues_timeline() {
         0 => cut,
         _ => PendingSegment { source: SourceMember { term: RaftTerm(6), ..witness() }, ..cut },
     };
-    // Once every other failover began a history.
+    // Regression test: every second failover started a new timeline.
     check("one has cut before an election, the other behind it", true, 3000, term, 0);
     let cluster = |cut: PendingSegment, _| PendingSegment {
         source: SourceMember { cluster: ClusterId(7), ..witness() },
@@ -432,7 +439,8 @@ fn host_with_same_observations_continues_timeline() {
     check("of another cluster", false, 3000, cluster, 0);
 }
 
-/// It began a timeline, and what only its journal had was lost.
+/// Regression test: the standby started a new timeline, and changes that only its journal had were
+/// lost.
 #[test]
 fn standby_continues_timeline_after_idle_period() {
     let check = |quiet_until: i64, went_on: i64, want| {
@@ -450,7 +458,7 @@ fn standby_continues_timeline_after_idle_period() {
             Journal::open(&elsewhere.path().join("journal"), 1 << 30, now_is()).unwrap();
         journal.add(&burst).unwrap();
         journal.add(&later).unwrap();
-        // A base looks at the journal as far as the archive goes, a takeover at all of it.
+        // A base backup views the journal up to the archive's end. A takeover views all of it.
         for last in [first, first + 1] {
             let view = journal.view(following.writer.timeline(), revision(last));
             assert_eq!(
@@ -465,7 +473,7 @@ fn standby_continues_timeline_after_idle_period() {
     check(1_000, 1_500, false);
 }
 
-/// As many revisions at the same moments, but not as many records.
+/// The other host has the same revisions at the same times, but a different number of records.
 #[test]
 fn host_with_other_observations_starts_new_timeline() {
     let owner = Identity::generate();
@@ -490,7 +498,7 @@ fn host_with_other_observations_starts_new_timeline() {
     assert_ne!(base.facts.timeline, timeline);
 }
 
-/// It was there, and its making was called a failure: another one was made in its place.
+/// Regression test: a published base backup was reported as failed, so another one was written.
 #[test]
 fn base_succeeds_if_digest_table_cannot_be_saved() {
     let (saving, mut keyspace) = (Saving::new(), Keyspace::new());

@@ -1,4 +1,4 @@
-//! What going back to a revision costs.
+//! Summaries of the changes that a restore to an earlier revision would lose.
 
 use super::following::Following;
 use crate::keyspaces::now;
@@ -6,7 +6,7 @@ use crate::keyspaces::{revision, witness};
 use rekindle_archive::{Change, SegmentBuilder};
 use rekindle_etcd::KeyValue;
 
-/// Writes a revision into the log: of each key, the revision that created it; 0 for a delete.
+/// Appends a revision to the log. Each change is a key and its create revision, or 0 for a delete.
 fn write(following: &mut Following, changes: &[(&str, i64)]) -> i64 {
     following.end += 1;
     let mod_revision = following.end;
@@ -42,7 +42,7 @@ fn summarizes_changes_after_a_revision() {
     assert_eq!(changed.created, [b"/b".to_vec()]);
     assert_eq!(changed.deleted, [b"/deleted".to_vec()]);
     assert_eq!(changed.written, 1);
-    // At the end nothing is behind it, and too much is not read.
+    // There are no changes after the last revision, and the read limit is respected.
     assert!(behind.changes_after(behind.last(), 1 << 20).unwrap().unwrap().is_empty());
     assert_eq!(behind.changes_after(revision(then), 10).unwrap(), None);
 }

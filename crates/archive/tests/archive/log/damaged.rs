@@ -1,4 +1,4 @@
-//! What a damaged object takes away, and what it does not; and what prunes and erasures do beside it.
+//! The effects of a corrupt object on restores, prunes and erasures.
 
 use super::following::{Following, a_place, follow_and_merge, save, segments};
 use crate::keyspaces::HOST;
@@ -45,7 +45,8 @@ fn read(
     Ok(pairs)
 }
 
-/// A base that has a secret, and a log behind it in which it is deleted; with the end of that.
+/// Returns a base backup with a secret, a later log that deletes the secret, and the log's last
+/// revision.
 fn a_secret_that_was_deleted() -> (Following, BaseEntry, i64) {
     let mut following = Following::new();
     following.keyspace.write(&[(SECRET, false)], 40);
@@ -75,12 +76,13 @@ fn tail_planned_before_erasure_is_not_read() {
     let mut want = following.keyspace.pairs();
     forget_in(&mut want, SECRET);
     let got = at(archive, &entry, to).unwrap();
-    // The base's own last record was the secret: it was empty there, and once stayed so amid the others.
+    // Regression test: the secret was the base backup's last record. Its empty placeholder was
+    // restored among the later records.
     assert!(got == want, "{} records, and {} are wanted", got.len(), want.len());
 }
 
-/// The store does not let a base go from which something was erased: together with the log it would be what the cluster
-/// never was.
+/// The store keeps a base backup that an erasure replaced. Combined with the rewritten log, it
+/// would give a state that the cluster never had.
 #[test]
 fn replaced_base_is_not_combined_with_erased_log() {
     let (following, entry, to) = a_secret_that_was_deleted();
@@ -98,7 +100,7 @@ fn replaced_base_is_not_combined_with_erased_log() {
     assert!(at(archive, other, to).unwrap() == want);
 }
 
-/// Damages what is behind the header of every merged segment.
+/// Corrupts the body of every merged segment.
 fn damage_merged(archive: &Archive, place: &Path) {
     for name in segments(archive).iter().filter(|name| !name.contains("/log/0/")) {
         let path = place.join(name);
@@ -109,7 +111,7 @@ fn damage_merged(archive: &Archive, place: &Path) {
     }
 }
 
-/// What a damaged segment was merged of is whole, and went with it when something was erased.
+/// Regression test: an erasure deleted a corrupt merged segment together with its intact inputs.
 #[test]
 fn inputs_of_corrupt_merged_segment_are_rewritten() {
     let (_directory, place, saving) = a_place();
@@ -157,7 +159,7 @@ fn base_after_gap_is_kept_with_retained_log() {
         let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
         plan_prune(&archive, &request).unwrap()
     };
-    // Of a plan that takes it away it is said.
+    // A plan that would delete that base backup reports the loss of the log.
     let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
     let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
     let told = plan_prune(&archive, &request).unwrap().log;
@@ -170,7 +172,8 @@ fn base_after_gap_is_kept_with_retained_log() {
     assert!(at(&archive, entry, to).unwrap() == want);
 }
 
-/// Log older than what is kept leads from the base to it: it once went, and with it all up to the next base.
+/// Log older than the retention window connects the base backup to the retained log. Deleting it
+/// would lose every restore point up to the next base backup.
 #[test]
 fn log_between_base_and_retained_log_is_kept() {
     let mut following = Following::new();
@@ -216,8 +219,8 @@ fn prune_reports_revisions_that_lose_timestamps() {
     assert_eq!(undated, [(first, following.end)]);
 }
 
-/// Of a history that was left long ago a base of a month stays. What its log had far behind that was called lost for months,
-/// and nothing was pruned any more.
+/// Regression test: a long-abandoned timeline keeps a monthly base backup. Its log after a gap was
+/// reported as lost for months, which blocked all pruning.
 #[test]
 fn abandoned_timeline_log_after_gap_is_pruned() {
     let mut following = Following::new();
@@ -232,7 +235,7 @@ fn abandoned_timeline_log_after_gap_is_pruned() {
     following.write(5);
     following.follow();
     save(&archive, &following.keyspace, a_spool().path(), None).unwrap();
-    // The log between both bases goes.
+    // Prune the log between the two base backups.
     prune(RetentionPolicy { last: 10, ..RetentionPolicy::default() });
     following.write(5);
     following.follow();
@@ -253,7 +256,7 @@ fn abandoned_timeline_log_after_gap_is_pruned() {
     assert_eq!(verdict_at(&archive, VerificationLevel::Listed).findings, []);
 }
 
-/// Two have written a fork; that something else was erased from one of both hides nothing.
+/// A fork between two writers is still detected after unrelated records are erased from one branch.
 #[test]
 fn fork_is_detected_after_erasure() {
     let mut following = Following::new();
@@ -281,7 +284,7 @@ fn fork_is_detected_after_erasure() {
     assert!(!is_forked(start + 2), "what was erased is no difference");
 }
 
-/// A time before a damaged segment is found all the same.
+/// A time before a corrupt segment can still be resolved.
 #[test]
 fn resolves_time_before_corrupt_segment() {
     let (_directory, place, saving) = a_place();
@@ -304,15 +307,15 @@ fn resolves_time_before_corrupt_segment() {
     assert_eq!(time(0).unwrap().certain.unwrap().revision.get(), ends[0].1);
     assert_eq!(time(1).unwrap().certain.unwrap().revision.get(), ends[1].1);
     assert!(time(3).is_err(), "it may be in the one that is damaged");
-    // One from long before says nothing of it.
+    // A much older corrupt segment does not affect the lookup.
     std::fs::write(&last, bytes).unwrap();
     std::fs::write(&first, b"x").unwrap();
     assert_eq!(time(2).unwrap().certain.unwrap().revision.get(), ends[2].1);
     assert!(time(0).is_err());
 }
 
-/// The originals of a damaged segment are there until a prune, and after it where the merged one is damaged: restores
-/// once refused although everything was there.
+/// The inputs of a merged segment exist until a prune, and are kept if the merged segment is
+/// corrupt. Restores must fall back to them.
 #[test]
 fn inputs_substitute_for_corrupt_merged_segment() {
     let damages: [fn(&mut Vec<u8>); 3] = [
@@ -346,7 +349,7 @@ fn inputs_substitute_for_corrupt_merged_segment() {
                 archive.log_after(&first).unwrap().revision_at(*moment).unwrap().certain.unwrap();
             assert_eq!(found.revision.get(), *number);
         }
-        // The later base is made of the log, and so is what it has of earlier revisions.
+        // The later base backup refers to the log, both for its own revision and for earlier ones.
         let later = archive.list().unwrap().bases.pop().unwrap();
         assert!(read_back(&archive, &later).unwrap() == following.keyspace.pairs());
         let before = revision(following.end - 7);
@@ -371,7 +374,8 @@ fn inputs_substitute_for_corrupt_merged_segment() {
                 merged.len()
             );
         }
-        // Without these it is lost, and nothing else is given for it.
+        // Without the inputs the data is lost, and the restore fails instead of returning something
+        // else.
         for name in segments(&archive).iter().filter(|it| it.contains("/log/0/")) {
             std::fs::remove_file(place.join(name)).unwrap();
         }
@@ -419,7 +423,7 @@ fn a_log_that_lacks_what_a_copy_has_is_repaired() {
     assert_eq!(repair().items(), []);
     let part = |round: usize| parts[round].difference(&parts[round - 1]).next().unwrap().clone();
     let whole = segments(&archive);
-    // One before the last base, one behind it, and the last one.
+    // Lose a segment before the last base backup, one after it, and the last one.
     for lost in [&[part(2)][..], &[part(7)], &[part(8)], &[part(7), part(8)]] {
         lost.iter().for_each(|name| archive.store().remove(name).unwrap());
         let brought: Vec<_> = repair().items().iter().map(|item| item.name.clone()).collect();
@@ -427,7 +431,8 @@ fn a_log_that_lacks_what_a_copy_has_is_repaired() {
         assert_eq!(carry_out(repair()).skipped, []);
         assert_eq!(segments(&archive), whole);
     }
-    // The log of the last hours is kept, with the last base: what was before it is no loss.
+    // Retention keeps the last base backup and the last hours of the log. Older segments do not
+    // count as lost.
     for _ in 0..2 {
         let policy =
             RetentionPolicy { pitr_window: Some(2 * HOUR), last: 1, ..RetentionPolicy::default() };
@@ -450,12 +455,13 @@ fn a_log_that_lacks_what_a_copy_has_is_repaired() {
     assert!(
         !transfer.skipped().is_empty() && transfer.skipped().iter().all(|left| left.is_expected)
     );
-    // Only who has erased it there, too, knows that it would not.
+    // The skipped objects are copied only if the user confirms that the source was erased too.
     let (left, told) = (transfer.skipped().len(), transfer.assume_source_erased());
     assert_eq!((told.items().len(), told.skipped().len()), (left, 0));
 }
 
-/// Two turns have written what a base is made of, and a segment of either is damaged: the other one has it.
+/// Two writers stored the revisions that a base backup needs. If either one's segment is corrupt,
+/// the other's is used.
 #[test]
 fn base_is_read_from_any_epoch_with_its_records() {
     let (_directory, place, saving) = a_place();
@@ -469,7 +475,7 @@ fn base_is_read_from_any_epoch_with_its_records() {
     following.try_save(&following.keyspace, Some(&following.view())).unwrap();
     let (entry, want) = (archive.list().unwrap().bases.pop().unwrap(), following.keyspace.pairs());
     following.write(4);
-    // Who took over had listed the log before the last one of the first came there.
+    // The new writer listed the log before the previous writer's last segment arrived.
     let mut writer = archive.claim(following.writer.timeline(), HOST, "there", now()).unwrap();
     let cut = cut(&following.keyspace, start + 1, following.keyspace.revision);
     writer.append(&cut, now()).unwrap();
@@ -489,7 +495,7 @@ fn base_is_read_from_any_epoch_with_its_records() {
     }
 }
 
-/// A restore point that came back here came into no copy.
+/// Regression test: a restore point that was restorable in the source was missing from its copies.
 #[test]
 fn copy_includes_inputs_of_corrupt_merged_segment() {
     let (_directory, place, saving) = a_place();

@@ -20,7 +20,7 @@ pub struct Following {
     pub keyspace: Keyspace,
     pub journal: Journal,
     pub writer: LogWriter,
-    /// Up to where it was followed.
+    /// The last captured revision.
     pub end: i64,
 }
 
@@ -114,7 +114,8 @@ pub fn save_plainly(
     save_knowing(archive, keyspace, tables, (None, true, false), &archive.log_ranges()?)
 }
 
-/// With what is known of the archive's log: what a journal has, and whether it is said to be of this history.
+/// Saves with the given knowledge of the log: a journal view, and whether the log is claimed to
+/// belong to this timeline.
 pub fn save_as(
     archive: &Archive,
     keyspace: &Keyspace,
@@ -162,7 +163,7 @@ pub fn agreed(base: &PublishedBase) -> rekindle_archive::RecordCounts {
     }
 }
 
-/// The same, followed into another archive.
+/// Captures the same keyspace into a new archive.
 pub fn again(keyspace: &Keyspace) -> Following {
     let mut following = Following::new();
     following.keyspace = keyspace.clone();
@@ -170,7 +171,7 @@ pub fn again(keyspace: &Keyspace) -> Following {
     following
 }
 
-/// Follows for some hours, merging what is due. When each revision came.
+/// Captures for `hours` hours and merges segments when due. Returns the time of each revision.
 pub fn follow_and_merge(following: &mut Following, hours: i64) -> BTreeMap<i64, Moment> {
     let (mut merging, mut came) = (MergeScheduler::default(), BTreeMap::new());
     merging.load_unmerged(&following.writer.merger(), &following.view()).unwrap();
@@ -204,7 +205,7 @@ pub fn of_level(segments: &BTreeSet<String>, level: u8) -> usize {
     segments.iter().filter(|name| name.contains(&format!("/log/{level}/"))).count()
 }
 
-/// A directory, and an archive in it by its name.
+/// Returns a temporary directory, the path of an archive in it, and that archive.
 pub fn a_place() -> (tempfile::TempDir, std::path::PathBuf, Saving) {
     let directory = a_spool();
     let place = directory.path().join("archive");

@@ -40,7 +40,8 @@ fn prune(archive: &Archive) {
     plan_prune(archive, &request).unwrap().execute(archive).unwrap();
 }
 
-/// Every segment that had any of it was dropped, and all that came behind it was no restore point any more.
+/// Regression test: segments with erased records were dropped, which made all later revisions
+/// unrestorable.
 #[test]
 fn erasure_preserves_log_restore_points() {
     let mut following = Following::new();
@@ -52,7 +53,7 @@ fn erasure_preserves_log_restore_points() {
     };
     for round in 0..4 {
         write(&mut following, &[("/key/1", false), (SECRET, false)]);
-        // A revision that has nothing else.
+        // This revision changes only the secret.
         write(&mut following, &[(SECRET, round == 2)]);
         write(&mut following, &[(SECRET, false), ("/key/2", false)]);
         write(&mut following, &[("/key/3", false)]);
@@ -84,7 +85,7 @@ fn erasure_preserves_log_restore_points() {
     let listed = archive.store().list("timelines").unwrap();
     assert!(!listed.iter().any(|it| it.name.contains("/log/0/")), "what was written anew is left");
 
-    // The capture goes on, and so does its next base, which takes nothing of that.
+    // Capture continues, and its next base backup includes none of the erased records.
     following.write(3);
     following.follow();
     let base = following.try_save(&following.keyspace, Some(&following.view())).unwrap();
@@ -95,8 +96,8 @@ fn erasure_preserves_log_restore_points() {
 
 const SECRETS: [&str; 2] = ["/secret/1", "/secret/2"];
 
-/// Secrets that were written, and deleted a day later: the two are in segments of their own, of which the second was merged.
-/// With a copy from between.
+/// Secrets that were written and deleted a day later, in separate segments, of which the second was
+/// merged. Also returns a copy made in between.
 fn deleted_secrets() -> (Following, Archive) {
     let mut following = Following::new();
     let archive = following.saving.archive.clone();
@@ -141,8 +142,8 @@ fn check_deleted(archive: &Archive, end: i64) {
     assert_eq!(living.count(), 0);
 }
 
-/// The put came from the log as it was before an erasure, and the delete, empty, from the one after it: in a copy that went
-/// on, and while something was erased.
+/// Regression test: a restore read the put from the log before an erasure, and the emptied delete
+/// from the log after it. This happened in an updated copy, and during an erasure.
 #[test]
 fn erasure_does_not_revive_deleted_secret() {
     let (following, early) = deleted_secrets();
@@ -155,14 +156,15 @@ fn erasure_does_not_revive_deleted_secret() {
             check_deleted(copy, following.end);
         }
     }
-    // As it is where that was killed: the marks come last.
+    // Simulate a killed erasure. The marks are written last.
     for mark in archive.store().list("prune").unwrap() {
         archive.store().remove(&mark.name).unwrap();
         check_deleted(archive, following.end);
     }
 }
 
-/// What a copy had instead of a lost delete said nothing of the secret any more.
+/// Regression test: a repair replaced a lost segment with the copy's erased version, which lacked
+/// the secret's delete.
 #[test]
 fn repair_does_not_reintroduce_erased_records() {
     let (following, _) = deleted_secrets();
@@ -184,7 +186,8 @@ fn repair_does_not_reintroduce_erased_records() {
     check_deleted(archive, following.end);
 }
 
-/// Behind the last base no base says that anything was erased: the copy of every night had it again.
+/// Regression test: no base backup records an erasure in the log after the last one, so each
+/// nightly copy reintroduced the records.
 #[test]
 fn copy_does_not_reintroduce_erased_log() {
     let (following, _) = deleted_secrets();
@@ -206,7 +209,8 @@ fn copy_does_not_reintroduce_erased_log() {
     check_deleted(&copy, following.end);
 }
 
-/// A base of a snapshot that still had a secret came after that was deleted and erased, and stood alone for it: it was alive again.
+/// Regression test: a base backup of an older snapshot was published after its secret had been
+/// deleted and erased. A restore then revived the secret.
 #[test]
 fn base_is_withdrawn_if_later_log_was_erased() {
     let mut following = Following::new();

@@ -1,12 +1,13 @@
-//! Two who have written the same revisions.
+//! Two writers that stored the same revisions.
 
 use super::following::{Following, agreed, save_as};
 use crate::keyspaces::{HOST, cut, revision};
 use crate::keyspaces::{Keyspace, now, now_is, read_back, verdict};
 use rekindle_archive::{Error, FindingKind, VerificationLevel, read_base};
 
-/// A log that two have written, one up to the third revision behind its start, and one from the second to the
-/// fourth: the same but for what `third` says of the third. With the keyspace of the second, and the start.
+/// A log with two writers. The first wrote revisions 1 to 3 after the start, and the second 2 to 4.
+/// They agree except for the changes `third` at revision 3. Also returns the second writer's
+/// keyspace and the start revision.
 fn written_twice(third: &[(&str, bool)], bytes: usize) -> (Following, Keyspace, i64) {
     let mut following = Following::new();
     let (start, before) = (following.end, following.keyspace.clone());
@@ -36,8 +37,9 @@ fn identical_overlapping_segments_are_not_a_fork() {
     behind.plan_restore(read_base(archive, &entry).unwrap(), behind.last()).unwrap();
 }
 
-/// The log was compared with the snapshot as if the second had begun where the first had ended: records that
-/// both have written seemed to be missing in the cluster, which got a new history for that.
+/// Regression test: the comparison with the snapshot assumed that the writers' segments did not
+/// overlap. Records that both had written seemed to be missing from the cluster, which started a
+/// new timeline.
 #[test]
 fn base_after_segments_of_two_writers() {
     let (following, theirs, start) = written_twice(&[("/key/2", false)], 300);
@@ -49,7 +51,7 @@ fn base_after_segments_of_two_writers() {
     assert_eq!(verdict(archive, now_is()).unwrap().findings, []);
 }
 
-/// Readers took what one of them had written, and did not look at the other.
+/// Regression test: readers used one writer's segments and ignored the other's.
 #[test]
 fn fork_is_reported_and_not_restored() {
     let check = |what: &str, third: &[(&str, bool)], bytes: usize| {
@@ -95,7 +97,8 @@ fn key_history_reports_fork() {
     check(&[("/other", false)], 300, true);
 }
 
-/// A base was read of whatever reached farthest, which another turn had written after it, and in another way.
+/// Regression test: a base backup was read from the longest segment, even if a later writer had
+/// stored different data there.
 #[test]
 fn later_fork_does_not_invalidate_base() {
     let mut following = Following::new();

@@ -47,14 +47,14 @@ fn journal_persists_entries() {
     journal.clear().unwrap();
     assert_eq!((journal.first(), journal.linked_timeline(archive)), (None, None));
 
-    // It is bounded, and what does not go on from it stands beside it.
+    // The journal has a size limit, and keeps entries on both sides of a gap.
     drop(journal);
     let bytes = cuts[0].content.len() as u64;
     let mut journal = Journal::open(&path, bytes * 2 + bytes / 2, now_is()).unwrap();
     [0, 1, 3].iter().for_each(|n| journal.add(&cuts[*n]).unwrap());
     assert_eq!((journal.first(), journal.last()), (Some(revision(12)), Some(revision(41))));
     assert!(journal.entry_containing(revision(25)).is_none());
-    // What goes back takes all before away: it is of another history.
+    // An entry at an earlier revision belongs to another timeline, so it clears the journal.
     journal.link(archive, timeline).unwrap();
     journal.add(&cuts[1]).unwrap();
     assert_eq!((journal.first(), journal.last()), (Some(revision(12)), Some(revision(21))));
@@ -67,7 +67,8 @@ fn journal_persists_entries() {
     journal.rotate_to(&in_the_way, now_is()).unwrap_err();
     assert!(journal.newest().unwrap().read().is_ok());
 
-    // An archive that is busy reads it later: once what was put aside meanwhile was missing then.
+    // A busy archive may read an entry after the journal has been moved. The open file must stay
+    // readable.
     let kept = journal.newest().unwrap().clone();
     let file = kept.open_file();
     let aside = journal.rotate_to(&directory.path().join("aside"), now_is()).unwrap();
@@ -83,7 +84,7 @@ fn following_id() -> rekindle_archive::format::ArchiveId {
     rekindle_archive::format::ArchiveId([5; 16])
 }
 
-/// Of a journal that a host left when it went down, what is damaged is none.
+/// Journal entries before a gap survive a restart while a linked archive still needs them.
 #[test]
 fn entries_before_gap_wait_for_their_archive() {
     let mut keyspace = Keyspace::new();
@@ -99,7 +100,7 @@ fn entries_before_gap_wait_for_their_archive() {
             journal.link(archive, timeline).unwrap();
         }
         journal.limit_all_links().unwrap();
-        // Of two gaps the second once took what lay before the first.
+        // Regression test: a second gap discarded the entries before the first.
         journal.add(&cut(&keyspace, 24, 28)).unwrap();
         journal.limit_all_links().unwrap();
         journal.add(&cut(&keyspace, 32, 36)).unwrap();
@@ -145,7 +146,7 @@ fn corrupt_journal_is_discarded() {
             assert_eq!(journal.last(), Some(revision(11)), "byte {at}");
         }
     }
-    // An older one is found out when it is read, or not needed.
+    // Corruption of an older entry is detected only if the entry is read.
     let mut journal = Journal::open(&path, 1 << 30, now_is()).unwrap();
     journal.add(&cuts[1]).unwrap();
     let oldest = names(&path).remove(0);
@@ -174,7 +175,7 @@ fn stale_journal_is_cleared() {
     assert!(Journal::open(&path, 1 << 30, now_is()).unwrap().newest().is_none());
 }
 
-/// That of a quiet cluster had everything that ever came, in plain text.
+/// Regression test: the journal of a mostly idle cluster kept every change forever, in plaintext.
 #[test]
 fn journal_evicts_old_entries() {
     let mut following = Following::new();
@@ -185,7 +186,7 @@ fn journal_evicts_old_entries() {
     }
     let first = |following: &Following| following.journal.first().unwrap().get();
     let all = first(&following);
-    // What an archive has not stays.
+    // Entries that an archive still lacks are kept.
     following.journal.evict_old(revision(all + 3), now_is()).unwrap();
     assert_eq!(first(&following), all + 4);
     following.journal.evict_old(revision(following.end), now_is()).unwrap();

@@ -20,7 +20,7 @@ enum Kept {
     Signed,
 }
 
-/// A day's segment of 21 MB, with a base before it, and one that needs its beginning.
+/// A 21 MB segment for one day, with a base backup before it and another that needs its beginning.
 struct Day {
     following: Following,
     objects: Arc<FaultStore>,
@@ -39,7 +39,7 @@ impl Day {
             (0..7).for_each(|key| {
                 following.keyspace.write(&[(&format!("/{flush}/{key}"), false)], VALUE);
             });
-            // What is signed is merged into nothing large, but a flush may be.
+            // Signed segments are never merged into large ones, but a single flush can be large.
             if kept == Kept::Signed && flush < 9 {
                 continue;
             }
@@ -59,13 +59,13 @@ impl Day {
         &self.following.saving.archive
     }
 
-    /// As a prune does.
+    /// Deletes the merge inputs, as a prune would.
     fn remove_parts(&self) {
         let parts = segments(self.archive()).into_iter().filter(|name| *name != self.name);
         parts.for_each(|name| self.archive().store().remove(&name).unwrap());
     }
 
-    /// Changes a byte, or changes it back; counted from the end where it is negative.
+    /// Toggles one byte of the segment. A negative offset counts from the end.
     fn flip(&self, at: isize) {
         let store = self.archive().store();
         let mut bytes = store.read(&self.name, u64::MAX).unwrap().to_vec();
@@ -136,7 +136,7 @@ fn small_range_reads_few_bytes() {
     }
 }
 
-/// In the header, the times or age's head, a block, the index, and at the very end.
+/// Corrupts the header, the timestamps or age header, a block, the index, and the last byte.
 #[test]
 fn corruption_is_detected_and_substitutes_are_used() {
     let places = [100, 297, 15_000_000, -100, -1];
@@ -153,7 +153,7 @@ fn corruption_is_detected_and_substitutes_are_used() {
     }
 }
 
-/// The proof of a base reads only its beginning.
+/// Verifying the base backup alone reads only the beginning of the segment.
 #[test]
 fn verification_reads_unreferenced_slices() {
     let day = Day::new(Kept::Plain);
@@ -164,7 +164,7 @@ fn verification_reads_unreferenced_slices() {
     assert!(findings.contains(&day.name), "{findings}");
 }
 
-/// Anybody can seal a body, and only the digest of all of it is signed.
+/// Anyone can encrypt a body, and the signature covers only the digest of the whole body.
 #[test]
 fn signed_segment_is_fully_verified_before_use() {
     let day = Day::new(Kept::Signed);
@@ -173,7 +173,7 @@ fn signed_segment_is_fully_verified_before_use() {
     day.check(7).unwrap_err();
 }
 
-/// Its good slices come back, so they have to be compared, too.
+/// The segment's intact slices are restorable, so they must be compared too.
 #[test]
 fn corrupt_slice_does_not_hide_fork() {
     let day = Day::new(Kept::Plain);

@@ -4,13 +4,13 @@ use super::following::{Following, segments};
 use crate::keyspaces::{all_of, forget, now, now_is, revision, verdict, witness};
 use rekindle_archive::{Archive, FindingKind, SegmentBuilder};
 
-/// What is lost, by its name.
+/// The names of the objects that verification reports as lost.
 fn lost(archive: &Archive) -> Vec<String> {
     let found = verdict(archive, now_is()).unwrap().findings.into_iter();
     found.filter(|it| it.kind == FindingKind::Lost).map(|it| it.object).collect()
 }
 
-/// The newest restore points were gone, and verifying found nothing wrong.
+/// Regression test: verification passed although the newest restore points were missing.
 #[test]
 fn missing_segment_after_last_base_is_reported() {
     let mut following = Following::new();
@@ -47,7 +47,7 @@ fn a_heartbeat_shows_that_the_last_segment_is_gone() {
     assert_eq!(had, Some(revision(following.end)));
 }
 
-/// `restore --latest` called an archive damaged whenever its capture flushed between two listings.
+/// Regression test: `restore --latest` reported corruption if capture flushed between two listings.
 #[test]
 fn segments_flushed_after_planning_are_not_missing() {
     let mut following = Following::new();
@@ -61,7 +61,8 @@ fn segments_flushed_after_planning_are_not_missing() {
     assert_eq!(archive.lost_revision_after(&base, chosen).unwrap(), None);
 }
 
-/// A damaged note of a prune hid the whole log, or let live again what it said was erased.
+/// Regression test: a corrupt deletion mark hid the whole log, or revived the records that it
+/// marked as erased.
 #[test]
 fn corrupt_deletion_mark_is_reported() {
     let mut following = Following::new();

@@ -1,4 +1,4 @@
-//! Many segments become one.
+//! Merging of log segments.
 
 use super::following::{
     Following, a_place, agreed, follow_and_merge, merge_due, of_level, save, segments,
@@ -37,7 +37,7 @@ fn log_after_last_base_is_not_pruned() {
         plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
         assert_eq!(end(), last);
     }
-    // A later base that was made in full needs it no more.
+    // A later full base backup makes that log unnecessary.
     following.keyspace.compact(last);
     following.write(1);
     save(&archive, &following.keyspace, a_spool().path(), None).unwrap();
@@ -69,8 +69,8 @@ fn compare(following: &Following, came: &BTreeMap<i64, Moment>) {
     }
 }
 
-/// A day of segments becomes a few, and a prune takes away what they were made of: every revision comes
-/// back with its time, and so do bases that were made meanwhile.
+/// A day of segments is merged into a few, and a prune deletes the inputs. Every revision keeps its
+/// time and stays restorable, as do the base backups made in the meantime.
 #[test]
 fn a_log_is_merged() {
     let mut following = Following::new();
@@ -93,7 +93,7 @@ fn a_log_is_merged() {
             advance(2000);
         }
         let left = segments(&archive);
-        // Of a day, an hour and five minutes, each at both ends of what was followed in two runs.
+        // Partial day, hour and five-minute segments remain at both ends of the two capture runs.
         assert!(left.len() < 2 * (24 + 12 + 5), "{} of {}", left.len(), before.len());
         compare(&following, &came);
         for entry in archive.list().unwrap().bases {
@@ -131,7 +131,7 @@ fn segments_from_before_restart_are_merged() {
         plan_prune(archive, &request).unwrap().execute(archive).unwrap();
         advance(1);
     }
-    // Each turn's are its own, and none has any of another's.
+    // Each claim's segments are merged separately, and do not overlap another's.
     assert_eq!(segments(archive).len(), 5);
     let revisions = segments(archive).into_iter().map(|name| {
         let numbers: Vec<_> = name.rsplit('/').next().unwrap().split('-').collect();
@@ -166,7 +166,7 @@ fn segments_of_another_host_are_not_merged() {
     assert_eq!(segments(&archive), before);
 }
 
-/// Where the journal has it no more, it stays as it was written.
+/// Segments that are no longer in the journal stay as they were written.
 #[test]
 fn segments_missing_from_journal_are_not_merged() {
     let mut following = Following::new();
@@ -211,7 +211,7 @@ fn merge_does_not_reintroduce_erased_records() {
     assert_eq!(segments(&archive), before);
     assert!(merging.next_due(now_is()).is_none(), "it is not tried again and again");
 
-    // The cluster has forgotten it, too.
+    // The secret is also deleted from the cluster.
     following.keyspace.write(&[("/secret", true)], 1);
     following.keyspace.write(&[("/other", false)], 10);
     following.journal.add(&cut(&following.keyspace, following.end + 1, following.end + 2)).unwrap();
@@ -260,7 +260,7 @@ fn records_erased_during_merge_stay_erased() {
     assert_eq!((again.segments, again.marked), (0, 0), "nothing of it is left");
 }
 
-/// What a damaged segment was merged of is all that there is.
+/// The inputs of a corrupt merged segment are the only intact copy.
 #[test]
 fn prune_keeps_inputs_of_corrupt_merge() {
     let (_directory, place, saving) = a_place();
@@ -284,7 +284,7 @@ fn prune_keeps_inputs_of_corrupt_merge() {
     assert_eq!(of_level(&segments(&archive), 0), of_level(&before, 0));
 }
 
-/// A segment of which two merged ones had a part each stayed for ever.
+/// Regression test: a segment split between two merged segments was never pruned.
 #[test]
 fn merge_never_splits_a_segment() {
     let (mut following, mut merging) = (Following::new(), MergeScheduler::default());
@@ -294,7 +294,7 @@ fn merge_never_splits_a_segment() {
             let written = following.follow();
             merging.record_segment(following.journal.newest().unwrap().clone(), written);
         };
-        // Two of these are more than is merged into one of an hour.
+        // Two of these exceed the size limit of an hourly merge.
         write(&format!("/large/{number}"), 7 << 20);
         (0..8).for_each(|_| write("/small", 9));
         advance(300_000);
@@ -315,13 +315,13 @@ fn merge_never_splits_a_segment() {
     assert_eq!(archive.log_after(&entry).unwrap().last(), revision(following.end));
 }
 
-/// A merged segment and the only one that it was made of went together: of two that have the same revisions a prune once
-/// kept the one, and took it away because of the other.
+/// Regression test: a merged segment and its only input had the same revisions. A prune treated
+/// each as redundant because of the other, and deleted both.
 #[test]
 fn prune_never_deletes_both_merge_and_inputs() {
     let (mut following, mut merging) = (Following::new(), MergeScheduler::default());
     for round in 0..9 {
-        // No two of the first ones fit into one.
+        // The first segments are too large to be merged with each other.
         let bytes = if round < 3 { 1 << 20 } else { 9 };
         for _ in 0..11 {
             following.keyspace.write(&[("/key", false)], bytes);
@@ -334,7 +334,7 @@ fn prune_never_deletes_both_merge_and_inputs() {
     advance(2 * 3_600_000);
     merge_due(&following, &mut merging);
     let archive = following.saving.archive.clone();
-    // Each of those was once merged alone.
+    // Simulate an older version, which merged each of these on its own.
     for name in segments(&archive).iter().filter(|name| name.contains("/log/1/")).take(3) {
         let bytes = archive.store().read(name, u64::MAX).unwrap().to_vec();
         archive.store().create(&name.replace("/log/1/", "/log/2/"), bytes).unwrap();
@@ -358,7 +358,7 @@ fn prune_never_deletes_both_merge_and_inputs() {
     assert_eq!(of_level(&segments(&archive), 1), 0, "what was merged is gone");
 }
 
-/// It stayed until its time came, with the base that it stands on.
+/// Regression test: a future-dated log and its base backup were kept until that date.
 #[test]
 fn future_dated_log_is_pruned_with_the_rest() {
     const DAY: i64 = 24 * 3_600_000;
@@ -381,8 +381,8 @@ fn future_dated_log_is_pruned_with_the_rest() {
     assert_eq!((segments(&archive).len(), archive.list().unwrap().bases.len()), (0, 1));
 }
 
-/// A prune knew only by the names of its segments what log a base needs: the merged one was marked, and the log seemed to be
-/// gone.
+/// Regression test: a prune identified the log that a base backup needs only by segment names. It
+/// marked the merged segment, and the log appeared to be missing.
 #[test]
 fn segment_merged_after_prune_plan_is_kept() {
     let mut following = Following::new();

@@ -1,4 +1,4 @@
-//! Whose turn it is to write the log, and what is written in it.
+//! Writer claims on the log, and what the claim holder writes.
 
 use super::following::{Following, a_place, save, save_first, segments};
 use crate::keyspaces::{CLUSTER, HOST, cut, cut_at, revision, witness};
@@ -33,7 +33,7 @@ fn one_writer_holds_the_claim_at_a_time() {
     assert_eq!(archive.activity_since(&seen).unwrap(), later);
     assert_eq!(archive.activity_since(&later).unwrap(), later);
 
-    // Another one claims the turn while this one has something on its way.
+    // Another writer claims the log while this one has a write in flight.
     let other = ObjectId([8; 16]);
     let mut theirs = archive.claim(timeline, other, "there", now()).unwrap();
     let second = cut(&following.keyspace, following.end + 3, following.end + 3);
@@ -54,8 +54,8 @@ fn one_writer_holds_the_claim_at_a_time() {
     assert!(verdict.findings.is_empty(), "claims are no rubbish: {:?}", verdict.findings);
 }
 
-/// Two agents that begin at once: the second one's snapshot was taken while the first one's base and log came. It knew
-/// nothing of them, and once began a history of its own.
+/// Two agents start at once. The first writes its base backup and log while the second takes its
+/// snapshot. The second must not start a separate timeline.
 #[test]
 fn concurrent_first_writers_start_one_timeline() {
     let mut following = Following::new();
@@ -74,7 +74,7 @@ fn concurrent_first_writers_start_one_timeline() {
     let timelines = archive.store().list("timelines").unwrap();
     let timelines = timelines.iter().filter(|it| it.name.ends_with("/timeline.json"));
     assert_eq!(timelines.count(), 1);
-    // Where there is nothing yet, it is the one that begins.
+    // In an empty archive, the same save starts the timeline.
     let empty = Archive::init_unencrypted(Store::memory().unwrap(), now()).unwrap();
     save_first(&empty, &theirs, tables.path()).unwrap();
 }
@@ -170,8 +170,8 @@ fn leases_are_restored_from_log() {
     check(&archive);
 }
 
-/// It was created, and whether it was still this one's turn could not be asked: once it is asked again, it is that segment,
-/// and no second one.
+/// The segment was created, but the following claim check failed. The retry must reuse that segment
+/// instead of creating a second one.
 #[test]
 fn retried_append_does_not_duplicate_segment() {
     let mut following = Following::new();
@@ -183,7 +183,7 @@ fn retried_append_does_not_duplicate_segment() {
     let mut writer = archive.claim(base.facts.timeline, HOST, "here", now()).unwrap();
     following.write(1);
     let cut = cut(&following.keyspace, following.end + 1, following.end + 1);
-    // The first operation creates it.
+    // The first operation, which creates the segment, still succeeds.
     faulty.fail(Fault::Error, When::From(faulty.operations() + 2));
     writer.append(&cut, now()).unwrap_err();
     faulty.heal();
@@ -213,7 +213,7 @@ fn segment_written_to_other_storage_is_an_error() {
     let is_unmounted =
         matches!(&refused, Error::Store(fault) if fault.kind == StoreErrorKind::Unmounted);
     assert!(is_unmounted && !place.exists(), "{refused}");
-    // One that has the name of the archive, and is not it.
+    // An empty directory now has the archive's path.
     std::fs::create_dir(&place).unwrap();
     writer.append(&cut, now()).unwrap_err();
     assert_eq!(std::fs::read_dir(&place).unwrap().count(), 0);
@@ -223,7 +223,8 @@ fn segment_written_to_other_storage_is_an_error() {
     assert_eq!(archive.log_end(CLUSTER).unwrap().unwrap().last.get(), 11);
 }
 
-/// Where a mount is gone, a directory takes its name, and once took bases, which were called written.
+/// Regression test: after an unmount, base backups went to the directory at the mount point and
+/// were reported as written.
 #[test]
 fn base_written_to_other_storage_is_an_error() {
     let (directory, place, saving) = a_place();
@@ -244,7 +245,7 @@ fn base_written_to_other_storage_is_an_error() {
         assert!(matches!(following.writer.check_claim(), Err(Error::ClaimMissing { .. })));
         std::fs::create_dir_all(&place).unwrap();
     }
-    // Another archive's directory is no better.
+    // Another archive at that path is also refused.
     let _ = std::fs::remove_dir_all(&place);
     std::fs::create_dir(&place).unwrap();
     Archive::init_unencrypted(Store::directory(&place).unwrap(), now()).unwrap();
@@ -278,7 +279,8 @@ fn liveness_markers() {
     assert!(matches!(signs.write_marker(), Err(Error::WriterSuperseded { .. })));
 }
 
-/// Each start of a capture left one for ever, and each look at whose turn it is listed them all.
+/// Regression test: each start of capture left a claim forever, and each claim check listed them
+/// all.
 #[test]
 fn old_claims_are_deleted() {
     let mut following = Following::new();

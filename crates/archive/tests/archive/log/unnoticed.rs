@@ -1,4 +1,4 @@
-//! What was once called good, or left out, without a word.
+//! Regression tests for problems that were silently accepted or skipped.
 
 use super::following::{Following, a_place, follow_and_merge, segments};
 use crate::keyspaces::{HOST, cut, now, now_is, read_back, read_up_to, revision, unwatched};
@@ -26,7 +26,8 @@ fn flip(path: &Path, at: impl Fn(usize) -> usize) {
     std::fs::write(path, bytes).unwrap();
 }
 
-/// A base with a segment behind the first one, of which a later turn tells something else. Tells where that lies.
+/// A second base backup that depends on a segment, and a later writer's conflicting version of that
+/// segment. Also returns the path of the original segment.
 fn a_fork() -> (tempfile::TempDir, std::path::PathBuf, Following) {
     let (directory, place, saving) = a_place();
     let mut following = Following::into(saving);
@@ -42,8 +43,8 @@ fn a_fork() -> (tempfile::TempDir, std::path::PathBuf, Following) {
     (directory, own, following)
 }
 
-/// Reading alone called a base good where only a later fork still had its revisions, whether its own segment was damaged
-/// or gone; and a key was shown as that fork had it.
+/// Regression test: a read-level verification accepted a base backup whose own segment was corrupt
+/// or missing if a later fork had those revisions. Key lookups showed the fork's values.
 #[test]
 fn forked_segment_is_not_a_substitute() {
     for is_gone in [false, true] {
@@ -122,7 +123,8 @@ fn copy_reports_skipped_base_with_missing_log() {
     assert!(!there.is_empty() && there.iter().all(|base| read_back(&copy, base).is_ok()));
 }
 
-/// One segment with a damaged header ended each prune that keeps log, also where others had all of it.
+/// Regression test: one corrupt segment header failed every prune that retains log, even if other
+/// segments had the same revisions.
 #[test]
 fn corrupt_header_does_not_fail_prune() {
     let (_directory, place, saving) = a_place();

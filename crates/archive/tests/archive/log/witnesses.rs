@@ -1,4 +1,4 @@
-//! What members say of themselves.
+//! Member hashes (witnesses) recorded in the archive.
 
 use super::following::Following;
 use crate::keyspaces::{CLUSTER, revision};
@@ -7,7 +7,7 @@ use rekindle_archive::format::witness::WitnessBody;
 use rekindle_archive::{Error, FindingKind, MemberHash, PruneRequest, RetentionPolicy, plan_prune};
 use rekindle_etcd::{HashRequest, MemberId, RaftTerm, Revision};
 
-/// What a member says of its keyspace at a revision, as if compacted at another.
+/// A member's hash of the keyspace at revision `at`, compacted at `compact`.
 fn said(keyspace: &Keyspace, at: i64, compact: i64) -> MemberHash {
     let mut then = keyspace.clone();
     then.records.retain(|(it, ..), _| *it <= at);
@@ -28,8 +28,8 @@ fn said(keyspace: &Keyspace, at: i64, compact: i64) -> MemberHash {
     }
 }
 
-/// What members say is compared with the archive at the same revision, compacted alike, merged or not;
-/// what contradicts it is an alarm, and what cannot be compared is none.
+/// A member hash is compared with the archive at the same revision and compact revision, whether or
+/// not the log is merged. A mismatch is a finding. A hash that cannot be compared is not.
 #[test]
 fn witnesses() {
     let mut following = Following::new();
@@ -48,7 +48,7 @@ fn witnesses() {
     let proven = prove();
     assert!(proven.findings.is_empty(), "{:?}", proven.findings);
     assert_eq!(proven.matching_witnesses, 3);
-    // One that is of what the archive does not have yet, or no more.
+    // A hash of a revision that the archive does not have is ignored.
     let late = MemberHash { revision: revision(end + 9), ..said(keyspace, end, 0) };
     archive.add_witness(timeline, &late, now()).unwrap();
     let proven = prove();
@@ -81,7 +81,7 @@ fn witnesses() {
     }
     archive.store().remove(&name).unwrap();
 
-    // They go with the last restore point that they speak of.
+    // Member hashes are pruned with the last restore point that they refer to.
     let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
     for _ in 0..2 {
         let policy = policy.clone();

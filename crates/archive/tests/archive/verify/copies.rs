@@ -78,7 +78,7 @@ fn rejects_location_that_is_not_a_copy() {
     assert!(matches!(strange.err().unwrap(), Error::Misplaced { .. }));
 }
 
-/// What is damaged does not come over, and no base that needs it.
+/// Neither a corrupt object nor a base backup that needs it is copied.
 #[test]
 fn corrupt_objects_are_not_copied() {
     let fixture = Fixture::new();
@@ -112,7 +112,7 @@ fn interrupted_copy_resumes() {
     assert_eq!(objects(&to), objects(&fixture.archive));
 }
 
-/// Every object damaged or gone comes back from a copy, unless the copy's own is damaged, too.
+/// Every corrupt or missing object is repaired from a copy, unless it is corrupt there too.
 #[test]
 fn repair_restores_lost_objects() {
     let fixture = Fixture::new();
@@ -168,11 +168,11 @@ fn one_repair_restores_bases_and_dependencies() {
     let whole = objects(&to);
     let flip = |name: &str, place: usize| {
         let mut bytes = fixture.read(name);
-        // Much of a timeline's file is only told to people.
+        // Much of a timeline's file is informational, so corrupt its first byte.
         bytes[if name.ends_with(".json") { 0 } else { place }] ^= 1;
         fixture.put(name, Some(&bytes));
     };
-    // Within, and in the header.
+    // Corrupt the body, then the header.
     for place in [200, 20] {
         whole.iter().for_each(|(name, _)| flip(name, place));
         let (items, transfer) = repair(&fixture, &to);

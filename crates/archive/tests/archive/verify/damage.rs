@@ -1,4 +1,4 @@
-//! What is wrong with an archive is found, and nothing else is.
+//! Verification finds every corruption, and reports no false positives.
 
 use super::fixture::{Fixture, Outcome, verify};
 use crate::keyspaces::{Keyspace, Saving, now_is, read_back};
@@ -23,7 +23,7 @@ fn intact_archive_passes() {
     }
 }
 
-/// Every bit of every object; and what that takes away.
+/// Flips every bit of every object, and checks which restore points remain.
 #[test]
 fn any_flipped_bit_is_detected() {
     let fixture = Fixture::new();
@@ -47,7 +47,8 @@ fn any_flipped_bit_is_detected() {
     assert_eq!(Outcome::of(fixture.verify(VerificationLevel::HashVerified)), Outcome::Good);
 }
 
-/// It was taken for a base of a later rekindle, and nothing was saved or verified any more.
+/// Regression test: the corrupt version was mistaken for a newer format, which blocked all saves
+/// and verifications.
 #[test]
 fn a_flipped_bit_of_one_version_does_not_stop_saves() {
     let fixture = Fixture::new();
@@ -92,7 +93,7 @@ fn flipped_bit_in_significant_json_is_detected() {
     }
 }
 
-/// What shows by sizes and names is found without reading packs.
+/// Problems that show in sizes and names are found without reading packs.
 #[test]
 fn listing_detects_truncated_extended_or_missing_objects() {
     let fixture = Fixture::new();
@@ -113,7 +114,7 @@ fn listing_detects_truncated_extended_or_missing_objects() {
     }
 }
 
-/// Good objects in the wrong places.
+/// Valid objects stored under the wrong names.
 #[test]
 fn swapped_or_replayed_objects_are_detected() {
     let (fixture, other) = (Fixture::new(), Fixture::new());
@@ -125,10 +126,10 @@ fn swapped_or_replayed_objects_are_detected() {
     check(&fixture.base(9), &fixture.read(&fixture.base(5)), &[5]);
     check(&pack, &fixture.read(&segment), &[]);
     check(&segment, &fixture.read(&pack), &[5]);
-    // Of the same content, and of another archive.
+    // Objects with the same content from another archive.
     check(&pack, &other.read(&other.object(".pack")), &[]);
     check(&fixture.base(9), &other.read(&other.base(9)), &[5]);
-    // A segment that says by its name that it has more.
+    // A segment whose name claims more revisions than it has.
     let longer = segment.replace(&format!("-{:020}-", 9), &format!("-{:020}-", 99));
     let bytes = fixture.read(&segment);
     fixture.put(&segment, None);
@@ -139,7 +140,7 @@ fn swapped_or_replayed_objects_are_detected() {
     assert_eq!(Outcome::of(fixture.verify(VerificationLevel::HashVerified)), Outcome::Good);
 }
 
-/// Every object of another archive with the very same records, in the place of its counterpart.
+/// Replaces each object with its counterpart from another archive that has the same records.
 #[test]
 fn objects_of_another_archive_are_found() {
     let (fixture, other) = (Fixture::new(), Fixture::new());
@@ -160,7 +161,8 @@ fn objects_of_another_archive_are_found() {
     assert_eq!(outcome, Outcome::Remains(Vec::new()), "all of it is of another archive then");
 }
 
-/// With an object of these bytes the bases of these revisions restore, and no others.
+/// Checks that with the object replaced by `bytes`, only the base backups at `remains` are
+/// restorable.
 fn check_refused(fixture: &Fixture, name: &str, bytes: &[u8], remains: &[i64]) {
     let whole = fixture.read(name);
     fixture.put(name, Some(bytes));
@@ -172,7 +174,7 @@ fn check_refused(fixture: &Fixture, name: &str, bytes: &[u8], remains: &[i64]) {
     fixture.put(name, Some(&whole));
 }
 
-/// Two histories of one cluster in one archive: what belongs to one counts for nothing in the other.
+/// An archive has two timelines of one cluster. An object of one is invalid in the other.
 #[test]
 fn objects_of_another_timeline_are_found() {
     let saving = two_timelines();
@@ -183,7 +185,7 @@ fn objects_of_another_timeline_are_found() {
     let (one, other) = (format!("timelines/{one}"), format!("timelines/{other}"));
     let names = |folder: &str| store.list(folder).unwrap().into_iter().map(|found| found.name);
     for (from, to) in [(&one, &other), (&other, &one)] {
-        // In the place of what is there, of its kind.
+        // Replace existing objects of the same kind.
         for kind in ["packs", "log", "timeline.json"] {
             let is_so = |name: &String| name.contains(kind);
             let found = names(from).find(is_so).unwrap();
@@ -193,7 +195,7 @@ fn objects_of_another_timeline_are_found() {
                 check_found(&saving, &place, &strange, &whole, VerificationLevel::Read);
             }
         }
-        // Under a name that says which it is, where nothing was.
+        // Add the object under its own file name in the other timeline.
         for kind in ["bases", "log"] {
             let found = names(&format!("{from}/{kind}")).next_back().unwrap();
             let place = found.replace(from.as_str(), to);
@@ -208,7 +210,7 @@ fn objects_of_another_timeline_are_found() {
     assert_eq!(words(&saving, VerificationLevel::HashVerified), []);
 }
 
-/// With these bytes in the place of others that is lost; afterwards it is as it was.
+/// Checks that an object replaced by `strange` is reported as lost, then undoes the change.
 fn check_found(
     saving: &Saving,
     place: &str,
@@ -234,7 +236,7 @@ fn words(saving: &Saving, level: VerificationLevel) -> Vec<FindingKind> {
     verdict.findings.iter().map(|found| found.kind).collect()
 }
 
-/// Each with a pack, and a range of the log behind it.
+/// Two timelines, each with a pack and a later log range.
 fn two_timelines() -> Saving {
     let saving = Saving::new();
     let mut keyspace = Keyspace::new();
@@ -242,7 +244,7 @@ fn two_timelines() -> Saving {
     for round in 0..4 {
         saving.save(&keyspace);
         if round == 1 {
-            // The cluster has another past now.
+            // Change the cluster's history.
             keyspace.records.values_mut().next().unwrap().1.push(1);
         }
         keyspace.write(&[(&format!("/later/{round}"), false)], 30);

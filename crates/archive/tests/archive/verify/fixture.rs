@@ -10,7 +10,7 @@ use rekindle_etcd::{Backend, ClusterId, KeyValue, MemberId, RecordKey, Revision,
 use rekindle_testkit::content::noise;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// A database of a record a revision up to this one, each of another key.
+/// A database with one record for each revision up to `revision`, each with a different key.
 fn a_backend(revision: i64) -> Backend<Vec<u8>> {
     let layout = Layout::new(4096, 4096).unwrap();
     let mut bucket = BulkWriter::new(Vec::new(), layout).unwrap().bucket(schema::KEY).unwrap();
@@ -42,7 +42,7 @@ impl Fixture {
         Self::of(Archive::init_unencrypted(Store::memory().unwrap(), Moment(0)).unwrap())
     }
 
-    /// The same in an archive that holds nothing yet.
+    /// Builds the fixture in an empty archive.
     pub fn of(archive: Archive) -> Self {
         let fixture = Self { spool: tempfile::tempdir().unwrap(), archive };
         fixture.save(5);
@@ -89,7 +89,7 @@ impl Fixture {
         self.archive.store().read(name, 1 << 20).unwrap().to_vec()
     }
 
-    /// Puts other bytes into the place of an object.
+    /// Replaces an object's content, or deletes the object if `bytes` is `None`.
     pub fn put(&self, name: &str, bytes: Option<&[u8]>) {
         self.archive.store().remove(name).unwrap();
         if let Some(bytes) = bytes {
@@ -101,7 +101,7 @@ impl Fixture {
         self.archive.store().list("timelines").unwrap().into_iter().map(|it| it.name).collect()
     }
 
-    /// The one object of whose name this is a part.
+    /// The only object whose name contains `part`.
     pub fn object(&self, part: &str) -> String {
         let found: Vec<_> = self.objects().into_iter().filter(|name| name.contains(part)).collect();
         let [one] = &found[..] else { panic!("{part}: {found:?}") };
@@ -112,7 +112,7 @@ impl Fixture {
         self.object(&format!("{revision:020}-{revision:020}-"))
     }
 
-    /// Verifies with an object of these bytes, and puts it back.
+    /// Verifies the archive with an object replaced by `bytes`, then restores the object.
     pub fn with(&self, name: &str, bytes: Option<&[u8]>, level: VerificationLevel) -> Outcome {
         let whole = self.read(name);
         self.put(name, bytes);

@@ -51,7 +51,7 @@ impl Sealed {
         self.fixture.archive.store()
     }
 
-    /// Names of the sealed keys of a generation.
+    /// The names of a generation's encrypted key files.
     fn keys(&self, generation: u32) -> Vec<String> {
         let begin = format!("keys/{generation:020}-");
         let names = self.store().list("keys").unwrap().into_iter().map(|found| found.name);
@@ -88,7 +88,7 @@ impl Sealed {
     }
 }
 
-/// Once there was no verdict at all then, and not even of what the newer keys open.
+/// Regression test: verification gave no verdict at all, even for data that the newer keys decrypt.
 #[test]
 fn lost_old_key_does_not_affect_newer_generations() {
     let sealed = Sealed::new();
@@ -108,7 +108,7 @@ fn lost_old_key_does_not_affect_newer_generations() {
     assert_eq!(Outcome::of(Ok(sealed.verify())), Outcome::Good);
 }
 
-/// The new owner was locked out, and a verification by another one called everything good.
+/// Regression test: a new recipient was locked out, yet verification by another recipient passed.
 #[test]
 fn corrupt_key_of_another_recipient_is_found_and_repaired() {
     let (mut sealed, third) = (Sealed::new(), Identity::generate());
@@ -128,7 +128,7 @@ fn corrupt_key_of_another_recipient_is_found_and_repaired() {
     assert_eq!(Outcome::of(verify(&archive, request(None))), Outcome::Good);
 }
 
-/// Nothing opened the archive, and so nothing could begin to repair it.
+/// Regression test: the archive could not be opened, so its repair could not start.
 #[test]
 fn archive_without_key_files_is_repaired() {
     let sealed = Sealed::new();

@@ -1,4 +1,4 @@
-//! Verifying an archive, copying it, repairing it, and what is counted of it.
+//! Verification, copying, repair and statistics of an archive.
 
 mod copies;
 mod damage;

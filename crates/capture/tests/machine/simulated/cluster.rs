@@ -142,8 +142,8 @@ impl Cluster {
         if lies(chance, 100) {
             return Some((number, WatchUpdate::Progress { revision: newest }));
         }
-        // Where the revision that a watch begins at is a delete and does not come, only the next base shows
-        // whether it was compacted away or the cluster is another one.
+        // If a watch's first revision is a delete and is not delivered, only the next base backup
+        // shows whether it was compacted or the cluster is a different one.
         let begins = watch.begins;
         let passed = if lies(chance, 50) && !begins { 1 + chance.below(3) } else { 0 };
         let again = if lies(chance, 20) { chance.below(5) } else { 0 };
@@ -157,7 +157,7 @@ impl Cluster {
         Some((number, WatchUpdate::Changes { events: events.collect(), witness, newest }))
     }
 
-    /// What the watch was to go on with is compacted away.
+    /// Ends the watch because its next revision was compacted.
     pub(crate) fn lose_watch(&mut self) -> Option<(u64, WatchUpdate)> {
         let number = self.watch.as_ref()?.number;
         self.fall(number, true)

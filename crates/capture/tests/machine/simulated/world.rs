@@ -62,7 +62,7 @@ impl Seen {
 /// An archive.
 #[derive(Default)]
 struct Archive {
-    /// What a restore would find at each revision, from 2 on; none where nothing is known.
+    /// The content that a restore would find at each known revision, from 2 on.
     log: BTreeMap<i64, Content>,
     /// The revision of its newest base; 0 before there is one.
     base: i64,
@@ -131,9 +131,9 @@ struct Making {
 /// The journal of a timeline that the cluster has left, which archives may still need.
 struct Aside {
     journal: Vec<PendingSegment>,
-    /// The timeline of each archive that it went into.
+    /// For each archive, the timeline that this journal fed.
     fed: Vec<Option<u64>>,
-    /// Those that may lack any of it.
+    /// The archives that may still lack part of this journal.
     waiting: BTreeSet<usize>,
 }
 
@@ -157,9 +157,9 @@ pub(crate) struct World {
     tried: BTreeSet<usize>,
     /// All snapshots that may still be in use.
     snapshots: Vec<Weak<Snapshot>>,
-    /// An archive whose bases take longer than all the rest.
+    /// The archive whose base backups are much slower than the others'.
     slow: Option<usize>,
-    /// Members were asked for their HashKV; what they had when they answered.
+    /// Whether a HashKV request is pending. `hashed` is the members' content when they answered.
     hashing: bool,
     hashed: Vec<Content>,
     good: bool,
@@ -167,7 +167,7 @@ pub(crate) struct World {
     pub(crate) seen: Seen,
 }
 
-/// In wild worlds everything happens more often.
+/// With `wild`, snapshots and base backups are more frequent.
 fn settings(wild: bool) -> CaptureSettings {
     CaptureSettings {
         flush_interval: Duration::from_secs(1),
@@ -279,7 +279,7 @@ impl World {
             0 => {
                 let many = if self.bad(60) { 400 } else { 6 };
                 let count = self.chance.below(many);
-                // In the end it is quiet now and then, too.
+                // In the fault-free phase the cluster is also idle at times.
                 if !self.good || self.chance.once_in(8) {
                     self.cluster.write(count, &mut self.chance);
                 }
@@ -363,7 +363,7 @@ impl World {
             return self.make_base(number, &making);
         }
         if close {
-            // Another one had its turn; what was under way is not answered.
+            // Another writer took over. The write in progress gets no response.
             (archive.open, archive.order) = (false, None);
             let overtaken = self.chance.once_in(2);
             return self.hear(Event::Closed { archive: number, overtaken });
@@ -381,7 +381,8 @@ impl World {
             }
             Some(Order::Write(cut)) => {
                 for (at, content) in contents(&cut) {
-                    // What the log had before stays beside it; a base stands for what it holds.
+                    // Only revisions past the archive's end are added. Earlier ones are already in
+                    // its log or base backup.
                     if at > archive.end {
                         archive.log.insert(at, content);
                     }
@@ -436,7 +437,8 @@ impl World {
         );
     }
 
-    /// As the archive crate does it: what contradicts what was there begins a timeline of its own.
+    /// Writes a base backup. As in the archive crate, one that contradicts the archive starts a new
+    /// timeline.
     fn make_base(&mut self, number: usize, making: &Making) {
         if self.bad(5) {
             return self.hear(Event::Base {
@@ -448,8 +450,8 @@ impl World {
         let Making { snapshot, followed, left, lives, .. } = making;
         let archive = &mut self.archives[number];
         let at = |at: i64| snapshot.contents.get((at - 2) as usize);
-        // What its log has behind its last base is read, or is known to be what the journal has, or it is not
-        // known at all.
+        // The log after the last base backup is either readable, known to match the journal, or
+        // unknown.
         let last = archive.end.min(snapshot.revision);
         let is_fed = |at: i64| {
             let kept = having(&self.journal, revision(at)).map(contents);
@@ -512,7 +514,7 @@ impl World {
         if self.chance.once_in(4) {
             self.clear_journal();
         }
-        // What does not go on to the newest is taken away.
+        // Drop the segments before the last gap in the journal.
         let breaks = |pair: &[PendingSegment]| pair[0].last.later(1) != Some(pair[1].first);
         if let Some(last) = self.journal.windows(2).rposition(breaks) {
             self.journal.drain(..=last);
@@ -534,7 +536,7 @@ impl World {
         self.passed = Duration::ZERO;
     }
 
-    /// What archives may still lack of the journal, which is about to go.
+    /// Before the journal is cleared, keeps it for the archives that still have a backlog.
     fn put_aside(&mut self) {
         let waiting: BTreeSet<_> =
             (0..ARCHIVES).filter(|it| self.machine.has_backlog(*it)).collect();
@@ -552,7 +554,7 @@ impl World {
         self.archives.iter_mut().for_each(|it| (it.fed, it.fed_until) = (None, None));
     }
 
-    /// It is bounded.
+    /// Drops the oldest segments, as the journal's size limit does.
     fn lose_some_journal(&mut self) {
         let len = self.journal.len() as i64;
         if len > 1 {
@@ -680,7 +682,7 @@ impl World {
                 let compact = self.snapshot.as_ref().map_or(0, of_snapshot);
                 let archive = &self.archives[*archive];
                 assert!(last.get() + 1 == compact || last.get() + 1 == archive.base);
-                // What was followed of the next history is not what the archive has.
+                // Revisions captured on the next timeline are unrelated to the archive's end.
                 assert!(first <= last && (archive.left || first.get() <= archive.end + 1));
             }
         }
@@ -704,7 +706,7 @@ fn records(cut: &PendingSegment) -> Vec<(RecordKey, Vec<u8>)> {
     found
 }
 
-/// Its revisions, put into words as the cluster's are.
+/// The segment's revisions, in the same text form as the simulated cluster's.
 fn contents(cut: &PendingSegment) -> BTreeMap<i64, Content> {
     let mut contents: BTreeMap<i64, Content> = BTreeMap::new();
     for (key, value) in records(cut) {
