@@ -30,7 +30,7 @@ pub struct RunRequest<'a> {
     /// Names of the jobs to run. Empty if the configuration has no job of the requested kind.
     pub jobs: &'a [String],
     /// Creation time of the request. Earlier runs do not count.
-    pub first_run_since: Timestamp,
+    pub created: Timestamp,
 }
 
 /// Returns the status of a request, and the jobs that have not run yet.
@@ -48,7 +48,7 @@ pub fn progress(request: RunRequest<'_>, statuses: &AgentStatuses) -> (RunStatus
     };
     if request.jobs.is_empty() {
         let message = "the EtcdBackupConfiguration defines no job of this kind".to_owned();
-        let completion_time = Some(request.first_run_since);
+        let completion_time = Some(request.created);
         let phase = Phase::Failed;
         return (RunStatus { phase, message, completion_time, records: Vec::new() }, Vec::new());
     }
@@ -60,7 +60,7 @@ pub fn progress(request: RunRequest<'_>, statuses: &AgentStatuses) -> (RunStatus
     let (mut records, mut asks, mut failed, mut ended) = (Vec::new(), Vec::new(), 0, None);
     for (node, cluster) in clusters {
         for job in request.jobs {
-            let Some(record) = first_run_since(cluster, job, request.first_run_since) else {
+            let Some(record) = first_run_since(cluster, job, request.created) else {
                 let (agent, cluster) = (node.clone(), request.cluster.to_owned());
                 asks.push(JobTrigger { agent, cluster, job: job.clone() });
                 continue;

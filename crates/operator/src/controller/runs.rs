@@ -156,7 +156,7 @@ impl OnDemandRequests {
             cluster: configuration,
             workload: verdict.and_then(|verdict| verdict.workload.as_deref()),
             jobs: &jobs,
-            first_run_since: created.map_or(Timestamp::UNIX_EPOCH, |time| time.0),
+            created: created.map_or(Timestamp::UNIX_EPOCH, |time| time.0),
         };
         let (mut status, asks) = progress(wanted, context.statuses);
         let uid = object.uid().unwrap_or_default();

@@ -254,14 +254,14 @@ impl<'a> Participant<'a> {
             name: self.local.name.clone(),
             data,
             mark,
-            next_fenced_step: self.durable.fenced.map(|promise| Epoch(promise.epoch)),
+            fenced_epoch: self.durable.fenced.map(|promise| Epoch(promise.epoch)),
             is_stuck: is_stuck && blocker.is_none(),
             is_late: self.check_timeout(open, &view),
             has_served: self.durable.served == Some(open.0) || self.durable.emptied.is_some(),
         };
         let (step, view) = self.decide_next(&own, view, &contents)?;
         // After etcd was started, keep the previous status until the cluster has a leader.
-        let is_starting = own.next_fenced_step.is_none() && !is_stuck && !self.has_leader(is_stuck);
+        let is_starting = own.fenced_epoch.is_none() && !is_stuck && !self.has_leader(is_stuck);
         if !is_starting || !self.status.is_recovering() {
             self.status.publish_step(&step, &own, &view, blocker.as_deref());
         }
@@ -318,7 +318,7 @@ impl<'a> Participant<'a> {
     ) -> Result<(Step<String>, LedgerView<String>), Failure> {
         let round = view.rounds.get(usize::from(view.open_epoch().0));
         let restores = round.is_some_and(|round| {
-            own.next_fenced_step.is_some()
+            own.fenced_epoch.is_some()
                 && matches!(
                     tally_votes(&view, round),
                     VoteOutcome::Plan(_) | VoteOutcome::Impossible

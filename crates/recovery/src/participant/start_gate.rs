@@ -55,7 +55,7 @@ pub(crate) fn ensure_may_start(context: &Context, local: &LocalMember) -> Result
             name: local.name.clone(),
             data: Some(origin_only(plan)),
             mark: Some(RestoreMark::default()),
-            next_fenced_step: None,
+            fenced_epoch: None,
             is_stuck: false,
             is_late: false,
             has_served: true,

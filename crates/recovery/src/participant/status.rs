@@ -102,7 +102,7 @@ impl StatusPublisher {
                 self.alert_missing_hosts(missing, own);
             }
             Step::Join
-                if own.next_fenced_step.is_none()
+                if own.fenced_epoch.is_none()
                     && own.is_stuck
                     && !view.unreported_hosts().is_empty() =>
             {
@@ -122,7 +122,7 @@ impl StatusPublisher {
                 "the cluster was recovered without this host's member",
                 Some(REPLACE_ADVICE),
             ),
-            Step::Wait if own.next_fenced_step.is_none() && !own.is_stuck => match blocker {
+            Step::Wait if own.fenced_epoch.is_none() && !own.is_stuck => match blocker {
                 Some(why) => self.publish(Phase::NotReady, why, None),
                 None => self.publish(
                     Phase::Ready,

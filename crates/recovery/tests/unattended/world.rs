@@ -242,7 +242,7 @@ impl World {
         let host = &self.hosts[&name];
         let data = self.data(setting, name);
         let (mark, fenced) = (host.mark, host.fenced);
-        OwnState { name, data, mark, next_fenced_step: fenced, is_stuck, is_late, has_served: true }
+        OwnState { name, data, mark, fenced_epoch: fenced, is_stuck, is_late, has_served: true }
     }
 
     pub fn events(&self, setting: &Setting) -> Vec<Event> {

@@ -121,7 +121,7 @@ pub struct OwnState<N: Ord> {
     /// Marker of the restore that created the data.
     pub mark: Option<RestoreMark>,
     /// The epoch in which the member was fenced, if it is fenced.
-    pub next_fenced_step: Option<Epoch>,
+    pub fenced_epoch: Option<Epoch>,
     /// Whether the cluster has had no leader and no new commits for the leaderless timeout.
     pub is_stuck: bool,
     /// Whether the host has waited for the others longer than the coordination timeout.
@@ -246,7 +246,7 @@ pub fn next_step<N: Ord + Clone>(own: &OwnState<N>, view: &LedgerView<N>) -> Ste
         return step;
     }
     let open = view.open_epoch();
-    match own.next_fenced_step {
+    match own.fenced_epoch {
         // The fence's epoch was decided without a plan.
         Some(epoch) if epoch < open => Step::Release,
         Some(_) => next_fenced_step(own, view, open),
@@ -257,7 +257,7 @@ pub fn next_step<N: Ord + Clone>(own: &OwnState<N>, view: &LedgerView<N>) -> Ste
 /// Whether a host's etcd may start. This is checked after each boot, before etcd starts.
 #[must_use]
 pub fn may_start<N: Ord + Clone>(own: &OwnState<N>, view: &LedgerView<N>) -> bool {
-    let is_free = own.data.is_some() && own.next_fenced_step.is_none();
+    let is_free = own.data.is_some() && own.fenced_epoch.is_none();
     is_free && !matches!(next_step(own, view), Step::Fence(_) | Step::Begin(_) | Step::Join)
 }
 
@@ -269,16 +269,14 @@ fn next_plan_step<N: Ord + Clone>(
     round: &Round<N>,
 ) -> Option<Step<N>> {
     let is_of_it = own.data.as_ref().is_some_and(|data| data.plan >= Some(epoch));
-    let is_on_its_way = own.next_fenced_step.is_some_and(|fenced| fenced <= epoch);
+    let is_on_its_way = own.fenced_epoch.is_some_and(|fenced| fenced <= epoch);
     match (is_of_it, round.begun.get(&own.name)) {
         (true, None) => Some(Step::Begin(epoch)),
         (true, Some(mark)) if is_on_its_way && own.mark == Some(*mark) => Some(Step::Start),
         // The member started from another restore before, and has lost what it acknowledged then.
         (true, Some(_)) if is_on_its_way => Some(Step::Join),
         (true, Some(_)) => None,
-        (false, _) if own.next_fenced_step.is_none() && own.data.is_some() => {
-            Some(Step::Fence(epoch))
-        }
+        (false, _) if own.fenced_epoch.is_none() && own.data.is_some() => Some(Step::Fence(epoch)),
         (false, None) if plan.members.contains(&own.name) && plan.source != PlanSource::Manual => {
             Some(Step::Restore(epoch))
         }
@@ -370,7 +368,7 @@ mod tests {
                 name,
                 data,
                 mark,
-                next_fenced_step: fenced,
+                fenced_epoch: fenced,
                 is_stuck: true,
                 is_late: false,
                 has_served,
