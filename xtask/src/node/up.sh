@@ -108,7 +108,7 @@ T0=$(date +%s.%N)
 [ $# = 1 ] || { echo "usage: up.sh DIR" >&2; exit 2; }
 mkdir -p "$1"
 dir=$(cd "$1" && pwd)
-[ ! -e "$dir/node.pid" ] || { echo "$dir/node.pid exists: down.sh $dir first" >&2; exit 1; }
+[ ! -e "$dir/node.pid" ] || { echo "$dir/node.pid exists: stop that node first" >&2; exit 1; }
 for c in etcd kube-apiserver kube-controller-manager kube-scheduler kubelet kubectl \
          kube-proxy containerd ctr runc iptables; do
   command -v $c >/dev/null || { echo "missing: $c" >&2; exit 1; }
