@@ -71,7 +71,7 @@ pub struct Transfer<'a> {
 pub struct TransferSummary {
     /// The number of objects transferred.
     pub objects: u64,
-    /// The total size of those objects in bytes, as far as known.
+    /// The total size of the transferred objects in bytes, as far as known.
     pub bytes: u64,
     /// The objects that were not transferred.
     pub skipped: Vec<SkippedObject>,
@@ -410,7 +410,7 @@ impl<'a> Transfer<'a> {
         Ok(done)
     }
 
-    /// Marks skipped objects as expected if they have left the source and no remaining restore
+    /// Sets `is_expected` on skipped objects if they have left the source and no remaining restore
     /// point needs them, which means that they were pruned.
     fn mark_pruned_as_expected(&self, done: &mut TransferSummary) -> Result<(), Error> {
         if !self.is_copy || done.skipped.iter().all(|left| left.is_expected) {

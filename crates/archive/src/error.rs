@@ -199,7 +199,7 @@ pub enum Error {
     /// The host files exceed the size limit.
     #[error("the host files exceed the size limit of {} MiB", max >> 20)]
     FilesTooLarge {
-        /// The limit in bytes.
+        /// The size limit for host files in bytes.
         max: usize,
     },
     /// A host name cannot be used in an object name.
@@ -222,16 +222,18 @@ pub enum Error {
     /// The snapshot is not a valid etcd database.
     #[error(transparent)]
     InvalidSnapshot(#[from] rekindle_etcd::Error),
-    /// The frame, which holds every bucket except the records, cannot be written.
+    /// A base backup's frame, the bbolt file that holds every bucket except the records, cannot be
+    /// written.
     #[error("cannot write etcd's metadata buckets (members, leases, users): {0}")]
     Frame(#[from] rekindle_bolt::BulkError),
-    /// The buckets other than `key` exceed the size limit of a frame.
+    /// The buckets other than `key` exceed the size limit of a base backup's frame (its small bbolt
+    /// file).
     #[error(
         "invalid snapshot: etcd's metadata buckets (members, leases, users) exceed the limit of \
          {max} bytes"
     )]
     FrameTooLarge {
-        /// The limit in bytes.
+        /// The size limit for the metadata buckets in bytes.
         max: usize,
     },
     /// A record cannot be stored in a block.
@@ -274,7 +276,7 @@ pub enum Error {
     Replaced {
         /// The name of the original base backup.
         base: String,
-        /// The name of its replacement.
+        /// The name of the replacement base backup.
         by: String,
     },
     /// Two objects of one timeline have different records for the same revision.
@@ -282,7 +284,7 @@ pub enum Error {
     Forked {
         /// The names of the two objects.
         objects: [String; 2],
-        /// The first revision at which they differ.
+        /// The first revision at which the two objects differ.
         revision: Revision,
     },
     /// A range of the change log does not match the digest in a base backup.
@@ -328,7 +330,7 @@ pub enum Error {
     ClockAhead {
         /// The archive's location.
         place: String,
-        /// The clock difference in milliseconds.
+        /// The time by which this host's clock is ahead of the store's, in milliseconds.
         ahead: i64,
     },
     /// Another writer has claimed the change log.
@@ -336,7 +338,7 @@ pub enum Error {
     WriterSuperseded {
         /// The archive's location.
         place: String,
-        /// The host name of that writer.
+        /// The host name of the writer that holds the newer claim.
         host: String,
     },
     /// This writer's claim on the change log no longer exists.
@@ -437,7 +439,7 @@ pub enum ContradictionKind {
     Missing,
     /// The record is in the snapshot but not in the older base backup.
     Added,
-    /// The record is in both, with different contents.
+    /// The record is in both the snapshot and the older base backup, with different contents.
     Changed,
     /// Records are missing between this record and the previous one in the snapshot.
     Gap,

@@ -107,7 +107,7 @@ pub(crate) fn log(timeline: TimelineId) -> String {
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The epoch of segments that were written with a base backup instead of by `capture`.
+    /// The writer epoch of segments that were written with a base backup instead of by `capture`.
     pub const NONE: Self = Self(0);
 
     /// The following epoch, or `None` on overflow.
@@ -129,7 +129,7 @@ pub(crate) fn liveness_marker(timeline: TimelineId, epoch: Epoch, id: ObjectId) 
     format!("{}/{:020}-{id}.alive", claims(timeline), epoch.0)
 }
 
-/// Parses the epoch from a name built by [`liveness_marker`].
+/// Parses the writer epoch from a name built by [`liveness_marker`].
 pub(crate) fn parse_liveness_marker(name: &str) -> Option<Epoch> {
     let (_, stem) = name.strip_suffix(".alive")?.rsplit_once('/')?;
     stem.split_once('-')?.0.parse().ok().map(Epoch)
@@ -144,7 +144,7 @@ pub(crate) fn claim(timeline: TimelineId, epoch: Epoch) -> String {
     format!("{}/{:020}.json", claims(timeline), epoch.0)
 }
 
-/// Parses the epoch from a name built by [`claim`].
+/// Parses the writer epoch from a name built by [`claim`].
 pub(crate) fn parse_claim(name: &str) -> Option<Epoch> {
     let (rest, stem) = name.strip_suffix(".json")?.rsplit_once('/')?;
     let epoch = Epoch(stem.parse().ok().filter(|epoch| *epoch > 0)?);
@@ -170,7 +170,7 @@ pub(crate) fn unmerged_list_start(timeline: TimelineId, epoch: Epoch, first: Rev
     format!("{}/{:020}-{:020}", unmerged_dir(timeline), epoch.0, first.get())
 }
 
-/// The level of segments rewritten by an erasure. No base backup refers to such a segment.
+/// The merge level of segments rewritten by an erasure. No base backup refers to such a segment.
 pub(crate) const REDACTED: u8 = u8::MAX;
 
 /// The fields encoded in a segment's name.

@@ -49,7 +49,7 @@ pub struct AgeUsage {
     pub max_days: Option<u32>,
     /// The number of base backups.
     pub bases: u64,
-    /// The uncompressed record bytes of those base backups.
+    /// The uncompressed record bytes of the base backups in this age group.
     pub bases_bytes: u64,
     /// The stored bytes of all objects in the group.
     pub stored: u64,
@@ -158,17 +158,18 @@ impl Stats {
     }
 }
 
-/// A part that one or more base backups refer to.
+/// A pack or log range that one or more base backups refer to.
 struct SharedPart {
     kind: ObjectKind,
     records: u64,
     bytes: u64,
-    /// The records that are dead in all of those base backups.
+    /// The indices of the records that belong to none of the base backups that share this pack or
+    /// log range.
     dead: RoaringBitmap,
 }
 
-/// Estimates, from record counts, the stored bytes of records that are dead in every base backup
-/// that refers to them.
+/// Estimates, from record counts, the stored bytes of records that belong to none of the base
+/// backups that refer to their pack or log range.
 fn dead_bytes(
     archive: &Archive,
     stop: &dyn Fn() -> bool,

@@ -98,7 +98,7 @@ pub enum CaptureEvent {
         members: usize,
         /// The revision that was hashed.
         revision: Revision,
-        /// Members that had not reached the revision.
+        /// Members that had not reached the hashed revision.
         lagging: Vec<MemberId>,
     },
     /// The members' hashes differ.
@@ -137,7 +137,7 @@ pub struct CaptureStatus {
     pub head: Option<Revision>,
     /// Known lag behind the cluster, in revisions.
     pub lag_revisions: i64,
-    /// Lower bound on how long the lag has lasted.
+    /// Lower bound on how long the lag behind the cluster has lasted.
     pub lag_duration: Duration,
     /// Time since the cluster's last message, or `None` if there has been no message.
     pub silent_for: Option<Duration>,
@@ -168,7 +168,7 @@ pub struct ArchiveStatus {
     pub is_standby: bool,
     /// Uncompressed bytes of the records that this capture has written to the change log.
     pub record_bytes: u64,
-    /// Bytes that those records occupy in storage.
+    /// Bytes that the records written by this capture occupy in storage.
     pub stored_bytes: u64,
     /// Revision and time of the newest base backup that this host knows of.
     pub base: Option<(Revision, Moment)>,

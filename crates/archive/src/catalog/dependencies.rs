@@ -1,4 +1,5 @@
-//! Determines the objects that the parts of a base backup need, and whether they exist.
+//! Determines the objects that the parts (packs and log ranges) of a base backup need, and whether
+//! they exist.
 
 use crate::catalog::inventory::Inventory;
 use crate::catalog::{Archive, object};
@@ -10,7 +11,8 @@ use crate::names;
 use crate::store::{ListedObject, StoreErrorKind};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The first object or log revision that the parts need and that is missing or has the wrong size.
+/// The first object or log revision that a base backup's parts need and that is missing or has the
+/// wrong size.
 pub(crate) fn find_missing(archive: &Archive, parts: &[Part]) -> Result<Option<String>, Error> {
     let inventory = archive.inventory(parts.iter().map(|part| part.timeline))?;
     find_missing_in(archive, &inventory, parts)
@@ -57,8 +59,8 @@ pub(crate) fn find_missing_in(
     Ok(None)
 }
 
-/// The names of the objects that these parts need, including every segment that overlaps a range of
-/// the log.
+/// The names of the objects that a base backup's parts (packs and log ranges) need, including every
+/// segment that overlaps a range of the log.
 pub(crate) fn required_objects(parts: &[Part], inventory: &Inventory) -> BTreeSet<String> {
     let mut needs = BTreeSet::new();
     for part in parts {

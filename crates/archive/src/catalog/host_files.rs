@@ -10,7 +10,7 @@ use crate::store::ListedObject;
 use rekindle_etcd::{ClusterId, MemberId, RaftIndex, RaftTerm, Revision};
 use std::collections::BTreeMap;
 
-/// The zstd level. It can be high because host files are small.
+/// The zstd level for host file backups. The level can be high because host files are small.
 const ZSTD_LEVEL: i32 = 9;
 
 /// One backup of a host's files, as listed in the archive.

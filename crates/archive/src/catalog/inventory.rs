@@ -33,7 +33,7 @@ impl Inventory {
         inventory
     }
 
-    /// The segments that overlap the revisions of a base backup's part.
+    /// The segments that overlap the revisions of a log range in a base backup.
     pub(crate) fn overlapping(&self, part: &Part) -> impl Iterator<Item = &SegmentEntry> {
         let (first, last) = (part.first.revision, part.last.revision);
         let log = self.log(part.timeline).iter().filter(|it| !it.is_empty());
@@ -87,7 +87,8 @@ impl Inventory {
         Ok(names)
     }
 
-    /// The segments needed to read a base backup's part. Fails with the first missing revision.
+    /// The segments needed to read a log range of a base backup. Fails with the first missing
+    /// revision.
     pub(crate) fn cover(&self, part: &Part) -> Result<Vec<SegmentSlice<'_>>, Revision> {
         let whole = self.log(part.timeline).iter().filter(|segment| !segment.is_redacted());
         cover_earliest(whole, part.first.revision, part.last.revision)

@@ -24,14 +24,14 @@ const FORMAT_VERSION: u16 = 1;
 struct MarkFile {
     format: u16,
     requires: Vec<String>,
-    /// The time of marking, by the marking host's clock.
+    /// The time when the objects were marked for deletion, by the marking host's clock.
     marked: String,
     objects: Vec<String>,
     /// Whether the objects contain erased records. Log retention never keeps such objects.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     erased: bool,
-    /// A digest of the fields above. Without it, one changed character in a name would make erased
-    /// data readable again.
+    /// A digest of the deletion mark's time, object names and `erased` flag. Without the digest,
+    /// one changed character in a name would make erased data readable again.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     digest: String,
 }
@@ -48,15 +48,16 @@ impl MarkFile {
 #[derive(Clone, Debug)]
 pub(crate) struct DeletionMark {
     pub name: String,
-    /// The time of marking by the marking host's clock, and by the store's clock.
+    /// The time when the objects were marked for deletion, by the marking host's clock, and by the
+    /// store's clock.
     pub marked_at: (Moment, Moment),
     pub objects: BTreeSet<String>,
     pub erased: bool,
 }
 
 impl DeletionMark {
-    /// Whether half of the grace period has passed. A save that starts now may then still be
-    /// running when the marked objects are deleted.
+    /// Whether half of this deletion mark's grace period has passed. A save that starts now may
+    /// then still be running when the marked objects are deleted.
     fn is_past_half_grace(&self, now: Moment) -> bool {
         let (own, stores) = self.marked_at;
         age(now, own).max(age(now, stores)) >= GRACE_PERIOD_MS / 2
@@ -97,8 +98,8 @@ pub(crate) fn marked_objects(archive: &Archive) -> Result<BTreeSet<String>, Erro
 }
 
 /// The names of the objects that a prune may delete before a base backup started now is published.
-/// These are the objects of each mark that is older than half the grace period and lists nothing in
-/// `needed`.
+/// These are the objects of each deletion mark that is older than half the grace period and lists
+/// nothing in `needed`.
 pub(crate) fn soon_deleted_objects(
     archive: &Archive,
     needed: &BTreeSet<String>,
@@ -109,8 +110,8 @@ pub(crate) fn soon_deleted_objects(
     Ok(marks(archive)?.into_iter().filter(is_so).flat_map(|mark| mark.objects).collect())
 }
 
-/// The names of the objects marked by an erasure, and of the other objects that a prune may delete
-/// before a base backup started now is published.
+/// The names of the objects that an erasure marked for deletion, and of the other objects that a
+/// prune may delete before a base backup started now is published.
 pub(crate) fn erased_and_soon_deleted(
     archive: &Archive,
     now: Moment,
@@ -129,9 +130,9 @@ pub(crate) fn erased_objects(archive: &Archive) -> Result<BTreeSet<String>, Erro
     Ok(erased.flat_map(|mark| mark.objects).collect())
 }
 
-/// Removes the marks that list any object in `needed`. Such marks are void. Call this before
-/// deleting the base backup that needs those objects, because only that backup shows that the marks
-/// are void.
+/// Removes the deletion marks that list any object in `needed`. Such marks are void. Call this
+/// before deleting the base backup that needs those objects, because only that backup shows that
+/// the marks are void.
 pub(crate) fn remove_void_marks(
     archive: &Archive,
     needed: &BTreeSet<String>,
@@ -143,8 +144,8 @@ pub(crate) fn remove_void_marks(
     Ok(())
 }
 
-/// Removes a void mark, which is a mark that lists a needed object. If an erasure wrote the mark,
-/// its unneeded objects are marked again, so that they stay flagged as erased.
+/// Removes a void deletion mark, which is one that lists a needed object. If an erasure wrote the
+/// mark, its unneeded objects are marked again, so that they stay flagged as erased.
 pub(crate) fn remove_void_mark(
     archive: &Archive,
     mark: &DeletionMark,
@@ -198,8 +199,8 @@ pub(crate) fn marks(archive: &Archive) -> Result<Vec<DeletionMark>, Error> {
     Ok(marks)
 }
 
-/// Whether a mark may list this name. Marks are untrusted, and must only ever delete packs,
-/// segments and member hashes.
+/// Whether a deletion mark may list this name. Marks are untrusted, and must only ever delete
+/// packs, segments and member hashes.
 pub(crate) fn is_data_name(name: &str) -> bool {
     let is_below = name.starts_with(names::TIMELINES) && !name.contains("..");
     is_below && [".pack", ".seg", ".witness"].iter().any(|end| name.ends_with(end))

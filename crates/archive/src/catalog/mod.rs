@@ -41,9 +41,10 @@ pub struct Archive {
 /// The contents of `archive.json`. Unknown fields are ignored.
 #[derive(Debug, Serialize, Deserialize)]
 struct ArchiveFile {
-    /// The format version. Checked first, because another version may have different fields.
+    /// The archive's format version. Checked first, because another version may have different
+    /// fields.
     format: u16,
-    /// Features that a reader must support. An unencrypted archive lists that explicitly.
+    /// Features that a reader must support. An unencrypted archive lists `unencrypted` explicitly.
     requires: Vec<String>,
     archive: String,
     created: String,

@@ -13,7 +13,7 @@ use rekindle_etcd::{RecordKey, Revision};
 use std::iter;
 use std::ops::Range;
 
-/// Encryption adds at most one byte per this many bytes, plus the header size below.
+/// Encryption adds at most one byte per this many bytes, plus `ENCRYPTION_HEADER_BYTES`.
 const ENCRYPTION_OVERHEAD_DIVISOR: usize = 1024;
 const ENCRYPTION_HEADER_BYTES: usize = 1024;
 
@@ -108,13 +108,14 @@ pub(crate) fn open(
     Ok(OpenedObject { header, content })
 }
 
-/// A pack or segment that was verified and decrypted.
+/// A pack or segment that was verified and decrypted. Its blocks of records and their index are
+/// called a run.
 pub(crate) struct OpenedRun {
     pub header: Header,
     /// The sections of a segment. Empty for a pack.
     pub meta: SegmentMeta,
     pub run: RunIndex,
-    /// The encoded blocks and index of the run.
+    /// The encoded record blocks of the pack or segment, followed by their index.
     pub content: Bytes,
 }
 
@@ -135,7 +136,7 @@ impl OpenedRun {
     }
 }
 
-/// A cursor over a run's records within a range of revisions.
+/// A cursor over the records of a pack or segment within a range of revisions.
 pub(crate) struct RunCursor<'a> {
     opened: &'a OpenedRun,
     blocks: std::vec::IntoIter<(Range<usize>, &'a BlockEntry)>,

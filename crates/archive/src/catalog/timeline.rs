@@ -28,7 +28,7 @@ pub(crate) struct TimelineFile {
 }
 
 impl TimelineFile {
-    /// See [`Archive::parent_of`].
+    /// The parent timeline and the last revision shared with it. See [`Archive::parent_of`].
     pub(crate) fn parent(&self) -> Option<(TimelineId, Revision)> {
         TimelineId::parse(self.parent.as_ref()?).zip(Revision::new(self.fork))
     }

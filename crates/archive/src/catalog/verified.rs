@@ -20,11 +20,11 @@ use rekindle_etcd::Revision;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum size of a results file, in bytes. Each restore point takes a few hundred.
+/// Maximum size of a verification results file, in bytes. Each restore point takes a few hundred.
 const MAX_RESULTS_BYTES: u64 = 256 << 20;
 
-/// The number of attempts to read the results, because a concurrent verification may replace a
-/// listed file.
+/// The number of attempts to read the verification results, because a concurrent verification may
+/// replace a listed file.
 const MAX_READ_ATTEMPTS: usize = 3;
 
 /// The contents of `verified/<id>.json`.
@@ -32,17 +32,17 @@ const MAX_READ_ATTEMPTS: usize = 3;
 struct VerifiedFile {
     format: u16,
     requires: Vec<String>,
-    /// The files that this file supersedes. They are listed because the store may refuse to delete
-    /// them.
+    /// The verification results files that this file supersedes. They are listed because the store
+    /// may refuse to delete them.
     #[serde(default)]
     replaces: Vec<String>,
-    /// The result for each base backup, by object name.
+    /// The verification result for each base backup, by object name.
     points: BTreeMap<String, PointFile>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PointFile {
-    /// `read` or `proven`, or `None` if the base backup was not restorable.
+    /// The verification level: `read` or `proven`, or `None` if the base backup was not restorable.
     level: Option<String>,
     at: String,
 }
@@ -57,8 +57,8 @@ pub struct VerificationRecord {
 }
 
 impl VerificationRecord {
-    /// Combines two results. The later one wins, except that passing a lower level does not replace
-    /// a higher one.
+    /// Combines two verification results. The later one wins, except that passing a lower level
+    /// does not replace a higher one.
     fn merge(self, other: Self) -> Self {
         let (before, later) = if other.at < self.at { (other, self) } else { (self, other) };
         match later.level {
@@ -68,7 +68,7 @@ impl VerificationRecord {
     }
 }
 
-/// The names of the results files, and the combined result for each base backup.
+/// The names of the verification results files, and the combined result for each base backup.
 type StoredResults = (Vec<String>, BTreeMap<String, VerificationRecord>);
 
 impl PointFile {
@@ -125,8 +125,8 @@ impl Archive {
         })
     }
 
-    /// Removes the results of base backups that are being deleted, so that they are not reported as
-    /// lost.
+    /// Removes the verification results of base backups that are being deleted, so that they are
+    /// not reported as lost.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -137,7 +137,7 @@ impl Archive {
         }
     }
 
-    /// Moves the result of a base backup to its verified replacement.
+    /// Moves the verification result of a base backup to its verified replacement.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -222,7 +222,7 @@ impl Archive {
         Ok(self.list_base_objects()?.into_iter().map(|base| base.name).collect())
     }
 
-    /// Writes a results file that replaces `files`, and returns its name.
+    /// Writes a verification results file that replaces `files`, and returns its name.
     fn write_verified(
         &self,
         files: Vec<String>,
@@ -281,7 +281,8 @@ impl Archive {
         Ok((files.into_keys().collect(), points))
     }
 
-    /// Reads the results files by name. Also returns whether every listed file still existed.
+    /// Reads the verification results files by name. Also returns whether every listed file still
+    /// existed.
     fn read_verified_files(&self) -> Result<(BTreeMap<String, VerifiedFile>, bool), Error> {
         let (mut files, mut all) = (BTreeMap::new(), true);
         for found in self.store().list(names::VERIFIED)? {

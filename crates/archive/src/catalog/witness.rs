@@ -25,7 +25,7 @@ pub struct MemberHash {
     pub revision: Revision,
     /// The member's compact revision.
     pub compact: Option<Revision>,
-    /// The time of the request.
+    /// The time of the HashKV request.
     pub at: Moment,
     /// The reported hash and the duration of the request.
     pub response: WitnessBody,

@@ -28,11 +28,12 @@ const WINDOW_REVISIONS: u64 = 10_000;
 pub struct Conflict {
     /// The base backup.
     pub base: BaseEntry,
-    /// The object name of the older base backup that it contradicts, or the directory of the change log.
+    /// The object name of the older base backup that `base` contradicts, or the directory of the
+    /// change log.
     pub other: String,
     /// The first revision that differs. Compaction can hide earlier differences.
     pub revision: Revision,
-    /// The last revision before that at which both agree, if any.
+    /// The last revision before the first difference at which both sources agree, if any.
     last_agreed: Option<Revision>,
 }
 
@@ -59,16 +60,18 @@ impl fmt::Display for Conflict {
     }
 }
 
-/// A comparison that could not run. It has not passed.
+/// A comparison of a base backup with its timeline that could not run, and so does not count as
+/// passed.
 #[derive(Debug)]
 pub struct SkippedComparison {
-    /// The object name of the base backup.
+    /// The object name of the base backup that was not compared.
     pub base: String,
-    /// The failure to read; `None` if compaction or erasure left no record to compare.
+    /// The read error that prevented the comparison; `None` if compaction or erasure left no record
+    /// to compare.
     pub error: Option<Error>,
 }
 
-/// The results of some comparisons.
+/// The results of comparing base backups with the change log and with each other.
 #[derive(Debug, Default)]
 pub struct ConsistencyReport {
     /// The contradictions found.
@@ -78,7 +81,8 @@ pub struct ConsistencyReport {
 }
 
 impl ConsistencyReport {
-    /// Fails if the store did not answer, because a retry may let that comparison run.
+    /// Fails if a comparison was skipped because the store did not answer: a retry may let the
+    /// comparison run.
     fn fail_on_store_error(mut self) -> Result<Self, Error> {
         let failed = self.not_compared.iter_mut().find_map(|skipped| {
             skipped
@@ -89,10 +93,10 @@ impl ConsistencyReport {
     }
 }
 
-/// The base backups and the change log of one timeline.
+/// Compares the base backups and the change log of one timeline, to find contradictions.
 pub(crate) struct TimelineChecker<'a> {
     reader: Comparator<'a>,
-    /// Ordered by revision.
+    /// The timeline's base backups, ordered by revision.
     bases: Vec<&'a BaseEntry>,
 }
 
@@ -212,9 +216,10 @@ impl<'a> TimelineChecker<'a> {
         Ok(())
     }
 
-    /// Whether a comparison with the log leaves open if both have the same history. That is so if
-    /// it found no common record, or if the log ends before the base backup and no common record is
-    /// at that end. The histories may have diverged after the last common record.
+    /// Whether comparing a base backup with the log leaves open if both have the same history. That
+    /// is so if the comparison found no common record, or if the log ends before the base backup
+    /// and no common record is at that end. The histories may have diverged after the last common
+    /// record.
     fn is_inconclusive(&self, check: ConflictCheck<'_>, agreed: Option<Revision>) -> bool {
         let (first, last) = check.range;
         let starts = contiguous_ranges(&self.reader.log).filter(|(start, _)| *start <= last);
@@ -228,7 +233,7 @@ fn revision_of(base: &BaseEntry) -> Revision {
     base.header.facts.last
 }
 
-/// The first revision of the window that ends at `last`.
+/// The first revision of the comparison window of `WINDOW_REVISIONS` revisions that ends at `last`.
 fn window_start(last: Revision) -> Revision {
     Revision::new(last.get().saturating_sub_unsigned(WINDOW_REVISIONS)).unwrap_or_default()
 }

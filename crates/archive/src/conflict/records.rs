@@ -9,7 +9,7 @@ use rekindle_etcd::{RecordKey, Records, Revision};
 /// The records that a base backup or the change log holds in a range of revisions.
 pub(super) struct RecordCursor {
     records: BaseRecords,
-    /// The base backup, for error messages.
+    /// The name of the base backup, for error messages.
     name: String,
     range: RevisionSpan,
     /// Records up to this revision may be absent, because they were compacted or erased.
@@ -61,7 +61,7 @@ impl RecordCursor {
     }
 }
 
-/// The result of a comparison.
+/// The result of comparing the records of two sources, each a base backup or the change log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CompareOutcome {
     /// The last revision before any difference at which both sources hold an equal record.
@@ -70,7 +70,8 @@ pub(super) struct CompareOutcome {
     pub first_difference: Option<Revision>,
 }
 
-/// Compares two sources up to their first difference, or until they agree on a record after revision `enough`.
+/// Compares the records of two sources up to their first difference, or until they agree on a
+/// record after revision `enough`.
 pub(super) fn compare(
     mut one: RecordCursor,
     mut other: RecordCursor,

@@ -16,9 +16,9 @@ use rekindle_etcd::Revision;
 /// The source that a base backup is compared with.
 #[derive(Clone, Copy)]
 pub(super) enum CompareTarget<'a> {
-    /// The change log of its timeline.
+    /// The change log of the base backup's timeline.
     Log,
-    /// An older base backup of its timeline.
+    /// An older base backup of the same timeline.
     Base(&'a BaseEntry),
 }
 
@@ -33,7 +33,7 @@ pub(super) struct ConflictCheck<'a> {
     pub stop_at: Revision,
 }
 
-/// Runs comparisons within one timeline.
+/// Compares base backups with the change log or with each other, within one timeline.
 pub(super) struct Comparator<'a> {
     pub archive: &'a Archive,
     pub timeline: TimelineId,
@@ -87,9 +87,9 @@ impl Comparator<'_> {
         }))
     }
 
-    /// Whether a part refers to the same segments that a restore from the log reads. It may not:
-    /// for a segment written with a base backup, `capture` may have written another one with the
-    /// same revisions but different content.
+    /// Whether a base backup's log range refers to the same segments that a restore from the log
+    /// reads. They may differ: for a segment written with a base backup, `capture` may have written
+    /// another one with the same revisions but different content.
     fn uses_restore_segments(&self, part: &Part) -> bool {
         let range = (part.first.revision, part.last.revision);
         let segments = || self.log.iter().filter(|segment| overlaps(segment, range));

@@ -29,10 +29,11 @@ use roaring::RoaringBitmap;
 use std::collections::BTreeMap;
 
 /// Maximum age, in milliseconds, of a rewritten pack that is reused for another base backup. The
-/// rest of the time limit is left for writing that backup.
+/// rest of `TIME_LIMIT_MS` is left for writing the base backup.
 const MAX_REUSE_AGE_MS: i64 = TIME_LIMIT_MS / 2;
 
-/// Rewrites base backups. Parts that several of them share are rewritten only once.
+/// Rewrites base backups without the erased records. Packs and log ranges that several backups
+/// share are rewritten only once.
 pub(super) struct Eraser<'a> {
     archive: &'a Archive,
     request: &'a ForgetRequest<'a>,
@@ -46,24 +47,25 @@ pub(super) struct Eraser<'a> {
     pub segments_written: usize,
 }
 
-/// The packs that replace one part, in record order.
+/// The packs that replace one part (pack or log range) of a base backup, in record order.
 #[derive(Clone)]
 struct ReplacementPacks {
     packs: Vec<Part>,
-    /// The time when writing started. Prune eventually deletes packs that no base backup refers to.
+    /// The time when writing of the replacement packs started. Prune eventually deletes packs that
+    /// no base backup refers to.
     started_at: Moment,
 }
 
 /// The result of rewriting a base backup.
 pub(super) enum RewriteOutcome {
-    /// A replacement was published, and the original still existed afterwards.
+    /// A replacement base backup was published, and the original still existed afterwards.
     Replaced {
-        /// The contents of the original.
+        /// The contents of the original base backup.
         old: Base,
-        /// The object name of the replacement.
+        /// The object name of the replacement base backup.
         name: String,
     },
-    /// The original no longer exists, and no replacement was kept.
+    /// The original base backup no longer exists, and no replacement was kept.
     OriginalMissing,
 }
 
@@ -131,8 +133,8 @@ impl<'a> Eraser<'a> {
         }
     }
 
-    /// Verifies a base backup by reading all its records, then creates it. Returns whether it was
-    /// kept, which requires that the original still exists.
+    /// Verifies a rewritten base backup by reading all its records, then stores its object. Returns
+    /// whether the replacement was kept, which requires that the original, `old`, still exists.
     fn publish(
         &self,
         facts: ObjectFacts,
@@ -188,7 +190,8 @@ impl<'a> Eraser<'a> {
         }
     }
 
-    /// The packs that replace a part. Their dead sets are still empty.
+    /// The packs that replace a base backup's pack or log range. Their dead sets (records excluded
+    /// from the backup) are still empty.
     fn rewrite_part(
         &mut self,
         entry: &BaseEntry,
@@ -225,7 +228,8 @@ impl<'a> Eraser<'a> {
         Ok(written)
     }
 
-    /// Rewrites a segment, so that the restore points between and after base backups are preserved.
+    /// Rewrites a segment with its erased records emptied, so that the restore points between and
+    /// after base backups are preserved.
     pub(super) fn rewrite_segment(
         &mut self,
         timeline: TimelineId,
@@ -319,7 +323,8 @@ impl<'a> Eraser<'a> {
         }
     }
 
-    /// Creates a pack from a run that is not empty. The other header fields are copied from `like`.
+    /// Creates a pack from a non-empty run of record blocks. The other header fields are copied
+    /// from `like`.
     fn create_pack(&self, run: run::Builder, like: &ObjectFacts) -> Result<Part, Error> {
         let entries = run.entries();
         let first = entries.first().map(|entry| entry.first);
@@ -353,7 +358,8 @@ impl<'a> Eraser<'a> {
     }
 }
 
-/// Distributes the dead set of a part over the packs that replace it.
+/// Distributes the dead set (records excluded from the base backup) of a pack or log range over its
+/// replacement packs.
 fn distribute_dead_set(mut packs: Vec<Part>, dead: &RoaringBitmap) -> Vec<Part> {
     let mut before = 0;
     for pack in &mut packs {
@@ -379,7 +385,7 @@ fn add(
     }
 }
 
-/// Rebuilds the run of a pack or segment with empty values for the erased records.
+/// Rebuilds the blocks and index of a pack or segment with empty values for the erased records.
 fn redact_run(opened: &OpenedRun, what: &KeySelector) -> Result<run::Builder, FormatError> {
     let mut run = run::Builder::default();
     for (range, entry) in opened.run.blocks() {
@@ -404,7 +410,7 @@ struct PackBuilder {
 }
 
 impl PackBuilder {
-    /// Adds a record. Returns the preceding run once it is large enough for a pack.
+    /// Adds a record. Returns the preceding blocks once they are large enough for a pack.
     fn add(
         &mut self,
         key: RecordKey,

@@ -23,8 +23,8 @@ pub(super) struct ExpectedHashes {
     pub records: u64,
 }
 
-/// Reads all records of a base backup once. This is independent of how the records are stored, so
-/// the result can verify the rewritten backup.
+/// Reads all records of a base backup once. Returns its HashKV before and after the erasure. The
+/// hashes are independent of how the records are stored, so they can verify the rewritten backup.
 ///
 /// # Errors
 /// Fails if a record cannot be read or does not match the base backup's digests.

@@ -99,7 +99,7 @@ struct PlannedRewrite {
 #[derive(Clone, Debug)]
 pub struct ForgetPlan {
     rewrites: Vec<PlannedRewrite>,
-    /// The packs and segments to delete: those with matching records, and corrupt ones that no base
+    /// The packs and segments to delete: those with records to erase, and corrupt ones that no base
     /// backup needs.
     objects: BTreeMap<String, ObjectHits>,
     /// The segments in `objects` that are rewritten.
@@ -117,10 +117,10 @@ pub struct ForgetSummary {
     pub segments: usize,
     /// The number of old packs and segments marked for deletion after the grace period.
     pub marked: usize,
-    /// The total size of the marked objects in bytes.
+    /// The total size of the objects marked for deletion, in bytes.
     pub marked_bytes: u64,
-    /// The base backups that the store refused to delete, with its reason. They still contain the
-    /// records.
+    /// The base backups that the store refused to delete, with the store's reason. They still
+    /// contain the records to erase.
     pub undeletable: Vec<(String, String)>,
 }
 
@@ -149,7 +149,7 @@ impl ForgetPlan {
         self.rewrites.iter().map(|going| &going.point)
     }
 
-    /// The number and total bytes of the packs and segments that contain matching records.
+    /// The number and total bytes of the packs and segments that contain records to erase.
     #[must_use]
     pub fn objects(&self) -> (usize, u64) {
         self.count(false)
@@ -207,7 +207,7 @@ impl ForgetPlan {
     }
 }
 
-/// The state of an erasure across its rounds.
+/// The state of an erasure across its rounds of searching and rewriting.
 struct Erasure<'a> {
     archive: &'a Archive,
     request: &'a ForgetRequest<'a>,
@@ -215,7 +215,7 @@ struct Erasure<'a> {
     summary: ForgetSummary,
     /// The base backups that the store refused to delete.
     undeletable: BTreeSet<String>,
-    /// The packs and segments that those base backups need.
+    /// The packs and segments that the undeletable base backups need.
     needed: BTreeSet<String>,
     /// The names of the segments that were already rewritten.
     rewritten: BTreeSet<String>,

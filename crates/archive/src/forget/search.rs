@@ -38,7 +38,7 @@ pub(super) struct Hit {
 pub(super) struct ObjectHits {
     /// The size of the object in bytes.
     pub bytes: u64,
-    /// The matching records, in record order.
+    /// The records whose keys are selected for erasure, in record order.
     hits: Arc<[Hit]>,
     /// Whether the object is corrupt and no base backup needs it.
     pub is_unreadable: bool,
@@ -53,23 +53,24 @@ impl ObjectHits {
 /// The effect of an erasure on one base backup.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ErasureImpact {
-    /// The indices of the erased records, by part index. Also has the parts that only share a
-    /// segment with such records.
+    /// The indices of the erased records in each part (pack or log range), by the part's index in
+    /// the base backup. Also has the parts that only share a segment with erased records.
     pub parts: BTreeMap<usize, RoaringBitmap>,
     /// The number of live records that are erased.
     pub records: u64,
-    /// The total size of their values in bytes.
+    /// The total size of the erased live records' values, in bytes.
     pub bytes: u64,
     /// The number of live keys whose newest version is erased.
     pub keys: u64,
-    /// The part index and record index of the backup's last record, if that record is erased.
+    /// The position of the base backup's last record, if that record is erased: the index of its
+    /// part (pack or log range), and its index within the part.
     pub last: Option<(usize, u32)>,
 }
 
 /// Identifies a range of the log in a base backup: timeline, first record, last record and digest.
 pub(super) type LogRangeKey = (TimelineId, RecordKey, RecordKey, [u8; DIGEST_LEN]);
 
-/// The range of the log that a part refers to. `None` for a pack.
+/// The range of the log that a base backup's part refers to. `None` for a pack.
 pub(super) fn log_range_key(part: &Part) -> Option<LogRangeKey> {
     match part.kind {
         PartKind::Pack { .. } => None,
@@ -77,7 +78,7 @@ pub(super) fn log_range_key(part: &Part) -> Option<LogRangeKey> {
     }
 }
 
-/// The state of a search through the whole archive.
+/// The state of a search of the whole archive for records to erase.
 pub(super) struct Search<'a> {
     archive: &'a Archive,
     request: &'a ForgetRequest<'a>,
@@ -90,7 +91,7 @@ pub(super) struct Search<'a> {
     /// The description of each needed pack, as given by the base backups.
     packs: BTreeMap<String, Part>,
     pub objects: BTreeMap<String, ObjectHits>,
-    /// Cached results for ranges of the log, which many base backups share.
+    /// Cached search results for ranges of the log, which many base backups share.
     ranges: BTreeMap<LogRangeKey, Arc<[Hit]>>,
 }
 
@@ -165,7 +166,7 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// The segments to rewrite: those with matching records that no merged segment contains. Sorted
+    /// The segments to rewrite: those with records to erase that no merged segment contains. Sorted
     /// by revision, so that a delete is never rewritten before its put.
     pub(super) fn segments(&self) -> Vec<(TimelineId, SegmentEntry)> {
         let goes = |it: &SegmentEntry| {
@@ -200,7 +201,7 @@ impl<'a> Search<'a> {
         hits_in(&opened, self.request.selector).map_err(damaged)
     }
 
-    /// The base backups that contain matching records or share an object with them.
+    /// The base backups that contain records to erase or share an object with them.
     pub(super) fn points(&mut self) -> Result<Vec<(ForgetPoint, ErasureImpact)>, Error> {
         let mut points = Vec::new();
         for entry in self.bases.clone() {
@@ -240,8 +241,8 @@ impl<'a> Search<'a> {
         Ok(losses)
     }
 
-    /// Whether a part uses an object that will be deleted. A segment is deleted entirely, whichever
-    /// of its revisions the part needs.
+    /// Whether a base backup's part (pack or log range) uses an object that the erasure will
+    /// delete. A segment is deleted entirely, whichever of its revisions the part needs.
     fn uses_deleted_object(&self, part: &Part) -> bool {
         let goes = |name: &String| self.objects.get(name).is_some_and(ObjectHits::must_delete);
         match part.kind {
@@ -252,7 +253,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The matching records in a part of a base backup, with their indices in that part.
+    /// The records with selected keys in a base backup's part (pack or log range), with their
+    /// indices in the part.
     fn hits_in_part(&mut self, entry: &BaseEntry, part: &Part) -> Result<Arc<[Hit]>, Error> {
         let Some(range) = log_range_key(part) else {
             let PartKind::Pack { id, .. } = part.kind else { return Ok(Arc::default()) };
@@ -293,7 +295,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// The pieces of segments that cover a part's range of the log.
+/// The segment slices that cover a log range of a base backup.
 pub(super) fn covering_pieces<'s>(
     archive: &Archive,
     inventory: &'s Inventory,
@@ -306,7 +308,7 @@ pub(super) fn covering_pieces<'s>(
     })
 }
 
-/// Reads the segment of a piece.
+/// Reads the whole segment that a slice belongs to.
 pub(super) fn open_piece(archive: &Archive, piece: &SegmentSlice<'_>) -> Result<OpenedRun, Error> {
     object::read_segment(archive, &piece.segment.name, piece.segment.bytes)
 }

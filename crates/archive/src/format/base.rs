@@ -36,13 +36,14 @@ use super::id::{ObjectId, TimelineId};
 use rekindle_etcd::RecordKey;
 use roaring::RoaringBitmap;
 
-/// Maximum uncompressed size of the frame, in bytes. Leases make up most of a frame, at about 40
-/// bytes each.
+/// Maximum uncompressed size of a base backup's frame (the bbolt file of its small buckets), in
+/// bytes. Leases make up most of a frame, at about 40 bytes each.
 pub(crate) const MAX_FRAME_BYTES: usize = 256 << 20;
-/// Maximum number of parts in a base backup. With 8 MiB packs, this allows 8 TiB.
+/// Maximum number of parts (packs and log ranges) in a base backup. With 8 MiB packs, this allows 8
+/// TiB.
 const MAX_PARTS: u64 = 1 << 20;
 
-/// Type bytes that distinguish a pack part from a change-log part.
+/// Type bytes that distinguish a pack from a change-log range in a base backup's list of parts.
 const PART_PACK: u8 = 1;
 const PART_LOG_RANGE: u8 = 2;
 
@@ -71,18 +72,20 @@ pub struct Base {
 /// A pack or a change-log range that a base backup refers to.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Part {
-    /// The timeline that stores the part.
+    /// The timeline that stores the pack or change-log range.
     pub timeline: TimelineId,
-    /// Key of the part's first record.
+    /// Key of the first record in the pack or change-log range.
     pub first: RecordKey,
-    /// Key of the part's last record.
+    /// Key of the last record in the pack or change-log range.
     pub last: RecordKey,
-    /// Number of records in the part, including dead records.
+    /// Number of records in the pack or change-log range, including dead ones, which do not belong
+    /// to the base backup.
     pub records: u64,
     /// Stored size in bytes: of the pack, or of the segments that originally held the change-log
     /// range.
     pub bytes: u64,
-    /// Zero-based indices of the part's records that do not belong to the base backup.
+    /// Zero-based indices of the records in the pack or change-log range that do not belong to the
+    /// base backup.
     pub dead: RoaringBitmap,
     /// Whether the part is a pack or a change-log range.
     pub kind: PartKind,
@@ -109,7 +112,7 @@ pub enum PartKind {
 }
 
 impl Part {
-    /// Number of the part's records that belong to the base backup.
+    /// Number of records in the pack or change-log range that belong to the base backup.
     #[must_use]
     pub fn live_records(&self) -> u64 {
         self.records.saturating_sub(self.dead.len())
@@ -239,7 +242,8 @@ impl Part {
     }
 }
 
-/// Parses the dead set of a part that has `records` records. Returns `None` if the set is invalid.
+/// Parses the dead set (indices of records excluded from the base backup) of a pack or log range
+/// that has `records` records. Returns `None` if the set is invalid.
 fn parse_dead_set(bytes: &[u8], records: u64) -> Option<RoaringBitmap> {
     if bytes.is_empty() {
         return Some(RoaringBitmap::new());

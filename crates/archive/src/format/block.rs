@@ -25,8 +25,8 @@ use zstd::zstd_safe::CParameter;
 /// close: by default, etcd rejects requests above 1.5 MiB.
 pub(crate) const MAX_RAW_BYTES: usize = 256 << 20;
 
-/// Maximum size of an entry (three varints), in bytes. This is also an upper bound for the fields
-/// before the entries.
+/// Maximum size of a record's entry in a block (three varints), in bytes. This is also an upper
+/// bound for the fields before the entries.
 const MAX_ENTRY_BYTES: usize = 30;
 
 const ERROR_SUBJECT: &str = "a data block";
@@ -61,7 +61,7 @@ impl BlockSettings {
     }
 }
 
-/// The index entry of one block in a run.
+/// The index entry of one block in a pack or segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockEntry {
     /// Key of the block's first record.
@@ -210,7 +210,7 @@ pub(crate) struct BlockCompressor {
 /// Secrets and images are typical examples.
 const MIN_SAVING_DIVISOR: usize = 16;
 /// After an incompressible block, the next `SAMPLED_BLOCKS` blocks are first tested on a sample of
-/// this many bytes. The block after those is compressed in full again.
+/// this many bytes. The block after the sampled ones is compressed in full again.
 const SAMPLE_BYTES: usize = 32 << 10;
 const SAMPLED_BLOCKS: u32 = 16;
 
@@ -275,7 +275,7 @@ impl BlockCompressor {
 /// blocks of at most 128 KiB.
 fn raw_zstd_frame(raw: &[u8]) -> Vec<u8> {
     const MAGIC: u32 = 0xFD2F_B528;
-    /// Frame header descriptor: an 8-byte content size, and a window as large as the content.
+    /// zstd frame header descriptor: an 8-byte content size, and a window as large as the content.
     const DESCRIPTOR: u8 = 0b1110_0000;
     const BLOCK: usize = 128 << 10;
     const HEADS: usize = 16;
@@ -307,7 +307,8 @@ impl BlockEntry {
         self.last.revision >= first && self.first.revision <= last
     }
 
-    /// Whether the block did not compress, and is large enough for that result to be meaningful.
+    /// Whether the block did not compress, and is large enough to show that its data is
+    /// incompressible.
     pub(crate) fn is_incompressible(&self) -> bool {
         self.raw_bytes >= BlockSettings::FAST.bytes / 2
             && self.stored_bytes > self.raw_bytes - self.raw_bytes / MIN_SAVING_DIVISOR
@@ -391,7 +392,7 @@ pub struct Records {
 /// The read position within a decompressed block.
 #[derive(Clone, Debug)]
 struct ReadPosition {
-    /// Byte range of the unread entries.
+    /// Byte range of the block's unread record entries.
     entries: Range<usize>,
     /// Byte range of the current record's value. Before the first record, an empty range at the
     /// start of the values.

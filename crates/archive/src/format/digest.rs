@@ -10,7 +10,7 @@ pub const DIGEST_LEN: usize = 32;
 /// The kind of data being digested, which selects the BLAKE3 context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DigestDomain {
-    /// The fields of a header that describe the object ([`super::Facts`]).
+    /// The fields of a header that describe the object ([`super::ObjectFacts`]).
     Facts,
     /// All bytes of a header before its checksum.
     Header,

@@ -253,8 +253,8 @@ pub struct Header {
 pub(crate) const MAX_HEADER_LEN: usize = at::END + SIGNATURE_LEN;
 
 impl ObjectFacts {
-    /// The digest of the facts. Every plaintext body starts with it, which binds the body to its
-    /// header.
+    /// The digest of the facts, the header fields that describe the object. Every plaintext body
+    /// starts with it, which binds the body to its header.
     ///
     /// `flags` and `generation` are those of the header. [`FLAG_ERASED`] may be omitted, because it
     /// is derived from the facts.
@@ -263,7 +263,8 @@ impl ObjectFacts {
         DigestDomain::Facts.digest(&[&self.encode(flags, generation)])
     }
 
-    /// Serializes the facts, which end at offset [`at::BODY`] of a header.
+    /// Serializes the facts (descriptive header fields), which end at offset [`at::BODY`] of a
+    /// header.
     fn encode(&self, flags: u8, generation: Generation) -> Vec<u8> {
         let mut out = Vec::with_capacity(MAX_HEADER_LEN);
         out.extend_from_slice(&MAGIC);
@@ -397,7 +398,7 @@ impl Header {
     }
 
     /// Verifies that a plaintext body belongs to this header, and returns the content after the
-    /// digest of the facts.
+    /// digest of the header fields.
     ///
     /// # Errors
     /// [`FormatError::BodyMismatch`] if the body belongs to a different header.

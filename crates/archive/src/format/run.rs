@@ -30,7 +30,7 @@ use std::ops::Range;
 
 const ERROR_SUBJECT: &str = "the block index";
 
-/// Assembles a run from compressed blocks.
+/// Assembles a run (the blocks and index of a pack or segment) from compressed blocks.
 #[derive(Debug, Default)]
 pub struct Builder {
     content: Vec<u8>,
@@ -63,7 +63,7 @@ impl Builder {
         &self.index
     }
 
-    /// Appends the index. Returns the run's content and the digest of its index.
+    /// Appends the index. Returns the encoded blocks with their index, and the digest of the index.
     #[must_use]
     pub fn finish(self) -> (Vec<u8>, [u8; DIGEST_LEN]) {
         let Self { mut content, index } = self;
@@ -78,7 +78,7 @@ impl Builder {
     }
 }
 
-/// The parsed block index of a run, verified against its digest.
+/// The parsed block index of a pack or segment, verified against its digest.
 #[derive(Debug, PartialEq, Eq)]
 pub struct RunIndex {
     blocks: Vec<(Range<usize>, BlockEntry)>,
@@ -155,7 +155,7 @@ impl RunIndex {
         sum.map(|_| run).ok_or(senseless)
     }
 
-    /// Total compressed size of the run's blocks, in bytes.
+    /// Total compressed size of the blocks of the pack or segment, in bytes.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
         self.blocks.last().map_or(0, |(range, _)| range.end as u64)
@@ -167,13 +167,13 @@ impl RunIndex {
         &self.index_digest
     }
 
-    /// Number of records in the run.
+    /// Number of records in the pack or segment.
     #[must_use]
     pub fn records(&self) -> u64 {
         self.blocks.iter().map(|(_, entry)| entry.records).sum()
     }
 
-    /// Keys of the first and the last record, or `None` if the run is empty.
+    /// Keys of the first and the last record, or `None` if the pack or segment is empty.
     #[must_use]
     pub fn span(&self) -> Option<(RecordKey, RecordKey)> {
         let (_, first) = self.blocks.first()?;
@@ -230,7 +230,8 @@ impl RunIndex {
         content.get(range.clone()).ok_or(FormatError::Truncated { what: "a data block" })
     }
 
-    /// Decompresses one block of a run. The caller must have verified the digest of `content`.
+    /// Decompresses one block of a pack or segment. The caller must have verified the digest of
+    /// `content`.
     ///
     /// # Errors
     /// Fails if the block is malformed or does not match its index entry.
@@ -243,8 +244,8 @@ impl RunIndex {
     }
 }
 
-/// Length in bytes of the index and trailer that follow a run's blocks, read from the end of the
-/// run. Returns `None` if `end` is too short or the length is invalid.
+/// Length in bytes of the index and trailer that follow the blocks of a pack or segment, read from
+/// the end of its content. Returns `None` if `end` is too short or the length is invalid.
 #[must_use]
 pub(crate) fn trailer_len(end: &[u8]) -> Option<usize> {
     let (rest, _) = end.split_last_chunk::<DIGEST_LEN>()?;

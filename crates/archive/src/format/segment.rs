@@ -130,8 +130,8 @@ pub struct LeaseGrant {
 /// The mapping between a segment's revisions and wall-clock times.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RevisionTimes {
-    /// Whether the times between two marks are estimated, because the cluster was not being
-    /// watched.
+    /// Whether the times between two entries of `marks` are estimated, because the cluster was not
+    /// being watched.
     pub is_estimated: bool,
     /// Pairs of a revision and a time at which the cluster was at that revision, in ascending order
     /// of revision.
@@ -145,17 +145,18 @@ pub struct RevisionTime {
     pub revision: Revision,
     /// The time at which the cluster was at the revision.
     pub at: Moment,
-    /// Whether the time was interpolated from neighbouring marks instead of observed.
+    /// Whether the time was interpolated from the recorded times of neighbouring revisions instead
+    /// of observed.
     pub is_estimated: bool,
 }
 
 /// The result of looking up the cluster's revision at a given time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RevisionAtTime {
-    /// The newest revision that the cluster had certainly reached at that time.
+    /// The newest revision that the cluster had certainly reached at the requested time.
     pub certain: Option<RevisionTime>,
-    /// The newest later revision that the cluster may have reached at that time. Its write time was
-    /// not observed, or the recorded times contradict each other.
+    /// The newest later revision that the cluster may have reached at the requested time. Its write
+    /// time was not observed, or the recorded times contradict each other.
     pub possible: Option<Revision>,
 }
 
@@ -168,7 +169,7 @@ impl RevisionAtTime {
 }
 
 /// Returns the index of the last time that is not earlier than any time before it. The times after
-/// that index came from a clock that was set back, and are unreliable.
+/// the returned index came from a clock that was set back, and are unreliable.
 #[must_use]
 pub fn last_monotonic_index(moments: impl IntoIterator<Item = Moment>) -> Option<usize> {
     let mut certain: Option<(usize, Moment)> = None;
@@ -181,8 +182,9 @@ pub fn last_monotonic_index(moments: impl IntoIterator<Item = Moment>) -> Option
 }
 
 impl RevisionTimes {
-    /// Finds the cluster's revision at `moment`. No mark after the first one that is later than
-    /// `moment` counts as certain, even if a clock that was set back gave it an earlier time.
+    /// Finds the cluster's revision at `moment`. No entry of `marks` after the first one that is
+    /// later than `moment` counts as certain, even if a clock that was set back gave it an earlier
+    /// time.
     #[must_use]
     pub(crate) fn newest_at(&self, moment: Moment) -> RevisionAtTime {
         let is_later = |mark: &&(Revision, Moment)| mark.1 > moment;
@@ -202,8 +204,8 @@ impl RevisionTimes {
         RevisionAtTime { certain: seen, possible: told.max(unseen).map(|(revision, _)| *revision) }
     }
 
-    /// The time at which the cluster was at `revision`, or `None` if the marks do not cover that
-    /// revision.
+    /// The time at which the cluster was at `revision`, or `None` if the recorded times do not
+    /// cover the revision.
     #[must_use]
     pub fn time_of(&self, revision: Revision) -> Option<RevisionTime> {
         let place = self.marks.iter().position(|(marked, _)| *marked >= revision)?;
@@ -227,7 +229,7 @@ impl RevisionTimes {
     }
 }
 
-/// Serializes a segment's sections. The caller appends the run.
+/// Serializes a segment's sections. The caller appends the record blocks and their index.
 #[must_use]
 pub fn encode(meta: &SegmentMeta) -> Vec<u8> {
     let mut out = Vec::new();
@@ -318,7 +320,8 @@ fn encode_times(times: &RevisionTimes) -> Vec<u8> {
     section
 }
 
-/// Parses the content of a segment. Returns its metadata and the bytes of its run.
+/// Parses the content of a segment. Returns its metadata and the bytes of its record blocks and
+/// their index.
 ///
 /// # Errors
 /// Fails if a section is malformed, or is both unknown and required.

@@ -10,7 +10,7 @@
 use super::cursor::{Cursor, EncodeExt};
 use super::error::FormatError;
 
-/// The content of a witness object: one member's response to a HashKV request.
+/// The content of a stored member hash (witness): one member's response to a HashKV request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WitnessBody {
     /// The HashKV that the member reported.
@@ -21,7 +21,7 @@ pub struct WitnessBody {
 }
 
 impl WitnessBody {
-    /// Serializes the content of a witness object.
+    /// Serializes the content of a stored member hash (witness).
     #[must_use]
     pub fn encode(self) -> Vec<u8> {
         let mut out = self.hash.to_le_bytes().to_vec();
@@ -29,7 +29,7 @@ impl WitnessBody {
         out
     }
 
-    /// Parses the content of a witness object.
+    /// Parses the content of a stored member hash (witness).
     ///
     /// # Errors
     /// Fails if the content is malformed, truncated or too long.

@@ -20,8 +20,8 @@ use std::ops::Range;
 use std::str::FromStr;
 use zeroize::{Zeroize, Zeroizing};
 
-/// Upper bound, in bytes, for age's header and nonce. It excludes the 16-byte tag of each 64 KiB
-/// chunk.
+/// Upper bound, in bytes, for age's header and nonce. The bound excludes the 16-byte tag of each 64
+/// KiB chunk.
 const MAX_HEADER_BYTES: usize = 1024;
 
 /// The reason why text is not a key of the expected type. The error never includes the text, which

@@ -14,18 +14,21 @@ use std::rc::Rc;
 
 /// The first line of every age file.
 const MAGIC: &[u8] = b"age-encryption.org/v1\n";
-/// Type of the stanza whose only argument is the lineage.
+/// Type of the age header stanza whose only argument is the snapshot's [`Lineage`]: the revision,
+/// raft position and sampled records by which retention compares snapshots.
 const LINEAGE_TAG: &str = "rekindle-lineage";
 
 /// The information at the start of an encrypted snapshot that is readable without a private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncryptedHeader {
-    /// The snapshot's lineage. `None` if another program encrypted the file.
+    /// The snapshot's revision, raft position and sampled records, for retention. `None` if another
+    /// program encrypted the file.
     pub lineage: Option<Lineage>,
 }
 
 impl EncryptedHeader {
-    /// Number of bytes at the start of a file that contain the lineage, which is the first stanza.
+    /// Number of bytes to read from the start of an encrypted snapshot to get the first age header
+    /// stanza, which holds the [`Lineage`].
     pub const BYTES: usize = 32 << 10;
 
     /// Parses the start of a file. Returns `None` if it is not an age file.
@@ -44,7 +47,7 @@ pub struct SnapshotEncryptor {
 }
 
 impl SnapshotEncryptor {
-    /// Starts a file that each of `recipients` can decrypt.
+    /// Starts an encrypted snapshot file that each of `recipients` can decrypt.
     ///
     /// # Errors
     /// `recipients` is empty.
@@ -62,7 +65,7 @@ impl SnapshotEncryptor {
         Ok(Self { writer: encryptor.wrap_output(ciphertext.clone())?, ciphertext })
     }
 
-    /// Adds the next piece of the snapshot, and returns the next bytes of the file.
+    /// Adds the next piece of the snapshot, and returns the next bytes of the encrypted file.
     ///
     /// # Errors
     /// The cipher failed.
@@ -71,7 +74,7 @@ impl SnapshotEncryptor {
         Ok(self.ciphertext.0.take())
     }
 
-    /// Returns the last bytes of the file.
+    /// Returns the last bytes of the encrypted file.
     ///
     /// # Errors
     /// The cipher failed.
@@ -94,7 +97,8 @@ impl Write for Ciphertext {
     }
 }
 
-/// Adds the lineage to the header. It does not wrap the file key.
+/// A pseudo-recipient that adds a snapshot's [`Lineage`] to the age header. It does not wrap the
+/// file key.
 struct LineageStanza<'a>(&'a Lineage);
 
 impl age::Recipient for LineageStanza<'_> {

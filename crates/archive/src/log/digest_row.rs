@@ -9,11 +9,12 @@ pub(crate) const VALUE_HASH_LEN: usize = 16;
 
 pub(crate) const HASH_KEY_LEN: usize = 32;
 
-/// The digest table's entry for one record.
+/// A row of a digest table: one record's position and hashes, by which snapshots are compared with
+/// the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DigestRow {
     pub key: RecordKey,
-    /// The record's index within its part.
+    /// The record's index within its part (pack or log range) of the base backup.
     pub index: u64,
     /// The hash of the record's etcd key.
     pub key_hash: KeyHash,
@@ -27,7 +28,7 @@ pub(crate) struct DigestRow {
 pub(crate) struct ValueHasher(pub [u8; HASH_KEY_LEN]);
 
 impl ValueHasher {
-    /// Generates a new key, for a table that does not continue another.
+    /// Generates a new hash key, for a digest table that does not continue another.
     ///
     /// # Errors
     /// [`Error::Os`].

@@ -146,7 +146,8 @@ impl Journal {
         Some((timeline, until?))
     }
 
-    /// The revisions up to which entries must still be written to archives that were unreachable.
+    /// The revisions up to which journal entries must still be written to archives that were
+    /// unreachable.
     fn pending_limits(&self) -> Result<BTreeSet<Revision>, Error> {
         let marks = list_files(&self.directory, LINK_EXTENSION)?.into_iter();
         let until = marks.filter_map(|path| parse_link(&std::fs::read_to_string(path).ok()?)?.1);
@@ -163,7 +164,7 @@ impl Journal {
     }
 
     /// Records that the first base backup of the new timeline exists. Later base backups are
-    /// compared with it instead of starting another timeline.
+    /// compared with the first one instead of starting another timeline.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -231,8 +232,8 @@ impl Journal {
         remove_if_exists(&self.link_path(archive))
     }
 
-    /// Withholds future entries from each archive until its next base backup. Existing entries may
-    /// still be written.
+    /// Withholds future journal entries from each archive until its next base backup. Existing
+    /// entries may still be written.
     ///
     /// # Errors
     /// [`Error::Spool`].
@@ -312,7 +313,8 @@ impl Journal {
         self.directory.join(format!("{archive}.{LINK_EXTENSION}"))
     }
 
-    /// The ID that identifies this journal's owner in writer claims. Created on first use.
+    /// The ID that identifies this journal's owner in writer claims on a change log. Created on
+    /// first use.
     ///
     /// # Errors
     /// [`Error::Spool`]; [`Error::Os`] if random bytes are unavailable.
@@ -520,7 +522,8 @@ impl Journal {
         Ok(marks.filter_map(parse).collect())
     }
 
-    /// A view of the entries up to revision `last`, for writing a base backup to `timeline`.
+    /// A view of the journal entries up to revision `last`, for writing a base backup to
+    /// `timeline`.
     #[must_use]
     pub fn view(&self, timeline: TimelineId, last: Revision) -> JournalView {
         let kept = self.entries.iter().filter(|kept| kept.first <= last).cloned().collect();
@@ -559,11 +562,11 @@ fn list_files(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, Error> 
     Ok(paths)
 }
 
-/// A view of the journal for writing a base backup. Segments that were written from these entries
-/// can be compared without reading the archive.
+/// A view of the journal for writing a base backup. Segments that were written from the view's
+/// entries can be compared without reading the archive.
 #[derive(Clone, Debug)]
 pub struct JournalView {
-    /// The timeline that the entries belong to.
+    /// The timeline that the journal entries belong to.
     pub timeline: TimelineId,
     entries: Vec<JournalEntry>,
     /// The first entry with revisions after the view's last revision.
@@ -579,7 +582,8 @@ impl JournalView {
         run.first().map(|kept| kept.first)
     }
 
-    /// Contiguous entries that cover a range of revisions. The first and last may extend beyond it.
+    /// Contiguous journal entries that cover a range of revisions. The first and last may extend
+    /// beyond it.
     pub(crate) fn entries_covering(
         &self,
         first: Revision,
@@ -593,7 +597,8 @@ impl JournalView {
         (goes_on && ends == (true, true)).then_some(pieces)
     }
 
-    /// The contiguous entries that cover exactly this range of revisions. Empty if there are none.
+    /// The contiguous journal entries that cover exactly this range of revisions. Empty if there
+    /// are none.
     pub(crate) fn exact_entries(&self, first: Revision, last: Revision) -> &[JournalEntry] {
         let begin = self.entries.partition_point(|kept| kept.first < first);
         let end = self.entries.partition_point(|kept| kept.last <= last);

@@ -41,7 +41,7 @@ const ERROR_SUBJECT: &str = "a journal file";
 
 pub(super) const ENTRY_EXTENSION: &str = "cut";
 
-/// A pending segment stored in the journal.
+/// A batch of captured revisions (a pending segment) stored in the journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalEntry {
     pub(super) path: Arc<Path>,

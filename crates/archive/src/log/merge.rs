@@ -38,7 +38,7 @@ pub struct MergeScheduler {
 /// A segment together with the journal entries that it was written from.
 #[derive(Clone, Debug)]
 struct MergeCandidate {
-    /// The segment. Its level is also raised when it had no neighbour to merge with.
+    /// The segment to merge. Its merge level is also raised when it had no neighbour to merge with.
     segment: SegmentEntry,
     /// The time of the segment's last revision.
     at: Moment,
@@ -47,8 +47,8 @@ struct MergeCandidate {
 }
 
 impl MergeCandidate {
-    /// Returns `None` if the journal lacks the entries, or holds any in memory, where they would be
-    /// pinned for a day.
+    /// Pairs a segment with its journal entries. Returns `None` if the journal lacks the entries,
+    /// or holds any in memory, where they would be pinned for a day.
     fn new(segment: SegmentEntry, kept: Vec<JournalEntry>) -> Option<Self> {
         let at = kept.last()?.state_at;
         kept.iter().all(|kept| !kept.is_in_memory()).then_some(Self { segment, at, entries: kept })
@@ -81,7 +81,7 @@ impl MergeJob {
         is_large(self.bytes)
     }
 
-    /// Returns `None` for fewer than two segments.
+    /// Creates the job that merges `group`. Returns `None` for fewer than two segments.
     fn from_group(group: &[MergeCandidate]) -> Option<Self> {
         let [MergeCandidate { segment: first, .. }, .., MergeCandidate { segment: last, .. }] =
             group
@@ -116,7 +116,7 @@ impl MergeScheduler {
         self.candidates.extend(MergeCandidate::from_written(&written, vec![kept]));
     }
 
-    /// Finds unmerged segments of earlier epochs whose entries are still in the journal. A
+    /// Finds unmerged segments of earlier writer epochs whose entries are still in the journal. A
     /// restarted writer does not know them otherwise.
     ///
     /// # Errors
@@ -181,7 +181,7 @@ impl MergeScheduler {
     }
 }
 
-/// Merges the segments of the current epoch and of earlier epochs.
+/// Merges the segments of the current writer epoch and of earlier epochs.
 #[derive(Clone, Debug)]
 pub struct Merger {
     tenure: WriterTenure,
@@ -237,8 +237,8 @@ impl Merger {
         Ok(cover(living.iter().filter(is_other), merge.first, merge.last).is_ok())
     }
 
-    /// Checks that segments of an earlier epoch were written from this journal. Another host may
-    /// have split the log at the same revisions, but its timestamps would differ.
+    /// Checks that segments of an earlier writer epoch were written from this journal. Another host
+    /// may have split the log at the same revisions, but its timestamps would differ.
     fn check_written_from_journal(&self, merge: &MergeJob) -> Result<(), Error> {
         let headers = self.tenure.headers(&merge.names)?;
         for (header, pieces) in headers.into_iter().zip(&merge.parts) {

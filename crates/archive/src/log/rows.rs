@@ -1,4 +1,5 @@
-//! Reads a range of the change log as rows for comparison with a snapshot.
+//! Reads a range of the change log as digest rows (each record's position and hashes) for
+//! comparison with a snapshot.
 
 use super::digest_row::{DigestRow, ValueHasher};
 use super::journal_entry::JournalEntry;
@@ -74,7 +75,7 @@ impl ReadableLogRange {
         }
     }
 
-    /// Returns a reader of the range's records as rows.
+    /// Returns a reader of the range's records as digest rows, for comparison with a snapshot.
     pub(crate) fn into_rows(self, hasher: ValueHasher) -> LogRows {
         LogRows::new(self, hasher)
     }
@@ -110,8 +111,8 @@ impl LogSource {
     }
 }
 
-/// An open source. It is decompressed one block at a time, because a few megabytes can expand a
-/// hundredfold.
+/// An open journal entry or segment. Its content is decompressed one block at a time, because a few
+/// megabytes can expand a hundredfold.
 struct OpenLogSource {
     path: String,
     content: Bytes,
@@ -135,7 +136,7 @@ impl OpenLogSource {
     }
 }
 
-/// Reads the rows of a range of the log, and computes the range's digest.
+/// Reads a range of the log as one digest row per record, and computes the range's digest.
 pub(crate) struct LogRows {
     first: Revision,
     last: Revision,
@@ -151,7 +152,7 @@ pub(crate) struct LogRows {
 /// The summary of a range of the log after all its records were read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogSummary {
-    /// The first and the last record.
+    /// The first and the last record of the log range.
     pub span: Option<(RecordKey, RecordKey)>,
     pub records: u64,
     pub digest: [u8; DIGEST_LEN],
@@ -173,7 +174,7 @@ impl LogRows {
         }
     }
 
-    /// The next row, or `None` at the end of the range.
+    /// The next record's digest row, or `None` at the end of the log range.
     pub(crate) fn next_row(&mut self) -> Result<Option<DigestRow>, Error> {
         loop {
             let Some(records) = &mut self.records else {
@@ -209,7 +210,7 @@ impl LogRows {
         }
     }
 
-    /// The summary of the range. Valid only after the last row was read.
+    /// The summary of the log range. Valid only after its last record was read.
     pub(crate) fn summary(self) -> LogSummary {
         LogSummary { digest: self.log.value(), ..self.summary }
     }
@@ -228,7 +229,7 @@ impl LogRows {
         }
     }
 
-    /// Checks that the rows reached from the first to the last revision of the range.
+    /// Checks that the records read span the log range from its first to its last revision.
     fn check_complete(&self) -> Result<(), Error> {
         match self.summary.span.map(|(first, last)| (first.revision, last.revision)) {
             Some(span) if span == (self.first, self.last) => Ok(()),

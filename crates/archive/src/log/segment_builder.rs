@@ -9,7 +9,7 @@ use rekindle_etcd::{ClusterId, KeyValue, MemberId, RaftTerm, RecordKey, Revision
 use std::collections::BTreeSet;
 
 /// Revisions received within this many milliseconds share one timestamp. Merged segments use the
-/// larger interval below.
+/// larger `MERGED_MARK_INTERVAL_MS`.
 const MARK_INTERVAL_MS: i64 = 10;
 const MERGED_MARK_INTERVAL_MS: i64 = 100;
 /// A backward clock step of at most this many milliseconds is treated as a correction and ignored.

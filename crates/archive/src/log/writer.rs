@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-/// The number of recent claims to keep. A stalled writer with an older epoch finds that its own
-/// claim is gone.
+/// The number of recent writer claims to keep. A stalled writer with an older epoch finds that its
+/// own claim is gone.
 const RETAINED_CLAIMS: u64 = 16;
 
 /// The contents of `writers/<epoch>.json`.
@@ -32,7 +32,7 @@ struct ClaimFile {
     requires: Vec<String>,
     timeline: String,
     epoch: u64,
-    /// The writer's ID. The `host` field below is informational.
+    /// The writer's ID. Unlike this ID, `host` is only informational.
     writer: String,
     host: String,
     claimed: String,
@@ -41,7 +41,7 @@ struct ClaimFile {
 /// A writer's claim on the change log of a timeline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The epoch that was claimed.
+    /// The epoch that was claimed: the sequence number of this claim on the timeline's log.
     pub epoch: Epoch,
     /// The writer's ID, which `capture` stores in its spool.
     pub writer: ObjectId,
@@ -53,11 +53,11 @@ pub struct Claim {
 /// differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriterActivity {
-    /// The claim with the highest epoch, if any.
+    /// The writer claim with the highest epoch, if any.
     pub claim: Option<Claim>,
-    /// The names of that epoch's latest segments and liveness markers.
+    /// The names of the latest segments and liveness markers of the current writer's epoch.
     recent_objects: Vec<String>,
-    /// The first revision of those segments.
+    /// The first revision of the segments in `recent_objects`.
     first: Revision,
     timeline: TimelineId,
 }
@@ -69,16 +69,17 @@ pub struct LogEnd {
     pub timeline: TimelineId,
     /// The revision of the timeline's newest base backup.
     pub base: Revision,
-    /// The time of the cluster state in that base backup.
+    /// The time of the cluster state in the timeline's newest base backup.
     pub base_at: Moment,
-    /// The last revision that the log reaches from that base backup without a gap.
+    /// The last revision that the log reaches from the timeline's newest base backup without a gap.
     pub last: Revision,
-    /// Whether part of the log after the base backup is missing or was erased. That part must not
-    /// be rewritten from a journal, so only a new base backup can advance the archive.
+    /// Whether part of the log after the newest base backup is missing or was erased. The missing
+    /// revisions must not be rewritten from a journal, so only a new base backup can advance the
+    /// archive.
     pub has_gap: bool,
-    /// The last captured revision, if it precedes the base backup, for example after a separate
-    /// `save`. The revisions in between may still be written from a journal. `None` if any of them
-    /// was erased.
+    /// The last captured revision, if it precedes the newest base backup, for example after a
+    /// separate `save`. The revisions in between may still be written from a journal. `None` if any
+    /// of them was erased.
     pub last_captured: Option<Revision>,
 }
 
@@ -96,11 +97,11 @@ pub struct LogWriter {
 #[derive(Debug)]
 pub struct LivenessWriter {
     tenure: WriterTenure,
-    /// The name of the latest marker.
+    /// The name of the latest liveness marker.
     last: Option<String>,
 }
 
-/// One writer's epoch on the change log of a timeline.
+/// One writer's turn on the change log of a timeline, numbered by its epoch.
 #[derive(Clone, Debug)]
 pub(super) struct WriterTenure {
     archive: Archive,
@@ -176,8 +177,8 @@ impl Archive {
         self.activity_from(timeline, |_| Revision::default())
     }
 
-    /// Repeats an observation. Lists only the segments since `before`, because a log may have one
-    /// segment for each second of a day.
+    /// Repeats an observation of the log's current writer. Lists only the segments since `before`,
+    /// because a log may have one segment for each second of a day.
     ///
     /// # Errors
     /// As [`Self::activity`].
@@ -241,7 +242,8 @@ impl Archive {
         }
     }
 
-    /// Claims the next epoch. The caller must list the log only after this call.
+    /// Claims the next writer epoch of a timeline's change log. The caller must list the log only
+    /// after this call.
     ///
     /// # Errors
     /// [`Error::WriterSuperseded`] if another writer claimed the epoch first; [`Error::Store`].
@@ -338,8 +340,8 @@ impl LogWriter {
         LivenessWriter { tenure: self.tenure.clone(), last: None }
     }
 
-    /// Checks that no newer claim exists. Also checks this writer's own claim, because after an
-    /// unmount the directory under the mount point accepts all writes.
+    /// Checks that no newer writer claim on the log exists. Also checks this writer's own claim,
+    /// because after an unmount the directory under the mount point accepts all writes.
     ///
     /// # Errors
     /// [`Error::WriterSuperseded`]; [`Error::ClaimMissing`]; [`Error::Store`] if the claims cannot be read.
@@ -347,7 +349,7 @@ impl LogWriter {
         self.tenure.check()
     }
 
-    /// Returns a merger for the segments of this epoch and of earlier ones.
+    /// Returns a merger for the segments of this writer's epoch and of earlier ones.
     #[must_use]
     pub fn merger(&self) -> Merger {
         Merger::new(self.tenure.clone())
@@ -383,8 +385,8 @@ impl WriterTenure {
         }
     }
 
-    /// Creates a segment with the given level and epoch. A merged segment keeps the epoch of its
-    /// inputs.
+    /// Creates a segment with the given merge level and writer epoch. A merged segment keeps the
+    /// epoch of its inputs.
     pub(super) fn create(
         &self,
         (level, epoch): (u8, Epoch),
@@ -433,7 +435,7 @@ impl WriterTenure {
         Ok(erased.live_segments(&inventory, self.timeline))
     }
 
-    /// The first of `names` that is missing or was marked by an erasure.
+    /// The first of `names` that is missing or that an erasure marked for deletion.
     pub(super) fn first_missing(&self, names: &[String]) -> Result<Option<String>, Error> {
         let living = self.live_segments()?;
         let is_living = |name: &String| living.iter().any(|segment| segment.name == *name);

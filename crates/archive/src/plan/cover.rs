@@ -62,8 +62,9 @@ pub(crate) fn cover<'a>(
     }
 }
 
-/// Like [`cover`], but uses the earliest epochs that together cover the range. A base backup refers
-/// to segments that existed when it was written, and later epochs may hold different records.
+/// Like [`cover`], but uses the earliest writer epochs that together cover the range. A base backup
+/// refers to segments that existed when it was written, and later epochs may hold different
+/// records.
 pub(crate) fn cover_earliest<'a>(
     segments: impl IntoIterator<Item = &'a SegmentEntry>,
     first: Revision,
@@ -133,13 +134,15 @@ pub(crate) fn subtract_ranges(
     only
 }
 
-/// Pairs each redundant segment with a merged segment of the same epoch that contains it. A segment
-/// rewritten by an erasure supersedes nothing, because base backups may need the original records.
+/// Pairs each redundant segment with a merged segment of the same writer epoch that contains it. A
+/// segment rewritten by an erasure supersedes nothing, because base backups may need the original
+/// records.
 pub(crate) fn superseded(segments: &[SegmentEntry]) -> Vec<(&SegmentEntry, &SegmentEntry)> {
     contained_pairs(segments.iter().filter(|segment| !segment.is_redacted()))
 }
 
-/// Pairs each segment with a segment of a higher level and the same epoch that contains it, if any.
+/// Pairs each segment with a segment of a higher merge level and the same writer epoch that
+/// contains it, if any.
 fn contained_pairs<'a>(
     segments: impl Iterator<Item = &'a SegmentEntry>,
 ) -> Vec<(&'a SegmentEntry, &'a SegmentEntry)> {
@@ -258,7 +261,7 @@ mod tests {
         segments.iter().map(named).collect()
     }
 
-    /// Asserts the pieces that cover a range, or the first missing revision.
+    /// Asserts the segment slices that cover a range, or the first missing revision.
     fn check(segments: &[(i64, i64)], (first, last): (i64, i64), want: &str) {
         let segments = entries(segments);
         let got = match cover(&segments, revision(first), revision(last)) {

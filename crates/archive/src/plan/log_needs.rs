@@ -14,13 +14,13 @@ pub(crate) type Range = (Revision, Revision);
 pub(crate) struct LogDependencies {
     /// The revisions of the required base backups.
     pub bases: BTreeSet<Revision>,
-    /// The names of the older segments between those base backups and the retained log.
+    /// The names of the older segments between the required base backups and the retained log.
     pub segments: BTreeSet<String>,
 }
 
-/// For each retained range, selects the newest earlier base backup and the segments that connect it
-/// to the range. If there is a gap between them, selects the first base backup within the range
-/// instead.
+/// For each retained range of the log, selects the newest earlier base backup and the segments that
+/// connect it to the range. If there is a gap between them, selects the first base backup within
+/// the range instead.
 pub(crate) fn log_dependencies(
     log: &[SegmentEntry],
     kept: &[SegmentEntry],

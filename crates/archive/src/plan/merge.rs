@@ -19,12 +19,12 @@ struct MergeLevel {
 
 /// A segment size, in bytes, at which a reader can hold several in memory.
 const SMALL_SEGMENT_BYTES: u64 = 12 << 20;
-/// A segment of at least this many bytes is merged only at the last level. Merging it earlier would
-/// rewrite it to save a few objects for a short time.
+/// A segment of at least this many bytes is merged only at the last merge level. Merging it earlier
+/// would rewrite it to save a few objects for a short time.
 const DEFER_MERGE_BYTES: u64 = 3 << 20;
 
-/// The limits of levels 1 and up. A full segment of the last level exceeds 51 MiB, so 5 GB need
-/// fewer than 100 objects. It stays below the 64 MiB limit of one request.
+/// The period and size limits of merge levels 1 and up. A full segment of the last level exceeds 51
+/// MiB, so 5 GB need fewer than 100 objects. It stays below the 64 MiB limit of one request.
 const LEVELS: [MergeLevel; LAST_LEVEL as usize] = [
     MergeLevel { span_ms: 5 * 60_000, bytes: SMALL_SEGMENT_BYTES },
     MergeLevel { span_ms: 60 * 60_000, bytes: SMALL_SEGMENT_BYTES },
@@ -34,8 +34,8 @@ const LEVELS: [MergeLevel; LAST_LEVEL as usize] = [
 /// The highest merge level. Its segments are not merged again.
 pub(crate) const LAST_LEVEL: u8 = 3;
 
-/// The indices of the segments that advance to the next level together. A single segment advances
-/// without being rewritten.
+/// The indices of the segments that advance to the next merge level together. A single segment
+/// advances without being rewritten.
 ///
 /// `log` lists the segments in order, each with the time of its last revision, and includes all
 /// changes before `until`. Signed segments can only be read whole, so `is_signed` keeps them small.

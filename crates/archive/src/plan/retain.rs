@@ -169,7 +169,7 @@ impl fmt::Display for RetentionReason {
     }
 }
 
-/// The timelines and revisions of the base backups that the retained log needs.
+/// The timelines and revisions of the base backups that the retained log continues from.
 pub(crate) type LogAnchors = BTreeSet<(TimelineId, Revision)>;
 
 /// The inputs to retention that are not in the headers of base backups.

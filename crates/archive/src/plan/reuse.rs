@@ -1,22 +1,24 @@
-//! Decides which parts of an older base backup are reused, and where new records are written.
+//! Decides which parts (packs and log ranges) of an older base backup are reused, and where new
+//! records are written.
 
 use crate::format::base::Part;
 use rekindle_etcd::{RecordKey, Revision};
 
-/// A part is rewritten if more than this share of it is dead, so that a restore reads at most about
-/// twice the live data.
+/// A pack or log range is rewritten if more than this share of its records is dead (no longer in
+/// the base backup), so that a restore reads at most about twice the live data.
 const MAX_DEAD_RATIO: f64 = 0.5;
-/// A part with fewer live bytes than this counts as small.
+/// A base backup's part (pack or log range) with fewer live bytes than this counts as small.
 const SMALL_PART_BYTES: u64 = 1 << 20;
-/// The number of adjacent small parts at which they are combined, because each costs a request
-/// during a restore.
+/// The number of adjacent small packs or log ranges at which they are combined, because each costs
+/// a request during a restore.
 const MAX_ADJACENT_SMALL_PARTS: usize = 16;
-/// One base backup rewrites at most the live bytes divided by this number.
+/// One base backup rewrites at most the live bytes of the previous base backup, divided by this
+/// number.
 const REWRITE_BUDGET_DIVISOR: u64 = 10;
-/// The minimum budget for rewriting, in bytes.
+/// The minimum budget, in bytes, for rewriting older packs and log ranges during one base backup.
 const MIN_REWRITE_BUDGET_BYTES: u64 = 4 << 20;
 
-/// The destination of records.
+/// The destination of a snapshot's records when a base backup is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RouteTarget {
     /// Not written, because the archive already has the records.
@@ -27,10 +29,11 @@ pub(crate) enum RouteTarget {
     Log,
 }
 
-/// The destination of the records after the previous route, up to and including `last`.
+/// A range of snapshot records with one destination: those after the previous route, up to and
+/// including `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Route {
-    /// The last record of the route, or `None` for all remaining records.
+    /// The last record of this range of snapshot records, or `None` for all remaining records.
     pub last: Option<RecordKey>,
     pub target: RouteTarget,
 }
@@ -85,7 +88,8 @@ fn max_key_of(revision: Revision) -> RecordKey {
     RecordKey { revision, sub: i64::MAX, tombstone: true }
 }
 
-/// Returns for each part whether it is rewritten.
+/// Returns for each part (pack or log range) of the older base backup whether the new backup
+/// rewrites it.
 pub(crate) fn select_rewrites(parts: &[Part]) -> Vec<bool> {
     let all: u64 = parts.iter().map(live_bytes).sum();
     let mut budget = (all / REWRITE_BUDGET_DIVISOR).max(MIN_REWRITE_BUDGET_BYTES);
@@ -111,7 +115,7 @@ pub(crate) fn select_rewrites(parts: &[Part]) -> Vec<bool> {
     rewritten
 }
 
-/// The index ranges of adjacent small parts.
+/// The index ranges of adjacent small parts (packs and log ranges) of a base backup.
 fn small_neighbours(parts: &[Part]) -> impl Iterator<Item = std::ops::Range<usize>> {
     let is_small = |part: &Part| live_bytes(part) < SMALL_PART_BYTES;
     let mut start = 0;
@@ -127,7 +131,8 @@ fn dead_ratio(part: &Part) -> f64 {
     part.dead.len() as f64 / part.records.max(1) as f64
 }
 
-/// The approximate stored size of a part's live records, in bytes.
+/// The approximate stored size of the records of a pack or log range that belong to the base
+/// backup, in bytes.
 fn live_bytes(part: &Part) -> u64 {
     let product = u128::from(part.bytes) * u128::from(part.live_records());
     u64::try_from(product / u128::from(part.records.max(1))).unwrap_or(u64::MAX)
@@ -141,7 +146,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A part with 100 revisions of one record each, of which `dead` are dead.
+    /// A base backup's pack with 100 revisions of one record each, of which `dead` are dead.
     fn sample_part(number: i64, bytes: u64, dead: u32) -> Part {
         let at = |revision| RecordKey::first_of(Revision::new(revision).unwrap());
         let what =

@@ -125,7 +125,7 @@ pub(crate) struct PointState {
     pub entry: BaseEntry,
     /// The names of the objects that the restore point needs, other than the base backup itself.
     pub needs: Vec<Arc<str>>,
-    /// A problem that the restore point has even if all those objects are intact.
+    /// A problem that the restore point has even if all the objects in `needs` are intact.
     pub problem: Option<PointProblem>,
 }
 

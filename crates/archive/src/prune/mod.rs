@@ -58,9 +58,9 @@ pub struct PrunePlan {
     pub bases: Vec<(BaseEntry, RetentionReason)>,
     /// The number of base backups whose deletion is postponed to the next prune.
     pub postponed: usize,
-    /// The objects that will be marked now and deleted after the grace period.
+    /// The objects that will be marked for deletion now and deleted after the grace period.
     pub marked: Vec<ListedObject>,
-    /// The marked objects whose grace period has ended, and that will be deleted now.
+    /// The objects marked for deletion whose grace period has ended, and that will be deleted now.
     pub collected: Vec<ListedObject>,
     /// The revisions that will no longer be restorable.
     pub log: Vec<LogRange>,
@@ -72,7 +72,7 @@ pub struct PrunePlan {
     pub staged: usize,
     /// The objects that any base backup needed when the plan was created.
     needed_before: BTreeSet<String>,
-    /// The marks that list any of those objects, and are therefore void.
+    /// The deletion marks that list any object in `needed_before`, and are therefore void.
     void_marks: Vec<DeletionMark>,
     parts: PartsByBase,
     request: PruneRequest,
@@ -85,13 +85,13 @@ pub struct PruneSummary {
     pub bases: usize,
     /// The number of objects newly marked for deletion.
     pub marked: usize,
-    /// The number of other objects deleted.
+    /// The number of deleted objects other than base backups.
     pub collected: usize,
-    /// The total size of those objects in bytes.
+    /// The total size of the deleted objects other than base backups, in bytes.
     pub collected_bytes: u64,
     /// The number of unfinished files deleted.
     pub staged: usize,
-    /// The objects that the store refused to delete, with its reason.
+    /// The objects that the store refused to delete, with the store's reason.
     pub undeletable: Vec<(String, String)>,
 }
 

@@ -23,8 +23,8 @@ use roaring::RoaringBitmap;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The parts of each base backup, by name. Parts never change and can be cached, unlike the
-/// segments that hold them, which are merged.
+/// The parts (packs and log ranges) of each base backup, by name. Parts never change and can be
+/// cached, unlike the segments that hold them, which are merged.
 pub(super) type PartsByBase = BTreeMap<String, Vec<Part>>;
 
 /// The state of the archive as a prune sees it.
@@ -39,13 +39,15 @@ pub(super) struct PruneState {
     log: BTreeSet<String>,
     pub retention: RetentionContext,
     /// The segments after the last base backup of each timeline and after the newest complete one,
-    /// by the backup's name. They hold the newest data, so they are kept as long as that backup.
+    /// by the backup's name. They hold the newest data, so they are kept as long as the backup that
+    /// they follow.
     tails: BTreeMap<String, BTreeSet<String>>,
     pub marks: Vec<DeletionMark>,
 }
 
 impl PruneState {
-    /// Lists the archive, and reads the base backups whose parts are not in `known`.
+    /// Lists the archive, and reads the base backups whose lists of packs and log ranges are not in
+    /// `known`.
     pub(super) fn load(
         archive: &Archive,
         request: &PruneRequest,
@@ -159,8 +161,8 @@ impl PruneState {
         existing.timelines().flat_map(of_timeline).collect()
     }
 
-    /// Splits the marked objects into those whose grace period has ended and the rest. A mark that
-    /// lists any needed object is ignored.
+    /// Splits the objects marked for deletion into those whose grace period has ended and the rest.
+    /// A mark that lists any needed object is ignored.
     pub(super) fn marked(
         &self,
         needed: &BTreeSet<String>,
@@ -174,7 +176,8 @@ impl PruneState {
         (ripe, unripe)
     }
 
-    /// Deletes the objects whose grace period has ended by both this host's clock and the store's.
+    /// Deletes the objects marked for deletion whose grace period has ended by both this host's
+    /// clock and the store's.
     pub(super) fn remove_expired(
         &self,
         archive: &Archive,
@@ -192,7 +195,8 @@ impl PruneState {
         Ok(())
     }
 
-    /// Removes the marks that are void or whose objects are all deleted.
+    /// Removes the deletion marks that are void (list a needed object) or whose objects are all
+    /// deleted.
     pub(super) fn remove_marks(
         &self,
         archive: &Archive,

@@ -27,9 +27,9 @@ pub struct UsersDrift {
 /// The source of the users, roles and passwords in a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UsersSource {
-    /// Use those of the restore point.
+    /// Use the users, roles and passwords of the restore point.
     Point,
-    /// Use those of the newest base backup.
+    /// Use the users, roles and passwords of the newest base backup.
     Latest,
 }
 
@@ -75,7 +75,7 @@ impl Base {
     /// restoring them would grant no revoked access.
     ///
     /// # Errors
-    /// Fails if either frame is corrupt.
+    /// Fails if either backup's frame (its metadata buckets) is corrupt.
     pub fn users_drift(&self, later: &Self) -> Result<Option<UsersDrift>, Error> {
         let (then, now) = (Users::from_base(self)?, Users::from_base(later)?);
         let drift = UsersDrift {
@@ -90,7 +90,7 @@ impl Base {
     /// Whether authentication is enabled in this base backup.
     ///
     /// # Errors
-    /// Fails if the frame is corrupt.
+    /// Fails if the backup's frame (its metadata buckets) is corrupt.
     pub fn is_auth_enabled(&self) -> Result<bool, Error> {
         Ok(Users::from_base(self)?.enabled)
     }
@@ -98,7 +98,7 @@ impl Base {
     /// Whether this base backup contains any user.
     ///
     /// # Errors
-    /// Fails if the frame is corrupt.
+    /// Fails if the backup's frame (its metadata buckets) is corrupt.
     pub fn has_users(&self) -> Result<bool, Error> {
         Ok(!Frame::parse(&self.frame)?.0.pairs(schema::AUTH_USERS).is_empty())
     }
@@ -108,7 +108,7 @@ impl Base {
     /// between is accepted as new.
     ///
     /// # Errors
-    /// Fails if either frame is corrupt.
+    /// Fails if either backup's frame (its metadata buckets) is corrupt.
     pub fn with_users(self, from: UsersSource, later: &Self) -> Result<Self, Error> {
         let (mut frame, page_size) = Frame::parse(&self.frame)?;
         let (theirs, _) = Frame::parse(&later.frame)?;
@@ -130,7 +130,7 @@ impl Base {
     }
 }
 
-/// The authentication state in a frame.
+/// The authentication state in a base backup's metadata buckets.
 struct Users {
     enabled: bool,
     revision: Option<u64>,

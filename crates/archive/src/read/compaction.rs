@@ -9,7 +9,8 @@ use crate::plan::cover::SegmentEntry;
 use crate::store::{ListedObject, StoreErrorKind};
 use rekindle_etcd::Revision;
 
-/// How often the log is listed when a segment disappears: capture replaces its heartbeat regularly.
+/// Maximum number of times that the log is listed if segments disappear meanwhile: capture replaces
+/// its heartbeat regularly.
 const MAX_LIST_ATTEMPTS: usize = 3;
 
 impl Archive {

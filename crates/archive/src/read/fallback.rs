@@ -1,5 +1,5 @@
 //! Finds substitutes for a corrupt segment. The inputs of a merged segment remain until a prune has
-//! verified it, so they still exist if it is corrupt at that time.
+//! verified the merged segment, so they still exist if the prune finds it corrupt.
 
 use super::log_tail::{ErasedObjects, TailSlice};
 use crate::catalog::Archive;
@@ -9,13 +9,14 @@ use crate::names;
 use crate::plan::cover::{SegmentEntry, SegmentSlice, cover, cover_earliest};
 use rekindle_etcd::Revision;
 
-/// The epochs whose segments may substitute for a corrupt segment.
+/// The writer epochs whose segments may substitute for a corrupt segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EpochScope {
-    /// Only the same epoch, because another writer may have captured a different history.
+    /// Only the corrupt segment's writer epoch, because another writer may have captured a
+    /// different history.
     SameEpoch,
-    /// Any epoch, preferring the same one. This is safe if a base backup's digest verifies the
-    /// result.
+    /// Any writer epoch, preferring the corrupt segment's. This is safe if a base backup's digest
+    /// verifies the result.
     AnyEpoch,
 }
 
@@ -38,7 +39,7 @@ pub(crate) fn find_substitutes<'a>(
     }
 }
 
-/// Opens a piece of the log, or its substitutes if the segment is corrupt.
+/// Opens a slice of a segment, or its substitutes if the segment is corrupt.
 ///
 /// # Errors
 /// Fails if the segment is corrupt and has no substitute; [`Error::Store`].
@@ -56,7 +57,7 @@ pub(crate) fn open_piece(
     }
 }
 
-/// Opens the substitutes for a piece that failed with `fault`.
+/// Opens the substitutes for a segment slice that failed with `fault`.
 ///
 /// # Errors
 /// `fault` if it is not corruption or there is no intact substitute; [`Error::Store`].

@@ -16,7 +16,7 @@ use rekindle_etcd::Revision;
 pub(crate) struct Fork {
     /// The object names of the two segments.
     pub objects: [String; 2],
-    /// The first revision at which they differ.
+    /// The first revision at which the two segments differ.
     pub revision: Revision,
 }
 
@@ -78,7 +78,8 @@ struct ComparedSegment {
 }
 
 impl ComparedSegment {
-    /// The slice that contains `revision` (`None` if corrupt), and the slice's last revision.
+    /// The segment's slice of blocks that contains `revision` (`None` if corrupt), and the slice's
+    /// last revision.
     fn slice_at(&mut self, revision: Revision) -> Result<(Option<&OpenedRun>, Revision), Error> {
         let known =
             self.cached_slice.take().filter(|((from, to), _)| (*from..=*to).contains(&revision));
@@ -128,7 +129,7 @@ fn compare(
     Ok(None)
 }
 
-/// The first revision in the range at which two runs have different records.
+/// The first revision in the range at which two opened segments have different records.
 fn first_difference(
     one: &OpenedRun,
     other: &OpenedRun,

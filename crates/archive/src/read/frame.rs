@@ -8,13 +8,15 @@ use rekindle_etcd::schema;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Maximum total size of a frame's keys and values, in bytes.
+/// Maximum total size of the keys and values in a base backup's frame (its metadata buckets), in
+/// bytes.
 const MAX_CONTENT_BYTES: usize = MAX_FRAME_BYTES / 2;
 
 /// The key-value pairs of a bucket, sorted by key.
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// The buckets of a frame, held in memory.
+/// The frame of a base backup, held in memory: all buckets of the snapshot, with only the last
+/// record in the `key` bucket.
 #[derive(Default)]
 pub(crate) struct Frame {
     buckets: BTreeMap<Vec<u8>, Pairs>,
@@ -99,7 +101,7 @@ impl Frame {
         self.buckets.insert(bucket.to_vec(), pairs);
     }
 
-    /// Encodes the frame as a bbolt file.
+    /// Encodes the base backup's metadata buckets as a bbolt file.
     ///
     /// # Errors
     /// [`Error::InvalidSnapshot`] if bbolt does not support the page size or cannot store a pair.
@@ -121,7 +123,7 @@ impl Frame {
     }
 }
 
-/// A visitor that builds a frame from a bbolt file.
+/// A visitor that builds a [`Frame`] from a bbolt file.
 struct FrameVisitor {
     frame: Frame,
     bucket: Vec<u8>,

@@ -79,7 +79,7 @@ pub struct Tail {
     pub records: u64,
     /// An upper bound on the uncompressed size of the records in bytes, counted like `records`.
     pub bytes: u64,
-    /// The time at which the cluster was at the last revision.
+    /// The time at which the cluster was at the last revision to apply.
     pub at: Moment,
     /// Whether `at` is estimated from surrounding observations rather than observed.
     pub is_estimated: bool,
@@ -90,7 +90,7 @@ pub struct Tail {
 }
 
 impl Tail {
-    /// A tail that is only read, never restored: its size and time are not set.
+    /// A range of the change log that is only read, never restored: its size and time are not set.
     pub(crate) fn from_slices(timeline: TimelineId, pieces: Vec<TailSlice>) -> Self {
         Self {
             timeline,
@@ -107,8 +107,8 @@ impl Tail {
 }
 
 impl Archive {
-    /// Whether all segments of a tail still exist, and none was affected by an erasure since the
-    /// tail was planned.
+    /// Whether all segments of a tail (the log to apply after a base backup) still exist, and none
+    /// was affected by an erasure since the tail was planned.
     ///
     /// # Errors
     /// [`Error::Store`].
@@ -228,7 +228,8 @@ pub(crate) struct ErasedObjects(Option<BTreeSet<String>>);
 
 impl ErasedObjects {
     /// Reads the deletion marks. Call this before listing the log: replacements are written before
-    /// their mark, so the listing then includes the replacement of every marked segment.
+    /// their mark, so the listing then includes the replacement of every segment marked for
+    /// deletion.
     ///
     /// If a mark is invalid, every segment counts as erased. Base backups remain restorable.
     ///
@@ -245,7 +246,8 @@ impl ErasedObjects {
         }
     }
 
-    /// Whether the object must not be restored.
+    /// Whether the named object is in this set of erased objects, which must not be restored. True
+    /// for every name if a deletion mark is invalid.
     pub(crate) fn contains(&self, name: &str) -> bool {
         self.0.as_ref().is_none_or(|erased| erased.contains(name))
     }
@@ -324,8 +326,8 @@ impl<'a> LogAfterBase<'a> {
         }
     }
 
-    /// A copy without the segment that caused `error`, if other segments cover its revisions after
-    /// the base backup.
+    /// A copy of this log without the segment that caused `error`, if other segments cover its
+    /// revisions after the base backup.
     fn without_corrupt(&self, error: &Error) -> Option<Self> {
         let object = error.object()?;
         let is_it = |it: &&SegmentEntry| self.archive.store().full_name(&it.name) == object;
@@ -341,7 +343,8 @@ impl<'a> LogAfterBase<'a> {
         Some(Self::new(self.archive, self.entry, log))
     }
 
-    /// The last revision restorable from this base backup. Its own revision if no log follows.
+    /// The last revision restorable from this base backup. The backup's own revision if no log
+    /// follows.
     #[must_use]
     pub fn last(&self) -> Revision {
         self.segments.last().map_or(self.entry.header.facts.last, |segment| segment.last)
@@ -408,8 +411,8 @@ impl<'a> LogAfterBase<'a> {
         Ok(RevisionAtTime { certain: seen, possible: perhaps })
     }
 
-    /// Plans a restore to revision `to`. Returns the base backup with an updated frame, and the
-    /// tail to apply.
+    /// Plans a restore to revision `to`. Returns the base backup with an updated frame (its
+    /// metadata buckets), and the log to apply after it.
     ///
     /// # Errors
     /// [`Error::LogMissing`]; [`Error::Forked`]. Also fails if a segment cannot be read.
@@ -464,8 +467,8 @@ impl<'a> LogAfterBase<'a> {
         Ok((Base { frame, is_kubernetes: kubernetes, ..base }, tail))
     }
 
-    /// Upper bounds on the records and bytes of the pieces. A restore requires this much free
-    /// space, so a small piece of a large segment is measured by its blocks.
+    /// Upper bounds on the records and bytes of the segment slices. A restore requires this much
+    /// free space, so a small slice of a large segment is measured by its blocks.
     fn estimate_size(
         &self,
         pieces: &[SegmentSlice<'_>],
@@ -524,7 +527,8 @@ impl<'a> LogAfterBase<'a> {
         }
     }
 
-    /// Adds to the frame the leases that `capture` saw attached to keys in these segments.
+    /// Adds to a base backup's frame (its metadata buckets) the leases that `capture` saw attached
+    /// to keys in these segments.
     fn add_granted_leases(
         &self,
         frame: &mut Frame,

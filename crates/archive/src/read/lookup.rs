@@ -64,11 +64,12 @@ impl KeyQuery {
     }
 }
 
-/// The lookup state within one part of a base backup: the newest live record of each key so far.
+/// The lookup state within one part (pack or log range) of a base backup: the newest live record of
+/// each key so far.
 #[derive(Default)]
 struct PartLookup {
     part: usize,
-    /// The number of the part's records passed so far.
+    /// The number of records passed so far in the pack or log range.
     records: u64,
     newest: BTreeMap<Vec<u8>, FoundRecord>,
 }
@@ -316,7 +317,8 @@ fn visit_piece<E>(
 }
 
 impl KeyQuery {
-    /// Moves the records to `found`, except tombstones, and stops searching for their keys.
+    /// Moves the records in `newest` to `found`, except tombstones, and stops searching for their
+    /// keys.
     fn resolve(&mut self, newest: BTreeMap<Vec<u8>, FoundRecord>, found: &mut Vec<FoundRecord>) {
         for (key, record) in newest {
             self.0.remove(&key);
@@ -402,7 +404,7 @@ fn collect_versions(
 }
 
 impl WriteTime {
-    /// Returns the more precise of two times.
+    /// Returns the more precise of two write times.
     fn more_precise(self, other: Self) -> Self {
         match (self, other) {
             (Self::Observed(_), _)

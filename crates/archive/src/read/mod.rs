@@ -1,4 +1,4 @@
-//! Reads a base backup for a restore: its frame, and its records in order.
+//! Reads a base backup for a restore: its frame (the metadata buckets), and its records in order.
 //!
 //! Opener threads prefetch packs and segments and verify their digests. Other threads decompress
 //! the blocks. Memory use is a few objects, or slices of a large one, and a few blocks.
@@ -38,13 +38,13 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use zstd::bulk::Decompressor;
 
-/// Maximum size of a base backup object, in bytes. Allows for its parts, its dead sets and an
-/// incompressible frame.
+/// Maximum size of a base backup object, in bytes. Allows for its list of packs and log ranges,
+/// their dead sets and incompressible metadata buckets.
 const MAX_BASE_BYTES: u64 = 1 << 30;
-/// The number of opener threads, and also of decompression threads.
+/// The number of threads that fetch and verify objects, and also of decompression threads.
 const THREADS: usize = 2;
-/// Below this many bytes, one thread of each kind is used, because starting more would take longer
-/// than the work.
+/// Below this many bytes, one opener thread and one decompression thread are used, because starting
+/// more would take longer than the work.
 const SINGLE_THREAD_BYTES: u64 = 1 << 20;
 /// The capacity, in blocks, of the queues before and after each decompression thread.
 const QUEUE_CAPACITY: usize = 1;
@@ -103,11 +103,11 @@ pub struct BaseRecords {
 /// The error of each corrupt segment that was replaced by other segments, by segment name.
 type CorruptSegments = Arc<Mutex<BTreeMap<String, String>>>;
 
-/// The read progress within the current part.
+/// The read progress within the current part (pack or log range) of a base backup.
 #[derive(Default)]
 struct PartProgress {
     part: usize,
-    /// The number of the part's records read so far.
+    /// The number of records read so far from the current pack or log range.
     records: u64,
     log: LogDigest,
 }
@@ -118,7 +118,8 @@ struct DecodedBlock {
     /// The revisions to return from the block. `None` means all.
     span: Option<RevisionSpan>,
     records: block::Records,
-    /// The digests of the values, if the part is verified by a log digest.
+    /// The digests of the values, if the block belongs to a log range that is verified by its
+    /// digest.
     values: std::vec::IntoIter<[u8; DIGEST_LEN]>,
     /// Whether the block's segment has erased records, which have empty values.
     has_erased: bool,
@@ -135,14 +136,14 @@ struct DecompressJob {
 /// A range of records to read.
 #[derive(Clone, Debug)]
 pub(crate) enum ReadRange {
-    /// A part of the base backup.
+    /// A part (pack or log range) of the base backup.
     Part(Part),
     /// The change log after the base backup.
     Tail(Tail),
 }
 
 impl ReadRange {
-    /// All parts of a base backup, followed by the log after it.
+    /// All parts (packs and log ranges) of a base backup, followed by the log after it.
     pub(crate) fn all(base: &Base, tail: Option<&Tail>) -> Vec<Self> {
         let parts = base.parts.iter().cloned().map(Self::Part);
         parts.chain(tail.cloned().map(Self::Tail)).collect()
@@ -160,13 +161,13 @@ impl ReadRange {
 /// An object to read records from.
 #[derive(Clone, Debug)]
 pub(crate) struct ObjectSource {
-    /// The index of the part that the records belong to.
+    /// The index of the base backup's part (pack or log range) that the records belong to.
     pub part: usize,
     pub name: String,
     pub bytes: u64,
     /// The revisions to read from a segment. `None` for a pack.
     pub span: Option<RevisionSpan>,
-    /// Whether the part is verified by a digest over its values.
+    /// Whether the records belong to a log range that is verified by a digest over its values.
     has_log_digest: bool,
 }
 
@@ -201,8 +202,8 @@ impl BaseRecords {
         })
     }
 
-    /// Reads only the given parts of a base backup, skipping only the records in their dead sets.
-    /// Each part is verified against the backup's description of it.
+    /// Reads only the given log ranges of a base backup, skipping only the dead records, which do
+    /// not belong to the backup. Each range is verified against the backup's description of it.
     ///
     /// # Errors
     /// As [`Self::new`].
@@ -293,7 +294,7 @@ impl BaseRecords {
         Ok(true)
     }
 
-    /// Finishes the current part, and checks its record count and digest.
+    /// Finishes reading the current pack or log range, and checks its record count and digest.
     fn finish_part(&mut self) -> Result<(), Error> {
         let PartProgress { part, records, log } = std::mem::take(&mut self.progress);
         self.progress.part = part + 1;
@@ -312,7 +313,8 @@ impl BaseRecords {
         }
     }
 
-    /// Finishes all remaining parts, and checks the final record and the total count.
+    /// Finishes all remaining packs and log ranges, and checks the final record and the total
+    /// count.
     fn finish(&mut self) -> Result<(), Error> {
         while self.progress.part < self.parts.len() {
             self.finish_part()?;
@@ -349,7 +351,7 @@ pub fn objects_to_read(
     Ok(objects)
 }
 
-/// The objects that hold the records of these parts, in record order.
+/// The objects that hold the records of these packs and log ranges, in record order.
 pub(crate) fn sources(
     archive: &Archive,
     entry: &BaseEntry,
@@ -612,8 +614,8 @@ fn split_source(
     known.slices(clip).into_iter().map(slice).collect()
 }
 
-/// Whether an object matches a base backup's description of the part. A segment's contents are
-/// verified only after the whole range was read.
+/// Whether an object matches a base backup's description of one of its parts (a pack or log range).
+/// A segment's contents are verified only after the whole range was read.
 pub(crate) fn object_matches_part(part: &Part, object: &OpenedRun) -> bool {
     index_matches_part(part, &object.header, &object.run)
 }

@@ -26,32 +26,36 @@ pub struct TruncatedBase {
     /// The later base backup's entry, with its header fields adjusted to the earlier revision where
     /// they are known.
     pub entry: BaseEntry,
-    /// The parts and frame to restore. The HashKV is still that of the later base backup.
+    /// The packs, log ranges and metadata buckets to restore. The HashKV is still that of the later
+    /// base backup.
     pub base: Base,
     /// Whether the time of the revision was estimated rather than observed.
     pub is_estimated: bool,
 }
 
-/// The data found for the target revision in all parts.
+/// The data found for the target revision in all parts (packs and log ranges) of a base backup.
 #[derive(Default)]
 struct TargetRevision {
-    /// The index of the part that holds the revision's last record, and that record.
+    /// The index of the pack or log range that holds the target revision's last record, and the
+    /// record itself.
     last: Option<(usize, LastRecord)>,
-    /// The time of the revision, if recorded.
+    /// The time of the target revision, if recorded.
     at: Option<RevisionTime>,
 }
 
-/// A record's index within its part, its key and its value.
+/// A record's index within its pack or log range, its key and its value.
 type LastRecord = (u64, RecordKey, Vec<u8>);
 
-/// The contents of one part up to and including the target revision.
+/// The contents of one part (pack or log range) of a base backup, up to and including the target
+/// revision.
 #[derive(Default)]
 struct PartPrefix {
-    /// The number of records, including dead ones.
+    /// The number of records up to the target revision, including those that do not belong to the
+    /// base backup.
     records: u64,
-    /// The last record of the target revision, if this part holds it.
+    /// The last record of the target revision, if this pack or log range holds it.
     last: Option<LastRecord>,
-    /// The time of the revision, if recorded.
+    /// The time of the target revision, if recorded.
     at: Option<RevisionTime>,
 }
 
@@ -221,7 +225,8 @@ impl Archive {
 }
 
 impl PartPrefix {
-    /// Adds the records of a run from revision `first` to `last`. Runs must be added in order.
+    /// Adds the records of a pack or segment from revision `first` to `last`. Objects must be added
+    /// in order.
     fn add(
         mut self,
         opened: &OpenedRun,

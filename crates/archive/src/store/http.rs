@@ -316,8 +316,8 @@ impl Connector {
     }
 }
 
-/// Wraps a fault for `object_store`, which retries errors of kind `Request` because it assumes they
-/// were never sent.
+/// Wraps a request error for `object_store`, which retries errors of kind `Request` because it
+/// assumes they were never sent.
 fn http_error(error: RequestError, is_retryable: bool) -> HttpError {
     let kind = if is_retryable { HttpErrorKind::Request } else { HttpErrorKind::Unknown };
     HttpError::new(kind, error)

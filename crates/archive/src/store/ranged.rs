@@ -58,12 +58,12 @@ impl RangedObject {
         self.modified
     }
 
-    /// Takes the error of a failed read. [`ReadAt`] cannot report that error in detail.
+    /// Takes the error of a failed read. [`ReadAt`] cannot report the storage error in detail.
     pub fn take_error(&self) -> Option<StoreError> {
         self.error.take()
     }
 
-    /// Fetches the missing blocks of these pieces in parallel.
+    /// Fetches the missing blocks of these byte ranges in parallel.
     fn fetch(&self, pieces: &[Piece]) -> io::Result<()> {
         let mut blocks = self.blocks.borrow_mut();
         let mut missing = BTreeSet::new();

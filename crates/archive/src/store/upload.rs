@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 /// Size of an upload part, in bytes. Stores allow a few thousand parts of at least 5 MiB each. Some
 /// require all parts except the last to have the same size.
 const PART_BYTES: usize = 16 << 20;
-/// Maximum number of parts that are uploaded concurrently.
+/// Maximum number of multipart upload parts that are uploaded concurrently.
 const MAX_CONCURRENT_PARTS: usize = 2;
 
 /// An upload in progress, which will replace any object with the same name. The object is invisible
@@ -118,7 +118,7 @@ impl Upload {
         self.runtime.block_on(self.objects.check_bucket(&self.name))
     }
 
-    /// Removes the first `len` buffered bytes and returns them as a part.
+    /// Removes the first `len` buffered bytes and returns them as an upload part.
     fn take_part(&mut self, len: usize) -> PutPayload {
         let (mut left, mut part) = (len, Vec::new());
         while left > 0 {

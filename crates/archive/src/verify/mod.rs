@@ -85,7 +85,7 @@ pub struct Verification<'a> {
     listed: BTreeMap<String, u64>,
     /// The listed packs and segments.
     pub(crate) inventory: Inventory,
-    /// The pieces of the log that restore points need, each with the index of its restore point.
+    /// The segment slices that restore points need, each with the index of its restore point.
     slices: Vec<(usize, TailSlice)>,
     /// The log ranges still to verify, by restore point index. Their digests must be checked,
     /// because a substitute segment from another epoch may hold different records.
@@ -157,8 +157,8 @@ impl<'a> Verification<'a> {
         Ok(this)
     }
 
-    /// Unwraps the names read from deletion marks. An unreadable mark becomes a finding and yields
-    /// no names, because the erased objects are then unknown.
+    /// Unwraps the object names read from deletion marks. An unreadable mark becomes a finding and
+    /// yields no names, because the erased objects are then unknown.
     fn unwrap_marks(
         &mut self,
         marked: Result<BTreeSet<String>, Error>,
@@ -217,8 +217,8 @@ impl<'a> Verification<'a> {
         }
     }
 
-    /// Requires every key file, even if others hold the same secret key, because a recipient may be
-    /// able to decrypt only one of them.
+    /// Registers every key file for verification, even if others hold the same secret key, because
+    /// a recipient may be able to decrypt only one of them.
     fn require_keys(&mut self) {
         let is_key = |name: &str| matches!(names::parse_key(name), Some(KeyName::Secret(..)));
         let keys = self.listed.iter().filter(|(name, _)| is_key(name));
@@ -228,7 +228,8 @@ impl<'a> Verification<'a> {
         }
     }
 
-    /// Requires the objects that no base backup refers to: the log, member hashes and host files.
+    /// Registers for verification the objects that no base backup refers to: the log, member hashes
+    /// and host files.
     fn require_all(&mut self, erased: &BTreeSet<String>) {
         // Skip heartbeats: only the last one matters, and the others may be deleted at any time.
         self.require_log(|segment| !segment.is_empty() && !erased.contains(&segment.name));
@@ -301,7 +302,7 @@ impl<'a> Verification<'a> {
         }
     }
 
-    /// Reads the objects that the level requires, and returns the verdict.
+    /// Reads the objects that the verification level requires, and returns the verdict.
     ///
     /// # Errors
     /// [`Error::Interrupted`]; a local failure, such as a missing key. Also fails on formats of a later
@@ -543,7 +544,7 @@ impl<'a> Verification<'a> {
     }
 
     /// The names of the objects that `bases` need and the archive `other` has lost. `other` cannot
-    /// read those base backups, so its own verification did not know their dependencies.
+    /// read `bases`, so its own verification did not know their dependencies.
     pub(crate) fn lost_in(
         &self,
         other: &Verification<'_>,

@@ -21,7 +21,7 @@ use crate::log::{LogRows, LogSummary};
 use rekindle_etcd::{RecordKey, Revision};
 use std::collections::HashMap;
 
-/// The revisions that determine the rules of a comparison.
+/// The revisions that determine the rules of comparing a snapshot with an older base backup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct JoinBounds {
     /// The older base backup's revision.
@@ -33,7 +33,7 @@ pub(crate) struct JoinBounds {
 /// The classification of a snapshot record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RecordMatch {
-    /// The archive has the record, at this index within its part.
+    /// The archive has the record, at this index within its pack or log range.
     Existing { number: u64 },
     /// The record is not in the archive yet.
     New,
@@ -41,7 +41,7 @@ pub(crate) enum RecordMatch {
     Garbage,
 }
 
-/// The record counts of a comparison.
+/// The record counts of comparing a snapshot with an older base backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordCounts {
     /// The number of snapshot records that the archive already had.
@@ -55,11 +55,11 @@ pub struct RecordCounts {
     pub unverified: u64,
 }
 
-/// The rows of the records that the archive already has, in order.
+/// The digest rows (position and hashes) of the records that the archive already has, in order.
 pub(crate) struct ArchivedRows {
-    /// The rows of the older base backup.
+    /// The digest rows of the older base backup's records.
     pub table: RowReader,
-    /// The rows of the log after that backup.
+    /// The digest rows of the change log after the older base backup.
     pub log: Option<LogRows>,
 }
 
@@ -72,16 +72,19 @@ impl ArchivedRows {
     }
 }
 
-/// A merge join of the archive's rows with the snapshot's records.
+/// A merge join of the archived records' digest rows with the snapshot's records.
 pub(crate) struct MergeJoin {
     rows: ArchivedRows,
     next: Option<DigestRow>,
     bounds: JoinBounds,
-    /// For each key, its newest record up to C so far, if the snapshot lacks that record.
+    /// For each key, its newest record up to the compact revision so far, if the snapshot lacks
+    /// that record.
     only_in_archive: HashMap<KeyHash, RecordKey>,
-    /// For each key, its newest record up to C so far, if only the snapshot has that record.
+    /// For each key, its newest record up to the compact revision so far, if only the snapshot has
+    /// that record.
     only_in_snapshot: HashMap<KeyHash, RecordKey>,
-    /// The last new record after C, which the next one must follow without a gap.
+    /// The last new record after the compact revision, which the next one must follow without a
+    /// gap.
     log: Option<RecordKey>,
     counts: RecordCounts,
 }
@@ -101,8 +104,8 @@ impl MergeJoin {
         })
     }
 
-    /// Compares the next record of the snapshot. Earlier rows that the snapshot lacks are passed to
-    /// `dead`.
+    /// Compares the next record of the snapshot. The digest rows of earlier archived records that
+    /// the snapshot lacks are passed to `dead`.
     pub(crate) fn next(
         &mut self,
         record: &DigestRow,
@@ -141,8 +144,8 @@ impl MergeJoin {
         }
     }
 
-    /// Finishes the comparison, passing the remaining rows to `dead`. Returns the counts and the
-    /// summary of the log range.
+    /// Finishes the comparison, passing the digest rows of the remaining archived records to
+    /// `dead`. Returns the counts and the summary of the log range.
     pub(crate) fn finish(
         mut self,
         mut dead: impl FnMut(&DigestRow),
@@ -182,7 +185,8 @@ impl MergeJoin {
         Ok(())
     }
 
-    /// Counts a new record. After both the older base backup and C, records must be consecutive.
+    /// Counts a new record. After both the older base backup and the compact revision, records must
+    /// be consecutive.
     fn on_new_record(&mut self, key: RecordKey, compacted: bool) -> Result<RecordMatch, Error> {
         self.counts.new += 1;
         if compacted {

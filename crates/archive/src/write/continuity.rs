@@ -29,11 +29,13 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// Minimum number of revisions at the end of the log that a host without a digest table compares.
+/// Minimum number of revisions at the end of the log that a host without a digest table compares
+/// with its snapshot.
 const RECENT_REVISIONS: i64 = 10_000;
-/// Number of segments whose sizes are compared, and from which the flush interval of `capture` is estimated.
+/// Number of newest segments whose sizes are compared with the snapshot's records, as evidence that
+/// the snapshot continues the log. They also give the estimate of `capture`'s flush interval.
 const RECENT_SEGMENTS: usize = 8;
-/// Upper limit of the wait for a `capture` with a long flush interval.
+/// Upper limit of the wait for a `capture` with a long flush interval to extend the log.
 const MAX_CAPTURE_WAIT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -49,7 +51,7 @@ pub struct ContinuityOptions<'a> {
     pub notify: &'a (dyn Fn(ContinuityNotice) + Sync),
 }
 
-/// An event during the continuity check.
+/// An event during the check that a snapshot continues a timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ContinuityNotice {
     /// The writer waits at most this long for a running `capture`.
@@ -58,19 +60,19 @@ pub enum ContinuityNotice {
     Unconfirmed(TimelineId),
 }
 
-/// The result of the continuity check.
+/// The result of the check that a snapshot continues a timeline.
 pub(super) enum ContinuityDecision {
     Continues,
     Unconfirmed,
     /// The snapshot differs from the archive.
     Differs {
         contradiction: Contradiction,
-        /// The revision before the contradiction is known to be common to both histories.
+        /// Whether the revision before the contradiction is known to be common to both histories.
         is_fork_known: bool,
     },
 }
 
-/// The continuity check of one snapshot.
+/// The check that one snapshot continues a timeline.
 pub(super) struct ContinuityCheck<'a, S> {
     pub request: &'a BaseRequest<'a>,
     pub continuity: ContinuityOptions<'a>,
@@ -267,7 +269,8 @@ impl<S: ReadAt> ContinuityCheck<'_, S> {
     }
 }
 
-/// Compares a snapshot with this host's digest table when the new base backup does not build on it, as with `--full`.
+/// Compares a snapshot with this host's digest table when the new base backup does not build on the
+/// table, as with `--full`.
 pub(super) fn compare_unused_table<S: ReadAt>(
     request: &BaseRequest<'_>,
     backend: &Backend<S>,

@@ -33,8 +33,8 @@ use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 16] = b"rekindle table 2";
 const BUFFER_BYTES: usize = 1 << 20;
-/// The table is synced after this many bytes. A large sync would delay etcd's own syncs if its WAL
-/// is on the same disk.
+/// The digest table is synced after this many bytes. A large sync would delay etcd's own syncs if
+/// its WAL is on the same disk.
 const SYNC_INTERVAL_BYTES: u64 = 4 << 20;
 
 /// Writes a new digest table to a temporary file next to the one that it replaces.
@@ -49,7 +49,7 @@ pub(crate) struct TableWriter {
 }
 
 impl TableWriter {
-    /// Starts a table that will be renamed to `path`.
+    /// Starts a digest table that will be renamed to `path`.
     pub(crate) fn create(path: &Path, hasher: &ValueHasher) -> Result<Self, Error> {
         let failed = |error| spool_error(path, &error);
         let part = temp_path(path);
@@ -140,14 +140,14 @@ impl Drop for TableWriter {
 pub(crate) struct DigestTable {
     /// The object name of the base backup that the table describes.
     pub base: String,
-    /// The digest of that base backup's body.
+    /// The digest of the body of the base backup that the table describes.
     pub body_digest: [u8; DIGEST_LEN],
-    /// The parts of that base backup.
+    /// The parts (packs and log ranges) of the base backup that the table describes.
     pub parts: Vec<Part>,
     rows: RowReader,
 }
 
-/// Reads the rows of a digest table in order.
+/// Reads the rows of a digest table, one per record, in order.
 pub(crate) struct RowReader {
     /// The keyed hasher that produced the rows' value hashes.
     pub hasher: ValueHasher,
@@ -157,7 +157,7 @@ pub(crate) struct RowReader {
 }
 
 impl DigestTable {
-    /// Opens and verifies the table at `path`. Returns `None` if the file does not exist.
+    /// Opens and verifies the digest table at `path`. Returns `None` if the file does not exist.
     pub(crate) fn open(path: &Path) -> Result<Option<Self>, Error> {
         let failed = |error: io::Error| spool_error(path, &error);
         let mut file = match File::open(path) {
@@ -191,8 +191,8 @@ impl DigestTable {
 const ERROR_SUBJECT: &str = "the digest table";
 const CHECKSUM_MISMATCH: FormatError = FormatError::DigestMismatch { what: ERROR_SUBJECT };
 
-/// Verifies a table's checksum. Returns the offset at which the rows end and the trailer after
-/// them, which is `None` if the table is invalid.
+/// Verifies a digest table's checksum. Returns the offset at which the rows end and the trailer
+/// after them, which is `None` if the table is invalid.
 fn read_trailer(file: &mut File) -> io::Result<(u64, Option<Vec<u8>>)> {
     let len = file.metadata()?.len();
     let Some(digested) = len.checked_sub(DIGEST_LEN as u64) else { return Ok((0, None)) };
@@ -226,7 +226,7 @@ fn read_trailer(file: &mut File) -> io::Result<(u64, Option<Vec<u8>>)> {
 }
 
 impl RowReader {
-    /// The next row, or `None` at the end of the table.
+    /// The next record's row, or `None` at the end of the digest table.
     pub(crate) fn next_row(&mut self) -> Result<Option<DigestRow>, Error> {
         let path = self.path.clone();
         self.read_row().map_err(|error| spool_error(&path, &error))

@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 pub(super) enum TailState {
     /// The log has no records after the base backup.
     Empty,
-    /// The log has this range, and this host can read it.
+    /// The log has this range after the base backup, and this host can read it.
     Readable(ReadableLogRange),
     /// The log has records that this host cannot read or rely on.
     Unusable,
@@ -71,11 +71,11 @@ fn is_rolled_back(request: &BaseRequest<'_>, timeline: TimelineId, to: Revision)
 
 /// The result of comparing the log with a snapshot.
 pub(super) enum LogComparison {
-    /// The records are equal, or there are none.
+    /// The log's and the snapshot's records are equal, or there are none.
     Same,
     /// The snapshot has compacted the whole range, and none of the remaining records differs.
     Compacted {
-        /// A record of the range's last revision remains.
+        /// Whether the snapshot still has a record of the log range's last revision.
         has_last: bool,
     },
     /// The log's records cannot be read.
@@ -106,9 +106,9 @@ impl TailState {
     }
 }
 
-/// Whether a snapshot has the same records as the last part of a base backup, in the revisions that
-/// neither has compacted. Also true if no comparison is possible, because the backup is
-/// undecryptable, corrupt or has erased records.
+/// Whether a snapshot has the same records as the last part (pack or log range) of a base backup,
+/// in the revisions that neither has compacted. Also true if no comparison is possible, because the
+/// backup is undecryptable, corrupt or has erased records.
 pub(super) fn continues_base<S: ReadAt>(
     archive: &Archive,
     entry: &BaseEntry,
@@ -172,7 +172,7 @@ pub(super) fn compare<S: ReadAt>(
     compare_rows(backend, revisions, hasher, || rows.next_row())
 }
 
-/// Compares a snapshot with the rows of all records in a range of revisions.
+/// Compares a snapshot with the digest rows of all records in a range of revisions.
 pub(super) fn compare_rows<S: ReadAt>(
     backend: &Backend<S>,
     (first, last): (Revision, Revision),
@@ -219,10 +219,10 @@ pub(super) fn compare_rows<S: ReadAt>(
     })
 }
 
-/// Selects the segments to compare, and returns whether the base backup may refer to them. Segments
-/// that a prune may soon delete are dropped; if that leaves a gap, all are returned with false.
-/// Returns `None` if an erasure marked or rewrote any of them, because a backup that refers to them
-/// would keep erased data.
+/// Selects the segments to compare with the snapshot, and returns whether the base backup may refer
+/// to them. Segments that a prune may soon delete are dropped; if that leaves a gap, all are
+/// returned with false. Returns `None` if an erasure rewrote any of them or marked any for
+/// deletion, because a backup that refers to them would keep erased data.
 fn select_segments(
     request: &BaseRequest<'_>,
     tail: Vec<SegmentEntry>,

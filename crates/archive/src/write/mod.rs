@@ -67,7 +67,7 @@ pub struct SnapshotOrigin {
     pub cluster: ClusterId,
     /// The ID of the member that sent the snapshot.
     pub member: MemberId,
-    /// That member's etcd version.
+    /// The etcd version of the member that sent the snapshot.
     pub etcd_version: String,
     /// The time when the first bytes arrived. The snapshot's state is from this time or earlier.
     pub state_at: Moment,
@@ -98,17 +98,17 @@ pub struct BaseRequest<'a> {
     pub journal: Option<&'a JournalView>,
     /// A timeline that the cluster is known to have left. The base backup never continues it.
     pub abandoned: Option<TimelineId>,
-    /// Whether the cluster is known to continue the archive's log. If false, that is checked, and a
-    /// new timeline starts if it cannot be confirmed.
+    /// Whether the cluster is known to continue the archive's log. If false, continuity is checked,
+    /// and a new timeline starts if it cannot be confirmed.
     pub is_continuous: bool,
     /// Set by a writer that does not watch the cluster: the snapshot then joins a timeline only with evidence that it continues
     /// the timeline's log.
     pub continuity: Option<ContinuityOptions<'a>>,
-    /// The result of [`Archive::journal`] from before the snapshot was requested. A cluster below those
-    /// revisions was rolled back.
+    /// The result of [`Archive::log_ranges`] from before the snapshot was requested. A cluster
+    /// below the end of these ranges was rolled back.
     pub prior_log: &'a [LogRange],
     /// Whether the cluster is expected to have no base backup yet. If it has one, another host was
-    /// faster and the backup fails, because this host does not know that host's history.
+    /// faster and the backup fails, because this host does not know the other host's history.
     pub expects_first: bool,
     /// Whether to write all records again instead of sharing them with an older base backup.
     pub full: bool,
@@ -331,7 +331,7 @@ enum TimelineRelation {
 }
 
 /// Inspects the log after a timeline's last base backup, and decides whether the snapshot continues
-/// the timeline. `from` is the revision of that backup, if this host has its digest table.
+/// the timeline. `from` is the revision of the last base backup, if this host has its digest table.
 fn relate_to_timeline<S: ReadAt>(
     request: &BaseRequest<'_>,
     backend: &Backend<S>,

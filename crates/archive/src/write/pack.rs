@@ -25,8 +25,8 @@ use std::sync::mpsc::{Receiver, SyncSender};
 /// The size in bytes at which a pack or segment is closed. Small enough to read in memory, and
 /// large enough that a restore needs few requests.
 pub(crate) const PACK_TARGET_BYTES: usize = 8 << 20;
-/// The buffer size for building a run, in bytes. Includes room for the block that exceeds the
-/// target size.
+/// The buffer size for building the blocks of a pack or segment, in bytes. Includes room for the
+/// block that exceeds the target size.
 const RUN_BUFFER_BYTES: usize = PACK_TARGET_BYTES + 2 * BlockSettings::FAST.bytes;
 /// The maximum number of concurrent uploads.
 const MAX_CONCURRENT_UPLOADS: usize = 2;
@@ -44,8 +44,8 @@ pub(super) struct ProcessedBlock {
     number: u64,
     route: usize,
     target: RouteTarget,
-    /// The block's rows, with value digests if they go to the log. Their indices are assigned
-    /// later.
+    /// The digest rows of the block's records, with value digests if the records go to the log.
+    /// Their indices are assigned later.
     rows: Vec<(DigestRow, Option<[u8; DIGEST_LEN]>)>,
     /// The compressed block, or `None` if the archive already has its records.
     stored: Option<Result<(Vec<u8>, BlockEntry), Error>>,
@@ -78,10 +78,10 @@ pub(super) fn run_worker(
     }
 }
 
-/// The contents of a base backup, except for its frame.
+/// The contents of a base backup, except for its frame (the metadata buckets).
 #[derive(Default)]
 pub(super) struct PackOutput {
-    /// The backup's parts, in record order.
+    /// The backup's parts (packs and log ranges), in record order.
     pub parts: Vec<Part>,
     /// The names of the objects that were written.
     pub written: Vec<String>,
@@ -106,16 +106,18 @@ pub(super) struct Packer<'a> {
     context: PackContext<'a>,
     join: Option<MergeJoin>,
     table: Option<TableWriter>,
-    /// The reused parts of the older base backup. Their dead sets grow during the comparison.
+    /// The reused packs and log ranges of the older base backup. Their dead sets (records that the
+    /// new backup lacks) grow during the comparison.
     reused: Vec<Part>,
-    /// The index in `reused` of the part that holds the last row visited.
+    /// The index in `reused` of the pack or log range that holds the last archived record visited.
     reused_index: usize,
     run: run::Builder,
-    /// The route and destination of the blocks in the current run.
+    /// The route index and the destination of the blocks in the pack or segment being built.
     route: Option<(usize, RouteTarget)>,
     /// The number of records in the current pack or log range.
     record_count: u64,
-    /// The indices of those records that do not belong to the base backup.
+    /// The indices of the records in the current pack or log range that do not belong to the base
+    /// backup.
     dead: RoaringBitmap,
     log: LogProgress,
     uploads: VecDeque<PendingRequest<()>>,
@@ -153,8 +155,8 @@ impl<'a> Packer<'a> {
         }
     }
 
-    /// Processes blocks until the channel is closed. `whole` then says whether the walk completed.
-    /// On failure, the written objects are deleted.
+    /// Processes blocks until the channel is closed. `whole` then says whether the walk of the
+    /// snapshot completed. On failure, the written objects are deleted.
     pub(super) fn run(
         mut self,
         worked: &Receiver<ProcessedBlock>,
@@ -204,8 +206,8 @@ impl<'a> Packer<'a> {
         Ok(())
     }
 
-    /// Fills in the bounds, count and digest of the log range after the older base backup, once all
-    /// of it was read.
+    /// Fills in the bounds, count and digest of the log range after the older base backup, once the
+    /// whole range was read.
     fn finish_log_part(&mut self, log: Option<LogSummary>) {
         let Some((LogSummary { records, digest, .. }, (first, last))) =
             log.and_then(|log| Some((log, log.span?)))
@@ -238,7 +240,8 @@ impl<'a> Packer<'a> {
         Ok(())
     }
 
-    /// Uploads the current run if it is full. A segment is never closed within a revision.
+    /// Uploads the pack or segment being built if it is full. A segment is never closed within a
+    /// revision.
     fn upload_if_full(&mut self, next: &BlockEntry) -> Result<(), Error> {
         let last = self.run.entries().last().map(|entry| entry.last.revision);
         let is_log = matches!(self.route, Some((_, RouteTarget::Log)));
@@ -312,7 +315,7 @@ impl<'a> Packer<'a> {
         self.output.parts.push(Part { timeline, first, last, records, bytes, dead, kind: what });
     }
 
-    /// Uploads the current run as a pack or segment.
+    /// Uploads the blocks collected so far as a pack or segment.
     fn upload_run(&mut self) -> Result<(), Error> {
         let run = std::mem::take(&mut self.run);
         let Some(span) = RunSummary::from_entries(run.entries()) else { return Ok(()) };
@@ -383,7 +386,8 @@ impl<'a> Packer<'a> {
     }
 }
 
-/// Marks a row of the older base backup as dead in its part.
+/// Adds a record of the older base backup to the dead set of its pack or log range, which excludes
+/// the record from the new backup.
 fn mark_dead(parts: &mut [Part], at: &mut usize, row: &DigestRow) {
     let rest = parts.get_mut(*at..).unwrap_or_default();
     *at += rest.iter().take_while(|part| part.last < row.key).count();
@@ -402,7 +406,7 @@ pub(super) fn remove(archive: &Archive, names: &[String]) {
     }
 }
 
-/// A summary of the blocks in a run.
+/// A summary of the blocks in a pack or segment.
 struct RunSummary {
     first: RecordKey,
     last: RecordKey,

@@ -19,9 +19,10 @@ use std::cmp::Reverse;
 /// Two hosts received a revision simultaneously if their clocks show times at most this many
 /// milliseconds apart.
 const SIMULTANEOUS_MS: i64 = 2000;
-/// The minimum time that the simultaneous observations must span, in milliseconds.
+/// The minimum time that two hosts' simultaneous observations of revisions must span to show a
+/// common history, in milliseconds.
 const MIN_SPAN_MS: i64 = 2 * SIMULTANEOUS_MS;
-/// The maximum number of segments to compare, starting with the newest.
+/// The maximum number of segments to compare with this host's journal, starting with the newest.
 const MAX_SEGMENTS_COMPARED: usize = 16;
 
 impl Archive {

@@ -1,5 +1,5 @@
 //! Walks a snapshot. Records are grouped into blocks by destination, and the other buckets are
-//! collected in the frame.
+//! collected in the base backup's frame, a small bbolt file.
 
 use super::pack::BlockJob;
 use crate::error::Error;
@@ -20,7 +20,7 @@ pub(super) struct SnapshotWalker<'a> {
     jobs: &'a SyncSender<BlockJob>,
     progress: &'a WriteProgress<'a>,
     routes: &'a [Route],
-    /// The index of the route of the block being filled.
+    /// The index of the route (record range with one destination) of the block being filled.
     route: usize,
     block: block::Builder,
     blocks: u64,
@@ -37,7 +37,7 @@ pub(super) struct WalkResult {
     pub hash: u32,
 }
 
-/// The frame and other totals collected during a walk.
+/// The metadata buckets (frame) and the totals collected during the walk of a snapshot.
 #[derive(Default)]
 pub(super) struct WalkTotals {
     pub(super) frame: Frame,
@@ -106,7 +106,8 @@ impl<'a> SnapshotWalker<'a> {
         Ok(())
     }
 
-    /// Advances to the route of this record, and sends off the block of the previous route.
+    /// Advances to the route (record range with one destination) that contains this record, and
+    /// sends off the block of the previous route.
     fn advance_route(&mut self, key: RecordKey) -> Result<(), Error> {
         let is_after = |route: &Route| route.last.is_some_and(|last| last < key);
         if self.routes.get(self.route).is_some_and(is_after) {

@@ -86,7 +86,8 @@ impl ClusterSelector {
         left_out
     }
 
-    /// Every endpoint qualifies until the first one has responded.
+    /// Whether `endpoint` may belong to the captured cluster. Every endpoint qualifies until the
+    /// first one has responded.
     fn may_be_own(&self, endpoint: &Endpoint) -> bool {
         self.own.is_empty() || self.own.contains(endpoint)
     }

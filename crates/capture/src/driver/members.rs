@@ -57,7 +57,7 @@ impl KnownEndpoints {
 #[derive(Debug, Default)]
 pub(super) struct SnapshotConflicts {
     members: BTreeSet<MemberId>,
-    /// Time of the first conflicting snapshot. The time identifies that snapshot.
+    /// Time of the first conflicting snapshot. The time identifies the snapshot.
     first: Option<Moment>,
 }
 

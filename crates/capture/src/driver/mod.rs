@@ -61,8 +61,8 @@ struct ArchiveHandle {
     current_timeline: Option<TimelineId>,
     /// Channel to the archive's writer thread.
     commands: Sender<WriterCommand>,
-    /// Whether the base backup in progress starts a new timeline, and the cluster has not left that
-    /// timeline since.
+    /// Whether the base backup in progress starts a new timeline, and the cluster has not left the
+    /// new timeline since.
     starts_timeline: bool,
     /// The timeline being written.
     timeline: Option<TimelineId>,

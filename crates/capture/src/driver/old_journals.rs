@@ -145,8 +145,8 @@ impl Driver {
     }
 
     /// Starts a new journal. Changes that an archive still needs exist nowhere else, so the old
-    /// journal is renamed and kept. If an earlier timeline's journal is already kept, that one
-    /// stays and this one is discarded.
+    /// journal is renamed and kept. If an earlier timeline's journal is already kept, the earlier
+    /// journal stays and the current one is discarded.
     pub(super) fn clear_journal(
         &mut self,
         emit: &mut dyn FnMut(CaptureEvent),
@@ -214,8 +214,8 @@ impl Driver {
         }
     }
 
-    /// Returns the kept journal that an archive may still need, and the ID of that timeline in the
-    /// archive.
+    /// Returns the journal of an ended timeline that an archive may still need, and the ID of the
+    /// ended timeline in the archive.
     pub(super) fn retired_journal_for(
         &self,
         archive: usize,
@@ -226,8 +226,8 @@ impl Driver {
         Some((retired, histories.get(&id)?.timeline))
     }
 
-    /// Moves archives that have caught up to the current timeline. Deletes the kept journal when no
-    /// archive needs it or it has expired.
+    /// Moves archives that have caught up to the current timeline. Deletes the ended timeline's
+    /// journal when no archive needs it or it has expired.
     pub(super) fn poll_retired_journal(&mut self, emit: &mut dyn FnMut(CaptureEvent)) {
         let Some(retired) = &mut self.retired else { return };
         let done = retired.waiting.extract_if(.., |archive| !self.machine.has_backlog(*archive));
@@ -292,7 +292,7 @@ impl CaptureContext {
         }
     }
 
-    /// Uploads one journal to its archives. Returns whether all of them are now complete.
+    /// Uploads one journal to its archives. Returns whether all those archives are now complete.
     fn upload_journal(
         &self,
         directory: &Path,

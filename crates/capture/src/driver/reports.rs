@@ -123,7 +123,8 @@ impl Driver {
         Some(Event::Opened { archive, end, has_hole, is_marked, backlog, base_age })
     }
 
-    /// Compares the member hashes, reports any disagreement, and marks suspect members.
+    /// Compares the member hashes, reports any disagreement, and records members that differ from
+    /// the majority as suspect.
     fn on_hashes(
         &mut self,
         check: witness::HashCheckResult,

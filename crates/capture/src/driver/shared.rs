@@ -47,7 +47,7 @@ pub(super) enum WorkerReport {
     /// A segment was durably stored in an archive.
     Stored {
         archive: usize,
-        /// Bytes before compression.
+        /// Size of the segment's records before compression, in bytes.
         records: u64,
         /// Bytes written to storage.
         bytes: u64,
@@ -74,8 +74,8 @@ pub(super) type PriorTimelines = Arc<Mutex<BTreeMap<ArchiveId, PriorTimeline>>>;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PriorTimeline {
     pub timeline: TimelineId,
-    /// Last revision to write to the timeline. If `None`, the driver decides when the timeline is
-    /// complete.
+    /// Last revision to write to the earlier timeline. If `None`, the driver decides when the
+    /// timeline is complete.
     pub until: Option<Revision>,
 }
 

@@ -11,14 +11,16 @@ use rekindle_etcd::{ClusterId, MemberId, RaftTerm, Revision, TombstonesAtCompact
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// If a linearizable read takes longer than this, the cluster is busy and the check is skipped.
+/// If a linearizable read takes longer than this, the cluster is busy and the HashKV check is
+/// skipped.
 const BUSY_THRESHOLD: Duration = Duration::from_millis(100);
-/// If a follower's scan takes longer than this, the leader is skipped, because its scan blocks all
-/// writes.
+/// If a follower's HashKV scan takes longer than this, the leader is skipped, because its scan
+/// blocks all writes.
 const LEADER_SCAN_MAX: Duration = Duration::from_millis(500);
-/// Maximum database size in use, in bytes. A larger scan would block a member for seconds.
+/// Maximum database size in use, in bytes, for a HashKV check. A larger scan would block a member
+/// for seconds.
 const IN_USE_MAX: u64 = 2 << 30;
-/// Time that a lagging member gets to reach the revision.
+/// Time that a lagging member gets to reach the revision to hash.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -27,9 +29,9 @@ pub(super) struct HashCheckResult {
     /// The revision that was hashed.
     pub revision: Revision,
     pub hashes: Vec<MemberHash>,
-    /// Members that had not reached the revision.
+    /// Members that had not reached the hashed revision.
     pub lagging: Vec<MemberId>,
-    /// Total duration of all members' scans.
+    /// Total duration of all members' HashKV scans.
     pub scan_time: Duration,
 }
 
@@ -118,7 +120,7 @@ async fn hash(member: &Member, revision: i64) -> Result<Option<rekindle_client::
     }
 }
 
-/// The members that disagree with the majority, and those that agree with it.
+/// The members whose HashKV differs from the majority's, and those whose HashKV matches.
 #[derive(Debug, Default)]
 pub(super) struct HashVerdict {
     pub suspects: BTreeSet<MemberId>,

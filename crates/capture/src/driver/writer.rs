@@ -21,8 +21,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Number of consecutive checks without activity after which a standby takes over. It checks twice
-/// per flush interval, so it takes over within three intervals.
+/// Number of consecutive checks without writer activity after which a standby takes over. The
+/// standby checks twice per flush interval, so it takes over within three intervals.
 const TAKEOVER_IDLE_CHECKS: u32 = 5;
 /// Initial and maximum backoff after a failure.
 const RETRY_MIN: Duration = Duration::from_millis(250);

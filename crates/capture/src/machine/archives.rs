@@ -49,7 +49,8 @@ impl Machine {
         }
     }
 
-    /// Trusts an archive without a new base backup if the journal continues its change log.
+    /// Accepts that the watch continues an archive's timeline, without a new base backup, if the
+    /// journal continues the archive's change log.
     pub(super) fn on_log_compared(&mut self, archive: usize, is_continued: bool) {
         self.update_archive(archive, |it| it.log.is_compared = true);
         let end = self.archives.get(archive).and_then(|it| it.log.end);

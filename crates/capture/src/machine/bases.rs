@@ -21,8 +21,8 @@ pub(super) struct SnapshotJob {
     pub waiting: BTreeSet<usize>,
     /// Compact revision of the snapshot.
     pub compact: Option<Revision>,
-    /// Number of progress responses still needed to show that the watch outlived the snapshot. Both
-    /// then belong to one timeline, because no watch survives a restore.
+    /// Number of progress responses still needed to show that the watch outlived the snapshot.
+    /// Watch and snapshot then belong to one timeline, because no watch survives a restore.
     pub responses_needed: u32,
     /// Time of the last progress request for this job.
     pub last_request: Duration,
@@ -57,15 +57,15 @@ impl BaseSchedule {
         self.failures += 1;
     }
 
-    /// Counts a progress response towards the confirmation of the received snapshot.
+    /// Counts a progress response towards confirming that the watch outlived the received snapshot.
     pub(super) fn record_progress_response(&mut self) {
         if let Some(job) = self.job.as_mut().filter(|job| job.revision.is_some()) {
             job.responses_needed = job.responses_needed.saturating_sub(1);
         }
     }
 
-    /// Whether another progress request is due for an unconfirmed snapshot. If so, the request
-    /// counts as sent.
+    /// Whether another progress request is due for a snapshot that the watch is not yet known to
+    /// have outlived. If so, the request counts as sent.
     pub(super) fn take_due_progress_request(
         &mut self,
         flush_interval: Duration,
@@ -81,9 +81,9 @@ impl BaseSchedule {
         is_due
     }
 
-    /// Marks a snapshot as stale if the watch ended while it was in progress, because it may belong
-    /// to another timeline. Its base backup is still written, and another must follow. For a
-    /// cluster whose watches never last, these are the only backups.
+    /// Marks a snapshot as stale if the watch ended while the snapshot was in progress, because the
+    /// snapshot may belong to another timeline. Its base backup is still written, and another must
+    /// follow. For a cluster whose watches never last, these are the only backups.
     pub(super) fn mark_unconfirmed_stale(&mut self) {
         if let Some(job) = self.job.as_mut().filter(|job| job.responses_needed > 0 && !job.is_stale)
         {

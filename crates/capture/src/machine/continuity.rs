@@ -17,10 +17,10 @@ pub(super) struct Continuity {
     pub recent: RecentDigests,
     /// Whether the watch must still confirm that it continues from `tail`.
     pub is_verifying: bool,
-    /// First revision of the current gapless run.
+    /// First revision of the current gapless run of received revisions.
     pub run_start: Option<Revision>,
     /// First and last revision of the journal at startup. Cleared once the watch is no longer known
-    /// to continue them.
+    /// to continue the journal.
     pub initial_journal: Option<(Revision, Revision)>,
 }
 
@@ -35,7 +35,7 @@ impl Continuity {
         self.tail.as_ref().map(Tail::revision)
     }
 
-    /// Returns the revision before the current gapless run.
+    /// Returns the revision before the current gapless run of received revisions.
     pub(super) fn before_run(&self) -> Option<Revision> {
         self.run_start.and_then(|run| Revision::new(run.get() - 1))
     }
@@ -60,7 +60,8 @@ impl Continuity {
         self.tail = Some(tail);
     }
 
-    /// Compares a replayed revision with its record while a new watch is being checked.
+    /// Compares a replayed revision with the changes recorded for it, while a new watch is being
+    /// checked.
     pub(super) fn compare_replayed(
         &mut self,
         changes: &[WatchEvent],
@@ -82,7 +83,7 @@ impl Continuity {
     }
 
     /// Limits the next replay to the last known revision, which may still exist after the earlier
-    /// ones were compacted. Returns `false` if that revision has been tried already.
+    /// ones were compacted. Returns `false` if the last known revision has been tried already.
     pub(super) fn fall_back_to_tail(&mut self) -> bool {
         let last = self.last_revision();
         let can_retry = self.recent.first().or(last) < last
@@ -102,13 +103,14 @@ impl Continuity {
 /// The last known revision and its changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tail {
-    /// First revision of the journal run that ends with this revision.
+    /// First revision of the journal's gapless range that ends with the last known revision.
     first: Revision,
     revision: Revision,
     witness: SourceMember,
     /// For each change, whether it is a delete, and its encoded record.
     records: Vec<(bool, Vec<u8>)>,
-    /// Whether a member has already skipped this revision or delivered different changes for it.
+    /// Whether a member has already skipped the last known revision or delivered different changes
+    /// for it.
     has_mismatch: bool,
 }
 
@@ -166,8 +168,8 @@ impl RecentDigests {
         self.digests.front().map(|(revision, _)| *revision)
     }
 
-    /// Whether `changes` differ from the record of `revision`. The oldest revision is not compared,
-    /// because compaction may have removed its deletes.
+    /// Whether `changes` differ from the recorded digest of `revision`. The oldest revision is not
+    /// compared, because compaction may have removed its deletes.
     pub(super) fn contradicts(&self, revision: Revision, changes: &[Change<'_>]) -> bool {
         let at = self.digests.binary_search_by_key(&revision, |(known, _)| *known);
         let known = at.ok().filter(|at| *at > 0).and_then(|at| self.digests.get(at));
@@ -188,22 +190,22 @@ fn digest_records<'a>(records: impl Iterator<Item = (bool, &'a [u8])>) -> (u64, 
     (hasher.finish(), bytes)
 }
 
-/// Result of comparing a new watch's first revision with the tail.
+/// Result of comparing a new watch's first revision with the last known revision (the tail).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TailMatch {
-    /// The revision is the tail, with the same changes.
+    /// The revision is the last known one, with the same changes.
     Same,
-    /// The revision follows the tail, which had only deletes and may have been compacted.
+    /// The revision follows the last known one, which had only deletes and may have been compacted.
     Compacted,
-    /// The revision precedes the tail.
+    /// The revision precedes the last known one.
     Before,
-    /// The revision does not continue the tail.
+    /// The revision does not continue from the last known one.
     Mismatch,
 }
 
 impl Tail {
-    /// Creates a tail from a journal's first and last revision, the member that delivered the last
-    /// revision, and its records.
+    /// Creates the state of the last known revision from a journal's first and last revision, the
+    /// member that delivered the last revision, and its records.
     #[must_use]
     pub fn new(
         (first, revision): (Revision, Revision),
@@ -261,14 +263,15 @@ impl Tail {
         self.records.iter().all(|(is_delete, _)| *is_delete)
     }
 
-    /// Whether `witness` belongs to another cluster, or to one whose raft term went backwards.
+    /// Whether the member that serves the watch, `witness`, belongs to another cluster than the
+    /// last known revision, or to one whose raft term went backwards.
     pub(super) fn contradicts(&self, witness: SourceMember) -> bool {
         let known = self.witness.term != RaftTerm::default();
         witness.cluster != self.witness.cluster || (known && witness.term < self.witness.term)
     }
 
-    /// Compares a watch's first revision with the tail, allowing for deletes that compaction
-    /// removed.
+    /// Compares a watch's first revision with the last known revision, allowing for deletes that
+    /// compaction removed.
     pub(super) fn compare(&self, revision: Revision, changes: &[Change<'_>]) -> TailMatch {
         if revision < self.revision {
             return TailMatch::Before;

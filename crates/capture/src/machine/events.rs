@@ -46,8 +46,8 @@ impl Default for CaptureSettings {
 
 /// Delay after a failed snapshot, and the minimum delay after a fast one.
 pub(super) const SNAPSHOT_RETRY: Duration = Duration::from_secs(10);
-/// Ratio of the pause to a snapshot's duration. It limits the load on a member if snapshots are
-/// more frequent than `snapshot_interval`.
+/// Ratio of the pause after a snapshot to the snapshot's duration. The pause limits the load on a
+/// member if snapshots are more frequent than `snapshot_interval`.
 const SNAPSHOT_PAUSE_RATIO: u32 = 20;
 /// Maximum retry delay while an archive's change log is blocked on a base backup.
 const BLOCKED_LOG_RETRY_MAX: Duration = Duration::from_secs(5 * 60);
@@ -107,10 +107,10 @@ pub enum Event {
         /// Last revision of the archive's change log. `None` if the archive needs a base backup
         /// first.
         end: Option<Revision>,
-        /// Whether part of the change log was lost or erased. The journal must not write that part
-        /// again.
+        /// Whether part of the change log was lost or erased. The journal must not write the
+        /// missing revisions again.
         has_hole: bool,
-        /// Whether the journal is marked as a continuation of this archive's timeline.
+        /// Whether the journal has recorded that it continues this archive's timeline.
         is_marked: bool,
         /// If `is_marked` is false, the revision up to which the journal continued the archive's
         /// timeline. Set only if the journal still has those changes.
@@ -176,7 +176,7 @@ pub enum Event {
     Hashed {
         /// The revision that was hashed.
         revision: Revision,
-        /// Total duration of all members' requests.
+        /// Total duration of all members' HashKV requests.
         took: Duration,
         /// Members whose hash differs from the majority. They are no longer watched.
         suspects: BTreeSet<MemberId>,
@@ -192,9 +192,9 @@ pub enum Event {
     },
     /// The watched member has compacted its history.
     Compacted {
-        /// The number of the watch during which it was observed.
+        /// Sequence number of the watch during which the compaction was observed.
         watch: u64,
-        /// The compaction.
+        /// The compact revision, and the cluster's revision when it was observed.
         compaction: Compaction,
     },
     /// The user requested an immediate base backup.
@@ -212,16 +212,16 @@ pub enum WatchUpdate {
         from: Revision,
         /// The cluster, member and raft term that served the watch.
         witness: SourceMember,
-        /// The newest revision known to exist at that time.
+        /// The newest revision known to exist when the watch started.
         newest: Revision,
     },
     /// The watch delivered complete revisions.
     Changes {
-        /// The events of those revisions, in order.
+        /// The events of the delivered revisions, in order.
         events: Vec<WatchEvent>,
         /// The cluster, member and raft term that served the watch.
         witness: SourceMember,
-        /// The newest revision known to exist at that time.
+        /// The newest revision known to exist when the events were delivered.
         newest: Revision,
     },
     /// A progress notification: all events up to a revision have been delivered.

@@ -11,8 +11,8 @@ pub(super) struct Lag {
     /// A revision that a member has reported but the watch has not delivered yet, and when it was
     /// seen.
     pub member_revision: Option<(Revision, Duration)>,
-    /// A committed revision from a linearizable read, and the time of the read. It is kept until
-    /// the watch reaches it.
+    /// A committed revision from a linearizable read, and the time of the read. The entry is kept
+    /// until the watch reaches the revision.
     pub committed: Option<(Revision, Duration)>,
     /// The last time at which the watch was known to be up to date.
     pub caught_up_at: Option<EventTime>,

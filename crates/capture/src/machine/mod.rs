@@ -126,14 +126,15 @@ impl Machine {
         archive.log.end.filter(may_be_on_timeline)
     }
 
-    /// Whether an archive may still need journal entries from before the current run.
+    /// Whether an archive may still need journal entries from before the current gapless run of
+    /// received revisions.
     #[must_use]
     pub fn has_backlog(&self, archive: usize) -> bool {
         self.archives.get(archive).is_some_and(|it| !it.link.is_open || it.log.backlog.is_some())
     }
 
-    /// Discards an archive's backlog, which is no longer available, so that its next base backup
-    /// can start.
+    /// Discards an archive's backlog of unwritten journal entries, which are no longer available,
+    /// so that the archive's next base backup can start.
     pub(crate) fn discard_backlog(&mut self, archive: usize) {
         self.update_archive(archive, |it| it.log.backlog = None);
     }

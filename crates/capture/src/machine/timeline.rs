@@ -1,4 +1,5 @@
-//! Withdraws trust from archives and snapshots when the watch may not continue their timeline.
+//! Requires new base backups, and treats snapshots as stale, when the watch may not continue their
+//! timeline.
 
 use super::Machine;
 use super::continuity::Tail;
@@ -9,8 +10,8 @@ use rekindle_etcd::Revision;
 use std::time::Duration;
 
 impl Machine {
-    /// Whether `revision` is part of the current gapless run, so that later changes continue from
-    /// it.
+    /// Whether `revision` is part of the current gapless run of received revisions, so that later
+    /// changes continue from it.
     pub(super) fn is_in_run(&self, revision: Revision) -> bool {
         self.continuity.run_start.is_some_and(|run| run <= revision)
             && Some(revision) <= self.head()
@@ -61,8 +62,8 @@ impl Machine {
         self.bases.job.iter_mut().for_each(|job| job.is_stale = true);
     }
 
-    /// Distrusts archives and snapshots that are ahead of `last`, where a new watch resumes. There
-    /// is no evidence that the watch continues them.
+    /// Requires a new base backup in archives that are ahead of `last`, where a new watch resumes,
+    /// and treats such snapshots as stale. There is no evidence that the watch continues them.
     pub(super) fn distrust_beyond(&mut self, last: Revision) {
         for (number, archive) in self.archives.iter_mut().enumerate() {
             if archive.log.is_trusted && archive.log.end.max(archive.base.newest) > Some(last) {

@@ -30,8 +30,8 @@ pub(super) const STALL_THRESHOLD: Duration = Duration::from_secs(2);
 pub(super) const PROGRESS_EXPIRY: Duration = Duration::from_secs(30);
 /// Interval between progress requests during shutdown.
 pub(super) const SHUTDOWN_PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval between progress requests while a snapshot waits for confirmation. Some etcd versions
-/// drop a response.
+/// Interval between progress requests while a snapshot waits for confirmation that the watch
+/// outlived it. Some etcd versions drop a response.
 pub(super) const SNAPSHOT_PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum time that a snapshot waits for an archive's change log to reach its revision.
 pub(super) const LOG_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);

@@ -17,7 +17,7 @@ struct HashCheck {
     watch: u64,
     /// The hashed revision, once the hashes have arrived.
     revision: Option<Revision>,
-    /// Number of progress responses still needed to show that the watch outlived the check.
+    /// Number of progress responses still needed to show that the watch outlived the HashKV check.
     responses_needed: u32,
     /// Time at which the hashes were requested, and later the time at which they arrived.
     since: Duration,
@@ -45,7 +45,7 @@ impl WitnessSchedule {
         self.next_check = now.elapsed + WITNESS_RETRY;
     }
 
-    /// Counts a progress response towards the confirmation of the received hashes.
+    /// Counts a progress response towards confirming that the watch outlived the HashKV check.
     pub(super) fn record_progress_response(&mut self) {
         if let Some(check) = self.check.as_mut().filter(|check| check.revision.is_some()) {
             check.responses_needed = check.responses_needed.saturating_sub(1);

@@ -19,7 +19,7 @@ pub enum MemberChoice {
     Lagging {
         /// The candidate with the highest revision.
         nearest: usize,
-        /// That candidate's revision.
+        /// The highest revision of any eligible candidate.
         revision: i64,
     },
     /// No member is eligible.
@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(choose(&[member(1, 10)], 10), MemberChoice::Eligible(vec![0]));
     }
 
-    /// Such a member may have outdated users even if it has every revision.
+    /// A member without a leader may have outdated users even if it has every revision.
     #[test]
     fn leaderless_member_comes_last() {
         let alone = Candidate { status: Ok(Status { leader: 0, ..status(2, 10) }) };

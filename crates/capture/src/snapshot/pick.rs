@@ -22,7 +22,7 @@ pub enum NoMemberError {
         floor: i64,
         /// The endpoint with the highest revision.
         nearest: Endpoint,
-        /// That endpoint's revision.
+        /// The revision of the `nearest` endpoint.
         revision: i64,
     },
     /// The endpoints belong to different clusters.
@@ -31,7 +31,7 @@ pub enum NoMemberError {
     /// No member is eligible.
     #[error("cannot take a snapshot from any member:{}", lines(.why))]
     NoneEligible {
-        /// The reason for each endpoint.
+        /// Each endpoint, with the reason why it cannot supply a snapshot.
         why: Vec<(Endpoint, String)>,
     },
 }

@@ -16,7 +16,7 @@ use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
-/// Size of a batch in bytes. etcd sends blocks of 32 KiB.
+/// Size of a batch of snapshot blocks, in bytes. etcd sends blocks of 32 KiB.
 const BATCH_BYTES: usize = 2 << 20;
 /// Number of batches that can be queued for a thread.
 const QUEUE_CAPACITY: usize = 4;

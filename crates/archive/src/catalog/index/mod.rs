@@ -57,7 +57,7 @@ enum Body {
         notes: SegmentMeta,
         content: Bytes,
     },
-    /// The body is still in the store. The number is the offset of the first block in the body.
+    /// The body is still in the store. The `usize` is the offset of the first block in the body.
     InStore(Box<RangedBody>, usize),
 }
 
@@ -200,8 +200,8 @@ impl IndexedObject {
         entry.open_unchecked(&stored).map_err(|error| self.corrupt(error))
     }
 
-    /// Returns the verified bytes at `place` in the run. `blocks` lists the blocks in that range,
-    /// with offsets relative to its start.
+    /// Returns the verified bytes at `place` in the object's blocks. `blocks` lists the blocks in
+    /// that range, with offsets relative to its start.
     fn read_verified<'a>(
         &self,
         place: Range<usize>,

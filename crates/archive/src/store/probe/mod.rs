@@ -6,7 +6,8 @@ use super::{ListedObject, Store, StoreError, StoreErrorKind};
 
 /// The folder for the probe's temporary objects.
 pub(super) const FOLDER: &str = "probe";
-/// Name suffix of the only object in [`FOLDER`] that gets an object lock. That lock is short.
+/// Name suffix of the only object in [`FOLDER`] that gets an object lock. The lock lasts only
+/// minutes.
 pub(super) const LOCKED_SUFFIX: &str = ".lock-probe";
 /// Size of a test object, in bytes.
 const TEST_OBJECT_BYTES: usize = 4096;

@@ -5,7 +5,7 @@ use crate::store::{Store, StoreError, StoreErrorKind};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
-/// Why a check failed.
+/// Why a probe check of the store failed.
 struct CheckFailure(String);
 
 impl From<StoreError> for CheckFailure {

@@ -30,8 +30,8 @@ impl BaseState {
         self.running.iter_mut().for_each(|running| running.predates_request = true);
     }
 
-    /// Backs off after a failed base backup. It is retried with a later snapshot, and other
-    /// archives do not wait for it.
+    /// Backs off after a failed base backup. The backup is retried with a later snapshot, and other
+    /// archives do not wait for the retry.
     pub(crate) fn back_off(&mut self, settings: &CaptureSettings, elapsed: Duration) {
         self.retry_at = elapsed + settings.retry_delay(self.failures, self.is_needed);
         self.failures += 1;

@@ -15,8 +15,8 @@ pub(in crate::machine) struct LogPosition {
     /// Revision up to which the journal continues the archive's change log, even if the current
     /// watch does not.
     pub backlog: Option<Revision>,
-    /// Whether part of the change log was erased or lost. The journal must not write that part
-    /// again.
+    /// Whether part of the change log was erased or lost. The journal must not write the missing
+    /// revisions again.
     pub has_hole: bool,
     /// Whether the cluster has left the archive's timeline. A gap before the next base backup then
     /// belongs to the new timeline.
