@@ -181,7 +181,7 @@ impl ClusterPlan {
         }
     }
 
-    /// Validates the entry with the agent's configuration parser.
+    /// Validates the cluster's entry with the agent's configuration parser.
     fn validate(&self) -> Result<(), Vec<FieldError>> {
         let whole = json!({"state": STATE_DIR, "clusters": [self.cluster]});
         let parsed = Config::parse(&whole.to_string());

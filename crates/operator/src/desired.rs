@@ -119,8 +119,8 @@ pub fn desired(current: &CurrentState, settings: &Settings) -> DesiredState {
     result
 }
 
-/// Rejects `new` if its files do not fit in the group's shared Secret. The configurations that were
-/// already accepted keep running.
+/// Rejects `new` if its files do not fit in the Secret that all configurations of one agent share.
+/// The configurations that were already accepted keep running.
 fn ensure_secret_fits<'a>(
     accepted: impl Iterator<Item = &'a ClusterPlan>,
     new: &ClusterPlan,

@@ -32,7 +32,7 @@ pub struct ArchiveConnector {
     pub signing_key: Option<PathBuf>,
     /// Expected key fingerprints, by archive location.
     pub fingerprints: BTreeMap<String, Fingerprint>,
-    /// The staging directory, in which the archives' keys are pinned.
+    /// The staging directory, in which the archives' key fingerprints are recorded (pinned).
     pub spool: PathBuf,
     /// The archives opened so far.
     pub opened: OpenedArchives,

@@ -16,7 +16,7 @@ pub fn ensure_empty(store: &Store) -> Result<(), Failure> {
     }
 }
 
-/// Runs the probe with object names that are unique to this process.
+/// Tests the storage's behaviour, with object names that are unique to this process.
 pub fn probe_store(store: &Store) -> Result<Probe, Failure> {
     let unique = format!("{}-{}", std::process::id(), now().0);
     Ok(Probe::run_with_snapshots(store, &unique)?)

@@ -18,8 +18,8 @@ use std::collections::BTreeSet;
 
 /// Prefix of the fence IDs that `rekindle replace` creates.
 const REPLACE_FENCE_PREFIX: &str = "replace-";
-/// Restart limit for the decision. `check` always reports zero restarts, because the agent that
-/// performs them keeps the count.
+/// Restart limit for the repair decision. `check` always reports zero restarts, because the agent
+/// that performs them keeps the count.
 const RESTARTS_MAX: u32 = 1;
 
 /// The recommended next step, printable as text or JSON.

@@ -27,7 +27,8 @@ pub(super) const BASES_MAX: usize = 50_000;
 const RECORDS_DEFAULT: usize = 200;
 pub(super) const RECORDS_MAX: usize = 5000;
 
-/// Margin by which a later archive must be ahead of an earlier one to be chosen by default.
+/// Margin by which an archive's newest restore point must be ahead of that of an archive listed
+/// earlier, for the archive to become the default.
 const ARCHIVE_LEAD_MIN: SignedDuration = SignedDuration::from_secs(60);
 
 type ApiResult = Result<Reply, Reply>;

@@ -10,40 +10,40 @@ use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Maximum number of attempts at a slot after a failure. Attempts that find the cluster or storage
-/// unreachable are retried without limit.
+/// Maximum number of attempts at one scheduled run after a failure. Attempts that find the cluster
+/// or storage unreachable are retried without limit.
 const ATTEMPTS_MAX: u32 = 4;
 /// Delay before the first retry. It doubles with each attempt, up to `RETRY_MAX`.
 const RETRY_MIN: Duration = Duration::from_secs(10);
 const RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// The known attempts at a slot, by attempt number starting at 1.
+/// The known attempts at one scheduled run of a job, by attempt number starting at 1.
 pub(crate) type Attempts = BTreeMap<u32, Attempt>;
 
-/// One attempt to run a job for a slot.
+/// One attempt to run a job for one scheduled time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Attempt {
-    /// ID of the agent that claimed the attempt.
+    /// ID of the agent that claimed the attempt, reserving it for itself.
     pub agent: String,
-    /// Time when the attempt was claimed.
+    /// Time when an agent reserved (claimed) the attempt.
     pub claimed_at: Timestamp,
-    /// Result and end time. `None` if the attempt has no record yet.
+    /// Result and end time. `None` if the attempt has no recorded result yet.
     pub ended: Option<(Outcome, Timestamp)>,
 }
 
-/// An agent's next step for a slot.
+/// An agent's next step for one scheduled run of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SlotAction {
-    /// Claim and run the attempt with this number.
+    /// Reserve (claim) and run the attempt with this number.
     Run(u32),
     /// Do nothing until this time.
     Wait(Timestamp),
-    /// The slot has succeeded or will not be retried.
+    /// The scheduled run has succeeded or will not be retried.
     Finished,
 }
 
-/// Decides the next step for agent `me`. `claim_timeout` is the time after which a claim without a
-/// record is considered abandoned.
+/// Decides the next step for agent `me`. `claim_timeout` is the time after which an attempt that
+/// was reserved but has no recorded result is considered abandoned.
 #[must_use]
 pub(crate) fn next_action(
     attempts: &Attempts,

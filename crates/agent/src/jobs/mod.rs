@@ -22,9 +22,9 @@ const JITTER_MAX: Duration = Duration::from_secs(60);
 pub struct Job {
     /// Name of the job, unique within the cluster.
     pub name: String,
-    /// Schedule that defines the job's slots.
+    /// Schedule that defines when the job runs.
     pub schedule: Schedule,
-    /// Maximum delay between a slot and the start of its run.
+    /// Maximum delay between a scheduled time and the start of its run.
     pub jitter: Duration,
     /// Seed of the jitter. Differs for each cluster and host.
     pub jitter_seed: String,
@@ -77,14 +77,14 @@ pub enum JobWork {
 }
 
 impl Job {
-    /// Returns the latest slot after `after`, if its run is due at `now`.
+    /// Returns the latest scheduled time after `after`, if its run is due at `now`.
     #[must_use]
     pub(crate) fn due_slot(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let slot = self.schedule.latest(after, now)?;
         (self.start_time(slot) <= now).then_some(slot)
     }
 
-    /// Returns the start time of the run for `slot`, including jitter.
+    /// Returns the start time of the run scheduled for `slot`, including jitter.
     #[must_use]
     pub(crate) fn start_time(&self, slot: Timestamp) -> Timestamp {
         jittered(slot, &self.jitter_seed, self.jitter)
@@ -343,7 +343,7 @@ mod tests {
     }
 
     /// Jobs that many clusters schedule for midnight start at different seconds, but keep midnight
-    /// as their slot.
+    /// as their scheduled time.
     #[test]
     fn jitter_spreads_start_times_across_clusters() {
         let yaml = |name: &str| {

@@ -159,8 +159,8 @@ pub struct ArchiveState {
     pub base_failure: Option<(Timestamp, String)>,
 }
 
-/// Number of failed attempts at one slot after which a job counts as failing. Transient errors
-/// usually clear sooner.
+/// Number of failed attempts at one scheduled run after which a job counts as failing. Transient
+/// errors usually clear sooner.
 const FAILING_AFTER_ATTEMPTS: u32 = 3;
 /// Maximum time for which pruning is suspended after a verification finds data loss in the archive.
 const PRUNE_SUSPENSION_MAX: SignedDuration = SignedDuration::from_hours(30 * 24);

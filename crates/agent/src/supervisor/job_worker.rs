@@ -24,11 +24,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESCHEDULE_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout of a job.
 const JOB_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// Minimum time after which a claim without a result counts as abandoned. The timeout is normally
-/// `CLAIM_TIMEOUT_PERIODS` intervals of the job's schedule.
+/// Minimum time after which a job run that an agent reserved (claimed) but did not finish counts as
+/// abandoned. The timeout is normally `CLAIM_TIMEOUT_PERIODS` intervals of the job's schedule.
 const CLAIM_TIMEOUT_MIN: Duration = Duration::from_secs(120);
 const CLAIM_TIMEOUT_PERIODS: u32 = 2;
-/// Number of times that another agent's claim is checked for a result before it expires.
+/// Number of times that another agent's reservation (claim) of a job run is checked for a result
+/// before the reservation expires.
 const CLAIM_POLLS: u32 = 8;
 /// Timeout of a base backup.
 const BASE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -37,13 +38,13 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A job's position in its schedule.
 struct JobProgress {
-    /// The last slot that is finished.
+    /// The latest scheduled time whose run is finished.
     last_slot: Timestamp,
     /// The job is not considered again before this time.
     not_before: Timestamp,
 }
 
-/// Runs the jobs of a lane until the agent stops.
+/// Runs the jobs of one queue (lane) until the agent stops.
 pub(super) fn run(context: &Arc<ClusterContext>, lane: Lane) {
     lower_priority();
     let jobs: Vec<_> = context.jobs.iter().filter(|job| job.lane == lane).collect();
@@ -76,7 +77,8 @@ pub(super) fn run(context: &Arc<ClusterContext>, lane: Lane) {
 struct JobWorker<'a> {
     context: &'a Arc<ClusterContext>,
     progress: BTreeMap<&'a str, JobProgress>,
-    /// Each job's last slot and its attempts. Kept in memory because storing the job run can fail.
+    /// Each job's last scheduled time, and the attempts at that run. Kept in memory because storing
+    /// the job run can fail.
     last_attempts: BTreeMap<&'a str, (Timestamp, Attempts)>,
     rescheduled_at: Instant,
     /// Jobs that are postponed until other agents can be reached.
@@ -195,8 +197,8 @@ impl<'a> JobWorker<'a> {
         self.record_attempt(job, run.slot, made);
     }
 
-    /// Returns why an exclusive job must wait: another agent is still running it for another slot,
-    /// or the claims cannot be read.
+    /// Returns why an exclusive job must wait: another agent is still running it for another
+    /// scheduled time, or the agents' reservations (claims) cannot be read.
     fn concurrent_run_blocker(
         &self,
         job: &Job,
@@ -225,7 +227,7 @@ impl<'a> JobWorker<'a> {
         }
     }
 
-    /// Records a claimed run as interrupted, without running it.
+    /// Gives up a run that this agent reserved: records it as interrupted, without running it.
     fn withdraw_claim(&self, run: &JobRun, why: String) -> Record {
         let now = now();
         let record = Record::new(run, &self.context.agent, now, now, Outcome::Interrupted);
@@ -288,8 +290,8 @@ impl<'a> JobWorker<'a> {
         attempts
     }
 
-    /// Tries to claim a run. If the storage is unreachable, the claim succeeds unless the job is
-    /// exclusive.
+    /// Tries to reserve (claim) a run for this agent. If the storage is unreachable, the claim
+    /// succeeds unless the job must never run on two agents at once.
     fn claim(&self, job: &Job, run: &JobRun, archive: Option<&Archive>) -> bool {
         let now = now();
         let may_run_unclaimed = !job.is_exclusive;
@@ -574,8 +576,8 @@ impl<'a> JobWorker<'a> {
     }
 }
 
-/// Time after which a claim without a result counts as abandoned. For an exclusive job, this is the
-/// job timeout.
+/// Time after which a job run that an agent reserved (claimed) but did not finish counts as
+/// abandoned. For an exclusive job, this is the job timeout.
 fn claim_timeout(job: &Job, now: Timestamp) -> Duration {
     if job.is_exclusive {
         return JOB_TIMEOUT;
@@ -588,7 +590,7 @@ fn coordination_error(cause: impl std::fmt::Display) -> String {
     format!("job postponed: cannot coordinate with other agents: {cause}")
 }
 
-/// Start time of the slot after `last_slot`.
+/// Start time, including jitter, of the next run after the one scheduled for `last_slot`.
 fn next_start(job: &Job, last_slot: Timestamp) -> Timestamp {
     let slot = job.schedule.next(last_slot);
     slot.map_or(Timestamp::MAX, |slot| job.start_time(slot))

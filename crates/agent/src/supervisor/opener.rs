@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const SKIP_DURATION_MAX: Duration = Duration::from_secs(600);
 
 /// Opens a configured archive, given the cluster's spool directory. Fails if the archive is
-/// missing, or if its keys differ from those that this host has pinned.
+/// missing, or if its keys differ from those that this host has recorded (pinned) for it.
 pub type OpenArchive =
     Arc<dyn Fn(&rekindle_config::Archive, &Path) -> Result<Archive, String> + Send + Sync>;
 

@@ -47,7 +47,7 @@ impl RecordStore {
     }
 }
 
-/// For each archive URL, the earliest slot whose job runs the archive may not have.
+/// For each archive URL, the earliest scheduled time whose job runs the archive may not have.
 #[derive(Debug, Default)]
 struct PendingRecords(Mutex<BTreeMap<String, Timestamp>>);
 
@@ -62,8 +62,8 @@ impl PendingRecords {
         *first = slot.min(*first);
     }
 
-    /// Marks the job runs from `slot` onwards as delivered, unless an earlier slot was added in the
-    /// meantime.
+    /// Marks the job runs scheduled from `slot` onwards as delivered to the archive at `place`,
+    /// unless an earlier run was added in the meantime.
     fn remove(&self, place: &str, slot: Timestamp) {
         let mut pending = self.0.lock();
         if pending.get(place) == Some(&slot) {

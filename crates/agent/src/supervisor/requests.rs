@@ -54,7 +54,7 @@ fn copy_owner(path: &Path, like: &Path) -> io::Result<()> {
 /// A request to run a job now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRequest {
-    /// Time of the request, which becomes the slot of the job run.
+    /// Time of the request, which becomes the scheduled time of the job run.
     pub asked: Timestamp,
     /// Name of the job to run. `None` requests a backup.
     #[serde(default)]

@@ -73,9 +73,9 @@ impl OnDemandRequests {
         result
     }
 
-    /// Creates an `EtcdBackup` for the annotation, then removes the annotation. This order and a
-    /// name derived from the annotation ensure exactly one `EtcdBackup`, even if the operator stops
-    /// in between.
+    /// Creates an `EtcdBackup` for a configuration's [`BACKUP_ANNOTATION`], then removes the
+    /// annotation. This order and a name derived from the annotation ensure exactly one
+    /// `EtcdBackup`, even if the operator stops in between.
     async fn handle_annotation(
         &self,
         configuration: &EtcdBackupConfiguration,

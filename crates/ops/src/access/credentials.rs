@@ -11,7 +11,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// The common part of the variable names.
+/// The common part of the names of the environment variables that point to credential files.
 const VARIABLE_SUFFIX: &str = "_APPLICATION_CREDENTIALS";
 
 /// A field's name, the variable that it is converted to, and whether it is required.

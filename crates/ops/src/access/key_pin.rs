@@ -20,7 +20,8 @@ use std::path::{Path, PathBuf};
 
 const PIN_FORMAT_VERSION: u64 = 1;
 
-/// An archive's key fingerprint that passed the check against this host's pin files.
+/// An archive's key fingerprint that passed the check against this host's pin files, which record
+/// the fingerprints seen at earlier saves.
 #[derive(Debug)]
 pub struct KeyPin {
     directory: PathBuf,
@@ -28,14 +29,15 @@ pub struct KeyPin {
     location: String,
     fingerprint: Fingerprint,
     is_protected: bool,
-    /// Whether the pin becomes protected with this save, which is reported to the user.
+    /// Whether this save starts to enforce the archive's key fingerprint, which is reported to the
+    /// user.
     should_announce: bool,
-    /// Pin files that this pin replaces.
+    /// Files with this archive's or location's earlier fingerprints, which this one replaces.
     replaced_files: Vec<PathBuf>,
     is_new: bool,
 }
 
-/// The contents of an existing pin file.
+/// The contents of a pin file: the key fingerprint that an archive had when this host saved to it.
 struct PinFile {
     path: PathBuf,
     archive_id: String,
@@ -115,7 +117,8 @@ impl KeyPin {
         Ok(found.map(|pin| pin.path))
     }
 
-    /// Writes the pin file and removes those it replaces. Call this after a successful save.
+    /// Records the archive's key fingerprint in a pin file, and removes the files that it replaces.
+    /// Call this after a successful save.
     pub fn save(&self, context: &Context) -> Result<(), Failure> {
         if !self.is_new {
             return Ok(());

@@ -7,7 +7,7 @@ use crate::text;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The default spool directory for root.
+/// The default staging directory (spool) for root.
 const ROOT_SPOOL_DIR: &str = "/var/lib/rekindle/spool";
 /// Bytes that must stay free in addition to the snapshot.
 const SPACE_MARGIN: u64 = 64 << 20;
@@ -36,13 +36,13 @@ impl Spool {
         Ok(Self { file: directory.join(name), context: context.clone() })
     }
 
-    /// The spool directory.
+    /// The staging directory.
     pub fn directory(&self) -> &Path {
         self.file.parent().unwrap_or(Path::new("/"))
     }
 
-    /// Warns if the spool shares a disk with etcd's WAL, because writing there delays etcd's own
-    /// writes.
+    /// Warns if the staging directory shares a disk with etcd's WAL, because writing there delays
+    /// etcd's own writes.
     pub fn warn_if_on_etcd_disk(&self) {
         let existing_dir = self.directory().ancestors().find(|path| path.exists());
         if existing_dir
@@ -56,7 +56,7 @@ impl Spool {
         }
     }
 
-    /// Refuses if a snapshot of `snapshot` bytes does not fit in the spool.
+    /// Refuses if a snapshot of `snapshot` bytes does not fit in the staging directory.
     pub(crate) fn check_space(&self, snapshot: u64) -> Result<(), Failure> {
         let existing_dir = self.directory().ancestors().find(|path| path.exists());
         let existing_dir = existing_dir.unwrap_or(Path::new("/"));

@@ -285,7 +285,7 @@ pub(crate) fn env_vars() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Prefix of the environment variables for the second location.
+/// Prefix of the environment variables for the second storage location of a command that has two.
 const OTHER_PREFIX: &str = "REKINDLE_OTHER_";
 
 /// Whether the environment sets a separate endpoint for the second location.

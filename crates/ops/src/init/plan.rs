@@ -36,10 +36,10 @@ pub(super) struct SetupPlan {
     pub keys: Vec<PlannedFile>,
     /// All other files. The configuration follows the files that it refers to.
     pub files: Vec<PlannedFile>,
-    /// False if this host has already saved into the archive.
+    /// Whether `init` takes a first backup. False if this host has already saved into the archive.
     pub takes_backup: bool,
-    /// False if a local archive already belongs to the agent's user. Verification stores its result in the archive, and
-    /// the agent could not read that file.
+    /// Whether `init` verifies the backup. False if a local archive already belongs to the agent's
+    /// user. Verification stores its result in the archive, and the agent could not read that file.
     pub verifies: bool,
     /// Description of the cluster.
     pub cluster_description: String,

@@ -67,7 +67,7 @@ pub struct CompactedSource<'a> {
     pub source: &'a Source,
     /// The revision at which records are compacted while they are copied; `None` keeps all records.
     pub compact_revision: Option<Revision>,
-    /// The result of the first pass, which runs at most once.
+    /// The result of the pass that selects the records to keep, which runs at most once.
     survivors: OnceLock<Survivors>,
 }
 

@@ -108,9 +108,9 @@ fn relative_time(options: &RestoreOptions) -> Option<&str> {
     options.point.moment.to_time.as_deref().into_iter().chain(suffix).find(is_relative)
 }
 
-/// The members as they go into the default token. A member whose name the backup lacks gets its
-/// placeholder, so that hosts agree on the cluster ID whether they were given the placeholder or
-/// the real name.
+/// The members as they go into the default cluster token. A member whose name the backup lacks gets
+/// its placeholder, so that hosts agree on the cluster ID whether they were given the placeholder
+/// or the real name.
 pub(super) fn members_for_token(
     cluster: &InitialCluster,
     backup_members: &[Member],

@@ -310,8 +310,8 @@ fn parse_urls(text: &str) -> Result<Vec<Url>, Failure> {
     Ok(urls)
 }
 
-/// Validates the bump flags. As in etcdutl, both or neither must be given; `--bump-revision 0`
-/// alone disables the automatic bump for Kubernetes.
+/// Validates `--bump-revision` and `--mark-compacted`. As in etcdutl, both or neither must be
+/// given; `--bump-revision 0` alone disables the automatic bump for Kubernetes.
 fn parse_bump(options: &RestoreOptions) -> Result<BumpRequest, Failure> {
     match (options.bump_revision, options.mark_compacted) {
         (None, false) => Ok(BumpRequest::IfKubernetes),

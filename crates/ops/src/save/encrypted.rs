@@ -15,7 +15,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-/// Bytes that are read from the spool at once.
+/// Bytes that are read from the staging file at once.
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// The public keys to encrypt to: those of the flags, or else those that the configuration has for
@@ -52,7 +52,7 @@ pub(super) fn recipients(
     Ok(recipients)
 }
 
-/// A checked snapshot in the spool.
+/// A checked snapshot in the staging directory.
 pub(super) struct SpooledSnapshot<'a> {
     pub path: &'a Path,
     /// CRC-32C of the bytes that the member sent.

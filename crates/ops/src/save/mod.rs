@@ -197,7 +197,7 @@ impl SaveTarget {
     }
 
     /// The snapshot with which the new one is compared: the one it replaces, or else the newest
-    /// of the pattern.
+    /// that matches the target's date pattern.
     fn previous(
         &self,
         context: &Context,

@@ -22,7 +22,8 @@ pub(super) struct ObjectTarget {
     pub spool: Spool,
 }
 
-/// The spool file for a target. Its name is stable, so the next run replaces what a killed run left.
+/// The staging file for a target. Its name is stable, so the next run replaces what a killed run
+/// left.
 pub(super) fn spool_for(
     context: &Context,
     pattern: &str,

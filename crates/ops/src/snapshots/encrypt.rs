@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 pub(crate) struct Encryption<'a> {
     /// The public keys to encrypt to.
     pub recipients: &'a [Recipient],
-    /// The snapshot's lineage, which stays readable without a private key.
+    /// The snapshot's lineage (a summary that identifies its history), which stays readable without
+    /// a private key.
     pub lineage: &'a Lineage,
 }
 

@@ -8,7 +8,7 @@ use rekindle_archive::RetentionReason;
 use rekindle_archive::format::header::Moment;
 use rekindle_etcd::{Lineage, Revision};
 
-/// A snapshot whose lineage was read.
+/// A snapshot whose lineage (a summary that identifies its history) was read.
 struct ExaminedSnapshot<'a> {
     /// The snapshot's index in the series.
     index: usize,
@@ -18,12 +18,13 @@ struct ExaminedSnapshot<'a> {
     is_abandoned: bool,
 }
 
-/// Markers to maintain when the plan is executed, by snapshot name.
+/// Changes to the marker files that flag a snapshot as the last one before a rollback, by snapshot
+/// name. They are applied with the prune plan.
 #[derive(Default)]
 pub(crate) struct MarkerChanges<'a> {
-    /// Markers to create before any snapshot is removed.
+    /// Snapshots whose rollback marker must be created before any snapshot is removed.
     pub missing: Vec<&'a str>,
-    /// Markers to remove after their snapshots are removed.
+    /// Snapshots whose rollback marker is removed after the snapshot itself.
     pub expired: Vec<&'a str>,
 }
 

@@ -14,7 +14,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-/// Content of a marker. Only its modification time is read.
+/// Content of the marker file that flags a snapshot as the last one before a rollback. Only the
+/// file's modification time is read.
 const MARKER_TEXT: &str = "The cluster was rolled back after the snapshot of this name was taken.\nrekindle \
      prune-snapshots uses this file to keep that snapshot.\n";
 
@@ -33,8 +34,8 @@ pub(crate) struct SnapshotMetadata {
     pub modified: Moment,
     /// Whether the snapshot is encrypted with age.
     pub is_encrypted: bool,
-    /// The snapshot's lineage. `None` if the snapshot is corrupt, compressed, or was encrypted by
-    /// another program.
+    /// The snapshot's lineage, a summary that identifies its history. `None` if the snapshot is
+    /// corrupt, compressed, or was encrypted by another program.
     pub lineage: Option<Lineage>,
 }
 
@@ -47,7 +48,8 @@ impl Storage {
         }
     }
 
-    /// Reads the lineage of a snapshot; `earlier` is as for [`Lineage::of`]. Returns `None` if there is no such snapshot.
+    /// Reads a snapshot's metadata and history summary (lineage); `earlier` is as for
+    /// [`Lineage::of`]. Returns `None` if there is no such snapshot.
     pub(crate) fn inspect(
         &self,
         name: &str,
@@ -111,7 +113,7 @@ impl Storage {
         Ok(upload.complete()?)
     }
 
-    /// Removes a snapshot's marker.
+    /// Removes the marker file that flags a snapshot as the last one before a rollback.
     pub(crate) fn unmark(&self, name: &str) -> Result<(), String> {
         self.remove(&marker_name(name))
     }
@@ -163,8 +165,8 @@ impl Storage {
     }
 }
 
-/// The name of a snapshot's marker. It is a hidden file, so that a script that looks for the newest
-/// snapshot does not find it.
+/// The name of the marker that flags a snapshot as the last one before a rollback. It is a hidden
+/// file, so that a script that looks for the newest snapshot does not find it.
 fn marker_name(name: &str) -> String {
     match name.rsplit_once('/') {
         Some((folder, file)) => format!("{folder}/.{file}.keep"),

@@ -421,8 +421,8 @@ impl ArchivePoint {
         })
     }
 
-    /// The ID of the predecessor cluster. A host that is restored after the others must use that
-    /// cluster's backup, as they did.
+    /// The ID of the cluster that preceded this one in the archive. A host that is restored after
+    /// the other hosts must use the predecessor's backup, as they did.
     pub(crate) fn predecessor(&self) -> Option<ClusterId> {
         predecessor_of(&self.archive.list().ok()?, self.entry.header.facts.cluster)
     }

@@ -27,10 +27,10 @@ pub(crate) fn split_entry(text: &str) -> (&str, Option<&str>) {
     split.map_or((text, None), |(file, entry)| (file, Some(entry)))
 }
 
-/// A database that was unpacked into the spool.
+/// A database that was unpacked into the staging directory.
 pub(super) struct ExtractedDatabase {
     pub file: FileSource,
-    /// The database's name in the bundle; `None` if the file was only compressed.
+    /// The database's name in the tar or zip file; `None` if the file was only compressed.
     pub entry: Option<String>,
 }
 

@@ -19,8 +19,8 @@ pub struct ResolvedPoint {
     pub entry: BaseEntry,
     /// The target revision, if it is not the base backup's own. It may be earlier or later.
     pub target: Option<Revision>,
-    /// For a time: the newest revision after the target that may also have been written before that
-    /// time.
+    /// If the restore point is a time: the newest revision after the target that may also have been
+    /// written before that time.
     pub uncertain_until: Option<Revision>,
 }
 

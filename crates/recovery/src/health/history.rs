@@ -46,9 +46,9 @@ pub(crate) enum DebouncedState {
 pub(crate) struct Streak {
     /// The current state.
     pub fate: DebouncedState,
-    /// Number of consecutive checks that contradicted `fate`.
+    /// Number of consecutive checks that contradicted the current state, `fate`.
     pub against: u32,
-    /// When `fate` last changed. `None` if it has never changed.
+    /// When the state (`fate`) last changed. `None` if it has never changed.
     pub since: Option<Timestamp>,
 }
 

@@ -31,7 +31,8 @@ pub(super) enum LaunchKind {
 }
 
 impl ExecStart {
-    /// Reads the value of the property. The error is the reason why there is not exactly one command.
+    /// Reads the value of a unit's `ExecStart` property. The error is the reason why there is not
+    /// exactly one command.
     pub(super) fn parse(shown: &str) -> Result<Self, String> {
         let field = |name: &str, end: &str| {
             let (_, rest) = shown.split_once(name)?;

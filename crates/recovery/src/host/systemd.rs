@@ -117,7 +117,8 @@ fn unsupported(unit: &str, why: &str) -> HostError {
     HostError::Unsupported(format!("cannot set etcd's flags in unit {unit}: {why}"))
 }
 
-/// The drop-in whose `ExecStart` would replace ours. systemd applies drop-ins in the order of their file names.
+/// The drop-in whose `ExecStart` would replace the one in Rekindle's drop-in. systemd applies
+/// drop-ins in the order of their file names.
 fn overriding_drop_in(paths: &str, read: impl Fn(&str) -> String) -> Option<&str> {
     let is_later =
         |path: &&str| path.rsplit('/').next().is_some_and(|name| name > SETTINGS_DROP_IN);

@@ -118,7 +118,8 @@ pub struct MemberDataReport {
     sound: bool,
     /// The voters according to the member's database and WAL.
     pub members: Vec<Voter>,
-    /// Other sets of voters that the evidence allows. `None` from an older binary, whose `members` can lack promoted learners.
+    /// Other sets of voters that are consistent with the database and the WAL. `None` from an older
+    /// binary, whose `members` can lack promoted learners.
     #[serde(default)]
     pub alternatives: Option<Vec<Vec<Voter>>>,
     /// Keys changed after the requested revision.

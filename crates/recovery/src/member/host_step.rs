@@ -48,7 +48,7 @@ pub enum HostStep {
         id: String,
         /// An etcd binary that first applies the entries that are only in the WAL.
         etcd: Option<PathBuf>,
-        /// Timeout for applying these entries.
+        /// Timeout for applying the entries that are only in the WAL.
         ready_timeout: Duration,
     },
     /// Reads a database from the input, and keeps it for [`Self::Stage`].

@@ -6,12 +6,12 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::restore::{distinct_voters, rosters};
 use rekindle_ops::source::Source;
 
-/// The sets of voters that one database allows.
+/// The sets of voters that are consistent with one database's membership records.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VoterSets {
-    /// The best-supported set.
+    /// The set of voters that the database supports best.
     pub likely: Vec<Voter>,
-    /// Other sets, if the evidence conflicts.
+    /// Other possible sets of voters, if the database's records conflict.
     pub alternatives: Vec<Vec<Voter>>,
 }
 
@@ -30,7 +30,7 @@ impl VoterSets {
         Self { likely: to_voters(&roster.members), alternatives }
     }
 
-    /// All sets, the likely one first.
+    /// All possible sets of voters, the likely one first.
     pub(crate) fn sets(&self) -> impl Iterator<Item = &[Voter]> {
         std::iter::once(&self.likely).chain(&self.alternatives).map(Vec::as_slice)
     }

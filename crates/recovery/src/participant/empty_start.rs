@@ -19,11 +19,11 @@ use rekindle_protocol::unattended::Phase;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-/// Time after an empty start during which it is presumed to be an accident. The boot grace period
-/// is added to it.
+/// Time for which etcd's start on an empty directory is presumed to be an accident. The boot grace
+/// period is added to this time.
 const ACCIDENT_WINDOW: Duration = Duration::from_secs(600);
-/// Interval, in milliseconds, for recording that the marker exists. A clock that is earlier than
-/// the recorded time is wrong.
+/// Interval, in milliseconds, for recording that the data directory still has its identifying
+/// marker file. A clock that is earlier than the recorded time is wrong.
 const MARKER_RECORD_INTERVAL_MS: i64 = 300_000;
 
 impl Participant<'_> {
@@ -42,8 +42,8 @@ impl Participant<'_> {
         Ok(self.durable.emptied.is_some())
     }
 
-    /// Records whether `data` is still the data that this host had, and marks data that it sees for
-    /// the first time.
+    /// Records whether the directory `data` still holds this host's earlier data, and writes an
+    /// identifying marker file into data that is seen for the first time.
     pub(super) fn update_emptied_state(
         &mut self,
         data: &Path,
@@ -79,8 +79,8 @@ impl Participant<'_> {
         Ok(())
     }
 
-    /// Alerts an administrator if the empty start may have been intended, or if no backup can
-    /// replace it. Returns whether it alerted.
+    /// Alerts an administrator if etcd's start on an empty directory may have been intended, or if
+    /// no backup can replace the lost data. Returns whether an alert was raised.
     pub(super) fn alert_if_emptied_unclear(
         &mut self,
         contents: &LedgerContents,
@@ -123,13 +123,13 @@ impl Participant<'_> {
     }
 }
 
-/// Marks `data` as this host's data after an administrator has confirmed it. An existing marker is
-/// kept.
+/// Marks `data` as this host's data after an administrator has confirmed it. An existing marker
+/// file is kept.
 pub(super) fn accept_data(data: &Path) -> Result<(), Failure> {
     if read_mark(data).is_some() { Ok(()) } else { write_marker(data) }
 }
 
-/// Writes a new random marker into `data`.
+/// Writes a marker file with a new random ID into `data`, to identify this copy of the data.
 pub(super) fn write_marker(data: &Path) -> Result<(), Failure> {
     local_state::write_durably(
         &data.join(MARKER_FILE),
@@ -166,7 +166,8 @@ fn to_moment(time: SystemTime) -> Moment {
 mod tests {
     use super::*;
 
-    /// A directory that was copied back also has no marker, but must not count as emptied.
+    /// A directory that was copied back also has no identifying marker file, but must not count as
+    /// emptied.
     #[test]
     fn copied_directory_does_not_count_as_emptied() {
         let data = tempfile::tempdir().unwrap();

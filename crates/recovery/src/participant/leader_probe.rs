@@ -13,11 +13,12 @@ use tokio::time::timeout;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const UPTIME_PATH: &str = "/proc/uptime";
 
-/// Tracks the last epoch in which a leader was seen. Leader checks are more frequent than ledger
-/// reads, so a cluster may gain and lose a leader between two reads.
+/// Tracks the last recovery attempt (epoch) in which a leader was seen. Leader checks are more
+/// frequent than reads of the shared ledger, so a cluster may gain and lose a leader between two
+/// reads.
 #[derive(Debug, Default)]
 pub(super) struct LeaderTracker {
-    /// The epoch that was open at the last ledger read.
+    /// The recovery attempt that was undecided when the shared ledger was last read.
     open_epoch: Option<Epoch>,
     last_leader_epoch: Option<Epoch>,
 }
@@ -28,8 +29,8 @@ impl LeaderTracker {
         self.last_leader_epoch = self.open_epoch;
     }
 
-    /// Records the open epoch from a fresh ledger read, and returns whether a leader was seen in
-    /// it.
+    /// Records the current recovery attempt (epoch), just read from the shared ledger, and returns
+    /// whether a leader was seen during that attempt.
     pub(super) fn had_leader_in(&mut self, open: Epoch) -> bool {
         self.open_epoch = Some(open);
         self.last_leader_epoch == self.open_epoch
@@ -120,8 +121,8 @@ pub(super) fn boot_grace_remaining(after_boot: Duration) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// A leader that appears and disappears between two ledger reads must count. Otherwise an
-    /// administrator is wrongly alerted that the cluster never came up.
+    /// A leader that appears and disappears between two reads of the recovery ledger must count.
+    /// Otherwise an administrator is wrongly alerted that the cluster never came up.
     #[test]
     fn leader_seen_between_ledger_reads_counts() {
         let mut leaders = LeaderTracker::default();

@@ -14,7 +14,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 
 const LEDGER_PREFIX: &str = "recovery/unattended";
-/// Size limit of a ledger object, in bytes.
+/// Size limit of an object in the shared recovery ledger, in bytes.
 const OBJECT_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) struct Ledger {

@@ -13,23 +13,23 @@ const PROCESS_LOCK_FILE: &str = "unattended.lock";
 const ACTION_LOCK_FILE: &str = "unattended.hand";
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The state that survives crashes and restarts.
+/// This host's automatic recovery state that survives crashes and restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct DurableState {
-    /// ID of the ledger that this state refers to.
+    /// ID of the shared recovery ledger that this state refers to.
     pub ledger: Option<String>,
     pub fenced: Option<FencePromise>,
-    /// The last open epoch in which the cluster had a leader.
+    /// The last recovery attempt (epoch) during which the cluster had a leader.
     pub served: Option<u16>,
-    /// The open epoch in which etcd was last restarted after a decision without a restore. This
-    /// limits such restarts to one per epoch.
+    /// The recovery attempt (epoch) that was current when etcd was last restarted on its existing
+    /// data. This limits such restarts to one per attempt.
     pub resumed: Option<u16>,
     /// ID of a lifted fence. The components stopped with etcd must be restarted once the cluster
     /// has a leader.
     pub unfinished: Option<String>,
-    /// When the data's marker was last seen, in milliseconds since the Unix epoch. If the marker is
-    /// missing later, the data was replaced.
+    /// When the data directory's identifying marker file was last seen, in milliseconds since the
+    /// Unix epoch. If the file is missing later, the data was replaced.
     pub marked_at: Option<i64>,
     /// When etcd was started on an emptied directory, in milliseconds since the Unix epoch.
     pub emptied: Option<i64>,
@@ -38,12 +38,12 @@ pub(super) struct DurableState {
     pub unrest: Option<String>,
 }
 
-/// This host's promise to keep etcd stopped until the epoch is decided.
+/// This host's promise to keep etcd stopped until the recovery attempt (epoch) is decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FencePromise {
     pub epoch: u16,
-    /// Whether the promise is fulfilled: the hosts have decided this recovery attempt (epoch), so
-    /// etcd may start.
+    /// Whether etcd may start again, because the hosts have decided the recovery attempt for which
+    /// it was stopped.
     pub is_kept: bool,
 }
 

@@ -66,7 +66,8 @@ pub(super) struct DiskSummary {
     pub memberships: BTreeSet<BTreeSet<String>>,
 }
 
-/// A liveness call or its reply. The object's name carries all the information.
+/// A request, sent through shared storage, that a host prove it is alive, or the host's reply. The
+/// object's name carries all the information.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LivenessCall {}
 
@@ -101,7 +102,7 @@ pub(super) struct Adoption {
     pub succession: Succession,
 }
 
-/// The cluster that an epoch's decision made current.
+/// The cluster that a recovery attempt restored or adopted, and the clusters that it replaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Succession {
     pub cluster: u64,
@@ -114,12 +115,13 @@ pub(super) struct Succession {
 #[serde(rename_all = "camelCase")]
 pub(super) struct PlanRecord {
     pub point: LedgerPoint,
-    /// The member whose data the point was saved from, if any.
+    /// The member whose data the restore point was saved from, if any.
     pub member: Option<String>,
     pub members: BTreeSet<String>,
     pub initial_cluster: String,
     pub succession: Succession,
-    /// Summary of the deciding host's restore. Every host must get the same result.
+    /// Summary of the data restored by the host that made this plan. Every host must get the same
+    /// result.
     pub restored: StagedSummary,
 }
 
@@ -128,7 +130,7 @@ pub(super) struct BeginRecord {
     pub mark: u64,
 }
 
-/// The ledger objects of one epoch.
+/// The objects that the hosts wrote to shared storage during one recovery attempt (epoch).
 #[derive(Clone, Debug, Default)]
 pub(super) struct EpochRecords {
     suspicions: BTreeMap<String, (u32, Suspicion)>,
@@ -141,7 +143,8 @@ pub(super) struct EpochRecords {
     begun: BTreeMap<String, BeginRecord>,
 }
 
-/// The parsed contents of the ledger.
+/// The parsed contents of the ledger: the records in shared storage through which hosts coordinate
+/// automatic recovery.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LedgerContents {
     pub id: Option<String>,
@@ -152,15 +155,16 @@ pub(super) struct LedgerContents {
 /// The origin of a cluster ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClusterOrigin {
-    /// The cluster was created by this epoch's plan. `None` for a cluster from before all plans.
+    /// The cluster was restored by this recovery attempt. `None` for a cluster from before all
+    /// automatic restores.
     Plan(Option<Epoch>),
-    /// The cluster was created manually after the last plan.
+    /// The cluster was created manually after the last automatic restore.
     Unknown,
 }
 
 impl LedgerContents {
-    /// Parses one ledger object, given the components of its name. Unknown names from later
-    /// versions are ignored.
+    /// Parses one object of the recovery ledger, given the components of its name. Unknown names
+    /// from later versions are ignored.
     pub(super) fn add(&mut self, name: &[&str], payload: &[u8]) -> Result<(), String> {
         let (first, rest) = name.split_first().ok_or("the object name is empty")?;
         match (*first, rest) {
@@ -180,7 +184,7 @@ impl LedgerContents {
         Ok(())
     }
 
-    /// The sequence number of the host's next registration.
+    /// The sequence number of the host's next registration in the recovery ledger.
     pub(super) fn next_registration(&self, host: &str) -> u32 {
         self.registrations.get(host).map_or(0, |(number, _)| number + 1)
     }
@@ -198,7 +202,8 @@ impl LedgerContents {
         self.registrations.get(host).map(|(_, registration)| registration)
     }
 
-    /// The clusters that plans and adoptions created, newest first.
+    /// The clusters that were restored automatically, or recovered manually and then adopted,
+    /// newest first.
     pub(super) fn successions(&self) -> impl Iterator<Item = (Epoch, &Succession)> {
         let decisions =
             (0..).zip(&self.epochs).map(|(epoch, records)| (Epoch(epoch), &records.decision));
@@ -210,7 +215,8 @@ impl LedgerContents {
         begun.collect::<Vec<_>>().into_iter().rev()
     }
 
-    /// The ID of the cluster that the newest plan or adoption created.
+    /// The ID of the cluster that was most recently restored automatically, or recovered manually
+    /// and then adopted.
     pub(super) fn current_cluster(&self) -> Option<u64> {
         self.successions().next().map(|(_, succession)| succession.cluster)
     }
@@ -222,8 +228,8 @@ impl LedgerContents {
         }
     }
 
-    /// The revision bump for restoring `point` in `epoch`. It exceeds the results of earlier plans,
-    /// which may have restored the same point.
+    /// The revision bump for restoring `point` in the recovery attempt `epoch`. The bumped revision
+    /// exceeds those of earlier attempts, which may have restored the same point.
     pub(super) fn revision_bump(&self, epoch: Epoch, point: &LedgerPoint) -> u64 {
         let earlier = (0..epoch.0).filter_map(|epoch| self.plan(Epoch(epoch)));
         let highest = earlier.map(|planned| planned.restored.revision).max();
@@ -243,7 +249,7 @@ impl LedgerContents {
         }
     }
 
-    /// All cluster IDs that appear in the ledger.
+    /// All cluster IDs that appear in the recovery ledger.
     pub(super) fn clusters(&self) -> BTreeSet<u64> {
         let registered =
             self.registrations.values().filter_map(|(_, registration)| registration.cluster);
@@ -255,7 +261,8 @@ impl LedgerContents {
         registered.chain(votes).chain(before).collect()
     }
 
-    /// Converts the ledger into the input of the protocol.
+    /// Converts the stored recovery records into the input from which a host computes its next
+    /// step.
     pub(super) fn to_view(
         &self,
         hosts: &[UnattendedHost],
@@ -300,7 +307,8 @@ impl LedgerContents {
     }
 }
 
-/// Vote data that states only which plan created the data. Enough to decide whether etcd may start.
+/// A data summary that states only which recovery attempt restored the data. Enough to decide
+/// whether etcd may start.
 pub(super) fn origin_only(plan: Option<Epoch>) -> VoteData<String> {
     VoteData {
         plan,
@@ -323,12 +331,13 @@ pub(super) fn unknown_cluster(host: &str, cluster: u64) -> Failure {
 }
 
 impl EpochRecords {
-    /// The data that a host reported in its vote.
+    /// The summary of its member's data that a host reported after it was fenced.
     pub(super) fn disk(&self, host: &str) -> Option<&DiskSummary> {
         self.votes.get(host)?.data.as_ref()
     }
 
-    /// The sequence number of the last liveness call to `host`, and whether the host replied to it.
+    /// The sequence number of the last request that `host` prove it is alive, and whether the host
+    /// replied to it.
     pub(super) fn last_call(&self, host: &str) -> Option<(u32, bool)> {
         let (call, _) = self.calls.get(host)?;
         Some((*call, self.replies.get(host).is_some_and(|(answer, _)| answer == call)))
@@ -391,7 +400,7 @@ fn parse_json<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
     serde_json::from_slice(payload).map_err(|error| error.to_string())
 }
 
-/// The error for an invalid ledger object, which blocks automatic recovery.
+/// The error for an invalid object in the recovery ledger, which blocks automatic recovery.
 pub(super) fn invalid_object(object: &str, why: &str) -> Failure {
     Failure::new(Code::BadData, format!("invalid automatic recovery state: {object}: {why}"))
         .remedy(

@@ -60,9 +60,10 @@ const LEADER_CHECKS_MIN: u32 = 10;
 /// Minimum length of the leaderless timeout, in election timeouts, because an election may take
 /// several attempts.
 const ELECTIONS_MIN: u32 = 10;
-/// Interval between ledger reads while the cluster is healthy. Each read costs a storage request.
+/// Interval between reads of the shared recovery ledger while the cluster is healthy. Each read
+/// costs a storage request.
 const LEDGER_READ_INTERVAL: Duration = Duration::from_secs(60);
-/// Interval between ledger reads while hosts are still registering.
+/// Interval between reads of the shared recovery ledger while hosts are still registering.
 const REGISTRATION_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between steps during a recovery.
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -209,7 +210,8 @@ impl<'a> Participant<'a> {
         })
     }
 
-    /// Reads the ledger and executes at most one step. Returns whether a step was executed.
+    /// Reads the shared recovery ledger and executes at most one step. Returns whether a step was
+    /// executed.
     fn tick(&mut self, is_stuck: bool) -> Result<bool, Failure> {
         let action_lock = local_state::open_action_lock(self.context)?;
         if action_lock.try_lock().is_err() {
@@ -284,7 +286,8 @@ impl<'a> Participant<'a> {
         }
     }
 
-    /// Starts etcd on its existing data, and records that this was done in the open epoch.
+    /// Starts etcd on its existing data, and records that this was done in the current recovery
+    /// attempt (epoch).
     fn resume_etcd(&mut self, open: Epoch) -> Result<(), Failure> {
         self.durable.resumed = Some(open.0);
         self.durable.save(self.context)?;
@@ -295,8 +298,8 @@ impl<'a> Participant<'a> {
         Ok(())
     }
 
-    /// Whether etcd is still stopped after the other hosts resumed, because they reached their
-    /// decision before this host was fenced.
+    /// Whether etcd is still stopped after the other hosts restarted with their existing data,
+    /// because they reached their decision before this host was fenced.
     fn is_left_behind(&self, view: &LedgerView<String>) -> bool {
         let open = view.open_epoch().0;
         let last = open.checked_sub(1).and_then(|last| view.rounds.get(usize::from(last)));
@@ -309,7 +312,8 @@ impl<'a> Participant<'a> {
         is_resumed && is_free && self.durable.resumed != Some(open) && is_stopped()
     }
 
-    /// Chooses the next step. The archives are queried only after all hosts have voted.
+    /// Chooses the next step. The archives are queried only after all hosts have reported their
+    /// data (voted).
     fn decide_next(
         &mut self,
         own: &OwnState<String>,
@@ -344,8 +348,9 @@ impl<'a> Participant<'a> {
         Ok((next_step(own, &view), view))
     }
 
-    /// Creates the ledger's ID, or checks it against the saved one, because promises are valid in
-    /// only one ledger. Returns whether it tried to create the ID.
+    /// Creates the ID of the shared recovery ledger, or checks it against the saved ID, because a
+    /// host's promise to keep etcd stopped is valid in only one ledger. Returns whether it tried to
+    /// create the ID.
     fn init_ledger(&mut self, contents: &LedgerContents) -> Result<bool, Failure> {
         match (&contents.id, &self.durable.ledger) {
             (Some(id), Some(known)) if id == known => Ok(false),
@@ -398,7 +403,8 @@ impl<'a> Participant<'a> {
         Ok(())
     }
 
-    /// Replies to a liveness call from `recover --declare-dead`.
+    /// Replies when `recover --declare-dead` asks, through shared storage, whether this host is
+    /// alive.
     fn answer_liveness_call(&self, contents: &LedgerContents) -> Result<(), Failure> {
         let (own, open) =
             (&self.local.name, contents.to_view(&self.settings.hosts, None)?.open_epoch());
@@ -410,7 +416,7 @@ impl<'a> Participant<'a> {
         Ok(())
     }
 
-    /// Whether this host has waited for the others for the whole coordination timeout.
+    /// Whether this host has waited for the other hosts for the whole coordination timeout.
     fn has_wait_expired(&self) -> bool {
         self.observation.has_waited_for(self.settings.within.0)
     }
@@ -471,8 +477,8 @@ impl<'a> Participant<'a> {
             .or_else(|| self.durable.unrest.clone())
     }
 
-    /// Whether the coordination timeout has expired. The timer restarts whenever this host's own
-    /// state advances.
+    /// Whether this host has waited too long for the other hosts. The timer restarts whenever this
+    /// host's own state advances.
     fn check_timeout(&mut self, open: Epoch, view: &LedgerView<String>) -> bool {
         let own = &self.local.name;
         let round = view.rounds.get(usize::from(open.0));
@@ -490,8 +496,8 @@ impl<'a> Participant<'a> {
         !is_stuck && self.observation.leaderless_for().is_zero() && self.durable.fenced.is_none()
     }
 
-    /// Records that the cluster had a leader in this epoch, and restarts the components that were
-    /// stopped with etcd.
+    /// Records that the cluster had a leader in this recovery attempt (epoch), and restarts the
+    /// components that were stopped with etcd.
     fn record_serving(&mut self, is_stuck: bool, open: Epoch) -> Result<(), Failure> {
         let (has_leader, had_leader) =
             (self.has_leader(is_stuck), self.observation.leaders.had_leader_in(open));

@@ -4,7 +4,8 @@ use super::leader_probe::LeaderTracker;
 use crate::plan::unattended::{Epoch, LeaderCheck, LeaderlessTimer};
 use std::time::{Duration, Instant, SystemTime};
 
-/// This host's progress in the open epoch. Any change restarts the coordination timeout.
+/// This host's progress in the current recovery attempt. Any change restarts the timeout for
+/// waiting for the other hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct WaitState {
     pub epoch: Epoch,
@@ -19,12 +20,13 @@ pub(super) struct Observation {
     /// The origin of the clock that `leaderless` uses.
     started_at: Instant,
     leaderless: LeaderlessTimer,
-    /// When this host began to wait for the others, and in which state.
+    /// When this host began to wait for the other hosts, and in which state.
     waiting_since: Option<(Instant, WaitState)>,
     /// Modification time of the local database at the last check.
     db_modified: Option<SystemTime>,
     pub leaders: LeaderTracker,
-    /// A new value for `DurableState::unrest` that has not been saved yet.
+    /// A new value for `DurableState::unrest` (a membership change or upgrade in progress) that has
+    /// not been saved yet.
     pub pending_unrest: Option<Option<String>>,
 }
 
@@ -74,7 +76,8 @@ impl Observation {
         self.waiting_since.is_some()
     }
 
-    /// Whether this host has waited for the others in its current state for at least `timeout`.
+    /// Whether this host has waited for the other hosts in its current state for at least
+    /// `timeout`.
     pub(super) fn has_waited_for(&self, timeout: Duration) -> bool {
         self.waiting_since.is_some_and(|(since, _)| since.elapsed() >= timeout)
     }

@@ -19,11 +19,12 @@ use std::time::{Duration, Instant};
 const SWITCH_OFF_FIRST: &str =
     "switch the host off first. A host that is declared dead must not accept any more writes";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for an agent's reply. An idle agent reads the ledger once a minute.
+/// Timeout for an agent's reply. An idle agent reads the shared recovery ledger once a minute.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(130);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reads the ledger. Also returns the settings and the open epoch.
+/// Reads the shared recovery ledger. Also returns the settings and the current recovery attempt
+/// (epoch).
 fn open_ledger(context: &Context) -> Result<(&Unattended, Ledger, LedgerContents, Epoch), Failure> {
     let (cluster, settings) = auto_recovery(context).ok_or_else(not_configured)?;
     let mut ledger = Ledger::open(cluster, settings)?;
@@ -32,7 +33,8 @@ fn open_ledger(context: &Context) -> Result<(&Unattended, Ledger, LedgerContents
     Ok((settings, ledger, contents, open))
 }
 
-/// `rekindle recover --declare-dead`: votes on behalf of hosts that are permanently off.
+/// `rekindle recover --declare-dead`: records that hosts are permanently off, so that automatic
+/// recovery does not wait for their votes.
 pub fn declare_dead(
     context: &Context,
     names: &[String],
@@ -100,8 +102,8 @@ fn ensure_unreachable(host: &UnattendedHost) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Calls the hosts through the ledger and refuses if an agent replies. A direct probe is not
-/// enough, because this host may be cut off.
+/// Asks the hosts through the shared recovery ledger whether they are alive, and refuses if an
+/// agent replies. A direct probe is not enough, because this host may be cut off.
 fn ensure_no_agent_replies(
     context: &Context,
     names: &[String],

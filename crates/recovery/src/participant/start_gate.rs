@@ -93,7 +93,7 @@ pub(crate) fn suspend_auto_recovery(context: &Context) -> Result<Option<File>, F
 }
 
 /// Records that this host's member is about to join the current cluster. Later recoveries then wait
-/// for its vote, even if no agent runs here.
+/// for this host to report its data (vote), even if no agent runs here.
 pub(crate) fn record_join(context: &Context, local: &LocalMember) -> Result<(), Failure> {
     let Some((cluster, settings)) = auto_recovery(context) else { return Ok(()) };
     let mut ledger = Ledger::open(cluster, settings)?;
@@ -109,7 +109,8 @@ pub(crate) fn record_join(context: &Context, local: &LocalMember) -> Result<(), 
     }
 }
 
-/// Refuses to start a new cluster if the ledger knows an earlier cluster on these hosts.
+/// Refuses to start a new cluster if the shared recovery ledger knows an earlier cluster on these
+/// hosts.
 pub(crate) fn ensure_no_prior_cluster(
     context: &Context,
     local: &LocalMember,

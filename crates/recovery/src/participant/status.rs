@@ -147,8 +147,8 @@ impl StatusPublisher {
         }
     }
 
-    /// Alerts an administrator about hosts that have not reported. They are either off, or serving
-    /// without this host.
+    /// Alerts an administrator about hosts that have not reported the loss of the leader. They are
+    /// either off, or serving without this host.
     fn alert_missing_hosts(&mut self, missing: &BTreeSet<String>, own: &OwnState<String>) {
         let names: Vec<_> = missing.iter().map(String::as_str).collect();
         let mut remedy = format!(

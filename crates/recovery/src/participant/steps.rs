@@ -36,12 +36,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) const MARKER_FILE: &str = "member/rekindle-mark";
 
 impl Participant<'_> {
-    /// The fence ID of an epoch, which is also the token of the cluster that the epoch creates.
+    /// The fence ID of a recovery attempt (epoch), which is also the token of the cluster that the
+    /// attempt creates.
     pub(super) fn fence_id(&self, epoch: Epoch) -> String {
         format!("{FENCE_PREFIX}{}-{}", self.durable.ledger.as_deref().unwrap_or_default(), epoch.0)
     }
 
-    /// The ID of the fence on this host, with its epoch if this ledger's recovery created it.
+    /// The ID of the fence on this host, with the number of its recovery attempt if automatic
+    /// recovery created the fence under the current ledger ID.
     pub(super) fn current_fence(&self) -> Result<Option<(String, Option<Epoch>)>, Failure> {
         let id = fence_at(&RealDisk, &self.local.paths)?;
         Ok(id.map(|id| {
@@ -51,8 +53,8 @@ impl Participant<'_> {
         }))
     }
 
-    /// Reconciles the fence with the saved promise. A missing fence is recreated unless the promise
-    /// is already fulfilled.
+    /// Reconciles the data directory's fence with this host's saved promise to keep etcd stopped. A
+    /// missing fence is recreated unless the promise is already fulfilled.
     pub(super) fn reconcile_fence(&mut self, contents: &LedgerContents) -> Result<(), Failure> {
         let fence = self.current_fence()?;
         match (self.durable.fenced, &fence) {
@@ -81,8 +83,8 @@ impl Participant<'_> {
         }
     }
 
-    /// Completes a release that was interrupted after the fence was lifted, when etcd may not have
-    /// been started yet.
+    /// Completes a restart of etcd that was interrupted after the fence was lifted, when etcd may
+    /// not have been started yet.
     fn finish_release(&mut self, epoch: Epoch, contents: &LedgerContents) -> Result<(), Failure> {
         let newest = contents.current_cluster();
         let own = self.data_cluster_id();
@@ -100,7 +102,8 @@ impl Participant<'_> {
         self.durable.save(self.context)
     }
 
-    /// Marks the promise as fulfilled, runs `start`, and then clears the promise.
+    /// Marks this host's promise to keep etcd stopped as fulfilled, runs `start`, and then clears
+    /// the promise.
     fn fulfill_promise(
         &mut self,
         start: impl FnOnce(&Self) -> Result<(), Failure>,
@@ -126,7 +129,7 @@ impl Participant<'_> {
         Ok(())
     }
 
-    /// The origin of this host's data, and the marker of the restore that created it.
+    /// The origin of this host's data, and the random ID of the restore that created it.
     pub(super) fn local_data(
         &self,
         contents: &LedgerContents,
@@ -429,8 +432,9 @@ impl Participant<'_> {
         Ok(PlanRecord { point, member, members, initial_cluster, succession, restored })
     }
 
-    /// Restores `point` into the staging directory. After the decision, live peers are allowed:
-    /// they can only be hosts that finished earlier, because all others are fenced.
+    /// Restores `point` into the staging directory. Once the hosts have decided to restore, live
+    /// peers are allowed: they can only be hosts that finished earlier, because all others are
+    /// fenced.
     fn stage(
         &self,
         epoch: Epoch,

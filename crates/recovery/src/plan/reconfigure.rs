@@ -230,10 +230,10 @@ pub(crate) enum NoteState {
     },
 }
 
-/// Age, in milliseconds, after which a note no longer counts.
+/// Age, in milliseconds, after which a host's note about its data no longer counts.
 const NOTE_TTL_MS: i64 = 15 * 60 * 1000;
-/// Age, in milliseconds, after which a note is written again. A waiting etcd restarts every few
-/// seconds, which is too often for a new note.
+/// Age, in milliseconds, after which a host's note about its data is written again. A waiting etcd
+/// restarts every few seconds, which is too often for a new note.
 const NOTE_REFRESH_MS: i64 = NOTE_TTL_MS / 3;
 
 impl HostNote {
@@ -288,7 +288,8 @@ pub(crate) fn correcting_note(notes: &[HostNote], own: &str, cluster: u64) -> Op
     }
 }
 
-/// Whether the member's last note equals `said` and is recent enough not to need repeating.
+/// Whether the member's last note in shared storage equals `said` and is recent enough not to need
+/// repeating.
 #[must_use]
 pub(crate) fn is_already_noted(notes: &[HostNote], own: &str, said: NoteState, now: i64) -> bool {
     let last = notes.iter().filter(|note| note.member == own).max_by_key(|note| note.at_ms);

@@ -127,7 +127,7 @@ impl MemberData {
     }
 }
 
-/// The facts about a backup that the choice needs.
+/// The facts about a backup that the choice of a recovery source needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BackupFacts {
     /// Revision of the restore point.

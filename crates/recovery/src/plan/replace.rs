@@ -46,9 +46,9 @@ pub(crate) struct ReplaceInputs {
     pub serving: BTreeSet<u64>,
     /// Peer URLs of the member to replace.
     pub peer_urls: Vec<String>,
-    /// The contents of that member's data directory.
+    /// The contents of the data directory of the member to replace.
     pub data_dir: DataDirState,
-    /// Whether etcd is running on that member's host.
+    /// Whether etcd is running on the host of the member to replace.
     pub is_running: bool,
 }
 

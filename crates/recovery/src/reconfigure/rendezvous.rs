@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-/// Storage prefix of the notes that hosts exchange.
+/// Storage prefix of the notes in which hosts tell each other the state of their data.
 const NOTES_PREFIX: &str = "recovery/starts";
 /// Storage prefix of an archive's timelines.
 const TIMELINES_PREFIX: &str = "timelines";
@@ -69,7 +69,7 @@ impl Rendezvous {
         Ok(listed.iter().filter_map(|it| name(&it.name)).collect())
     }
 
-    /// Publishes a note about `member` to all hosts that use this archive.
+    /// Publishes a note about the state of `member`'s data to all hosts that use this archive.
     pub(super) fn publish_note(
         &self,
         archive: &Archive,

@@ -10,7 +10,8 @@ impl Recovery<'_> {
         self.started.lock().extend(member);
     }
 
-    /// Removes the answers of other clusters. Also returns a description of one, for an error message.
+    /// Removes from `observed` the answers of clusters other than the one that this recovery
+    /// started. Also returns a description of one such answer, for an error message.
     pub(super) fn filter_started_cluster(
         &self,
         observed: ObservedCluster,

@@ -22,7 +22,7 @@ pub struct RecoverOptions {
     pub from: Option<String>,
     /// An etcd binary that applies the entries that are only in a WAL.
     pub etcd: Option<PathBuf>,
-    /// Contacts no host, and creates the data directories of all members in this directory.
+    /// Contacts no host, and creates the data directories of all members in the given directory.
     pub members: Option<PathBuf>,
     /// All members as `NAME=PEER-URL,...`. Used with `members`.
     pub initial_cluster: Option<String>,

@@ -143,9 +143,9 @@ fn highest_known_revision(reports: &[HostReport], backup: &RecoveryBackup) -> i6
     last(true).map_or(before, revision_before_bump)
 }
 
-/// Estimates the highest revision known before an interrupted recovery, from a member that is
-/// already in place. That member and the archive may have advanced since, but the remaining hosts
-/// must use the same bump.
+/// Estimates the highest revision known before an interrupted recovery, from a member whose
+/// restored data is already in place. That member and the archive may have advanced since, but the
+/// remaining hosts must use the same bump.
 fn revision_before_bump(in_place: i64) -> i64 {
     in_place.saturating_sub_unsigned(DEFAULT_BUMP).max(0)
 }

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const FOLDER: &str = "records";
-/// Number of recent slots per job that are read to determine the job's status.
+/// Number of recent scheduled runs per job that are read to determine the job's status.
 const RECENT_SLOTS: usize = 3;
 /// Maximum number of days that one query searches.
 const DAYS_MAX: usize = 400;
@@ -62,8 +62,8 @@ impl JobRun {
         format!("{FOLDER}/{}/{at}-{}", self.cluster, self.job)
     }
 
-    /// Claims the attempt by creating its claim object. Returns whether this agent owns the
-    /// attempt.
+    /// Reserves the attempt for this agent by creating a claim object, which only one agent can
+    /// create. Returns whether this agent owns the attempt.
     ///
     /// # Errors
     /// Fails if the claim cannot be written.
@@ -89,10 +89,11 @@ fn to_json(value: &impl Serialize) -> Vec<u8> {
     bytes
 }
 
-/// Reads the attempts for the slot of `run`. Objects that cannot be parsed are skipped.
+/// Reads the attempts that have the job and scheduled time of `run`. Objects that cannot be parsed
+/// are skipped.
 ///
 /// # Errors
-/// Fails if the slot's objects cannot be listed or read.
+/// Fails if the attempts cannot be listed or read.
 pub(crate) fn attempts(store: &Store, run: &JobRun) -> Result<Attempts, StoreError> {
     read_attempts(store, &store.list(&run.folder())?)
 }
@@ -133,20 +134,20 @@ fn read_attempts(store: &Store, listed: &[ListedObject]) -> Result<Attempts, Sto
     Ok(attempts)
 }
 
-/// Selects the claims that [`find_unfinished`] considers.
+/// Selects the claims (agents' reservations of job runs) that [`find_unfinished`] considers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClaimWindow {
-    /// Earliest slot to search, in addition to the days from `since` onwards.
+    /// Earliest scheduled time to search, in addition to the days from `since` onwards.
     pub first_slot: Timestamp,
-    /// Claims created at or before this time are considered abandoned.
+    /// Job runs that were reserved (claimed) at or before this time are considered abandoned.
     pub since: Timestamp,
     /// The current time.
     pub now: Timestamp,
 }
 
-/// Finds another agent's attempt at a different slot of the same job that has no record yet, and so
-/// may still be running. Days between `claimed.first_slot` and `claimed.since` are not searched, because
-/// no such attempt can have a slot there.
+/// Finds another agent's attempt at the same job, for a different scheduled time, that has no
+/// recorded result yet and so may still be running. Days between `claimed.first_slot` and
+/// `claimed.since` are not searched, because no such attempt can be scheduled there.
 ///
 /// # Errors
 /// Fails if the job history cannot be listed or read.
@@ -188,7 +189,8 @@ pub(crate) fn find_unfinished(
     Ok(None)
 }
 
-/// Returns the attempt number in the name of a claim object.
+/// Returns the attempt number in the name of a claim object, with which an agent reserves a job
+/// run.
 fn claim_attempt_number(name: &str) -> Option<&str> {
     name.rsplit('/').next()?.strip_suffix(".claim")
 }
@@ -202,17 +204,17 @@ fn record_attempt_number(name: &str) -> Option<String> {
 /// Like [`put`], but first checks whether the record exists, which is cheaper than writing it.
 ///
 /// # Errors
-/// Fails if the slot cannot be listed or the record cannot be written.
+/// Fails if the run's folder cannot be listed or the record cannot be written.
 pub(crate) fn put_missing(store: &Store, record: &Record) -> Result<(), StoreError> {
     let name = record.object_name();
     let exists = store.list(folder_of(&name))?.iter().any(|found| found.name == name);
     if exists { Ok(()) } else { put(store, record) }
 }
 
-/// Reads the records for the slot of `run`. Unreadable records are skipped.
+/// Reads the records that have the job and scheduled time of `run`. Unreadable records are skipped.
 ///
 /// # Errors
-/// Fails if the slot cannot be listed.
+/// Fails if the run's folder cannot be listed.
 pub(crate) fn read_slot(store: &Store, run: &JobRun) -> Result<Vec<Record>, StoreError> {
     let mut listed = store.list(&run.folder())?;
     listed.retain(|found| found.name.ends_with(".json"));
@@ -232,7 +234,8 @@ pub fn put(store: &Store, record: &Record) -> Result<(), StoreError> {
     }
 }
 
-/// Reads the records with slots from `from` onwards, oldest first, for one cluster or for all.
+/// Reads the records of runs scheduled from `from` onwards, oldest first, for one cluster or for
+/// all.
 ///
 /// # Errors
 /// Fails if the job history cannot be listed or read.
@@ -267,9 +270,9 @@ pub(crate) struct RecordFilter {
     pub job: Option<String>,
     /// Required result of the run.
     pub outcome: Option<Outcome>,
-    /// Earliest slot, inclusive.
+    /// Earliest scheduled time, inclusive.
     pub from: Timestamp,
-    /// Latest slot, inclusive.
+    /// Latest scheduled time, inclusive.
     pub to: Timestamp,
     /// Maximum number of records to return.
     pub limit: usize,
@@ -346,9 +349,9 @@ pub(crate) fn query_merged(
     Ok((found, has_more))
 }
 
-/// Returns the records that determine each job's status: those of its newest [`RECENT_SLOTS`] slots, and
-/// older ones back to its last success. They are sorted by end time. Unreadable records are
-/// skipped.
+/// Returns the records that determine each job's status: those of its newest [`RECENT_SLOTS`]
+/// scheduled runs, and older ones back to its last success. They are sorted by end time. Unreadable
+/// records are skipped.
 ///
 /// # Errors
 /// Fails if the job history cannot be listed.
@@ -365,7 +368,8 @@ pub fn latest_per_job(
     Ok(records)
 }
 
-/// Record objects by job name and slot folder. Slot folders sort chronologically.
+/// Record objects by job name and by the folder of each scheduled run. These folders sort
+/// chronologically.
 type RecordsByJob = BTreeMap<String, BTreeMap<String, Vec<ListedObject>>>;
 
 fn group_by_job(listed: Vec<ListedObject>) -> RecordsByJob {
@@ -379,8 +383,8 @@ fn group_by_job(listed: Vec<ListedObject>) -> RecordsByJob {
     jobs
 }
 
-/// Reads each job's slots from the newest back to its last success. Also returns the first read
-/// error other than NotFound.
+/// Reads each job's scheduled runs from the newest back to its last success. Also returns the first
+/// read error other than NotFound.
 fn read_back_to_success(
     store: &Store,
     mut left: RecordsByJob,
@@ -440,8 +444,8 @@ pub(crate) fn copy_missing(
 }
 
 /// Deletes the job history of days earlier than the day of `before`, and returns the number of
-/// deleted objects. Each job's last successful slot is kept regardless of age, because it
-/// determines whether the job is overdue and which slots were missed.
+/// deleted objects. Each job's last successful run is kept regardless of age, because it determines
+/// whether the job is overdue and which scheduled runs were missed.
 ///
 /// # Errors
 /// Fails on a storage error. If the last successes cannot be read, nothing is deleted.
@@ -478,7 +482,7 @@ pub(crate) fn remove_before(
     Ok(removed)
 }
 
-/// Returns the slot folder of an object name.
+/// Returns the folder of the scheduled run that an object belongs to.
 fn folder_of(name: &str) -> &str {
     name.rsplit_once('/').map_or("", |(folder, _)| folder)
 }
@@ -533,7 +537,7 @@ mod tests {
         assert_eq!(attempts(&store, &other).unwrap(), Attempts::new());
     }
 
-    /// A job that runs longer than its interval is not started again for the next slot.
+    /// A job that runs longer than its interval is not started again for the next scheduled time.
     #[test]
     fn finds_unfinished_run_of_another_slot() {
         let store = Store::memory().unwrap();

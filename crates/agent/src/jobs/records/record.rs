@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Format version of records and claims.
+/// Format version of job run records, and of the claim objects with which agents reserve runs.
 pub(super) const FORMAT: u32 = 1;
 
 /// Result of a job run.
@@ -207,7 +207,7 @@ pub struct AgentIdentity {
     pub host: String,
 }
 
-/// Identifies one attempt to run a job for a slot.
+/// Identifies one attempt to run a job for one scheduled time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobRun {
     /// Name of the cluster in the configuration.

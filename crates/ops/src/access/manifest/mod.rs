@@ -20,7 +20,8 @@ use std::path::{Path, PathBuf};
 pub const KUBEADM_PATH: &str = "/etc/kubernetes/manifests/etcd.yaml";
 /// Maximum size of a manifest, in bytes.
 const MAX_MANIFEST_BYTES: u64 = 1 << 20;
-/// The remedy for an etcd that cannot be started with other flags.
+/// The remedy if Rekindle cannot add its startup flags, such as `--initial-cluster`, to etcd's
+/// manifest or unit.
 pub const USE_COMMANDS_REMEDY: &str = "use --start-command and --stop-command instead; the start command must pass \
      $ETCD_INITIAL_CLUSTER and $ETCD_INITIAL_CLUSTER_STATE to etcd";
 
@@ -115,7 +116,8 @@ impl Manifest {
         on_host.transpose().map_err(|reason| self.unresolved_error(name, &reason))
     }
 
-    /// The refusal for a setting that the command line has to supply.
+    /// The error for an etcd setting that the manifest does not determine, so that the user must
+    /// pass it as a flag.
     pub(crate) fn unresolved_error(&self, name: &str, reason: &str) -> Failure {
         let path = self.path.display();
         let remedy = match self.etcd.opaque_reason.is_some() && name != "quota-backend-bytes" {

@@ -23,7 +23,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tempfile::TempDir;
 
-/// A temporary archive in the spool. Dropping `directory` removes it.
+/// A temporary archive in the staging directory. Dropping `directory` removes it.
 pub(super) struct TemporaryArchive {
     pub archive: Archive,
     pub directory: TempDir,
@@ -63,7 +63,7 @@ pub(super) fn import_for_restore(
     Ok(TemporaryArchive { archive, directory, lacks_hash })
 }
 
-/// The choices that apply to every imported set.
+/// The choices that apply to every imported full snapshot and its delta snapshots.
 #[derive(Clone, Copy)]
 pub(crate) struct ChainOptions {
     /// Overrides the cluster ID.

@@ -21,7 +21,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 /// Number of changes per batch sent by the reader thread. At most `MAX_QUEUED_BATCHES` batches are queued.
 const BATCH_SIZE: usize = 256;
 const MAX_QUEUED_BATCHES: usize = 8;
-/// Bytes that must stay free on the spool's file system.
+/// Bytes that must stay free on the staging directory's file system.
 const SPACE_MARGIN: u64 = 64 << 20;
 
 /// A location that contains etcdbrctl backups, with their parsed names.
@@ -120,12 +120,13 @@ pub(crate) fn fetch_full_snapshot(
     FileSource::of(file).map_err(|error| Failure::io("opening", &spool.file, &error))
 }
 
-/// Bytes that may be written to the spool.
+/// Bytes that may be written to the staging directory.
 pub(crate) fn available_space(spool: &Spool) -> Result<u64, Failure> {
     Ok(free_space(spool.directory())?.saturating_sub(SPACE_MARGIN))
 }
 
-/// The refusal for a file that needs more than `max_bytes` in the spool when decompressed.
+/// The refusal for a file that needs more than `max_bytes` in the staging directory when
+/// decompressed.
 pub(crate) fn too_large_error(name: &str, max_bytes: u64) -> Failure {
     let message = format!(
         "not enough free space in the staging directory: {name} needs more than the available {} \

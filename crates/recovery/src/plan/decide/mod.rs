@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-/// The facts about a member that the decision needs.
+/// The facts about a member that the repair decision needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberFacts {
     /// The member's name or label.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Minimum number of consecutive checks that must find no leader.
+/// Minimum number of consecutive checks that must find no leader before a cluster counts as stuck.
 const CHECKS_MIN: u32 = 10;
 
 /// The result of one leader check.
@@ -33,13 +33,14 @@ pub(crate) struct LeaderlessTimer {
 }
 
 impl LeaderlessTimer {
-    /// Creates a tracker with the leaderless timeout `after`.
+    /// Creates a timer that reports the cluster as stuck once it has had no leader for `after`.
     #[must_use]
     pub(crate) fn new(after: Duration) -> Self {
         Self { timeout: after, leaderless_since: None, last_progress: (0, 0) }
     }
 
-    /// Records a check at the monotonic time `at`, and returns whether the cluster is stuck.
+    /// Records a leader check at the monotonic time `at`, and returns whether the cluster has made
+    /// no progress and had no leader for the whole timeout.
     pub(crate) fn record(&mut self, at: Duration, check: LeaderCheck) -> bool {
         let LeaderCheck::Status { has_leader, term, index } = check else {
             self.leaderless_since = None;

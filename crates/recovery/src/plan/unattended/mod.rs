@@ -19,7 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Prefix of the fence IDs that automatic recovery creates.
 pub(crate) const FENCE_PREFIX: &str = "unattended-";
 
-/// One recovery attempt, from the first suspicion to a decision. Epochs are numbered from 0.
+/// One automatic recovery attempt, from the first report of a leaderless cluster to the hosts'
+/// decision. Epochs are numbered from 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u16);
 
@@ -27,10 +28,11 @@ pub struct Epoch(pub u16);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RestoreMark(pub u64);
 
-/// Summary of a member's data, read after the member was fenced.
+/// A host's vote: a summary of its member's data, read after etcd was stopped and fenced.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct VoteData<N: Ord> {
-    /// Epoch of the plan that created the data's cluster. `None` if no plan created it.
+    /// The recovery attempt (epoch) whose restore created the cluster that the data belongs to.
+    /// `None` if automatic recovery did not create that cluster.
     pub plan: Option<Epoch>,
     /// Term and index of the last WAL entry.
     pub last_entry: (u64, u64),
@@ -62,32 +64,34 @@ pub struct Plan<N: Ord> {
     pub members: BTreeSet<N>,
 }
 
-/// The outcome of an epoch. Each epoch is decided exactly once.
+/// The outcome of a recovery attempt (epoch). Each attempt is decided exactly once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Decision<N: Ord> {
     /// All members are restored with this plan.
     Plan(Plan<N>),
     /// A quorum of members has intact data, so all members restart with their existing data.
     Resume,
-    /// The attempt timed out. All members restart with their existing data, and a new attempt may
-    /// follow.
+    /// The recovery attempt timed out. All members restart with their existing data, and a new
+    /// attempt may follow.
     GiveUp,
 }
 
-/// The ledger's contents for one epoch.
+/// What the hosts have recorded in shared storage about one recovery attempt (epoch).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Round<N: Ord> {
     /// Hosts that report a cluster without a leader and without progress.
     pub suspects: BTreeSet<N>,
-    /// The fenced hosts and their data. `None` if a host's data is lost, corrupt or unknown.
+    /// The data that each host reported after its etcd was stopped and fenced. `None` if a host's
+    /// data is lost, corrupt or unknown.
     pub votes: BTreeMap<N, Option<VoteData<N>>>,
     /// Hosts that an administrator declared dead while they were off.
     pub dead: BTreeSet<N>,
     /// Members whose data has been saved to the archive.
     pub published: BTreeSet<N>,
-    /// The epoch's decision, once it exists.
+    /// The outcome of this recovery attempt, once a host has recorded it.
     pub decision: Option<Decision<N>>,
-    /// Hosts that have joined the restored cluster, each with the marker of its restore.
+    /// Hosts that have joined the restored cluster, each with the random ID of the restore that it
+    /// started from.
     pub begun: BTreeMap<N, RestoreMark>,
 }
 
@@ -99,13 +103,14 @@ impl<N: Ord> Default for Round<N> {
     }
 }
 
-/// The shared state that a host reads from the ledger and the archive.
+/// The state that all hosts share: their recovery records in storage (the ledger), and the
+/// archive's newest revision.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LedgerView<N: Ord> {
-    /// All configured hosts that may run a member. A host that joins after a plan records
-    /// [`Step::Begin`] before its etcd starts.
+    /// All configured hosts that may run a member. A host that joins after an automatic restore
+    /// records [`Step::Begin`] before its etcd starts.
     pub roster: BTreeSet<N>,
-    /// The state of each epoch. All but the last are decided.
+    /// The state of each recovery attempt, indexed by epoch. All but the last are decided.
     pub rounds: Vec<Round<N>>,
     /// Revision of the newest verified restore point in the archive.
     pub archived_revision: Option<i64>,
@@ -118,40 +123,43 @@ pub struct OwnState<N: Ord> {
     pub name: N,
     /// The member's data, if it has any.
     pub data: Option<VoteData<N>>,
-    /// Marker of the restore that created the data.
+    /// Random ID of the restore that created this host's data.
     pub mark: Option<RestoreMark>,
-    /// The epoch in which the member was fenced, if it is fenced.
+    /// The recovery attempt in which this host's etcd was stopped and fenced. `None` if it is not
+    /// fenced.
     pub fenced_epoch: Option<Epoch>,
     /// Whether the cluster has had no leader and no new commits for the leaderless timeout.
     pub is_stuck: bool,
-    /// Whether the host has waited for the others longer than the coordination timeout.
+    /// Whether the host has waited for the other hosts longer than the coordination timeout.
     pub is_late: bool,
-    /// Whether the cluster has had a leader since the last decision.
+    /// Whether the cluster has had a leader since the last recovery attempt was decided.
     pub has_served: bool,
 }
 
-/// A host's next action. Every step is safe to repeat, even if its object already exists.
+/// A host's next action in automatic recovery. Every step is safe to repeat, even if the record
+/// that it writes to shared storage already exists.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Step<N: Ord> {
     /// Do nothing: the cluster is healthy, or other hosts must act first.
     Wait,
-    /// Record in the ledger that the cluster has no leader.
+    /// Record in the shared recovery ledger that the cluster has no leader.
     Suspect(Epoch),
-    /// Withdraw this host's suspicion.
+    /// Withdraw this host's report that the cluster has no leader.
     Withdraw(Epoch),
     /// Stop etcd and prevent it from starting.
     Fence(Epoch),
-    /// Record the state of this host's data in the ledger.
+    /// Record the state of this host's data in the shared recovery ledger.
     Vote(Epoch),
     /// Save this host's data to the archive.
     Publish(Epoch),
-    /// Record the decision in the ledger.
+    /// Record the outcome of the recovery attempt in the shared recovery ledger.
     Decide(Epoch, Decision<N>),
     /// Lift the fence, and start etcd with its existing data.
     Release,
-    /// Restore the plan's source next to the old data, and keep the fence.
+    /// Restore the chosen source next to the old data, and keep etcd fenced.
     Restore(Epoch),
-    /// Record which restore this member starts from. Only one restore per host may ever start.
+    /// Record in the shared recovery ledger which restored copy of the data this member starts
+    /// from. Only one copy per host may ever start in the restored cluster.
     Begin(Epoch),
     /// Lift the fence, and start etcd in the restored cluster.
     Start,
@@ -167,15 +175,16 @@ pub enum Escalation<N> {
     /// A quorum with intact data was restarted but has no leader. Certificates, addresses or the
     /// network may be at fault.
     NoLeaderAfterRestart,
-    /// These hosts have not reported a suspicion. They may be serving without this host, or be
-    /// permanently off.
+    /// These hosts have not reported that the cluster has no leader. They may be serving without
+    /// this host, or be permanently off.
     MissingHosts(BTreeSet<N>),
     /// No source is available, or the available sources conflict.
     NoUsableSource,
 }
 
 impl<N: Ord> LedgerView<N> {
-    /// The newest plan, with its epoch and round.
+    /// The newest restore plan, with the number and the records of the recovery attempt that
+    /// decided it.
     #[must_use]
     pub(crate) fn newest_plan(&self) -> Option<(Epoch, &Plan<N>, &Round<N>)> {
         let plans =
@@ -186,8 +195,8 @@ impl<N: Ord> LedgerView<N> {
         plans.last()
     }
 
-    /// The hosts whose votes are required: the newest plan's members and those that joined later,
-    /// or the roster if there is no plan.
+    /// The hosts that must all report their data (vote) before a restore: the newest plan's members
+    /// and those that joined later, or all configured hosts if there is no plan.
     #[must_use]
     pub(crate) fn required_hosts(&self) -> BTreeSet<N>
     where
@@ -201,15 +210,15 @@ impl<N: Ord> LedgerView<N> {
         }
     }
 
-    /// The first epoch without a decision.
+    /// The current recovery attempt: the first one without a decision.
     #[must_use]
     pub(crate) fn open_epoch(&self) -> Epoch {
         let decided = self.rounds.iter().take_while(|round| round.decision.is_some()).count();
         Epoch(u16::try_from(decided).unwrap_or(u16::MAX))
     }
 
-    /// The required hosts that have neither reported a suspicion in the open epoch nor been
-    /// declared dead.
+    /// The required hosts that, in the current recovery attempt, have neither reported a leaderless
+    /// cluster nor been declared dead.
     #[must_use]
     pub(crate) fn unreported_hosts(&self) -> BTreeSet<N>
     where
@@ -222,9 +231,9 @@ impl<N: Ord> LedgerView<N> {
         unheard
     }
 
-    /// Whether the last decision was [`Decision::Resume`] and this host voted in it, and so
-    /// observed the restart. A host that kept running may read the decision late, and cannot know
-    /// whether there has been a leader since.
+    /// Whether the last decision was [`Decision::Resume`] and the host `name` voted in that
+    /// recovery attempt, and so observed the restart. A host that kept running may read the
+    /// decision late, and cannot know whether there has been a leader since.
     fn was_resumed(&self, name: &N) -> bool {
         let decided = self.rounds.iter().filter(|round| round.decision.is_some());
         decided.last().is_some_and(|round| {
@@ -237,7 +246,7 @@ impl<N: Ord> LedgerView<N> {
     }
 }
 
-/// Computes a host's next step from its local state and the ledger.
+/// Computes a host's next step in automatic recovery from its local state and the shared ledger.
 #[must_use]
 pub fn next_step<N: Ord + Clone>(own: &OwnState<N>, view: &LedgerView<N>) -> Step<N> {
     if let Some((epoch, plan, round)) = view.newest_plan()
@@ -261,7 +270,8 @@ pub fn may_start<N: Ord + Clone>(own: &OwnState<N>, view: &LedgerView<N>) -> boo
     is_free && !matches!(next_step(own, view), Step::Fence(_) | Step::Begin(_) | Step::Join)
 }
 
-/// The host's next step towards joining the plan's cluster. `None` if it has already joined.
+/// The host's next step towards joining the cluster that `plan` restores. `None` if the host has
+/// already joined.
 fn next_plan_step<N: Ord + Clone>(
     own: &OwnState<N>,
     epoch: Epoch,
@@ -316,7 +326,7 @@ fn next_unfenced_step<N: Ord + Clone>(
     }
 }
 
-/// The next step of a host that is fenced in the open epoch.
+/// The next step of a host that is fenced in the current, undecided recovery attempt.
 fn next_fenced_step<N: Ord + Clone>(
     own: &OwnState<N>,
     view: &LedgerView<N>,
@@ -350,8 +360,8 @@ fn next_fenced_step<N: Ord + Clone>(
 mod tests {
     use super::*;
 
-    /// A host that kept running may read the resume decision only after the leader is lost again.
-    /// It must not alert that the cluster never came up.
+    /// A host that kept running may read the decision to restart with existing data only after the
+    /// leader is lost again. It must not alert that the cluster never came up.
     #[test]
     fn host_that_kept_running_does_not_escalate_after_resume() {
         let round = Round {

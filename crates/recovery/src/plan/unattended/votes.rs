@@ -3,24 +3,25 @@
 use super::{LedgerView, Plan, PlanSource, Round, VoteData};
 use std::collections::BTreeSet;
 
-/// The outcome of an epoch's votes.
+/// The action that follows from the hosts' reports on their data (votes) in one recovery attempt.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum VoteOutcome<N: Ord> {
     /// A quorum of members has intact data, so restarting them loses nothing.
     Resume,
     /// The cluster must be restored with this plan.
     Plan(Plan<N>),
-    /// These hosts must still vote or be declared dead.
+    /// These hosts must still report their data (vote), or be declared dead.
     MissingVotes(BTreeSet<N>),
-    /// No plan is possible: there is no source, or the data has unknown members or conflicts with
-    /// the archive.
+    /// No restore is possible: there is no source, or a host's data lists unknown members or
+    /// conflicts with the archive.
     Impossible,
 }
 
 /// Chooses the outcome that loses the least data.
 ///
-/// A plan needs the votes of all hosts, not just a quorum. A lost disk may have held the only
-/// record of a membership change, so the cluster may be running elsewhere without these hosts.
+/// A restore needs the data reports (votes) of all hosts, not just a quorum. A lost disk may have
+/// held the only record of a membership change, so the cluster may be running elsewhere without
+/// these hosts.
 #[must_use]
 pub(crate) fn tally_votes<N: Ord + Clone>(
     view: &LedgerView<N>,
