@@ -16,7 +16,8 @@ use crate::runbooks;
 const WATCH: &str = "watch.log";
 const WITHIN: Duration = Duration::from_secs(120);
 /// Kinds excluded from the comparison, because they change on their own or are not stored objects.
-const PASSING: [&str; 3] = ["events", "leases.coordination.k8s.io", "componentstatuses"];
+const PASSING: [&str; 4] =
+    ["events", "events.events.k8s.io", "leases.coordination.k8s.io", "componentstatuses"];
 /// Fields that must be unchanged after recovery. `status` is excluded because controllers rewrite it.
 const PARTS: [&str; 8] =
     ["spec", "data", "rules", "roleRef", "subjects", "webhooks", "value", "secrets"];
