@@ -141,7 +141,7 @@ impl Machine {
     /// Returns the last journal lines of the rekindle units.
     pub fn journal_end(&self) -> Result<String> {
         let lines = format!("--lines={JOURNAL_LINES}");
-        self.output(&["journalctl", "--no-pager", "--unit=rekindle*", &lines])
+        self.output(&["journalctl", "--no-pager", "--unit=rekindle*", "--unit=etcd*", &lines])
     }
 
     /// Polls `look` until it returns a value or the timeout expires.

@@ -1,20 +1,24 @@
 //! Tests the units of dist/systemd under a real systemd, installed as described in docs/agent.md.
 //!
-//! Each printed line reports an observed result. The test stops at the first failure and prints the end of the
-//! machine's journal.
+//! Each printed line reports an observed result. Each machine's test stops at its first failure and prints the end
+//! of the machine's journal.
 
+mod deployment;
 mod init;
+mod layouts;
 pub mod machine;
 mod recover;
 mod steps;
 
 use std::process::ExitCode;
 
-use anyhow::Result;
-use lexopt::Parser;
+use anyhow::{Context, Result};
+use lexopt::{Arg, Parser};
 
 use crate::interrupt::Interrupt;
 use crate::{Command, checkout, tools};
+use deployment::Deployment;
+use layouts::LAYOUTS;
 use machine::Machine;
 use steps::Trial;
 
@@ -22,7 +26,7 @@ pub const COMMAND: Command = Command {
     name: "systemd",
     summary: "Test the units of dist/systemd under a real systemd in an isolated test machine",
     help: "
-Usage: cargo xtask systemd
+Usage: cargo xtask systemd [--layouts]
 
 Requires root and access to Debian packages. The first run creates a root filesystem with mmdebstrap. It is cached in
 $REKINDLE_MACHINES, or by default next to the tools of `cargo xtask tools`.
@@ -32,6 +36,9 @@ Boots systemd in separate namespaces and a separate cgroup, and installs rekindl
   - saves a snapshot from a timer
   - fences and recovers an etcd unit with the commands in docs/runbooks
 
+Then boots one machine for each unit layout in docs/deployments.md, and backs up and recovers its etcd without flags.
+--layouts runs only this part.
+
 Uses the newest pinned etcd. The etcd that the agent backs up runs outside the machine, on a free port of 127.0.0.1.",
     run,
 };
@@ -39,17 +46,37 @@ Uses the newest pinned etcd. The etcd that the agent backs up runs outside the m
 const ETCD: &str = "etcd-3.7";
 
 fn run(mut args: Parser) -> Result<ExitCode> {
-    if let Some(arg) = args.next()? {
-        return Err(arg.unexpected().into());
+    let mut only_layouts = false;
+    while let Some(arg) = args.next()? {
+        match arg {
+            Arg::Long("layouts") => only_layouts = true,
+            other => return Err(other.unexpected().into()),
+        }
     }
     let interrupt = Interrupt::listen()?;
     let root = machine::root()?;
     let etcd = tools::folder(ETCD)?;
     let rekindle = checkout::build_workspace("rekindle")?;
     interrupt.check()?;
-    let machine = Machine::boot(&root, &interrupt)?;
-    let trial = Trial::begin(machine, &etcd, &rekindle, &interrupt)?;
-    let Err(error) = trial.run() else { return Ok(ExitCode::SUCCESS) };
-    eprintln!("{}\nerror: {error:#}", trial.machine.journal_end()?.trim_end());
-    Ok(ExitCode::FAILURE)
+    let mut has_passed = true;
+    if !only_layouts {
+        let trial = Trial::begin(Machine::boot(&root, &interrupt)?, &etcd, &rekindle, &interrupt)?;
+        has_passed &= report(&trial.machine, trial.run())?;
+    }
+    for layout in &LAYOUTS {
+        let machine = Machine::boot(&root, &interrupt)?;
+        let result = Deployment::install(&machine, layout, &etcd, &rekindle)?.run();
+        let printed = result.map(|line| println!("{:<12} {line}", layout.name));
+        has_passed &=
+            report(&machine, printed.with_context(|| format!("layout `{}`", layout.name)))?;
+    }
+    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Prints a failure with the end of the machine's journal. Returns whether the test passed.
+fn report(machine: &Machine, result: Result<()>) -> Result<bool> {
+    if let Err(error) = &result {
+        eprintln!("{}\nerror: {error:#}", machine.journal_end()?.trim_end());
+    }
+    Ok(result.is_ok())
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::libtest::{self, Count};
 use crate::partitions::{self, Nights};
-use crate::{checkout, tools};
+use crate::{checkout, packages, tools};
 
 /// One lane. `run` receives the test filters from the command line.
 pub struct Lane {
@@ -38,6 +38,8 @@ pub const LANES: &[Lane] = &[
 
 fn setup(_: &[String]) -> Result<Count> {
     tools::install_for_tests()?;
+    // The deployment tests bring up the loopback interface of their network namespaces.
+    packages::install(&[("iproute2", "/usr/sbin/ip")])?;
     must_succeed(cargo_test(&["--no-run", "--lib", "--bins", "--tests"]))
 }
 

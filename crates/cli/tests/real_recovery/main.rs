@@ -2,6 +2,7 @@
 
 mod check;
 mod compaction;
+mod deployments;
 mod doctor;
 mod harness;
 mod learners;

@@ -1,0 +1,6 @@
+//! The rows of the support matrix in docs/deployments.md: a real etcd with the files of each
+//! distribution. `cargo xtask systemd` covers the rows that need systemd.
+
+mod distributions;
+mod host;
+mod kubeadm;
