@@ -18,6 +18,7 @@ mod discovery;
 mod endpoint;
 mod error;
 mod health;
+mod http_api;
 mod kv;
 mod lease;
 mod maintenance;
@@ -42,6 +43,7 @@ pub use discovery::Identity;
 pub use endpoint::{Endpoint, EndpointFault};
 pub use error::{
     CertificateSummary, Code, DialFault, Error, EtcdFault, FileFault, FileRole, Retry, TlsFault,
+    UnsupportedAlgorithm,
 };
 pub use health::Introduction;
 pub use kv::{Compaction, Deleted, Header, Keys, Put, Range, RangeResult};
@@ -54,6 +56,6 @@ pub use peer::{AtPeerUrl, at_peer_url};
 pub use proto::mvccpb::event::EventType;
 pub use proto::mvccpb::{Event, KeyValue};
 pub use snapshot::{SnapshotChunk, SnapshotStream};
-pub use tls::TlsFiles;
+pub use tls::{TlsFiles, is_issued_by, unsupported_algorithm};
 pub use txn::{Compare, CompareIs, Op, OpResult, Txn, TxnResult};
 pub use watch::{Changes, Watch, WatchMessage, WatchRequest};

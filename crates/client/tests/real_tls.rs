@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use rekindle_client::{
     Client, Config, DialFault, Error, FileFault, FileRole, Put, Retry, TlsFault, TlsFiles,
 };
-use rekindle_testkit::Version;
-use rekindle_testkit::certs::{Ca, CertFiles, Leaf};
+use rekindle_testkit::certs::{Ca, CertFiles, Leaf, Openssl};
 use rekindle_testkit::etcd::{Cluster, Setup};
+use rekindle_testkit::{HeldPort, Version};
 
 fn trusting(ca: &Ca) -> TlsFiles {
     TlsFiles { ca_cert: Some(ca.path()), ..TlsFiles::default() }
@@ -61,6 +61,72 @@ async fn mutual_tls_on_every_version() {
         client.put(Put::new("a", "1")).await.expect("put");
         assert_eq!(client.linearizable_revision().await, Ok(2), "{version}");
     }
+}
+
+const TLS_1_2: &str = "--tls-max-version=TLS1.2";
+
+/// Versions and further flags. Debian's build of etcd 3.4 uses TLS 1.3 and cannot be limited.
+const SERVERS: [(Version, Option<&str>); 3] =
+    [(Version::V3_4, None), (Version::LATEST, Some(TLS_1_2)), (Version::LATEST, None)];
+
+/// Starts a member with a second client URL, which uses TLS as `flags` say. The harness keeps using
+/// plain HTTP, so it need not support the certificates.
+fn with_tls_url<'a>(
+    version: Version,
+    flags: impl IntoIterator<Item = &'a str>,
+) -> (Cluster, String) {
+    let port = HeldPort::new();
+    let url = format!("https://127.0.0.1:{}", port.number());
+    let setup = flags.into_iter().fold(Cluster::with(version).also_listen(&url), Setup::flag);
+    port.release();
+    (setup.start(), url)
+}
+
+#[tokio::test]
+async fn auto_tls_with_tls_1_2_and_1_3() {
+    for (version, limit) in SERVERS {
+        let (cluster, url) = with_tls_url(version, limit.into_iter().chain(["--auto-tls"]));
+        let unchecked = TlsFiles { insecure_skip_verify: true, ..TlsFiles::default() };
+        status(&url, unchecked).await.expect("P-521 is supported");
+        let ca_cert = Some(cluster.member(0).data_dir().join("fixtures/client/cert.pem"));
+        status(&url, TlsFiles { ca_cert, ..TlsFiles::default() }).await.expect("an exact match");
+        let fault = tls_fault(status(&url, trusting(&Ca::new("other-ca"))).await);
+        assert!(matches!(fault, TlsFault::UnknownAuthority { .. }), "{version}: {fault}");
+    }
+}
+
+#[tokio::test]
+async fn etcd_accepts_version_1_client_certificates_of_every_key_type() {
+    let pki = Openssl::default();
+    let ca = pki.issue("ca", "P-521", "ca", "").cert;
+    let server = pki.issue("server", "ed25519", "ca -sha512", Openssl::SERVER);
+    // ring cannot sign with an RSA key of this size.
+    let clients = [("a", "P-256"), ("b", "P-521"), ("c", "ed25519"), ("d", "rsa:2176")]
+        .map(|(name, key)| pki.issue(name, key, "ca", ""));
+    let flags = [
+        format!("--cert-file={}", server.cert.display()),
+        format!("--key-file={}", server.key.display()),
+        format!("--trusted-ca-file={}", ca.display()),
+        "--client-cert-auth".to_owned(),
+    ];
+    for (version, limit) in SERVERS {
+        let (_cluster, url) = with_tls_url(version, flags.iter().map(String::as_str).chain(limit));
+        for CertFiles { cert, key } in clients.clone() {
+            let (ca_cert, cert, key) = (Some(ca.clone()), Some(cert), Some(key));
+            let files = TlsFiles { ca_cert, cert, key, insecure_skip_verify: false };
+            assert_eq!(status(&url, files.clone()).await, Ok(()), "{version}: {files:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_server_with_only_cbc_suites_is_explained() {
+    // The key is ECDSA, so the second suite, which Go's HTTP/2 server insists on, is unusable.
+    let suites = "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA,\
+                  TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
+    let (_cluster, url) = with_tls_url(Version::LATEST, ["--auto-tls", TLS_1_2, suites]);
+    let unchecked = TlsFiles { insecure_skip_verify: true, ..TlsFiles::default() };
+    assert_eq!(tls_fault(status(&url, unchecked).await), TlsFault::NothingInCommon);
 }
 
 #[tokio::test]

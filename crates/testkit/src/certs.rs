@@ -3,6 +3,7 @@
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -143,6 +144,76 @@ impl Ca {
         write(&files.cert, &cert.pem());
         write(&files.key, &key.serialize_pem());
         files
+    }
+}
+
+/// Certificates from the `openssl` command, for the key types and formats that rcgen cannot make.
+///
+/// The directory with the files is deleted on drop.
+#[derive(Debug)]
+pub struct Openssl {
+    dir: TempDir,
+}
+
+impl Default for Openssl {
+    fn default() -> Self {
+        Self { dir: TempDir::with_prefix("rekindle-openssl-").expect("a temporary directory") }
+    }
+}
+
+impl Openssl {
+    /// The extensions of a CA.
+    pub const CA: &str = "basicConstraints=critical,CA:TRUE";
+    /// The extensions of a server on the loopback address.
+    pub const SERVER: &str = "subjectAltName=IP:127.0.0.1";
+
+    /// Creates `NAME.key` and `NAME.crt`. The common name is `name` up to its first dot.
+    ///
+    /// `key` is a curve (`P-521`), `rsa:BITS` or `ed25519`. `signer` is the issuer's name, which is
+    /// `name` for a self-signed certificate, followed by options such as `-sha512`. `extensions`
+    /// are separated by spaces. Without any, OpenSSL before 3.2 writes X.509 version 1.
+    pub fn issue(&self, name: &str, key: &str, signer: &str, extensions: &str) -> CertFiles {
+        let curve = if key.starts_with("P-") { "ec -pkeyopt ec_paramgen_curve:" } else { "" };
+        let common_name = name.split('.').next().unwrap_or(name);
+        self.run(&format!(
+            "req -new -nodes -newkey {curve}{key} -subj /CN={common_name} -keyout {name}.key -out csr"
+        ));
+        let (issuer, options) = signer.split_once(' ').unwrap_or((signer, ""));
+        let signer = if issuer == name {
+            format!("-signkey {name}.key")
+        } else {
+            format!("-CA {issuer}.crt -CAkey {issuer}.key -CAcreateserial")
+        };
+        write(&self.path("extensions"), &extensions.replace(' ', "\n"));
+        let extensions = if extensions.is_empty() { "" } else { "-extfile extensions" };
+        self.run(&format!(
+            "x509 -req -in csr -days 2 {signer} {options} {extensions} -out {name}.crt"
+        ));
+        CertFiles {
+            cert: self.path(&format!("{name}.crt")),
+            key: self.path(&format!("{name}.key")),
+        }
+    }
+
+    /// Runs `openssl` in the directory, with `arguments` split at spaces. Panics if it fails.
+    pub fn run(&self, arguments: &str) {
+        let mut command = Command::new("openssl");
+        command.args(arguments.split_whitespace()).current_dir(self.dir.path());
+        let output = command.output().expect("the openssl command is installed");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "openssl {arguments}: {stderr}");
+    }
+
+    /// Concatenates the files `parts` into the file `name`.
+    pub fn join(&self, name: &str, parts: &[&str]) -> PathBuf {
+        let read = |part: &&str| fs::read_to_string(self.path(part)).expect("a PEM file");
+        write(&self.path(name), &parts.iter().map(read).collect::<String>());
+        self.path(name)
+    }
+
+    /// The path of a file in the directory.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
     }
 }
 

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use etcd::EtcdFault;
-pub use tls::{CertificateSummary, TlsFault};
+pub use tls::{CertificateSummary, TlsFault, UnsupportedAlgorithm};
 pub use tonic::Code;
 
 use crate::discovery::Identity;
@@ -238,8 +238,11 @@ pub enum FileFault {
     #[error("no PEM private key was found")]
     NoKey,
     /// Its key is encrypted, which etcd's own tools do not take either.
-    #[error("passphrase-protected private keys are not supported")]
+    #[error("passphrase-protected private keys are not supported, and this key is encrypted")]
     EncryptedKey,
+    /// Its certificate has a key of an unsupported type or size.
+    #[error("{0}")]
+    Unsupported(Box<UnsupportedAlgorithm>),
     /// It is PEM, but what is inside is damaged or of no kind that we know.
     #[error("invalid or unsupported PEM content: {0}")]
     Unusable(String),
@@ -308,6 +311,16 @@ impl Error {
     /// Whether the same request may succeed later, or at another member, with nothing changed.
     pub fn is_transient(&self) -> bool {
         self.retry() != Retry::Never
+    }
+
+    /// Whether every endpoint that was tried is a learner, which does not serve the request.
+    pub fn is_refused_by_learners(&self) -> bool {
+        match self {
+            Self::AllFailed { failures } => {
+                !failures.is_empty() && failures.iter().all(Self::is_refused_by_learners)
+            }
+            _ => self.etcd_fault() == Some(EtcdFault::LearnerCannot),
+        }
     }
 
     /// etcd's reason, where it gave one that we know.

@@ -46,6 +46,10 @@ pub enum TlsFault {
         /// The reason.
         reason: String,
     },
+    /// The server's certificate, or one of its issuers, uses an unsupported algorithm.
+    Unsupported(UnsupportedAlgorithm),
+    /// The server accepts none of the offered TLS versions, cipher suites or key types.
+    NothingInCommon,
     /// The server demands a client certificate, and none was given.
     ClientCertificateWanted,
     /// The server refused the client certificate.
@@ -63,6 +67,50 @@ pub enum TlsFault {
     PeerIsTls,
     /// Anything else, in the words of the TLS library.
     Other(String),
+}
+
+/// A key or a signature that is too weak or too rare to be supported.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum UnsupportedAlgorithm {
+    /// The certificate's own key.
+    #[error(
+        "unsupported key type: certificate {subject:?} has {found}, but only RSA with 2048 to 8192 \
+         bits, P-256, P-384, P-521 and Ed25519 are supported"
+    )]
+    Key {
+        /// The certificate's subject.
+        subject: String,
+        /// The key, as in "a 1024-bit RSA key".
+        found: String,
+    },
+    /// The hash in the issuer's signature.
+    #[error(
+        "unsupported signature algorithm: certificate {subject:?} is signed with {hash}, but only \
+         SHA-256, SHA-384 and SHA-512 are supported"
+    )]
+    Hash {
+        /// The certificate's subject.
+        subject: String,
+        /// The name of the hash function.
+        hash: &'static str,
+    },
+}
+
+impl UnsupportedAlgorithm {
+    /// How to obtain a supported certificate.
+    #[must_use]
+    pub fn remedy(&self) -> &'static str {
+        match self {
+            Self::Key { .. } => {
+                "create a new key with `openssl genrsa -out new.key 2048`, and reissue that \
+                 certificate for it"
+            }
+            Self::Hash { .. } => {
+                "reissue that certificate with SHA-256 (add -sha256 to the openssl command that \
+                 signs it; kubeadm: `kubeadm certs renew all`)"
+            }
+        }
+    }
 }
 
 /// What one certificate says.
@@ -137,6 +185,11 @@ impl fmt::Display for TlsFault {
                     Presented(presented)
                 )?;
                 match ca_file {
+                    Some(path) if presented.as_ref().is_some_and(|it| trusted.contains(&it.issuer)) => write!(
+                        f,
+                        "the CA file {} contains a CA with that name, but with a different key",
+                        path.display()
+                    ),
                     Some(path) => write!(
                         f,
                         "the CA file {} contains only {}",
@@ -156,7 +209,7 @@ impl fmt::Display for TlsFault {
                 write!(
                     f,
                     "the server certificate is not valid for {wanted}: it has no subject \
-                     alternative names"
+                     alternative names, and the common name is not used"
                 )
             }
             Self::WrongName { wanted, presented } => {
@@ -169,6 +222,12 @@ impl fmt::Display for TlsFault {
             Self::BadCertificate { presented, reason } => {
                 write!(f, "the server certificate{} is invalid: {reason}", Presented(presented))
             }
+            Self::Unsupported(algorithm) => write!(f, "{algorithm}"),
+            Self::NothingInCommon => f.write_str(
+                "TLS handshake failure: the server accepts none of the offered TLS versions, cipher \
+                 suites or key types. CBC and RSA key exchange suites, P-224 keys and versions \
+                 before TLS 1.2 are not supported",
+            ),
             Self::ClientCertificateWanted => {
                 f.write_str("the server requires a client certificate, but none was given")
             }

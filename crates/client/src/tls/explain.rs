@@ -2,19 +2,35 @@
 
 use rustls::{AlertDescription, CertificateError, Error};
 
-use super::{Recorder, Tls};
-use crate::error::{CertificateSummary, TlsFault};
+use super::certificate::{parse, unsupported_signature};
+use super::{Tls, Verifier};
+use crate::error::{CertificateSummary, TlsFault, UnsupportedAlgorithm};
 
 /// Why a handshake failed.
 pub(crate) fn handshake_fault(
     error: &Error,
     tls: &Tls,
-    seen: &Recorder,
+    seen: &Verifier,
     server_name: &str,
 ) -> TlsFault {
     let presented = seen.presented().and_then(|der| CertificateSummary::from_der(der));
     match error {
         Error::InvalidCertificate(reason) => certificate_fault(reason, tls, presented, server_name),
+        // Before its certificate, a server can only object to what the client offers.
+        Error::AlertReceived(
+            AlertDescription::HandshakeFailure
+            | AlertDescription::InsufficientSecurity
+            | AlertDescription::ProtocolVersion,
+        )
+        | Error::PeerIncompatible(_)
+            if seen.presented().is_none() =>
+        {
+            TlsFault::NothingInCommon
+        }
+        // In TLS 1.2, newer versions of Go answer a missing client certificate in this way.
+        Error::AlertReceived(AlertDescription::HandshakeFailure) if tls.identity.is_none() => {
+            TlsFault::ClientCertificateWanted
+        }
         other => session_fault(other, tls),
     }
 }
@@ -38,13 +54,18 @@ pub(crate) fn session_fault(error: &Error, tls: &Tls) -> TlsFault {
             | Alert::CertificateRequired
     );
     match &tls.identity {
-        _ if !about_our_certificate => TlsFault::Other(error.to_string()),
+        _ if !about_our_certificate => {
+            TlsFault::Other(format!("the server ended the TLS session: {}", in_words(alert)))
+        }
         // TLS 1.2 has no alert of its own for this; Go says "bad certificate".
         None => TlsFault::ClientCertificateWanted,
         Some((cert, der)) => TlsFault::ClientCertificateRefused {
             cert: cert.clone(),
             presented: CertificateSummary::from_der(der),
-            alert: format!("{alert:?}"),
+            alert: match parse(der).ok().as_ref().and_then(unsupported_signature) {
+                Some(algorithm) => format!("{}; {algorithm}", in_words(alert)),
+                None => in_words(alert),
+            },
         },
     }
 }
@@ -59,9 +80,12 @@ fn certificate_fault(
     match reason {
         Reason::UnknownIssuer => TlsFault::UnknownAuthority {
             presented,
-            ca_file: tls.trust.ca_file.clone(),
+            ca_file: tls.ca_file.clone(),
             // The system's authorities are too many to be listed.
-            trusted: tls.trust.ca_file.as_ref().map(|_| tls.trusted_names()).unwrap_or_default(),
+            trusted: match (&tls.ca_file, &tls.trust) {
+                (Some(_), Some(trust)) => trust.names(),
+                _ => Vec::new(),
+            },
         },
         Reason::Expired | Reason::ExpiredContext { .. } => TlsFault::Expired { presented },
         Reason::NotValidYet | Reason::NotValidYetContext { .. } => {
@@ -71,6 +95,54 @@ fn certificate_fault(
             wanted: server_name.to_owned(),
             presented: presented.map(|summary| summary.names).unwrap_or_default(),
         },
-        other => TlsFault::BadCertificate { presented, reason: other.to_string() },
+        other => match cause::<UnsupportedAlgorithm>(other) {
+            Some(algorithm) => TlsFault::Unsupported(algorithm.clone()),
+            None => TlsFault::BadCertificate { presented, reason: describe(other) },
+        },
     }
+}
+
+fn cause<T: std::error::Error + 'static>(reason: &CertificateError) -> Option<&T> {
+    match reason {
+        CertificateError::Other(other) => other.0.downcast_ref(),
+        _ => None,
+    }
+}
+
+fn describe(reason: &CertificateError) -> String {
+    use CertificateError as Reason;
+    use webpki::Error as Path;
+    let text = match (reason, cause::<Path>(reason)) {
+        (Reason::BadEncoding, _) => super::INVALID_CERTIFICATE,
+        (Reason::BadSignature, _) => "the server did not prove that it has the private key",
+        (Reason::InvalidPurpose | Reason::InvalidPurposeContext { .. }, _) => {
+            "its extended key usage, or that of an intermediate CA, does not include serverAuth"
+        }
+        (Reason::UnsupportedSignatureAlgorithmContext { .. }, _) => {
+            "its signature algorithm is not supported (RSA-PSS needs a salt as long as the hash)"
+        }
+        (_, Some(Path::CaUsedAsEndEntity)) => {
+            "it has CA:TRUE, so the CA file must contain this certificate or its direct issuer"
+        }
+        (_, Some(Path::EndEntityUsedAsCa)) => "its issuer is not a CA",
+        (_, Some(Path::NameConstraintViolation)) => {
+            "its CA may not issue certificates for its names"
+        }
+        (_, Some(Path::UnsupportedCriticalExtension)) => "it has an unknown critical extension",
+        (_, Some(other)) => return in_words(other),
+        (other, None) => return in_words(other),
+    };
+    text.to_owned()
+}
+
+/// Spells out the name of an enum variant: `UnknownCA` becomes `unknown CA`.
+fn in_words(variant: &impl std::fmt::Debug) -> String {
+    let mut words = String::new();
+    for letter in format!("{variant:?}").chars().take_while(char::is_ascii_alphanumeric) {
+        if letter.is_ascii_uppercase() && !words.is_empty() {
+            words.push(' ');
+        }
+        words.push(letter.to_ascii_lowercase());
+    }
+    words.replace(" c a", " CA")
 }

@@ -3,31 +3,37 @@
 //! The files are read again for each new connection, so certificates that were renewed on disk are
 //! used from the next connection on, as etcd's own client does (`client/pkg/transport`).
 
+mod algorithms;
+mod certificate;
 mod explain;
+mod key;
+#[cfg(test)]
+mod tests;
+mod trust;
 mod verify;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::ServerCertVerifier;
-use rustls::crypto::CryptoProvider;
+use rustls::ClientConfig;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::Error;
-use crate::error::{CertificateSummary, FileFault, FileRole};
+use crate::error::{FileFault, FileRole};
+use trust::Trust;
+use verify::Verifier;
 
+pub use certificate::{is_issued_by, unsupported_algorithm};
 pub(crate) use explain::{handshake_fault, session_fault};
-pub(crate) use verify::Recorder;
 
 /// The files and choices behind a TLS connection; all of them may be left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The authorities that may sign a server's certificate, in PEM. Without it the system's are
-    /// trusted.
+    /// The authorities that may sign a server's certificate, or that certificate itself, in PEM.
+    /// Without it the system's authorities are trusted.
     pub ca_cert: Option<PathBuf>,
     /// The client certificate, in PEM, followed by intermediate ones if there are any.
     pub cert: Option<PathBuf>,
@@ -41,48 +47,39 @@ pub struct TlsFiles {
 #[derive(Clone)]
 pub(crate) struct Tls {
     config: ClientConfig,
-    verifier: Arc<dyn ServerCertVerifier>,
-    trust: Trust,
+    /// `None` if any server certificate is accepted.
+    trust: Option<Arc<Trust>>,
+    ca_file: Option<PathBuf>,
     /// The client certificate and its file.
     identity: Option<(PathBuf, CertificateDer<'static>)>,
-}
-
-/// Whose signatures count.
-#[derive(Clone)]
-struct Trust {
-    ca_file: Option<PathBuf>,
-    authorities: Vec<CertificateDer<'static>>,
 }
 
 impl TlsFiles {
     /// Reads the files and checks that they can be used together.
     pub(crate) fn load(&self) -> Result<Tls, Error> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let trust = Trust::load(self.ca_cert.as_deref())?;
-        let verifier: Arc<dyn ServerCertVerifier> = if self.insecure_skip_verify {
-            Arc::new(verify::AnyServer::new(Arc::clone(&provider)))
-        } else {
-            trust.verifier(&provider)?
+        let trust = match &self.ca_cert {
+            None if self.insecure_skip_verify => None,
+            None => Some(system_trust()?),
+            Some(path) => Some(file_trust(path)?).filter(|_| !self.insecure_skip_verify),
         };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(|error| unusable(FileRole::CaCert, Path::new(""), &error))?
+            .map_err(|error| unusable(FileRole::CaCert, Path::new(""), &error.to_string()))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::clone(&verifier));
+            .with_custom_certificate_verifier(Arc::new(Verifier::new(trust.clone())));
         let (mut config, identity) = match self.identity_files()? {
             None => (builder.with_no_client_auth(), None),
             Some((cert, key)) => {
-                let chain = certificates(FileRole::Cert, cert)?;
-                let presented = chain.first().cloned().map(|leaf| (cert.to_owned(), leaf));
-                let config = builder
-                    .with_client_auth_cert(chain, private_key(key)?)
-                    .map_err(|error| identity_fault(cert, key, &error))?;
-                (config, presented)
+                let identity = load_identity(cert, key)?;
+                let presented = identity.cert.first().cloned().map(|leaf| (cert.to_owned(), leaf));
+                let resolver = Arc::new(SingleCertAndKey::from(identity));
+                (builder.with_client_cert_resolver(resolver), presented)
             }
         };
         // Newer gRPC servers close connections that do not ask for HTTP/2.
         config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Tls { config, verifier, trust, identity })
+        Ok(Tls { config, trust, ca_file: self.ca_cert.clone(), identity })
     }
 
     fn identity_files(&self) -> Result<Option<(&Path, &Path)>, Error> {
@@ -99,13 +96,12 @@ impl TlsFiles {
 }
 
 impl Tls {
-    /// The configuration of one connection, with a recorder of what the server presents.
-    pub(crate) fn for_one_connection(&self) -> (Arc<ClientConfig>, Arc<Recorder>) {
-        let recorder = Arc::new(Recorder::new(Arc::clone(&self.verifier)));
+    /// The configuration of one connection, with the verifier that records what the server presents.
+    pub(crate) fn for_one_connection(&self) -> (Arc<ClientConfig>, Arc<Verifier>) {
+        let verifier = Arc::new(Verifier::new(self.trust.clone()));
         let mut config = self.config.clone();
-        let verifier: Arc<dyn ServerCertVerifier> = recorder.clone();
-        config.dangerous().set_certificate_verifier(verifier);
-        (Arc::new(config), recorder)
+        config.dangerous().set_certificate_verifier(verifier.clone());
+        (Arc::new(config), verifier)
     }
 
     /// For who speaks HTTP/1.1: what is agreed on in the handshake is what the server expects then.
@@ -113,70 +109,54 @@ impl Tls {
         self.config.alpn_protocols = vec![b"http/1.1".to_vec()];
         self
     }
-
-    fn trusted_names(&self) -> Vec<String> {
-        let summaries = self.trust.authorities.iter();
-        summaries
-            .filter_map(|der| CertificateSummary::from_der(der))
-            .map(|authority| authority.subject)
-            .collect()
-    }
 }
 
-impl Trust {
-    fn load(ca_file: Option<&Path>) -> Result<Self, Error> {
-        let authorities = match ca_file {
-            Some(path) => certificates(FileRole::CaCert, path)?,
-            None => system_authorities().to_vec(),
-        };
-        Ok(Self { ca_file: ca_file.map(Path::to_owned), authorities })
-    }
+const INVALID_CERTIFICATE: &str = "the certificate is not valid X.509";
 
-    fn verifier(&self, provider: &Arc<CryptoProvider>) -> Result<Arc<WebPkiServerVerifier>, Error> {
-        let mut roots = RootCertStore::empty();
-        match &self.ca_file {
-            Some(path) => {
-                for authority in &self.authorities {
-                    roots
-                        .add(authority.clone())
-                        .map_err(|error| unusable(FileRole::CaCert, path, &error))?;
-                }
-            }
-            None => _ = roots.add_parsable_certificates(self.authorities.iter().cloned()),
-        }
-        if roots.is_empty() {
-            // A system without authorities: no server can be verified, whatever it presents.
-            return Err(Error::File {
-                role: FileRole::CaCert,
-                path: PathBuf::from("(system trust store)"),
-                fault: FileFault::NoCertificate,
-            });
-        }
-        WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
-            .build()
-            .map_err(|error| {
-                let path = self.ca_file.clone().unwrap_or_default();
-                unusable(FileRole::CaCert, &path, &error)
-            })
-    }
+fn file_trust(path: &Path) -> Result<Arc<Trust>, Error> {
+    let trust = Trust::new(certificates(FileRole::CaCert, path)?);
+    trust.map(Arc::new).ok_or_else(|| unusable(FileRole::CaCert, path, INVALID_CERTIFICATE))
 }
 
 /// The system's authorities, read once.
-fn system_authorities() -> &'static [CertificateDer<'static>] {
-    static AUTHORITIES: OnceLock<Vec<CertificateDer<'static>>> = OnceLock::new();
-    AUTHORITIES.get_or_init(|| {
+fn system_trust() -> Result<Arc<Trust>, Error> {
+    static TRUST: OnceLock<Option<Arc<Trust>>> = OnceLock::new();
+    let trust = TRUST.get_or_init(|| {
         let found = rustls_native_certs::load_native_certs();
         for error in &found.errors {
             tracing::debug!(%error, "cannot read some of the system's CA certificates");
         }
-        found.certs
-    })
+        Trust::new(found.certs).map(Arc::new)
+    });
+    let path = Path::new("(system trust store)");
+    trust.clone().ok_or_else(|| file_error(FileRole::CaCert, path, FileFault::NoCertificate))
+}
+
+/// Reads a certificate chain and its key. Whether the certificate is valid is for the server to say.
+fn load_identity(cert: &Path, key: &Path) -> Result<CertifiedKey, Error> {
+    // The key comes first, because an encrypted one hides the certificates in the same file.
+    let secret = private_key(key);
+    if let Err(error @ Error::File { fault: FileFault::EncryptedKey, .. }) = secret {
+        return Err(error);
+    }
+    let chain = certificates(FileRole::Cert, cert)?;
+    let leaf = chain.first().and_then(|der| certificate::parse(der).ok());
+    let leaf = leaf.ok_or_else(|| unusable(FileRole::Cert, cert, INVALID_CERTIFICATE))?;
+    if let Some(algorithm) = certificate::unsupported_key(&leaf) {
+        return Err(file_error(FileRole::Cert, cert, FileFault::Unsupported(Box::new(algorithm))));
+    }
+    let signing_key = key::load(secret?.secret_der()).ok_or_else(|| {
+        unusable(FileRole::Key, key, "the key is not a valid RSA, ECDSA or Ed25519 private key")
+    })?;
+    if signing_key.public_key().as_deref() != Some(leaf.public_key().raw) {
+        return Err(Error::KeyMismatch { cert: cert.to_owned(), key: key.to_owned() });
+    }
+    Ok(CertifiedKey::new(chain.clone(), signing_key))
 }
 
 fn read(role: FileRole, path: &Path) -> Result<Vec<u8>, Error> {
     fs::read(path).map_err(|error| {
-        let fault = FileFault::Read { kind: error.kind(), message: error.to_string() };
-        Error::File { role, path: path.to_owned(), fault }
+        file_error(role, path, FileFault::Read { kind: error.kind(), message: error.to_string() })
     })
 }
 
@@ -184,10 +164,9 @@ fn certificates(role: FileRole, path: &Path) -> Result<Vec<CertificateDer<'stati
     let text = read(role, path)?;
     let certs = CertificateDer::pem_slice_iter(&text)
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| unusable(role, path, &error))?;
+        .map_err(|error| file_error(role, path, pem_fault(&error)))?;
     if certs.is_empty() {
-        let fault = FileFault::NoCertificate;
-        return Err(Error::File { role, path: path.to_owned(), fault });
+        return Err(file_error(role, path, FileFault::NoCertificate));
     }
     Ok(certs)
 }
@@ -195,27 +174,31 @@ fn certificates(role: FileRole, path: &Path) -> Result<Vec<CertificateDer<'stati
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
     let text = read(FileRole::Key, path)?;
     PrivateKeyDer::from_pem_slice(&text).map_err(|error| {
-        let encrypted = text.windows(10).any(|window| window == b"ENCRYPTED ");
+        // `BEGIN ENCRYPTED PRIVATE KEY`, or the older header `Proc-Type: 4,ENCRYPTED`.
+        let encrypted = text.windows(9).any(|window| window == b"ENCRYPTED");
         let fault = match error {
             _ if encrypted => FileFault::EncryptedKey,
             pem::Error::NoItemsFound => FileFault::NoKey,
-            other => FileFault::Unusable(other.to_string()),
+            other => pem_fault(&other),
         };
-        Error::File { role: FileRole::Key, path: path.to_owned(), fault }
+        file_error(FileRole::Key, path, fault)
     })
 }
 
-fn identity_fault(cert: &Path, key: &Path, error: &rustls::Error) -> Error {
-    match error {
-        rustls::Error::InconsistentKeys(_) => {
-            Error::KeyMismatch { cert: cert.to_owned(), key: key.to_owned() }
-        }
-        rustls::Error::InvalidCertificate(_) => unusable(FileRole::Cert, cert, error),
-        _ => unusable(FileRole::Key, key, error),
-    }
+/// The library's own text may quote a line of the file, which may be part of a key.
+fn pem_fault(error: &pem::Error) -> FileFault {
+    let reason = match error {
+        pem::Error::MissingSectionEnd { .. } => "an END line is missing",
+        pem::Error::IllegalSectionStart { .. } => "a BEGIN line is malformed",
+        _ => "a block is not valid base64",
+    };
+    FileFault::Unusable(reason.to_owned())
 }
 
-fn unusable(role: FileRole, path: &Path, error: &impl std::error::Error) -> Error {
-    let fault = FileFault::Unusable(error.to_string());
+fn unusable(role: FileRole, path: &Path, reason: &str) -> Error {
+    file_error(role, path, FileFault::Unusable(reason.to_owned()))
+}
+
+fn file_error(role: FileRole, path: &Path, fault: FileFault) -> Error {
     Error::File { role, path: path.to_owned(), fault }
 }

@@ -1,23 +1,28 @@
-//! Verifiers of a server's certificate: one that remembers what it saw, one that accepts all.
+//! The verifier of one connection.
 
-use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{DigitallySignedStruct, Error, SignatureScheme};
+use rustls::crypto::verify_tls13_signature_with_raw_key;
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::{CertificateError, DigitallySignedStruct, Error, PeerMisbehaved, SignatureScheme};
 
-/// Leaves the decision to another verifier, and keeps the certificate for the error message: the
-/// TLS library itself forgets a certificate that it refused.
-pub(crate) struct Recorder {
-    judge: Arc<dyn ServerCertVerifier>,
+use super::algorithms::{ALGORITHMS, is_signed};
+use super::certificate::{parse, unsupported_key};
+use super::trust::{Trust, unsupported};
+
+/// Verifies a server, and keeps its certificate for the error message: rustls forgets a
+/// certificate that it refused.
+#[derive(Debug)]
+pub(crate) struct Verifier {
+    /// `None` accepts every certificate. The server must still prove that it holds the key.
+    trust: Option<Arc<Trust>>,
     presented: OnceLock<CertificateDer<'static>>,
 }
 
-impl Recorder {
-    pub(crate) fn new(judge: Arc<dyn ServerCertVerifier>) -> Self {
-        Self { judge, presented: OnceLock::new() }
+impl Verifier {
+    pub(super) fn new(trust: Option<Arc<Trust>>) -> Self {
+        Self { trust, presented: OnceLock::new() }
     }
 
     /// What the server presented, if it came that far.
@@ -26,80 +31,42 @@ impl Recorder {
     }
 }
 
-impl fmt::Debug for Recorder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Recorder").finish_non_exhaustive()
-    }
-}
-
-impl ServerCertVerifier for Recorder {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.presented.get_or_init(|| end_entity.clone().into_owned());
-        self.judge.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.judge.verify_tls12_signature(message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.judge.verify_tls13_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.judge.supported_verify_schemes()
-    }
-}
-
-/// Accepts every certificate, but still wants the server to hold its key.
-#[derive(Debug)]
-pub(crate) struct AnyServer {
-    provider: Arc<CryptoProvider>,
-}
-
-impl AnyServer {
-    pub(crate) fn new(provider: Arc<CryptoProvider>) -> Self {
-        Self { provider }
-    }
-}
-
-impl ServerCertVerifier for AnyServer {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+        if let Some(algorithm) = unsupported_key(&parse(end_entity)?) {
+            return Err(unsupported(algorithm));
+        }
+        if let Some(trust) = &self.trust {
+            trust.verify(end_entity, intermediates, server_name, now)?;
+        }
         Ok(ServerCertVerified::assertion())
     }
 
+    // rustls's own function for this cannot read a version 1 certificate.
     fn verify_tls12_signature(
         &self,
         message: &[u8],
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, cert, dss, algorithms)
+        let (_, algorithms) = ALGORITHMS
+            .mapping
+            .iter()
+            .find(|(scheme, _)| *scheme == dss.scheme)
+            .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+        if is_signed(algorithms, parse(cert)?.public_key().raw, message, dss.signature()) {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(CertificateError::BadSignature.into())
+        }
     }
 
     fn verify_tls13_signature(
@@ -108,11 +75,12 @@ impl ServerCertVerifier for AnyServer {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, cert, dss, algorithms)
+        let certificate = parse(cert)?;
+        let key = SubjectPublicKeyInfoDer::from(certificate.public_key().raw);
+        verify_tls13_signature_with_raw_key(message, &key, dss, &ALGORITHMS)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        ALGORITHMS.supported_schemes()
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Failure;
 use rekindle_capture::Error as CaptureError;
-use rekindle_client::{DialFault, Error, EtcdFault, FileRole, TlsFault};
+use rekindle_client::{DialFault, Error, EtcdFault, FileFault, FileRole, TlsFault};
 use rekindle_protocol::exit::Code;
 
 impl From<CaptureError> for Failure {
@@ -32,19 +32,31 @@ fn exit_code(error: &Error) -> Code {
         | Error::NoEndpoints
         | Error::NoPassword { .. }
         | Error::HalfIdentity { .. } => Code::Usage,
-        error if error.is_transient() => Code::Transient,
+        error if error.is_transient() && !error.is_refused_by_learners() => Code::Transient,
         _ => Code::Failed,
     }
 }
 
 fn remedy(error: &Error) -> Option<String> {
     let text = match error {
+        error if error.is_refused_by_learners() => {
+            "add the client URL of a voting member to --endpoints; a learner serves only its status, \
+             snapshots and serializable reads, and accepts no --user"
+        }
         Error::Endpoint { .. } | Error::NoEndpoints => {
             "set --endpoints in the same format as for etcdctl, for example https://10.0.0.1:2379"
         }
         Error::NoPassword { .. } => "use --user NAME:PASSWORD, or set ETCDCTL_PASSWORD",
         Error::HalfIdentity { .. } => "set both --cert and --key, or neither",
         Error::KeyMismatch { .. } => "set --key to the private key of the certificate in --cert",
+        Error::File { fault: FileFault::Unsupported(algorithm), .. } => algorithm.remedy(),
+        Error::File { fault: FileFault::EncryptedKey, path, .. } => {
+            let path = path.display().to_string().replace('\'', r"'\''");
+            return Some(format!(
+                "decrypt the key with `(umask 077; openssl pkey -in '{path}' -out decrypted.key)`, \
+                 and set --key to decrypted.key"
+            ));
+        }
         Error::File { role, .. } => {
             let flag = tls_file_flag(*role);
             return Some(format!(
@@ -103,6 +115,16 @@ fn tls_remedy(fault: &TlsFault) -> Option<&'static str> {
              host's clock if it is wrong"
         }
         TlsFault::NotYetValid { .. } => "correct the clock on this host or on the server",
+        TlsFault::WrongName { presented, .. } if presented.is_empty() => {
+            "reissue the server's certificate with its host names and addresses as subject \
+             alternative names (subjectAltName in openssl; kubeadm: `kubeadm certs renew \
+             etcd-server`)"
+        }
+        TlsFault::Unsupported(algorithm) => algorithm.remedy(),
+        TlsFault::NothingInCommon => {
+            "add TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 and TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256 \
+             to etcd's --cipher-suites, or reissue the server's certificate if it has a P-224 key"
+        }
         TlsFault::WrongName { .. } => {
             "use a host name or IP address from the server's certificate in --endpoints, or \
              reissue the certificate to include this address"

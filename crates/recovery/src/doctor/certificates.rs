@@ -3,6 +3,7 @@
 use super::finding;
 use crate::health::{Finding, Severity};
 use jiff::Timestamp;
+use rekindle_client::{is_issued_by, unsupported_algorithm};
 use std::net::IpAddr;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -29,7 +30,8 @@ pub(crate) struct KeyPair {
 pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     let mut found = Vec::new();
     let path = &pair.cert.0;
-    if let Some((key, mode)) = pair.key.as_ref().filter(|(_, mode)| mode & 0o077 != 0) {
+    // kubespray and k0s let the key's group read it.
+    if let Some((key, mode)) = pair.key.as_ref().filter(|(_, mode)| mode & 0o027 != 0) {
         let message =
             format!("private key {key} is accessible to other users (mode {:o})", mode & 0o7777);
         found.push(finding(
@@ -49,8 +51,18 @@ pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     found.extend(check_validity(path, &certificate, now));
     found.extend(check_alt_names(path, &certificate, &pair.hosts));
     found.extend(check_key_usage(path, &certificate, pair.is_client));
-    if let Some((authorities, bytes)) = &pair.ca_bundle {
-        found.extend(check_issuer(path, &certificate, authorities, bytes));
+    let presented = parse_certificates(&pems);
+    let bundle = pair.ca_bundle.as_ref().map(|(_, bytes)| parse_pems(bytes)).unwrap_or_default();
+    let trusted = parse_certificates(&bundle);
+    if let Some(algorithm) = unsupported_algorithm(&presented, &trusted) {
+        // The issuer cannot be checked, and etcd itself may still accept the certificate.
+        let message = format!("Rekindle cannot verify certificate {path}: {algorithm}");
+        let kind = ("UnsupportedAlgorithm", Severity::Warning);
+        found.push(finding(kind, message, algorithm.remedy()));
+    } else if let Some((authorities, _)) = &pair.ca_bundle
+        && !is_trusted(&presented, &trusted)
+    {
+        found.push(unknown_authority(path, &certificate, authorities));
     }
     found
 }
@@ -58,6 +70,10 @@ pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
 fn parse_pems(bytes: &[u8]) -> Vec<Pem> {
     let pems = Pem::iter_from_buffer(bytes).map_while(Result::ok);
     pems.filter(|pem| pem.label == "CERTIFICATE").collect()
+}
+
+fn parse_certificates(pems: &[Pem]) -> Vec<X509Certificate<'_>> {
+    pems.iter().filter_map(|pem| pem.parse_x509().ok()).collect()
 }
 
 fn check_validity(
@@ -169,27 +185,59 @@ fn check_key_usage(
     ))
 }
 
-fn check_issuer(
-    path: &str,
-    certificate: &X509Certificate<'_>,
-    authorities: &str,
-    bytes: &[u8],
-) -> Option<Finding> {
-    let pems = parse_pems(bytes);
-    let has_signed = |pem: &Pem| {
-        pem.parse_x509().is_ok_and(|authority| {
-            authority.subject() == certificate.issuer()
-                && certificate.verify_signature(Some(authority.public_key())).is_ok()
-        })
-    };
-    (!pems.iter().any(has_signed)).then(|| {
-        let message = format!(
-            "no CA in {authorities} has signed certificate {path}, whose issuer is {} (x509: \
-             certificate signed by unknown authority)",
-            certificate.issuer()
-        );
-        let remedy = "add the issuing CA to the CA bundle of all members and clients, or issue a \
-             certificate from a CA that they trust";
-        finding(("Authority", Severity::Urgent), message, remedy)
-    })
+/// Whether the first of `presented` is in `trusted`, or leads there through the others.
+fn is_trusted(presented: &[X509Certificate<'_>], trusted: &[X509Certificate<'_>]) -> bool {
+    let mut unused: Vec<_> = presented.iter().skip(1).collect();
+    let mut reached: Vec<_> = presented.iter().take(1).collect();
+    while let Some(certificate) = reached.pop() {
+        let is_anchor = |anchor: &X509Certificate<'_>| {
+            anchor.as_raw() == certificate.as_raw() || is_issued_by(certificate, anchor)
+        };
+        if trusted.iter().any(is_anchor) {
+            return true;
+        }
+        reached.extend(unused.extract_if(.., |issuer| is_issued_by(certificate, issuer)));
+    }
+    false
+}
+
+fn unknown_authority(path: &str, certificate: &X509Certificate<'_>, authorities: &str) -> Finding {
+    let message = format!(
+        "no CA in {authorities} has signed certificate {path}, whose issuer is {} (x509: \
+         certificate signed by unknown authority)",
+        certificate.issuer()
+    );
+    let remedy = "add the issuing CA to the CA bundle of all members and clients, or issue a \
+         certificate from a CA that they trust";
+    finding(("Authority", Severity::Urgent), message, remedy)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rekindle_testkit::certs::Openssl;
+
+    #[test]
+    fn issuers_are_checked_as_etcd_does() {
+        let pki = Openssl::default();
+        pki.issue("root", "P-521", "root", Openssl::CA);
+        pki.issue("middle", "P-256", "root -sha512", Openssl::CA);
+        pki.issue("server", "P-256", "middle -sha512", Openssl::SERVER);
+        pki.issue("child", "P-256", "server", Openssl::SERVER);
+        pki.issue("old", "P-256", "root -sha1", Openssl::SERVER);
+        pki.join("chain.crt", &["server.crt", "middle.crt"]);
+        let file = |name: &str| (name.to_owned(), std::fs::read(pki.path(name)).unwrap());
+        for (cert, bundle, want) in [
+            ("chain.crt", "root.crt", None),
+            ("server.crt", "server.crt", None),
+            ("server.crt", "root.crt", Some("Authority")),
+            ("child.crt", "server.crt", Some("Authority")),
+            ("old.crt", "root.crt", Some("UnsupportedAlgorithm")),
+        ] {
+            let ca_bundle = Some(file(bundle));
+            let pair = KeyPair { cert: file(cert), ca_bundle, ..KeyPair::default() };
+            let found = check_key_pair(&pair, Timestamp::now());
+            assert_eq!(found.first().map(|finding| finding.name), want, "{cert} with {bundle}");
+        }
+    }
 }
