@@ -1,7 +1,7 @@
-//! File permissions and atomic file writes.
+//! File permissions, reads of small files, and atomic file writes.
 
 use std::fs::{File, Permissions};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
@@ -9,6 +9,39 @@ use std::time::Duration;
 /// Sets the umask so that only the owner can read the files that this process creates.
 pub fn set_private_umask() {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+}
+
+/// Maximum size of a file with settings, credentials or certificates.
+pub const SMALL_FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// Reads all of `input`, which may be a pipe or a device that never ends.
+///
+/// # Errors
+/// Reading fails, or there are more than [`SMALL_FILE_BYTES_MAX`] bytes.
+pub fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if input.take(SMALL_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > SMALL_FILE_BYTES_MAX {
+        let limit = SMALL_FILE_BYTES_MAX >> 20;
+        let message = format!("the file is larger than the limit of {limit} MiB");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
+    Ok(bytes)
+}
+
+/// Reads a small file that a user names.
+///
+/// # Errors
+/// As for [`read_bounded`].
+pub fn read_small(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    read_bounded(File::open(path)?)
+}
+
+/// Reads a small text file that a user names.
+///
+/// # Errors
+/// As for [`read_bounded`], or the file is not UTF-8.
+pub fn read_small_text(path: impl AsRef<Path>) -> io::Result<String> {
+    io::read_to_string(read_small(path)?.as_slice())
 }
 
 const PARTIAL_SUFFIX: &str = ".part";
@@ -81,6 +114,12 @@ fn remove_leftovers(directory: &Path, prefix: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_endless_file_is_refused() {
+        assert_eq!(read_small("/dev/zero").unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+        assert!(read_bounded(io::repeat(0).take(SMALL_FILE_BYTES_MAX)).is_ok());
+    }
 
     #[test]
     fn only_old_leftovers_of_the_same_target_are_removed() {
