@@ -1,15 +1,14 @@
 //! `rekindle convert`: converts another tool's settings to an agent or operator configuration.
 
 use clap::{Args as ClapArgs, ValueEnum};
+use rekindle_config::Config;
 use rekindle_import::OutputForm;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::preflight::validate_destination;
+use rekindle_os::fs::{read_bounded, read_small_text};
 use rekindle_protocol::exit::Code;
-use std::io::Read;
 use std::path::{Path, PathBuf};
-
-/// Maximum number of bytes read from the input. Real settings files are much smaller.
-const MAX_INPUT_BYTES: u64 = 4 << 20;
 
 /// Convert another backup tool's settings to an agent or operator configuration
 ///
@@ -45,25 +44,36 @@ pub(crate) fn run(context: &Context, args: &ConvertArgs) -> Result<(), Failure> 
         Failure::new(Code::BadData, format!("{name}: {fault}"))
             .remedy("see docs/configuration.md to write the agent configuration by hand")
     })?;
+    if form == OutputForm::Agent {
+        for problem in find_problems(&converted) {
+            context.warn(format!("correct the converted configuration: {problem}"));
+        }
+    }
     context.print(&converted)
 }
 
-fn read_input(path: &Path) -> std::io::Result<String> {
-    let input: Box<dyn Read> = match path.to_str() {
-        Some("-") => Box::new(std::io::stdin()),
-        _ => Box::new(std::fs::File::open(path)?),
-    };
-    let mut text = String::new();
-    if input.take(MAX_INPUT_BYTES + 1).read_to_string(&mut text)? as u64 > MAX_INPUT_BYTES {
-        let message = "the file is larger than 4 MiB, the limit for settings";
-        return Err(std::io::Error::new(std::io::ErrorKind::InvalidData, message));
+/// Finds the values that were carried over, but that `agent --check` rejects on any host.
+fn find_problems(converted: &str) -> Vec<String> {
+    match Config::parse(converted) {
+        Err(errors) => errors.iter().map(ToString::to_string).collect(),
+        Ok(config) => {
+            let jobs = config.clusters.iter().flat_map(|cluster| &cluster.snapshots);
+            let checked =
+                jobs.flat_map(|job| job.to.iter().map(|to| validate_destination(job, to)));
+            checked.filter_map(Result::err).map(|failure| failure.message).collect()
+        }
     }
-    Ok(text)
+}
+
+fn read_input(path: &Path) -> std::io::Result<String> {
+    match path.to_str() {
+        Some("-") => std::io::read_to_string(read_bounded(std::io::stdin())?.as_slice()),
+        _ => read_small_text(path),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use rekindle_config::Config;
     use rekindle_operator::resources::EtcdBackupConfiguration;
     use serde_json::Value;
 
@@ -83,15 +93,30 @@ mod tests {
     #[test]
     fn oversized_settings_are_rejected_instead_of_truncated() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        file.as_file().set_len(super::MAX_INPUT_BYTES + 1).unwrap();
+        file.as_file().set_len(rekindle_os::fs::SMALL_FILE_BYTES_MAX + 1).unwrap();
         assert!(super::read_input(file.path()).is_err());
     }
 
     #[test]
     fn output_is_a_valid_configuration() {
         for (name, text) in samples(".agent.yaml") {
-            let parsed = Config::parse(&text);
-            assert!(parsed.is_ok(), "{name}: {:?}", parsed.err());
+            assert_eq!(super::find_problems(&text), [""; 0], "{name}");
+        }
+    }
+
+    #[test]
+    fn awkward_input_becomes_a_valid_configuration() {
+        for input in [
+            "@midnight etcdctl snapshot save b/$(date +\\%F_\\%Z).db",
+            "@daily etcdctl snapshot save /b/x.db\n@hourly etcdctl snapshot save /b/x.db",
+            "etcdctl --endpoints=https://$HOST:$PORT snapshot save $DIR/100%.db",
+            "etcdbrctl --storage-provider=S3 --store-prefix=/a//b/ --delta-snapshot-period=500ms",
+            "etcd-s3: true\netcd-s3-bucket: b/\netcd-s3-folder: f/\netcd-snapshot-retention: 0",
+            "kind: EtcdBackupConfiguration\nspec: {schedule: 'TZ=UTC 0 1 * * *', localStorage: \
+             {path: /b/, ttl: '168h'}}",
+        ] {
+            let made = rekindle_import::convert(input, "file", super::OutputForm::Agent).unwrap();
+            assert_eq!(super::find_problems(&made), [""; 0], "{made}");
         }
     }
 

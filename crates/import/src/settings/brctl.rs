@@ -1,10 +1,13 @@
 //! Reads etcdbrctl's settings from its flags or from an etcd-druid `Etcd` resource.
 
+use super::document::Document;
+use super::flags::Flags;
+use super::shell::{Command, Shell};
 use super::{
-    Bucket, Cluster, ConvertError, Job, Note, S3_CREDENTIAL_VARS, Settings, as_text, cron,
-    mapping_keys, unconverted_note, value_at,
+    Bucket, Cluster, ConvertError, Job, Note, S3_CREDENTIAL_VARS, Settings, UNKNOWN_BUCKET,
+    container, join_location,
 };
-use serde_json::Value;
+use jiff::SignedDuration;
 
 /// The settings that the flags and the resource have in common.
 #[derive(Default)]
@@ -16,7 +19,7 @@ struct BrctlSettings {
     prefix: Option<String>,
     endpoint: Option<String>,
     region: Option<String>,
-    policy: Option<String>,
+    /// The number of backups to keep, or `None` for the exponential policy.
     max_backups: Option<String>,
 }
 
@@ -25,100 +28,123 @@ const DEFAULT_DELTA_PERIOD: &str = "20s";
 /// Default of etcdbrctl's `--schedule` for full snapshots.
 const DEFAULT_SCHEDULE: &str = "0 */1 * * *";
 
-/// Flags that are converted or need no equivalent.
-const CONVERTED_FLAGS: [&str; 15] = [
-    "--schedule",
-    "--delta-snapshot-period",
-    "--storage-provider",
-    "--store-container",
-    "--store-prefix",
-    "--store-endpoint-override",
-    "--garbage-collection-policy",
-    "--max-backups",
-    "--endpoints",
-    "--cacert",
-    "--cert",
-    "--key",
-    "--compress-snapshots",
-    "--compression-policy",
-    "--defragmentation-schedule",
-];
+/// Default of etcdbrctl's `--max-backups`.
+const DEFAULT_MAX_BACKUPS: &str = "7";
+
 const DEFRAGMENT_NOTE: &str = "The defragmentation schedule was not converted. Set `defragment` on the cluster to \
      defragment members when they need it.";
 
 /// Reads an etcd-druid `Etcd` resource (API group `druid.gardener.cloud`).
-pub(super) fn from_druid(document: &Value) -> Result<Settings, ConvertError> {
+pub(super) fn from_druid(document: &Document) -> Result<Settings, ConvertError> {
     let tool = "an etcd-druid Etcd resource";
-    let backup = value_at(document, "/spec/backup");
-    let store = value_at(backup, "/store");
-    if !store.is_object() {
+    let has = |pointer: &str| !document.peek(pointer).is_null();
+    if !document.peek("/spec/backup/store").is_object() {
         return Err(ConvertError::Empty { tool, what: "spec.backup.store is missing" });
     }
+    let backup = |name: &str| document.text(&format!("/spec/backup/{name}"));
+    let is_limited = backup("garbageCollectionPolicy").as_deref() == Some("LimitBased");
     let parsed = BrctlSettings {
-        schedule: as_text(value_at(backup, "/fullSnapshotSchedule")),
-        delta_period: as_text(value_at(backup, "/deltaSnapshotPeriod")),
-        provider: as_text(value_at(store, "/provider")),
-        container: as_text(value_at(store, "/container")),
-        prefix: as_text(value_at(store, "/prefix")),
-        endpoint: None,
-        region: as_text(value_at(store, "/region")),
-        policy: as_text(value_at(backup, "/garbageCollectionPolicy")),
-        max_backups: as_text(value_at(backup, "/maxBackupsLimitBasedGC")),
+        schedule: backup("fullSnapshotSchedule"),
+        delta_period: backup("deltaSnapshotPeriod"),
+        provider: backup("store/provider"),
+        container: backup("store/container"),
+        prefix: backup("store/prefix"),
+        endpoint: backup("store/endpointOverride"),
+        region: backup("store/region"),
+        max_backups: is_limited.then(|| {
+            backup("maxBackupsLimitBasedGC").unwrap_or_else(|| DEFAULT_MAX_BACKUPS.to_owned())
+        }),
     };
-    let name = as_text(value_at(document, "/metadata/name")).unwrap_or_else(|| "etcd".to_owned());
-    let namespace =
-        as_text(value_at(document, "/metadata/namespace")).unwrap_or_else(|| "default".to_owned());
-    let endpoint = format!("https://{name}-client.{namespace}.svc:2379");
+    let name = document.text("/metadata/name").unwrap_or_else(|| "etcd".to_owned());
+    let namespace = document.text("/metadata/namespace").unwrap_or_else(|| "default".to_owned());
+    let port = document.number("/spec/etcd/clientPort").unwrap_or(2379);
+    let has_tls = has("/spec/etcd/clientUrlTls");
+    let scheme = if has_tls { "https" } else { "http" };
+    let endpoint = format!("{scheme}://{name}-client.{namespace}.svc:{port}");
     let cluster = Cluster { endpoints: vec![endpoint], ..Cluster::default() };
-    let mut notes = vec![
-        "Add the cluster's TLS files (cacert, cert, key). They are in the Secrets listed in \
-         spec.etcd.clientUrlTls."
-            .into(),
-    ];
-    if !value_at(store, "/secretRef").is_null() {
+    let mut notes = Vec::new();
+    if has_tls {
         notes.push(
-            "Add the storage credentials. They are in the Secret given in \
-             spec.backup.store.secretRef."
+            "Add the cluster's TLS files (cacert, cert, key). They are in the Secrets listed in \
+             spec.etcd.clientUrlTls."
                 .into(),
         );
     }
-    let carried = [
-        "fullSnapshotSchedule",
-        "deltaSnapshotPeriod",
-        "store",
-        "garbageCollectionPolicy",
-        "maxBackupsLimitBasedGC",
-        "compression",
-    ];
-    notes.extend(unconverted_note(mapping_keys(backup), &carried));
-    if !value_at(document, "/spec/etcd/defragmentationSchedule").is_null() {
+    if has("/spec/backup/store/secretRef") {
+        notes.push(
+            "Add the storage credentials. They are in the Secret given in \
+             spec.backup.store.secretRef, which may also set an endpoint and a region."
+                .into(),
+        );
+    }
+    if has("/spec/etcd/defragmentationSchedule") {
         notes.push(Note::Agent(DEFRAGMENT_NOTE.to_owned()));
     }
     Ok(to_settings(tool, parsed, cluster, notes))
 }
 
-/// Reads an etcdbrctl command line, or only its flags, on one or several lines.
-pub(super) fn from_flags(text: &str) -> Option<Settings> {
-    let words = cron::split_words(text);
-    let flag = |name: &str| cron::flag_value(&words, name);
-    let parsed = BrctlSettings {
-        schedule: flag("schedule"),
-        delta_period: flag("delta-snapshot-period"),
-        provider: flag("storage-provider"),
-        container: flag("store-container"),
-        prefix: flag("store-prefix"),
-        endpoint: flag("store-endpoint-override"),
-        region: None,
-        policy: flag("garbage-collection-policy"),
-        max_backups: flag("max-backups"),
-    };
-    parsed.provider.as_ref()?;
-    let mut notes: Vec<_> =
-        unconverted_note(cron::flag_names(&words), &CONVERTED_FLAGS).into_iter().collect();
-    if flag("defragmentation-schedule").is_some() {
-        notes.push(Note::Agent(DEFRAGMENT_NOTE.to_owned()));
+/// Reads the etcdbrctl container of a pod, of a workload such as a StatefulSet, or of an excerpt.
+pub(super) fn from_workload(document: &Document) -> Option<Settings> {
+    let lists = ["/spec/template/spec/containers", "/spec/containers", "/containers", "/args"];
+    let containers = lists.into_iter().flat_map(|list| document.elements(list));
+    containers.chain([String::new()]).find_map(|at| {
+        let settings = from_shell(&container::read_command(document, &at).ok()?)?;
+        container::mark_command(document, &at);
+        Some(settings)
+    })
+}
+
+/// Reads a script that runs etcdbrctl, or only its flags, on one or several lines.
+pub(super) fn from_text(text: &str) -> Option<Settings> {
+    let mut shell = Shell::default();
+    shell.read(text).ok()?;
+    let mut joined: Vec<Command> = Vec::new();
+    for command in std::mem::take(&mut shell.commands) {
+        let is_flag = command.words.first().is_some_and(|word| word.text().starts_with('-'));
+        match joined.last_mut().filter(|_| is_flag) {
+            Some(previous) => previous.words.extend(command.words),
+            None => joined.push(command),
+        }
     }
-    Some(to_settings("etcdbrctl flags", parsed, cron::parse_connection(&words, ""), notes))
+    shell.commands = joined;
+    from_shell(&shell)
+}
+
+fn from_shell(shell: &Shell) -> Option<Settings> {
+    let is_brctl = |command: &Command| Flags::new(command, 0, None).has("storage-provider");
+    let position = shell.commands.iter().position(is_brctl)?;
+    let mut flags = Flags::new(shell.commands.get(position)?, 0, None);
+    let is_limited = flags.text("garbage-collection-policy").as_deref() == Some("LimitBased");
+    let container = flags.text("store-container");
+    let parsed = BrctlSettings {
+        schedule: flags.text("schedule"),
+        delta_period: flags.text("delta-snapshot-period"),
+        provider: flags.text("storage-provider"),
+        container: container.or_else(|| Some(flags.variable("STORAGE_CONTAINER")?.text())),
+        prefix: flags.text("store-prefix"),
+        endpoint: flags.text("store-endpoint-override"),
+        region: None,
+        max_backups: is_limited
+            .then(|| flags.text("max-backups").unwrap_or_else(|| DEFAULT_MAX_BACKUPS.to_owned())),
+    };
+    let cluster = flags.connection();
+    let defragments = flags.has("defragmentation-schedule");
+    let others = shell.commands.iter().enumerate().filter(|(index, _)| *index != position);
+    let mut notes = flags.into_notes(shell, others.map(|(_, it)| it.label()).collect());
+    notes.extend(defragments.then(|| Note::Agent(DEFRAGMENT_NOTE.to_owned())));
+    Some(to_settings("etcdbrctl flags", parsed, cluster, notes))
+}
+
+/// The flush interval for a delta snapshot period. etcdbrctl takes no delta snapshots below 1s.
+fn flush_interval(period: Option<String>, notes: &mut Vec<Note>) -> String {
+    let period = period.unwrap_or_else(|| DEFAULT_DELTA_PERIOD.to_owned());
+    if period.parse::<SignedDuration>().is_ok_and(|it| it.as_secs() >= 1) {
+        return period;
+    }
+    let note = "The delta snapshot period is disabled or unknown. This configuration backs up \
+                changes every 5s.";
+    notes.push(note.into());
+    "5s".to_owned()
 }
 
 fn to_settings(
@@ -128,15 +154,15 @@ fn to_settings(
     mut notes: Vec<Note>,
 ) -> Settings {
     let provider = parsed.provider.as_deref().unwrap_or_default().to_lowercase();
-    let container = parsed.container.as_deref().unwrap_or("BUCKET").trim_matches('/');
-    let prefix = parsed.prefix.as_deref().unwrap_or_default().trim_matches('/');
+    let container = parsed.container.as_deref().unwrap_or(UNKNOWN_BUCKET);
+    let prefix = parsed.prefix.as_deref().unwrap_or_default();
     let (scheme, secrets) = match provider.as_str() {
         "s3" | "aws" | "ecs" | "ocs" => ("s3://", S3_CREDENTIAL_VARS),
         "gcs" | "gcp" => ("gs://", &["GOOGLE_SERVICE_ACCOUNT"][..]),
         "abs" | "azure" => {
             ("az://", &["AZURE_STORAGE_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT_KEY"][..])
         }
-        "local" | "" => ("", &[][..]),
+        "local" | "" => ("/", &[][..]),
         other => {
             let what = format!(
                 "The storage provider {other} is accessed through its S3 API. Set the storage \
@@ -150,31 +176,19 @@ fn to_settings(
         notes.push("Set the storage endpoint to the value of ECS_ENDPOINT or OCS_ENDPOINT.".into());
     }
     // Use a separate prefix, so that the old tool's backups stay restorable.
-    let root =
-        if scheme.is_empty() { format!("/{container}") } else { format!("{scheme}{container}") };
-    let place = [root.as_str(), prefix, "rekindle"]
-        .into_iter()
-        .filter(|part| !part.is_empty())
-        .collect::<Vec<_>>()
-        .join("/");
+    let place = join_location(scheme, &[container, prefix, "rekindle"]);
     notes.push(
         "To import the existing backups, run: rekindle archive import OLD-LOCATION NEW-ARCHIVE"
             .into(),
     );
-    let keep = match parsed.policy.as_deref() {
-        Some("LimitBased") => vec![("last", parsed.max_backups.unwrap_or_else(|| "7".to_owned()))],
+    let keep = match parsed.max_backups {
+        Some(count) => vec![("last", count)],
         // etcdbrctl's exponential policy keeps the last hour, then one backup per hour, day and
         // week.
-        _ => [("within", "1h"), ("hourly", "24"), ("daily", "7"), ("weekly", "4")]
+        None => [("within", "1h"), ("hourly", "24"), ("daily", "7"), ("weekly", "4")]
             .map(|(rule, value)| (rule, value.to_owned()))
             .to_vec(),
     };
-    let follows = parsed.delta_period.unwrap_or_else(|| DEFAULT_DELTA_PERIOD.to_owned());
-    if follows.starts_with('0') {
-        notes.push(
-            "Delta snapshots were disabled. This configuration backs up changes every 5s.".into(),
-        );
-    }
     let store = Bucket {
         endpoint_url: parsed.endpoint,
         region: parsed.region,
@@ -187,7 +201,7 @@ fn to_settings(
         destinations: vec![place],
         store,
         retention: keep,
-        flush_interval: Some(if follows.starts_with('0') { "5s".to_owned() } else { follows }),
+        flush_interval: Some(flush_interval(parsed.delta_period, &mut notes)),
     };
     Settings { tool, cluster, paused: None, job, notes }
 }

@@ -1,250 +1,226 @@
-//! Reads `etcdctl snapshot save` commands from a crontab or a CronJob.
+//! Reads `etcdctl snapshot save` commands from a crontab, a script or a CronJob.
 
-use super::render::yaml_quote;
-use super::{Cluster, ConvertError, Job, Note, Settings, as_text, unconverted_note, value_at};
-use serde_json::Value;
+use super::document::Document;
+use super::flags::Flags;
+use super::shell::{Command, Shell, SyntaxError, Word, is_name};
+use super::{ConvertError, Job, Note, Settings, container, list_note};
 
-const SAVE_COMMAND: &str = "snapshot save";
-/// Prefix of the environment variables that correspond to etcdctl's flags.
-const ENV_PREFIX: &str = "ETCDCTL_";
-/// etcdctl flags that take no value.
-const BOOLEAN_FLAGS: [&str; 5] = [
-    "--debug",
-    "--hex",
-    "--insecure-discovery",
-    "--insecure-skip-tls-verify",
-    "--insecure-transport",
-];
+type Converted = Vec<Result<Settings, ConvertError>>;
 
-/// Converts each crontab line that runs `etcdctl snapshot save`.
-pub(super) fn from_crontab(text: &str) -> Vec<Result<Settings, ConvertError>> {
-    let (mut zone, mut variables) = (None, String::new());
-    let mut found = Vec::new();
-    for line in text.lines().map(str::trim) {
-        if let Some(name) = line.strip_prefix("CRON_TZ=") {
-            zone = Some(name.trim_matches(['"', '\'']).to_owned());
-        } else if line.starts_with(ENV_PREFIX) {
-            variables.extend([line, "\n"]);
-        } else if !line.starts_with('#') && line.contains("etcdctl") && line.contains(SAVE_COMMAND)
+/// Explains a [`SyntaxError`].
+const UNREADABLE: &str = "its script has an unclosed quote or substitution, or is too complex";
+/// Maximum number of `snapshot save` commands that are converted from one script.
+const SAVES_MAX: usize = 100;
+
+/// Converts a crontab or, if no line starts with a schedule, a shell script.
+pub(super) fn from_text(text: &str, path: &str) -> Converted {
+    if text.starts_with("#!") || !text.lines().any(|line| split_schedule(line.trim()).is_some()) {
+        return from_script(text);
+    }
+    let has_users = path.ends_with("etc/crontab") || path.contains("cron.d/");
+    let (mut zone, mut variables) = (None, Vec::new());
+    let (mut found, mut skipped) = (Vec::new(), Vec::new());
+    let mut lines = text.lines().map(str::trim).zip(1..);
+    while let Some((line, number)) = lines.next() {
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        // cron expands nothing in a variable's value.
+        if let Some((name, value)) = line.split_once('=').filter(|it| is_name(it.0.trim())) {
+            let (name, value) = (name.trim(), value.trim().trim_matches(['"', '\'']));
+            zone = if name == "CRON_TZ" { Some(value) } else { zone };
+            variables.push((name, value));
+            continue;
+        }
+        let mut line = line.to_owned();
+        while line.ends_with('\\')
+            && let Some((next, _)) = lines.next()
         {
-            found.push(from_crontab_line(line, zone.clone(), &variables));
+            line.pop();
+            line += next;
+        }
+        let jobs = split_schedule(&line).map(|(schedule, command)| {
+            let (user, rest) = command.split_once(char::is_whitespace).unwrap_or_default();
+            let command = if has_users || user == "root" { rest } else { command };
+            from_crontab_line(&schedule, zone, &variables, command)
+        });
+        match jobs.filter(|jobs| !jobs.is_empty()) {
+            Some(jobs) => found.extend(jobs),
+            None => skipped.push(format!("line {number}")),
+        }
+    }
+    if let Some(first) = found.iter_mut().flatten().next() {
+        first.notes.extend(list_note("Lines that do not run etcdctl snapshot save", skipped));
+    }
+    found
+}
+
+/// Splits a crontab line into its schedule and its command.
+fn split_schedule(line: &str) -> Option<(String, &str)> {
+    let (mut fields, mut rest) = (Vec::new(), line);
+    for _ in 0..if line.starts_with('@') { 1 } else { 5 } {
+        let (field, after) = rest.split_once(char::is_whitespace)?;
+        fields.push(field);
+        rest = after.trim_start();
+    }
+    let is_time = |field: &&str| field.chars().all(|c| c.is_ascii_digit() || "*/,-".contains(c));
+    (line.starts_with('@') || fields.iter().take(3).all(is_time)).then(|| (fields.join(" "), rest))
+}
+
+fn from_crontab_line(
+    schedule: &str,
+    zone: Option<&str>,
+    variables: &[(&str, &str)],
+    command: &str,
+) -> Converted {
+    let tool = "a crontab line";
+    let read = |command: &str| {
+        let mut shell = Shell::default();
+        for (name, value) in variables {
+            shell.export(name, Word::from(*value));
+        }
+        shell.read(&command.replace("\\%", "%")).map(|()| shell)
+    };
+    let is_bare = |at: &usize| command.get(..*at).is_some_and(|before| !before.ends_with('\\'));
+    let end = command.match_indices('%').map(|(at, _)| at).find(is_bare);
+    // cron ends the command at an unescaped %. If that breaks it, the whole line shows the intent.
+    let as_cron = read(end.and_then(|end| command.get(..end)).unwrap_or(command));
+    let mut found = from_shell(tool, as_cron.or_else(|SyntaxError| read(command)), command);
+    if schedule == "@reboot" && !found.is_empty() {
+        return vec![Err(ConvertError::Empty {
+            tool,
+            what: "@reboot is not a recurring schedule",
+        })];
+    }
+    for settings in found.iter_mut().flatten() {
+        schedule.clone_into(&mut settings.job.schedule);
+        settings.job.time_zone = zone.map(str::to_owned);
+        if end.is_some() {
+            let note = "cron ends a command at a % without a backslash, so the original job may \
+                        never have worked.";
+            settings.notes.push(note.into());
+        }
+        if zone.is_none() {
+            let note = "cron uses the host's time zone, but this schedule uses UTC. Set timeZone \
+                        to keep the same times.";
+            settings.notes.push(note.into());
         }
     }
     found
 }
 
-fn from_crontab_line(
-    line: &str,
-    zone: Option<String>,
-    variables: &str,
-) -> Result<Settings, ConvertError> {
-    let tool = "a crontab line";
-    let fields = if line.starts_with('@') { 1 } else { 5 };
-    let mut rest = line;
-    for _ in 0..fields {
-        rest = rest.trim_start().split_once(char::is_whitespace).map_or("", |(_, rest)| rest);
+fn from_script(text: &str) -> Converted {
+    let mut shell = Shell::default();
+    let mut found = from_shell("a shell script", shell.read(text).map(|()| shell), text);
+    for settings in found.iter_mut().flatten() {
+        "@daily".clone_into(&mut settings.job.schedule);
+        settings.paused = Some("the script has no schedule".to_owned());
+        settings
+            .notes
+            .push("A script has no schedule. Set `schedule`, and remove `paused`.".into());
     }
-    let schedule = line.strip_suffix(rest).unwrap_or_default().trim();
-    if schedule.is_empty() || schedule.contains("etcdctl") {
-        return Err(ConvertError::Empty { tool, what: "the line does not start with a schedule" });
-    }
-    let is_local = zone.is_none();
-    // In a crontab, an unescaped % ends the command, so dates use an escaped one.
-    let mut settings =
-        from_command(tool, schedule, zone, &(variables.to_owned() + &rest.replace("\\%", "%")))?;
-    if is_local {
-        settings.notes.push(
-            "cron uses the host's time zone, but this schedule uses UTC. Set timeZone to keep the \
-             same times."
-                .into(),
-        );
-    }
-    settings.notes.push("Dates in file names are in UTC.".into());
-    Ok(settings)
+    found
 }
 
 /// Converts a `CronJob` (API group `batch`).
-pub(super) fn from_cron_job(document: &Value) -> Result<Settings, ConvertError> {
-    let tool = "a CronJob";
-    let spec = value_at(document, "/spec");
-    let pod = value_at(spec, "/jobTemplate/spec/template/spec");
-    let lists = ["initContainers", "containers"]
-        .into_iter()
-        .flat_map(|name| pod.get(name).and_then(Value::as_array));
-    let list = |container: &Value, name| container.get(name).and_then(Value::as_array).cloned();
-    let command = |container: &Value| {
-        let variables = list(container, "env").unwrap_or_default();
-        let variables = variables.iter().filter_map(|it| {
-            let (name, value) = (as_text(value_at(it, "/name"))?, as_text(value_at(it, "/value"))?);
-            name.starts_with(ENV_PREFIX).then(|| format!("{name}={}\n", yaml_quote(&value)))
-        });
-        let words = ["command", "args"].into_iter().filter_map(|name| list(container, name));
-        let words: Vec<_> = words.flatten().filter_map(|it| as_text(&it)).collect();
-        variables.collect::<String>() + &words.join(" ")
+pub(super) fn from_cron_job(document: &Document) -> Converted {
+    let (tool, pod) = ("a CronJob", "/spec/jobTemplate/spec/template/spec");
+    let lists =
+        ["initContainers", "containers"].map(|it| document.elements(&format!("{pod}/{it}")));
+    let mut found = Vec::new();
+    for at in lists.iter().flatten() {
+        let shell = container::read_command(document, at);
+        let mut jobs = from_shell(tool, shell, &document.peek(at).to_string());
+        for settings in jobs.iter_mut().flatten() {
+            container::mark_command(document, at);
+            container::use_host_paths(document, pod, at, settings);
+        }
+        found.extend(jobs);
+    }
+    let Some(schedule) = document.text("/spec/schedule").filter(|_| !found.is_empty()) else {
+        let what = "it has no schedule or does not run etcdctl snapshot save";
+        return vec![Err(ConvertError::Empty { tool, what })];
     };
-    let found =
-        lists.flatten().map(command).find(|it| it.contains("etcdctl") && it.contains(SAVE_COMMAND));
-    let (Some(found), Some(schedule)) = (found, as_text(value_at(spec, "/schedule"))) else {
-        return Err(ConvertError::Empty {
-            tool,
-            what: "it has no schedule or does not run etcdctl snapshot save",
-        });
-    };
-    let mut settings = from_command(tool, &schedule, as_text(value_at(spec, "/timeZone")), &found)?;
-    settings.paused = (value_at(spec, "/suspend") == true)
-        .then(|| "the original CronJob was suspended".to_owned());
-    settings.notes.push(
-        "The paths refer to the CronJob's container. Replace them with paths on the host.".into(),
-    );
-    Ok(settings)
+    for settings in found.iter_mut().flatten() {
+        settings.job.schedule.clone_from(&schedule);
+        settings.job.time_zone = document.text("/spec/timeZone");
+        let is_suspended = document.is_true("/spec/suspend");
+        settings.paused = is_suspended.then(|| "the original CronJob was suspended".to_owned());
+    }
+    found
 }
 
-fn from_command(
-    tool: &'static str,
-    schedule: &str,
-    time_zone: Option<String>,
-    command: &str,
-) -> Result<Settings, ConvertError> {
-    let dated = replace_date_calls(&command.replace("\\\n", " "));
-    // Isolate the etcdctl command from the commands before and after it.
-    let save = dated.find(SAVE_COMMAND).unwrap_or_default();
-    let from = dated.get(..save).and_then(|before| before.rfind("etcdctl")).unwrap_or_default();
-    let own = dated.get(from..).unwrap_or_default();
-    let own = own.split(['\n', ';', '|', '>']).next().unwrap_or_default();
-    let own = own.split("&&").next().unwrap_or_default();
-    let words = split_words(own);
-    let behind = words.iter().skip_while(|word| *word != "save").skip(1);
-    // The command may have been a quoted argument of a shell.
-    let target =
-        positional_args(behind).next().map(|target| target.trim_matches(['"', '\'']).to_owned());
-    let Some(target) = target else {
-        return Err(ConvertError::Empty {
-            tool,
-            what: "etcdctl snapshot save has no destination file",
-        });
+/// Converts each `snapshot save` that was found in `source`. The caller adds the schedule.
+fn from_shell(tool: &'static str, shell: Result<Shell, SyntaxError>, source: &str) -> Converted {
+    let Ok(shell) = shell else {
+        let is_relevant = source.contains("snapshot") && source.contains("save");
+        return Vec::from_iter(
+            is_relevant.then_some(Err(ConvertError::Empty { tool, what: UNREADABLE })),
+        );
     };
-    let mut notes = Vec::new();
-    if !target.contains('%') {
-        notes.push(Note::Agent(
+    let (mut saves, mut others) = (Vec::new(), Vec::new());
+    for command in &shell.commands {
+        match parse_save(command).filter(|_| saves.len() < SAVES_MAX) {
+            Some((flags, position)) => {
+                saves.push(flags);
+                others.extend((position > 0).then(|| command.label()));
+            }
+            None => others.push(command.label()),
+        }
+    }
+    saves.into_iter().map(|flags| from_save(tool, flags, &shell, others.clone())).collect()
+}
+
+/// Parses a command if it runs `etcdctl snapshot save`. Also returns the position of `etcdctl`,
+/// which may follow a wrapper such as `sudo`.
+fn parse_save(command: &Command) -> Option<(Flags<'_>, usize)> {
+    let is_etcdctl = |word: &Word| {
+        let name = word.file_name().to_lowercase();
+        name.contains("etcdctl") && !name.starts_with('-')
+    };
+    let subcommand = command.words.iter().position(|word| word.text() == "snapshot")?;
+    let position = command.words.iter().take(subcommand).position(is_etcdctl)?;
+    let mut flags = Flags::new(command, position + 1, Some("ETCDCTL_"));
+    let start = flags.positional.iter().position(|word| word.text() == "snapshot")?;
+    // What precedes the subcommand can only be an unknown variable that holds flags.
+    for word in flags.positional.drain(..start).collect::<Vec<_>>() {
+        flags.mark(&word);
+    }
+    (flags.positional.get(1)?.text() == "save").then_some((flags, position))
+}
+
+fn from_save(
+    tool: &'static str,
+    mut flags: Flags<'_>,
+    shell: &Shell,
+    other_commands: Vec<String>,
+) -> Result<Settings, ConvertError> {
+    let operands = flags.positional.split_off(2);
+    let target = operands.iter().rev().max_by_key(|word| word.pattern().contains(['/', '.']));
+    let Some(target) = target.filter(|it| !it.is_empty() && it.text() != "-") else {
+        let what = "etcdctl snapshot save has no destination file";
+        return Err(ConvertError::Empty { tool, what });
+    };
+    for word in &operands {
+        flags.mark(word);
+    }
+    let target = super::join_location(&flags.absolute(target.pattern()), &[]);
+    let mut notes = vec![if target.replace("%%", "").contains('%') {
+        "Dates in file names are in UTC.".into()
+    } else {
+        Note::Agent(
             "The snapshot has a fixed file name. To keep several snapshots, add a date, as in \
              /path/etcd-%Y%m%dT%H%M%SZ.db"
                 .to_owned(),
-        ));
+        )
+    }];
+    if flags.has("user") {
+        let note = "The etcd user and password were not converted. Set `user` and `password` on \
+                    the cluster (operator: etcd.userSecretRef).";
+        notes.push(note.into());
     }
-    if target.contains('$') {
-        notes.push(
-            "The file name contains a shell variable or command that was not expanded. Replace it."
-                .into(),
-        );
-    }
-    if flag_value(&words, "user").is_some() {
-        notes.push(
-            "The etcd user and password were not converted. Set `user` and `password` on the \
-             cluster (operator: etcd.userSecretRef)."
-                .into(),
-        );
-    }
-    notes.extend(unconverted_note(
-        flag_names(&words),
-        &["--endpoints", "--cacert", "--cert", "--key", "--user", "--password"],
-    ));
-    if dated.len() > from + own.len() {
-        notes.push(
-            "Commands that run after the snapshot were not converted. Use `destinations` for \
-             uploads (operator: remoteStorage) and `retention` to delete old snapshots."
-                .into(),
-        );
-    }
-    let job = Job {
-        schedule: schedule.to_owned(),
-        time_zone,
-        destinations: vec![target],
-        ..Job::default()
-    };
-    let cluster = parse_connection(&words, dated.get(..from).unwrap_or_default());
+    let cluster = flags.connection();
+    notes.extend(flags.into_notes(shell, other_commands));
+    let job = Job { destinations: vec![target], ..Job::default() };
     Ok(Settings { tool, cluster, paused: None, job, notes })
-}
-
-/// Replaces each `$(date +PATTERN)` in `command` with its pattern.
-pub(super) fn replace_date_calls(command: &str) -> String {
-    let mut text = String::new();
-    let mut rest = command;
-    while let Some((place, open, close)) = next_substitution(rest) {
-        let (before, call) = rest.split_at(place);
-        let inner = call.get(open..).unwrap_or_default();
-        let Some((inner, after)) = inner.split_once(close) else { break };
-        text += before;
-        match inner.trim().strip_prefix("date").and_then(|it| it.split_once('+')) {
-            Some((_, pattern)) => text += pattern.trim_matches(['"', '\'', ' ']),
-            None => text.extend(["$(", inner.replace(' ', "_").as_str(), ")"]),
-        }
-        rest = after;
-    }
-    text + rest
-}
-
-/// Finds the next command substitution. Returns its offset, the length of its opening and its
-/// closing character.
-fn next_substitution(text: &str) -> Option<(usize, usize, char)> {
-    let calls = [text.find("$(").map(|at| (at, 2, ')')), text.find('`').map(|at| (at, 1, '`'))];
-    calls.into_iter().flatten().min()
-}
-
-/// Splits a command into words as a shell does, dropping YAML list markers.
-pub(super) fn split_words(text: &str) -> Vec<String> {
-    let plain = text.replace("\\\n", " ");
-    let words = shlex::split(&plain)
-        .unwrap_or_else(|| plain.split_whitespace().map(str::to_owned).collect());
-    words.into_iter().filter(|word| word != "-").collect()
-}
-
-/// Returns a flag's value, from either `--name value` or `--name=value`.
-pub(super) fn flag_value(words: &[String], name: &str) -> Option<String> {
-    words.iter().enumerate().find_map(|(at, word)| {
-        let own = word.strip_prefix("--")?.strip_prefix(name)?;
-        match own.strip_prefix('=') {
-            Some(value) => Some(value.to_owned()),
-            None if own.is_empty() => words.get(at + 1).cloned(),
-            None => None,
-        }
-    })
-}
-
-/// Returns the positional arguments: words that are neither flags nor their values.
-fn positional_args<'a>(
-    words: impl Iterator<Item = &'a String>,
-) -> impl Iterator<Item = &'a String> {
-    let mut is_value = false;
-    words.filter(move |word| {
-        let is_flag = word.starts_with('-');
-        let is_plain = !is_flag && !is_value;
-        is_value = is_flag && !word.contains('=') && !BOOLEAN_FLAGS.contains(&word.as_str());
-        is_plain
-    })
-}
-
-/// Returns the flag names in `words`, without their values.
-pub(super) fn flag_names(words: &[String]) -> impl Iterator<Item = String> {
-    let flags = words.iter().filter(|word| word.starts_with("--") && word.len() > 2);
-    flags.map(|word| word.split('=').next().unwrap_or_default().to_owned())
-}
-
-/// Reads etcdctl-style connection settings from `flags`, or from the variables assigned in
-/// `before`.
-pub(super) fn parse_connection(flags: &[String], before: &str) -> Cluster {
-    let variables = split_words(before);
-    let setting = |name: &str| {
-        let variable = format!("{ENV_PREFIX}{}=", name.to_uppercase());
-        let set = || variables.iter().rev().find_map(|word| word.strip_prefix(&*variable));
-        flag_value(flags, name).or_else(|| set().map(str::to_owned))
-    };
-    let endpoints = setting("endpoints").unwrap_or_default();
-    let endpoints = endpoints.split(',').filter(|it| !it.is_empty()).map(str::to_owned).collect();
-    Cluster {
-        endpoints,
-        cacert: setting("cacert"),
-        cert: setting("cert"),
-        key: setting("key"),
-        manifest: None,
-    }
 }

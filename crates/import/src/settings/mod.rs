@@ -4,12 +4,18 @@
 //! retention, and a note for each setting that was not converted. The output is written from that.
 
 mod brctl;
+mod container;
 mod cron;
+mod document;
+mod flags;
+mod normalize;
 mod rancher;
 mod render;
 mod resource;
 mod resources;
+mod shell;
 
+use document::Document;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -31,7 +37,7 @@ pub enum ConvertError {
     #[error(
         "unrecognized input: expected an etcd-druid Etcd resource, etcdbrctl flags, a k3s or \
              rke2 configuration, an OpenShift Backup resource, an Alauda EtcdBackupConfiguration, \
-             or a CronJob or crontab line that runs etcdctl snapshot save"
+             or a CronJob, crontab or script that runs etcdctl snapshot save"
     )]
     Unknown,
     /// The input was recognised, but configures no usable backup.
@@ -87,17 +93,29 @@ impl From<String> for Note {
     }
 }
 
-/// Returns a note that lists the settings in `present` that are not in `carried`, if there are any.
-fn unconverted_note(present: impl Iterator<Item = String>, carried: &[&str]) -> Option<Note> {
-    let others: BTreeSet<_> = present.filter(|name| !carried.contains(&name.as_str())).collect();
-    let others = others.into_iter().collect::<Vec<_>>().join(", ");
-    (!others.is_empty()).then(|| format!("Settings that were not converted: {others}").into())
+/// Returns a note that lists each of `names` once, if there are any.
+fn list_note(title: &str, mut names: Vec<String>) -> Option<Note> {
+    let mut seen = BTreeSet::new();
+    names.retain(|name| !name.is_empty() && seen.insert(name.clone()));
+    (!names.is_empty()).then(|| format!("{title}: {}", names.join(", ")).into())
 }
 
-/// Returns the keys of a mapping.
-fn mapping_keys(mapping: &Value) -> impl Iterator<Item = String> {
-    mapping.as_object().into_iter().flat_map(|fields| fields.keys().cloned())
+/// Appends `parts` to a path or URL, without the empty and `.` segments that object storage rejects.
+fn join_location(root: &str, parts: &[&str]) -> String {
+    let start = root.find("://").map_or(usize::from(root.starts_with('/')), |at| at + "://".len());
+    let (start, root) = root.split_at(start);
+    let segments = std::iter::once(root).chain(parts.iter().copied()).flat_map(|it| it.split('/'));
+    let segments: Vec<_> = segments.filter(|it| !it.is_empty() && *it != ".").collect();
+    format!("{start}{}", segments.join("/"))
 }
+
+/// Escapes text for use in a date pattern.
+fn literal(text: &str) -> String {
+    text.replace('%', "%%")
+}
+
+/// Placeholder for a bucket that the input does not name.
+const UNKNOWN_BUCKET: &str = "UNRESOLVED_BUCKET";
 
 /// Connection settings of the cluster.
 #[derive(Debug, Default, PartialEq)]
@@ -151,13 +169,24 @@ const S3_CREDENTIAL_VARS: &[&str] = &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KE
 /// # Errors
 /// Returns a [`ConvertError`] if the input is not recognised or configures no backup.
 pub fn convert(text: &str, path: &str, form: OutputForm) -> Result<String, ConvertError> {
-    let mut known: Vec<_> =
-        parse_documents(text).iter().filter_map(|it| from_document(it, path)).collect();
-    if known.is_empty() {
-        known = cron::from_crontab(text);
+    let text = text.trim_start_matches('\u{feff}');
+    let (mut known, mut skipped) = (Vec::new(), Vec::new());
+    for document in parse_documents(text) {
+        let mut found = from_document(&document, path);
+        if found.is_empty() {
+            skipped.push(document.text("/kind").unwrap_or_else(|| "one without a kind".to_owned()));
+        }
+        if let Some(first) = found.iter_mut().flatten().next() {
+            first.notes.extend(document.unconverted());
+        }
+        known.extend(found);
     }
     if known.is_empty() {
-        known.push(brctl::from_flags(text).ok_or(ConvertError::Unknown));
+        skipped.clear();
+        known = cron::from_text(text, path);
+    }
+    if known.is_empty() {
+        known.push(brctl::from_text(text).ok_or(ConvertError::Unknown));
     }
     let (mut settings, mut faults) = (Vec::new(), Vec::new());
     for one in known {
@@ -170,6 +199,8 @@ pub fn convert(text: &str, path: &str, form: OutputForm) -> Result<String, Conve
         return Err(faults.into_iter().next().unwrap_or(ConvertError::Unknown));
     };
     first.notes.extend(faults.iter().map(|fault| Note::from(format!("Skipped: {fault}"))));
+    first.notes.extend(list_note("Documents that were not converted", skipped));
+    settings.iter_mut().for_each(normalize::normalize);
     Ok(match form {
         OutputForm::Agent => render::to_yaml(&settings),
         OutputForm::Resource => resource::to_yaml(&settings),
@@ -185,47 +216,29 @@ fn indexed_name(name: &str, index: usize) -> String {
 }
 
 /// Returns the mappings in a YAML stream, or nothing if `text` is not YAML.
-fn parse_documents(text: &str) -> Vec<Value> {
+fn parse_documents(text: &str) -> Vec<Document> {
     let found: Vec<Value> = serde_saphyr::from_multiple(text).unwrap_or_default();
-    // A kubectl `List` contains several documents.
-    let items = |it: Value| match value_at(&it, "/items").as_array() {
+    let items = |it: Value| match it.get("items").and_then(Value::as_array) {
+        // A kubectl `List` contains several documents.
         Some(items) => items.clone(),
+        // A bare list is an excerpt of a container's arguments.
+        None if it.is_array() => vec![serde_json::json!({ "args": it })],
         None => vec![it],
     };
-    found.into_iter().flat_map(items).filter(Value::is_object).collect()
+    found.into_iter().flat_map(items).filter(Value::is_object).map(Document::new).collect()
 }
 
-fn from_document(document: &Value, path: &str) -> Option<Result<Settings, ConvertError>> {
-    match value_at(document, "/kind").as_str() {
-        Some("Etcd") => Some(brctl::from_druid(document)),
-        // Velero also has a kind named Backup.
-        Some("Backup")
-            if !as_text(value_at(document, "/apiVersion"))
-                .is_some_and(|it| it.contains("velero")) =>
-        {
-            Some(resources::from_openshift(document))
-        }
-        Some("EtcdBackupConfiguration") => Some(resources::from_alauda(document)),
-        Some("CronJob") => Some(cron::from_cron_job(document)),
-        Some(_) => None,
-        None => rancher::is_rancher_config(document).then(|| rancher::from_config(document, path)),
+fn from_document(document: &Document, path: &str) -> Vec<Result<Settings, ConvertError>> {
+    // Velero also has a kind named Backup.
+    let is_velero = document.text("/apiVersion").is_some_and(|it| it.contains("velero"));
+    match document.peek("/kind").as_str() {
+        Some("Etcd") => vec![brctl::from_druid(document)],
+        Some("Backup") if !is_velero => vec![resources::from_openshift(document)],
+        Some("EtcdBackupConfiguration") => vec![resources::from_alauda(document)],
+        Some("CronJob") => cron::from_cron_job(document),
+        None if rancher::is_rancher_config(document) => vec![rancher::from_config(document, path)],
+        _ => brctl::from_workload(document).map(Ok).into_iter().collect(),
     }
-}
-
-/// Returns the value at a JSON pointer, or null if there is none.
-fn value_at<'a>(value: &'a Value, path: &str) -> &'a Value {
-    value.pointer(path).unwrap_or(&Value::Null)
-}
-
-/// Returns a string, number or boolean as text. Returns `None` for an empty string or any other
-/// value.
-fn as_text(value: &Value) -> Option<String> {
-    let text = match value {
-        Value::String(text) => text.clone(),
-        Value::Number(_) | Value::Bool(_) => value.to_string(),
-        _ => return None,
-    };
-    (!text.is_empty()).then_some(text)
 }
 
 #[cfg(test)]

@@ -32,7 +32,8 @@ pub(super) fn to_yaml(settings: &[Settings]) -> String {
 /// Whether two snapshot jobs can share one cluster entry, each with its own schedule.
 fn can_share_cluster(one: &Settings, other: &Settings) -> bool {
     let is_plain = one.job.flush_interval.is_none() && other.job.flush_interval.is_none();
-    is_plain && one.cluster == other.cluster && one.paused == other.paused
+    let is_distinct = one.job.destinations.iter().all(|to| !other.job.destinations.contains(to));
+    is_plain && is_distinct && one.cluster == other.cluster && one.paused == other.paused
 }
 
 /// Writes the header comment: the input's origin, the command that validates the file, and the
@@ -47,7 +48,7 @@ pub(super) fn header(settings: &[Settings], form: OutputForm, check: &str) -> St
     let mut text = format!("# Converted from {tools}. Review this file, then run: {check}\n");
     let notes = settings.iter().flat_map(|it| &it.notes).filter_map(|note| note.text_for(form));
     for note in once(notes.map(str::to_owned).collect()) {
-        let _ = writeln!(text, "# - {note}");
+        write_line(&mut text, 0, &format!("# - {note}"));
     }
     text
 }
@@ -145,6 +146,8 @@ pub(super) fn write_field(text: &mut String, indent: usize, name: &str, value: O
 }
 
 pub(super) fn write_line(text: &mut String, indent: usize, content: &str) {
+    // A line break from the input would end a comment.
+    let content = content.replace(char::is_control, " ");
     let _ = writeln!(text, "{:indent$}{content}", "");
 }
 

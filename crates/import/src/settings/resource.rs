@@ -88,6 +88,10 @@ fn write_etcd(text: &mut String, cluster: &Cluster) -> bool {
 
 fn write_storage(text: &mut String, job: &Job, is_own: bool) {
     for to in &job.destinations {
+        let to = &match job.flush_interval {
+            Some(_) => to.clone(),
+            None => without_dated_directories(to),
+        };
         let Some((scheme, path)) = to.split_once("://") else {
             // The operator chooses the file names, so keep only the directory.
             let directory = match job.flush_interval {
@@ -125,6 +129,13 @@ fn write_storage(text: &mut String, job: &Job, is_own: bool) {
     }
 }
 
+/// Cuts a pattern before its first date field, and unescapes it. The operator expands no dates in
+/// a directory.
+fn without_dated_directories(pattern: &str) -> String {
+    let escaped = pattern.replace("%%", "\0");
+    escaped.split('%').next().unwrap_or_default().replace('\0', "%")
+}
+
 fn write_remote(text: &mut String, scheme: &str, bucket: &str, directory: &str, store: &Bucket) {
     let (kind, name, values) = match scheme {
         "gs" => ("gcs", "bucket", "--from-file=key.json=FILE"),
@@ -153,6 +164,9 @@ fn write_remote(text: &mut String, scheme: &str, bucket: &str, directory: &str, 
             write_line(text, 6, "caSecretRef:");
             write_field(text, 8, "name", Some(ca));
         }
+    }
+    if kind != "s3" && (store.endpoint_url.is_some() || store.region.is_some()) {
+        write_line(text, 6, "# The storage endpoint and region were not converted.");
     }
     if store.skip_tls_verify {
         write_line(text, 6, "skipTLSVerify: true");

@@ -1,16 +1,16 @@
 //! Reads the backup resources of OpenShift and Alauda.
 
+use super::document::Document;
 use super::{
     Bucket, Cluster, ConvertError, Job, Note, S3_CREDENTIAL_VARS, Settings, UNVERIFIED_TLS_NOTE,
-    as_text, mapping_keys, unconverted_note, value_at,
+    join_location, literal,
 };
-use serde_json::Value;
+use jiff::SignedDuration;
 
 /// Reads a `Backup` resource (API group `config.openshift.io`).
-pub(super) fn from_openshift(document: &Value) -> Result<Settings, ConvertError> {
+pub(super) fn from_openshift(document: &Document) -> Result<Settings, ConvertError> {
     let tool = "an OpenShift Backup resource";
-    let spec = value_at(document, "/spec/etcd");
-    let Some(schedule) = as_text(value_at(spec, "/schedule")) else {
+    let Some(schedule) = document.text("/spec/etcd/schedule") else {
         return Err(ConvertError::Empty { tool, what: "spec.etcd.schedule is missing" });
     };
     let mut notes = vec![Note::Agent(
@@ -18,28 +18,24 @@ pub(super) fn from_openshift(document: &Value) -> Result<Settings, ConvertError>
          configuration file."
             .to_owned(),
     )];
-    if let Some(claim) = as_text(value_at(spec, "/pvcName")) {
+    if let Some(claim) = document.text("/spec/etcd/pvcName") {
         let what = format!(
             "The PersistentVolumeClaim {claim} is not mounted. Set a directory or a bucket as the \
              destination."
         );
         notes.push(what.into());
     }
-    let retention = value_at(spec, "/retentionPolicy");
+    let policy = "/spec/etcd/retentionPolicy";
     let mut keep = Vec::new();
-    if let Some(number) = as_text(value_at(retention, "/retentionNumber/maxNumberOfBackups")) {
-        keep.push(("last", number));
-    }
-    if !value_at(retention, "/retentionSize").is_null() {
+    if document.text(&format!("{policy}/retentionType")).as_deref() == Some("RetentionSize") {
         notes.push(
             "retentionSize was not converted. Set the number of backups to keep in `retention`."
                 .into(),
         );
+    } else {
+        let number = document.number(&format!("{policy}/retentionNumber/maxNumberOfBackups"));
+        keep.extend(number.map(|number| ("last", number.to_string())));
     }
-    notes.extend(unconverted_note(
-        mapping_keys(spec),
-        &["schedule", "timeZone", "pvcName", "retentionPolicy"],
-    ));
     let certs = "/etc/kubernetes/static-pod-resources/etcd-certs";
     let cluster = Cluster {
         endpoints: vec!["https://localhost:2379".to_owned()],
@@ -49,38 +45,36 @@ pub(super) fn from_openshift(document: &Value) -> Result<Settings, ConvertError>
         manifest: None,
     };
     let to = vec!["/var/lib/etcd-backup/snapshot-%Y%m%dT%H%M%SZ.db".to_owned()];
-    let time_zone = as_text(value_at(spec, "/timeZone"));
+    let time_zone = document.text("/spec/etcd/timeZone");
     let job = Job { schedule, time_zone, destinations: to, retention: keep, ..Job::default() };
     Ok(Settings { tool, cluster, paused: None, job, notes })
 }
 
 /// Reads an `EtcdBackupConfiguration` resource (API group `enhancement.cluster.alauda.io`).
-pub(super) fn from_alauda(document: &Value) -> Result<Settings, ConvertError> {
+pub(super) fn from_alauda(document: &Document) -> Result<Settings, ConvertError> {
     let tool = "an Alauda EtcdBackupConfiguration";
-    let spec = value_at(document, "/spec");
-    let Some(schedule) = as_text(value_at(spec, "/schedule")) else {
+    let Some(schedule) = document.text("/spec/schedule") else {
         return Err(ConvertError::Empty { tool, what: "spec.schedule is missing" });
     };
     let file = "snapshot-etcd-%Y%m%d-%H%M%S.db";
     let (mut to, mut notes) = (Vec::new(), Vec::new());
-    if let Some(path) = as_text(value_at(spec, "/localStorage/path")) {
-        to.push(format!("{}/{file}", path.trim_end_matches('/')));
+    if let Some(path) = document.text("/spec/localStorage/path") {
+        to.push(join_location(&literal(&path), &[file]));
     }
-    let s3 = value_at(spec, "/remoteStorage/s3");
+    let s3 = |name: &str| document.text(&format!("/spec/remoteStorage/s3/{name}"));
     let mut store = Bucket::default();
-    if let Some(bucket) = as_text(value_at(s3, "/bucket")) {
-        let directory = as_text(value_at(s3, "/dir")).map(|it| it.trim_matches('/').to_owned());
-        let parts = [Some(bucket), directory.filter(|it| !it.is_empty()), Some(file.to_owned())];
-        to.push(format!("s3://{}", parts.into_iter().flatten().collect::<Vec<_>>().join("/")));
+    if let Some(bucket) = s3("bucket") {
+        to.push(join_location("s3://", &[&bucket, &literal(&s3("dir").unwrap_or_default()), file]));
+        let ca_secret = s3("caSecretRef").or_else(|| s3("caSecretRef/name"));
         store = Bucket {
-            endpoint_url: as_text(value_at(s3, "/endpoint")),
-            region: as_text(value_at(s3, "/region")),
+            endpoint_url: s3("endpoint"),
+            region: s3("region"),
             ca: None,
             credential_vars: S3_CREDENTIAL_VARS,
-            secret: as_text(value_at(s3, "/secretRef/name")),
-            ca_secret: as_text(value_at(s3, "/caSecretRef/name")),
-            skip_tls_verify: value_at(s3, "/skipTLSVerify") == true
-                && value_at(s3, "/caSecretRef").is_null(),
+            secret: s3("secretRef").or_else(|| s3("secretRef/name")),
+            skip_tls_verify: ca_secret.is_none()
+                && document.is_true("/spec/remoteStorage/s3/skipTLSVerify"),
+            ca_secret,
         };
         notes.push(Note::Agent(
             "Set the environment variables below to the values of ACCESS_KEY and SECRET_KEY. Both \
@@ -100,18 +94,15 @@ pub(super) fn from_alauda(document: &Value) -> Result<Settings, ConvertError> {
     if to.is_empty() {
         return Err(ConvertError::Empty { tool, what: "no storage location is configured" });
     }
-    notes.extend(unconverted_note(
-        mapping_keys(spec),
-        &["schedule", "paused", "localStorage", "remoteStorage"],
-    ));
-    let keep: Vec<_> =
-        as_text(value_at(spec, "/localStorage/ttl")).map(|ttl| ("ttl", ttl)).into_iter().collect();
+    let ttl = document.parsed("/spec/localStorage/ttl", parse_seconds);
+    let keep: Vec<_> = ttl.map(|ttl| ("ttl", ttl.to_string())).into_iter().collect();
     if !keep.is_empty() && to.len() > 1 {
         notes.push(Note::Agent(
             "maxAge (converted from ttl) also applies to the copies in the bucket.".to_owned(),
         ));
     }
-    let paused = (value_at(spec, "/paused") == true)
+    let paused = document
+        .is_true("/spec/paused")
         .then(|| "the original EtcdBackupConfiguration was paused".to_owned());
     let job = Job {
         schedule,
@@ -124,4 +115,9 @@ pub(super) fn from_alauda(document: &Value) -> Result<Settings, ConvertError> {
     let cluster =
         Cluster { manifest: Some("/etc/kubernetes/manifests/etcd.yaml"), ..Cluster::default() };
     Ok(Settings { tool, cluster, paused, job, notes })
+}
+
+/// Parses a number of seconds, or a duration such as `168h`.
+fn parse_seconds(text: &str) -> Option<u64> {
+    text.parse().ok().or_else(|| text.parse::<SignedDuration>().ok()?.as_secs().try_into().ok())
 }

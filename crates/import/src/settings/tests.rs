@@ -43,19 +43,109 @@ fn rejects_unrecognized_input() {
         ("kind: CronJob", "does not run etcdctl snapshot save"),
         ("etcd-disable-snapshots: true", "snapshots are disabled"),
         ("* * * * * etcdctl snapshot save", "no destination file"),
-        ("etcdctl snapshot save /a", "does not start with a schedule"),
+        ("@reboot etcdctl snapshot save /a", "not a recurring schedule"),
+        ("etcdctl snapshot save \"/a", "unclosed quote"),
     ] {
         assert!(refused(empty).contains(want), "{empty}: {}", refused(empty));
     }
 }
 
+#[track_caller]
+fn check(input: &str, form: OutputForm, wanted: &[&str]) {
+    let made = convert(input, "file", form).unwrap();
+    assert!(!made.contains("canary"), "a secret: {made}");
+    for wanted in wanted {
+        assert!(made.contains(wanted), "{input}\nlacks {wanted}:\n{made}");
+    }
+}
+
 #[test]
-fn converts_shell_dates_to_name_patterns() {
-    let check = |command: &str, want: &str| assert_eq!(cron::replace_date_calls(command), want);
-    check("/a/$(date +%F).db", "/a/%F.db");
-    check("/a/`date -u \"+%Y %m\"`.db", "/a/%Y %m.db");
-    check("/a/$(hostname -s)-$(date +'%F').db", "/a/$(hostname_-s)-%F.db");
-    check("/a/$(date", "/a/$(date");
+fn reads_scripts_as_a_shell_does() {
+    for (script, destination) in [
+        ("SAVE /a/$(date +%F).db", "/a/%F.db"),
+        ("SAVE \"/a/`date -u \"+%Y %m\"`.db\"", "/a/%Y %m.db"),
+        ("SAVE /a/100%-$(date -I) >/log 2>&1 # /b", "/a/100%%-%F"),
+        ("SAVE '/a/x;y'\\ z|tee /log", "/a/x;y z"),
+        ("# SAVE /no\necho SAVE /no; SAVE \\\n /a", "/a"),
+        ("D=/a/; T=$(date +%s)\nF=\"${D%/}/$T\"; SAVE \"$F\"", "/a/%s"),
+        ("SAVE ${D:-/a}/${E-b}", "/a/b"),
+        (": ${D:=/a}; cd $D && SAVE ./b", "/a/b"),
+        ("D=/a; D=/b true; (D=/c); SAVE $D", "/a"),
+        ("export D=/a; sudo bash -ec 'sh -c \"SAVE $D/b\"'", "/a/b"),
+        ("C='etcdctl --debug'; A=(snapshot\n save); $C \"${A[@]}\" /a", "/a"),
+        ("cat <<E\nit's SAVE /no\nE\nif ! out=$(SAVE /a); then exit 1; fi", "/a"),
+        ("f() {\n case $1 in a|b) exit;; esac\n SAVE /a\n}\nf", "/a"),
+        ("D=/a; if x; then D=/b; fi; SAVE $D/c", "/UNRESOLVED_D/c"),
+        ("D=/a; sh -c 'SAVE $D/c'", "/UNRESOLVED_D/c"),
+        (
+            "SAVE /a/$(hostname -s)-$(date -d yesterday +%F)",
+            "/a/UNRESOLVED_hostname-UNRESOLVED_date",
+        ),
+    ] {
+        let script = script.replace("SAVE", "etcdctl snapshot save");
+        let wanted = format!("destinations:\n          - \"{destination}\"\n");
+        check(&script, OutputForm::Agent, &[&wanted]);
+        let made = convert(&script, "file", OutputForm::Agent).unwrap();
+        assert_eq!(made.matches("destinations:").count(), 1, "{made}");
+    }
+}
+
+#[test]
+fn refuses_scripts_that_grow_without_bound() {
+    let doubling = format!("A=a\n{}", "A=$A$A\n".repeat(64));
+    for start in [doubling, "$(".repeat(1000), "A=(".repeat(1000), "${A:-".repeat(1000)] {
+        let script = format!("{start}\netcdctl snapshot save /a");
+        assert!(convert(&script, "file", OutputForm::Agent).is_err());
+    }
+}
+
+#[test]
+fn reports_what_a_script_does_not_resolve_or_convert() {
+    let line = "@midnight P=canary; DAYS=7; etcdctl --user=u:$P --endpoints=$E snapshot save \
+                /b/$(date +\\%F) && find /b -mtime +$DAYS -delete\n@daily logrotate";
+    let wanted =
+        ["runs: $E", "DAYS, P", "--user", "snapshots): find", "line 2", "paused:", "@daily"];
+    check(line, OutputForm::Agent, &wanted);
+}
+
+#[test]
+fn carries_over_or_lists_nested_settings() {
+    let druid = "kind: Etcd\nspec: {backup: {store: {provider: S3, container: b, prefix: p/, \
+                 endpointOverride: 'http://s:9000', new: {token: canary}}}}";
+    let wanted =
+        ["endpointUrl: \"http://s:9000\"", "s3://b/p/rekindle", "spec.backup.store.new.token"];
+    check(druid, OutputForm::Agent, &wanted);
+    let k3s = "etcd-s3: true\netcd-s3-bucket: b\netcd-s3-folder: /f/\netcd-s3-proxy: canary";
+    check(k3s, OutputForm::Agent, &["\"s3://b/f/etcd-snapshot-", "converted: etcd-s3-proxy"]);
+    let alauda = "kind: EtcdBackupConfiguration\nspec: {schedule: '@daily', localStorage: {path: \
+                  /a, ttl: '3600', x: 1}, remoteStorage: {s3: {bucket: b, secretRef: own}}}";
+    check(alauda, OutputForm::Resource, &["name: \"own\"", "ttl: 3600\n", "spec.localStorage.x"]);
+    let openshift = "kind: Backup\nspec: {etcd: {schedule: '@daily', retentionPolicy: \
+                     {retentionType: RetentionSize, retentionSize: {maxSizeOfBackupsGb: 5}}}}";
+    check(openshift, OutputForm::Agent, &["retentionPolicy.retentionSize.maxSizeOfBackupsGb"]);
+    let brctl = "- --storage-provider=S3\n- --store-container=b\n- --schedule=0 3 * * *\n\
+                 - --etcd-password=canary";
+    check(brctl, OutputForm::Agent, &["\"0 3 * * *\"", "converted: --etcd-password"]);
+}
+
+#[test]
+fn maps_container_paths_to_the_host() {
+    let job = r"
+kind: CronJob
+spec:
+  schedule: '@daily'
+  concurrencyPolicy: Forbid
+  jobTemplate: {spec: {template: {spec: {
+    volumes: [{name: out, hostPath: {path: /srv/etcd/}}],
+    containers: [{
+      env: [{name: DIR, value: /out}, {name: TOKEN, value: canary}],
+      command: [etcdctl, snapshot, save, '$(DIR)/a b.db'],
+      volumeMounts: [{name: out, mountPath: /out}]}]}}}}
+"
+    .replace("\n    ", " ");
+    let wanted =
+        ["\"/srv/etcd/a b.db\"", "converted: TOKEN\n", "converted: spec.concurrencyPolicy\n"];
+    check(&job, OutputForm::Agent, &wanted);
 }
 
 /// Only `localStorage` has a `ttl` field, so a resource without it needs a retention rule.
