@@ -14,6 +14,7 @@ pub mod etcd_flags;
 mod http;
 mod keep;
 mod load;
+mod name_pattern;
 pub mod reference;
 mod retention;
 pub mod risks;
@@ -30,12 +31,11 @@ pub use destination::{Archive, Drill, HostFiles, Prune, Snapshots, Verify, Verif
 pub use error::ConfigError;
 pub use http::{Access, Http, Role, ServerTls};
 pub use keep::Keep;
+pub use name_pattern::{fill_pattern, parse_date_from_name};
 pub use reference::{reference, schema};
 pub use retention::EffectiveRetention;
 pub use store::{LockMode, Store, is_same_location};
-pub use units::{
-    Bytes, Period, Secret, fill_pattern, parse_bytes, parse_date_from_name, parse_duration,
-};
+pub use units::{Bytes, Period, Secret, parse_bytes, parse_duration};
 
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -1,7 +1,6 @@
-//! Parsers for durations, sizes, date patterns and secrets.
+//! Parsers for durations, sizes and secrets.
 
-use jiff::tz::TimeZone;
-use jiff::{Span, SpanRelativeTo, Timestamp};
+use jiff::{Span, SpanRelativeTo};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{Deserialize, Deserializer, Error as _};
 use std::borrow::Cow;
@@ -23,27 +22,6 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let span: Span = text.parse().map_err(|_| wrong())?;
     let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| wrong())?;
     Duration::try_from(duration).map_err(|_| wrong())
-}
-
-/// Expands the date patterns (`%Y`, `%m`, …) in a name, in UTC.
-///
-/// # Errors
-/// A pattern is invalid.
-pub fn fill_pattern(name: &str, now: Timestamp) -> Result<String, String> {
-    let now = now.to_zoned(TimeZone::UTC);
-    jiff::fmt::strtime::format(name, &now).map_err(|error| error.to_string())
-}
-
-/// The inverse of [`fill_pattern`]: returns the time for which `pattern` expands to exactly `name`.
-#[must_use]
-pub fn parse_date_from_name(pattern: &str, name: &str) -> Option<Timestamp> {
-    let parsed = jiff::fmt::strtime::parse(pattern, name).ok()?;
-    let of_day = || parsed.to_date().ok().map(|day| day.at(0, 0, 0, 0));
-    let at = parsed.to_timestamp().ok().or_else(|| {
-        let at = parsed.to_datetime().ok().or_else(of_day)?;
-        Some(at.to_zoned(TimeZone::UTC).ok()?.timestamp())
-    })?;
-    (fill_pattern(pattern, at).ok()? == name).then_some(at)
 }
 
 /// Parses a positive size in bytes, such as `50MiB`.
@@ -162,8 +140,8 @@ impl Secret {
             return env(name).ok_or_else(|| format!("environment variable {name} is not set"));
         }
         let Some(path) = self.0.strip_prefix("file:") else { return Ok(self.0.clone()) };
-        let text =
-            std::fs::read_to_string(path).map_err(|error| format!("reading {path}: {error}"))?;
+        let text = rekindle_os::fs::read_small_text(path)
+            .map_err(|error| format!("reading {path}: {error}"))?;
         match text.trim_start_matches('\u{feff}').lines().next() {
             Some(line) if !line.is_empty() => Ok(line.to_owned()),
             _ => Err(format!("secret file {path} is empty: write the value on its first line")),
@@ -221,16 +199,6 @@ mod tests {
         for text in ["5s", "90s", "7d", "36h", "250ms", "0s", "1m"] {
             assert_eq!(Period(parse_duration(text).unwrap()).to_string(), text);
         }
-    }
-
-    #[test]
-    fn fills_and_parses_date_patterns() {
-        let now: Timestamp = "2026-11-20T09:05:03Z".parse().unwrap();
-        let filled = |name| fill_pattern(name, now);
-        assert_eq!(filled("snap.db").as_deref(), Ok("snap.db"));
-        assert_eq!(filled("b/%Y-%m-%d/%H%M%S.db").as_deref(), Ok("b/2026-11-20/090503.db"));
-        assert_eq!(filled("100%%.db").as_deref(), Ok("100%.db"));
-        assert!(filled("%!").is_err());
     }
 
     #[test]

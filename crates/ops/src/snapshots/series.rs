@@ -6,7 +6,7 @@ use crate::error::Failure;
 use crate::options::StorageOptions;
 use rekindle_archive::Location;
 use rekindle_archive::format::header::Moment;
-use rekindle_config::parse_date_from_name;
+use rekindle_config::{fill_pattern, parse_date_from_name};
 use std::path::{Path, PathBuf};
 
 /// Maximum number of objects in a bounded listing.
@@ -77,8 +77,12 @@ impl Series {
         } else {
             // Refuses a mistyped URL.
             Location::parse(pattern)?;
-            let pattern = pattern.strip_prefix("file://").unwrap_or(pattern);
-            walk(Path::new(fixed_prefix(pattern)), pattern, &mut series)?;
+            let mut pattern = pattern.strip_prefix("file://").unwrap_or(pattern).to_owned();
+            // The names that a directory lists have no empty segments.
+            while pattern.contains("//") {
+                pattern = pattern.replace("//", "/");
+            }
+            walk(Path::new(fixed_prefix(&pattern)), &pattern, &mut series)?;
         }
         series.snapshots.sort_by(|a, b| (b.at, &b.name).cmp(&(a.at, &a.name)));
         Ok(series)
@@ -104,10 +108,12 @@ fn walk(folder: &Path, pattern: &str, series: &mut Series) -> Result<(), Failure
     let depth = |path: &Path| {
         path.components().filter(|it| !matches!(it, std::path::Component::CurDir)).count()
     };
+    // A field such as %D expands to several directories.
+    let sample = fill_pattern(pattern, jiff::Timestamp::UNIX_EPOCH).unwrap_or_default();
     for entry in entries {
         let entry = entry.map_err(failure)?;
         let (path, kind) = (entry.path(), entry.file_type().map_err(failure)?);
-        if kind.is_dir() && depth(&path) < depth(Path::new(pattern)) {
+        if kind.is_dir() && depth(&path) < depth(Path::new(&sample)) {
             walk(&path, pattern, series)?;
         } else if kind.is_file() {
             let name = match path.strip_prefix(".") {
