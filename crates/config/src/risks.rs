@@ -134,7 +134,7 @@ fn is_on_member(cluster: &Cluster) -> bool {
         let host = host_of(endpoint);
         host == "localhost" || host.starts_with("127.") || host == "::1"
     };
-    cluster.manifest.is_some() || cluster.endpoints.iter().any(is_own)
+    cluster.names_local_etcd() || cluster.endpoints.iter().any(is_own)
 }
 
 /// The host part of a URL or of `HOST:PORT`.
@@ -153,7 +153,8 @@ pub fn other_recipients(
     archive: &Archive,
     open: impl FnOnce() -> Option<rekindle_archive::Archive>,
 ) -> Option<usize> {
-    let read = |path: &PathBuf| Identity::parse_file(&fs::read_to_string(path).ok()?).ok();
+    let read =
+        |path: &PathBuf| Identity::parse_file(&rekindle_os::fs::read_small_text(path).ok()?).ok();
     let own: Vec<_> = archive.identities.iter().filter_map(read).flatten().collect();
     if own.is_empty() {
         return None;

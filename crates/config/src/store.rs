@@ -101,7 +101,8 @@ pub fn is_same_location(one: &str, other: &str) -> bool {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| format!("reading {}: {error}", path.display()))
+    rekindle_os::fs::read_small(path)
+        .map_err(|error| format!("reading {}: {error}", path.display()))
 }
 
 #[cfg(test)]

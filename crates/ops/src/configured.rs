@@ -30,8 +30,12 @@ pub fn read(path: &Path) -> Result<Config, Failure> {
 
 /// Reads a configuration and also returns its text.
 pub fn read_with_text(path: &Path) -> Result<(Config, String), Failure> {
-    let text =
-        std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))?;
+    let text = rekindle_os::fs::read_small_text(path).map_err(|error| match error.kind() {
+        std::io::ErrorKind::FileTooLarge => {
+            Failure::usage(format!("invalid configuration in {}: {error}", path.display()))
+        }
+        _ => Failure::io("reading", path, &error),
+    })?;
     let config = Config::parse(&text).map_err(|faults| {
         let mut message = format!("invalid configuration in {}:", path.display());
         for fault in faults {

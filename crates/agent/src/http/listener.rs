@@ -136,8 +136,10 @@ fn common_name(certificate: &[u8]) -> Option<String> {
 pub(super) fn load_tls_config(files: &ServerTls) -> Result<Arc<ServerConfig>, String> {
     let file_error =
         |path: &Path, why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
+    let read_file =
+        |path: &Path| rekindle_os::fs::read_small(path).map_err(|error| file_error(path, &error));
     let certificates = |path: &Path| {
-        let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+        let read: Result<_, _> = CertificateDer::pem_slice_iter(&read_file(path)?).collect();
         let read: Vec<CertificateDer<'static>> = read.map_err(|error| file_error(path, &error))?;
         if read.is_empty() {
             Err(file_error(path, &"the file contains no PEM certificate"))
@@ -145,7 +147,8 @@ pub(super) fn load_tls_config(files: &ServerTls) -> Result<Arc<ServerConfig>, St
             Ok(read)
         }
     };
-    let key = PrivateKeyDer::from_pem_file(&files.key).map_err(|it| file_error(&files.key, &it))?;
+    let key = PrivateKeyDer::from_pem_slice(&read_file(&files.key)?)
+        .map_err(|it| file_error(&files.key, &it))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_safe_default_protocol_versions().map_err(|it| it.to_string())?;

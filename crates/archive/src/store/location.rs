@@ -58,9 +58,12 @@ impl Location {
         let path = text.strip_prefix("file://").unwrap_or(text);
         let Some((scheme, rest)) = path.split_once("://") else {
             Self::check_not_mistyped(path)?;
-            return match path.is_empty() {
-                true => Err(invalid_location("\"\"", "the location is an empty string")),
-                false => Ok(Self::Directory(Path::new(path).to_owned())),
+            return match path.trim_end_matches('/') {
+                "" if path.is_empty() => {
+                    Err(invalid_location("\"\"", "the location is an empty string"))
+                }
+                "" => Ok(Self::Directory("/".into())),
+                path => Ok(Self::Directory(Path::new(path).to_owned())),
             };
         };
         if path.len() < text.len() {
@@ -158,6 +161,8 @@ mod tests {
         };
         check("/backup/etcd", "/backup/etcd");
         check("file:///backup/etcd", "/backup/etcd");
+        check("/backup/etcd//", "/backup/etcd");
+        check("/", "/");
         check("s3://bucket", "s3://bucket");
         check("s3://bucket/", "s3://bucket");
         check("gs://bucket/a/b/", "gs://bucket/a/b");

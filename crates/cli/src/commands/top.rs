@@ -222,8 +222,8 @@ impl AgentClient {
 
 /// Reads a text file without its byte order mark.
 fn read_file(path: &Path) -> Result<String, Failure> {
-    let text =
-        std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))?;
+    let text = rekindle_os::fs::read_small_text(path)
+        .map_err(|error| Failure::io("reading", path, &error))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 

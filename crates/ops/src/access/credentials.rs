@@ -142,7 +142,8 @@ fn read_error(name: &str, path: &Path, error: &std::io::Error) -> Failure {
 
 /// Reads the string and boolean fields of a JSON file.
 fn read_json_fields(path: &Path, name: &str) -> Result<BTreeMap<String, String>, Failure> {
-    let bytes = std::fs::read(path).map_err(|error| read_error(name, path, &error))?;
+    let bytes =
+        rekindle_os::fs::read_small(path).map_err(|error| read_error(name, path, &error))?;
     let json = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
     // The parser's error is not shown, because it could quote a secret.
     let Ok(Value::Object(fields)) = serde_json::from_slice(json) else {
@@ -175,7 +176,7 @@ fn read_directory_fields(
     for (field, ..) in files.fields {
         let path = path.join(field);
         if paths.contains(&path) {
-            let text = std::fs::read_to_string(&path);
+            let text = rekindle_os::fs::read_small_text(&path);
             let text = text.map_err(|error| read_error(name, &path, &error))?;
             // Editors add a final line break and sometimes a byte order mark. Neither is part of
             // the value.

@@ -274,7 +274,7 @@ pub fn open_configured(
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).map_err(|error| Failure::io("reading", path, &error))
+    rekindle_os::fs::read_small(path).map_err(|error| Failure::io("reading", path, &error))
 }
 
 /// All environment variables whose name and value are valid UTF-8.

@@ -29,8 +29,8 @@ impl KubernetesOptions {
     pub fn decoder(&self) -> Result<Decoder, Failure> {
         let decoder = Decoder::new(&self.etcd_prefix);
         let Some(path) = &self.encryption_config else { return Ok(decoder) };
-        let text =
-            std::fs::read_to_string(path).map_err(|error| Failure::io("reading", path, &error))?;
+        let text = rekindle_os::fs::read_small_text(path)
+            .map_err(|error| Failure::io("reading", path, &error))?;
         // Do not include the parser's error, which could quote an encryption key.
         let invalid = |what: &str| Failure::usage(format!("{}: {what}", path.display()));
         let value: Value =

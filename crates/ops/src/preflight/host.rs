@@ -1,7 +1,7 @@
 //! Checks that the files, secrets and programs that a configuration names exist on this host.
 
 use super::CheckSuccess;
-use super::storage::fixed_prefix;
+use super::storage::{fixed_prefix, validate_destination};
 use crate::access::cluster::{self, env_var};
 use crate::context::Context;
 use crate::drill::find_etcd;
@@ -90,6 +90,9 @@ impl HostProblems<'_> {
         for job in &cluster.snapshots {
             let about = format!("{about}: snapshots {}", job.name);
             self.check_store(&about, &job.store);
+            for failure in job.to.iter().filter_map(|to| validate_destination(job, to).err()) {
+                self.add(&about, failure.message);
+            }
             let folders = job.to.iter().map(|to| fixed_prefix(to));
             for folder in folders.filter(|it| !it.contains("://") && !Path::new(it).is_dir()) {
                 self.context.warn(format!(

@@ -8,6 +8,7 @@ mod storage;
 
 pub(crate) use etcd::check_etcd;
 pub use host::is_agent_running;
+pub use storage::validate_destination;
 
 use crate::access::cluster;
 use crate::context::Context;

@@ -10,7 +10,7 @@ use crate::error::Failure;
 use crate::options::{ReadKeyOptions, WriteKeyOptions};
 use crate::time::now;
 use rekindle_archive::{Archive, Location, Store};
-use rekindle_config::Snapshots;
+use rekindle_config::{Snapshots, fill_pattern};
 use std::io::Write;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -39,6 +39,33 @@ pub(super) fn check_destination(
             Ok(format!("{place} is writable").into())
         }
     }
+}
+
+/// Refuses a destination that every run of its job would refuse. Nothing is contacted.
+///
+/// This is not part of parsing the configuration, because one such destination must not keep the
+/// agent from starting its other backups.
+pub fn validate_destination(job: &Snapshots, destination: &str) -> Result<(), Failure> {
+    let name = fill_pattern(destination, jiff::Timestamp::now()).map_err(Failure::usage)?;
+    let location = Location::parse(&name)?;
+    let is_file = match &location {
+        // An archive, whose location has no date, is a valid target for `save`.
+        Location::Directory(path) if path.is_dir() => path.join("archive.json").exists(),
+        Location::Directory(path) => path.file_name().is_some(),
+        Location::Bucket { .. } => location.split_object().is_some(),
+    };
+    if !is_file {
+        return Err(Failure::usage(format!(
+            "{location} has no file name: add a name such as etcd-%Y%m%dT%H%M%SZ.db"
+        )));
+    }
+    let bucket = destination.split_once("://").and_then(|(_, rest)| rest.split('/').next());
+    if !job.keep.is_empty() && bucket.is_some_and(|bucket| bucket.contains('%')) {
+        return Err(Failure::usage(
+            "retention rules cannot be used with a date in the bucket name",
+        ));
+    }
+    Ok(())
 }
 
 /// The directory or prefix above the file name and above any date pattern.

@@ -50,7 +50,8 @@ pub(super) fn add_recorded_hashes(
 /// Opens the archive, and unlocks it with the configured private keys if possible.
 fn open_unlocked(archive: &rekindle_config::Archive) -> Result<Archive, Failure> {
     let opened = open_configured(archive)?;
-    let read = |path: &PathBuf| Identity::parse_file(&std::fs::read_to_string(path).ok()?).ok();
+    let read =
+        |path: &PathBuf| Identity::parse_file(&rekindle_os::fs::read_small_text(path).ok()?).ok();
     let identities: Vec<_> = archive.identities.iter().filter_map(read).flatten().collect();
     let unlocked = (!identities.is_empty())
         .then(|| opened.clone().with_identities(&identities).ok())
