@@ -25,7 +25,7 @@ fuzz_target!(|bytes: &[u8]| {
             |path: &String| path.split('/').all(|part| !part.is_empty() && part != "..");
         assert!(found.entries.keys().all(is_within));
     }
-    for packing in [Codec::Plain, Codec::Gzip, Codec::Lzw] {
+    for packing in [Codec::Plain, Codec::Gzip, Codec::Lzw, Codec::Xz, Codec::Bzip2] {
         let Ok(opened) = packing.decompress(Cursor::new(bytes)) else { continue };
         let mut changes = DeltaReader::new(std::io::Read::take(opened, UNPACKED_MAX));
         while let Ok(Some(change)) = changes.next_change() {

@@ -25,10 +25,15 @@ pub(crate) enum Format {
 
 /// Prints a result to standard output.
 pub(crate) fn print_report(report: &Output, format: Format) -> Result<(), Failure> {
-    let text = match format {
-        Format::Table if color::is_enabled(&std::io::stdout()) => {
-            color::highlight(&report.text, &report.highlights)
-        }
+    if format == Format::Table && color::is_enabled(&std::io::stdout()) {
+        return print(&color::highlight(&report.text, &report.highlights));
+    }
+    print(&format_report(report, format))
+}
+
+/// Formats a result without colours.
+pub(crate) fn format_report(report: &Output, format: Format) -> String {
+    match format {
         Format::Table => report.text.clone(),
         Format::Simple => format!("{}\n", report.simple),
         Format::Json => format!("{}\n", Value::Object(report.json.clone())),
@@ -36,8 +41,7 @@ pub(crate) fn print_report(report: &Output, format: Format) -> Result<(), Failur
             let line = |(name, value): &(String, String)| format!("\"{name}\" : {value}\n");
             report.fields.iter().map(line).collect()
         }
-    };
-    print(&text)
+    }
 }
 
 /// Prints to standard output. A closed pipe is not an error.

@@ -6,10 +6,15 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::ui::{Progress, Ui};
 use rekindle_protocol::exit::Code;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
-use std::io::{BufRead, IsTerminal, Write};
+use std::fs::File;
+use std::io::{BufRead, BufReader, IsTerminal, Read, Write};
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
+
+/// Whether the process's standard input carries a snapshot, and so cannot answer questions.
+static IS_INPUT_TAKEN: AtomicBool = AtomicBool::new(false);
 
 /// The [`Ui`] of the binary: standard output, the log, progress bars and signals.
 pub(crate) struct Terminal;
@@ -17,6 +22,28 @@ pub(crate) struct Terminal;
 impl Ui for Terminal {
     fn print(&self, text: &str) -> Result<(), Failure> {
         crate::output::print(text)
+    }
+
+    fn binary_input(&self) -> Result<Box<dyn Read + Send>, Failure> {
+        if std::io::stdin().is_terminal() {
+            return Err(Failure::usage("cannot read a snapshot from a terminal")
+                .remedy("pipe a snapshot into the command, or specify a file instead of -"));
+        }
+        if IS_INPUT_TAKEN.swap(true, Ordering::Relaxed) {
+            return Err(Failure::usage("standard input can be read only once")
+                .remedy("specify a file for one of the sources"));
+        }
+        Ok(Box::new(std::io::stdin()))
+    }
+
+    fn binary_output(&self) -> Result<Box<dyn Write>, Failure> {
+        if std::io::stdout().is_terminal() {
+            return Err(Failure::usage("refusing to write a snapshot to a terminal")
+                .remedy("redirect standard output, or specify a file instead of -"));
+        }
+        let failed =
+            |error| Failure::new(Code::Failed, format!("opening standard output: {error}"));
+        Ok(Box::new(File::from(std::io::stdout().as_fd().try_clone_to_owned().map_err(failed)?)))
     }
 
     fn show(&self, text: &str) {
@@ -36,7 +63,7 @@ impl Ui for Terminal {
     }
 
     fn password(&self, user: &str) -> Result<Option<String>, Failure> {
-        if !std::io::stdin().is_terminal() {
+        if keyboard().is_none() {
             return Ok(None);
         }
         let failed = |error| Failure::new(Code::Failed, format!("reading the password: {error}"));
@@ -87,17 +114,25 @@ fn ignores_signal(status: &str, signal: i32) -> bool {
     mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0)
 }
 
+/// The terminal at which the user types, if the session is interactive.
+fn keyboard() -> Option<Box<dyn Read + Send>> {
+    if IS_INPUT_TAKEN.load(Ordering::Relaxed) && std::io::stderr().is_terminal() {
+        return Some(Box::new(File::open("/dev/tty").ok()?));
+    }
+    if std::io::stdin().is_terminal() { Some(Box::new(std::io::stdin())) } else { None }
+}
+
 /// Asks for confirmation, which must be the word "yes".
 ///
 /// # Errors
 /// Refuses if the answer is anything else, or if the session is not interactive.
 fn confirm(question: &str) -> Result<(), Failure> {
-    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+    let Some(keyboard) = keyboard().filter(|_| std::io::stderr().is_terminal()) else {
         return Err(Failure::refused(
             "confirmation is required, but the session is not interactive",
         )
         .remedy("review the plan above, then run the command again with --yes"));
-    }
+    };
     eprint!("{question} Type yes to continue: ");
     let _ = std::io::stderr().flush();
     // A read resumes after a handled signal, so it runs on another thread while this one polls the
@@ -106,7 +141,7 @@ fn confirm(question: &str) -> Result<(), Failure> {
     let (to, answer) = channel();
     std::thread::spawn(move || {
         let mut answer = String::new();
-        let read = std::io::stdin().lock().read_line(&mut answer);
+        let read = BufReader::new(keyboard).read_line(&mut answer);
         // After an interrupt, the receiver is gone.
         let _ = to.send(read.map(|_| answer));
     });

@@ -201,10 +201,8 @@ fn a_snapshot_is_restored_only_with_the_right_digest() {
 fn reports_snapshot_truncated_within_digest() {
     let scene = Scene::new();
     let whole = a_database();
-    // Partial checksums, and a length that is 32 bytes past a sector boundary but not past a page
-    // boundary.
-    for more in [1, 16, 31, 512 + 32] {
-        let bytes = [&whole[..], &vec![0; more]].concat();
+    for more in [1, 16, 31] {
+        let bytes = [&whole[..], &Sha256::digest(&whole)[..more]].concat();
         let output = scene.run(&["status", "bad.db"], &bytes);
         assert_eq!(output.status.code(), Some(3), "{more}: {}", stderr(&output));
         assert!(stderr(&output).contains("the file is truncated"), "{more}: {}", stderr(&output));
@@ -219,6 +217,34 @@ fn reports_snapshot_truncated_within_digest() {
         let output = scene.run(&args, &whole);
         assert_eq!((output.status.code(), stderr(&output)), (Some(0), String::new()));
     }
+}
+
+#[test]
+fn bytes_around_a_snapshot_are_counted_and_not_called_truncation() {
+    let scene = Scene::new();
+    let database = a_database();
+    let snapshot = [&database[..], &Sha256::digest(&database)[..]].concat();
+    let cut = format!("head -c {} bad.db", snapshot.len());
+    // Padding to whole pages leaves a valid db file, which `status` accepts with a warning.
+    for (extra, code) in
+        [(&b"done\n"[..], 3), (b"\r\n", 3), (&snapshot, 3), (&[0; PAGE - 32], 0), (&[0; PAGE], 0)]
+    {
+        let bytes = [&snapshot[..], extra].concat();
+        let status = scene.run(&["status", "bad.db"], &bytes);
+        for (output, code) in [(status, code), (scene.restore(&bytes, &[]), 3)] {
+            let message = stderr(&output);
+            assert_eq!(output.status.code(), Some(code), "{message}");
+            assert!(message.contains(&format!("{} extra bytes", extra.len())), "{message}");
+            assert!(message.contains(&cut) && !message.contains("truncated"), "{message}");
+        }
+    }
+    let output = scene.run(&["status", "bad.db"], &[&b"Welcome\n"[..], &snapshot].concat());
+    let message = stderr(&output);
+    assert_eq!(output.status.code(), Some(3), "{message}");
+    assert!(message.contains("8 bytes of text") && message.contains("tail -c +9"), "{message}");
+    let output = scene.run(&["status", "bad.db"], &[&database[..], &[0; 544]].concat());
+    assert_eq!(output.status.code(), Some(3));
+    assert!(stderr(&output).contains("unexpected file size: 544 bytes"), "{}", stderr(&output));
 }
 
 #[test]

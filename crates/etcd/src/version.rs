@@ -92,10 +92,14 @@ impl Marks {
         }
     }
 
-    /// The newest line that has left a mark: what the cluster ran.
+    /// The newest line that has left a mark: what the cluster ran. `None` if no mark tells, because
+    /// all lines up to 3.4 share one format.
     #[must_use]
-    pub fn written_by(&self) -> Line {
-        self.cluster.map_or(self.format(), |version| version.line().max(self.format()))
+    pub fn written_by(&self) -> Option<Line> {
+        let format = Some(self.format()).filter(|line| *line > Line::V3_4);
+        // Every cluster starts at version 3.0, until its members have agreed on their own.
+        let cluster = self.cluster.map(Version::line).filter(|line| line.minor > 0);
+        format.max(cluster)
     }
 
     /// Whether a restored directory boots on that line.
@@ -104,7 +108,7 @@ impl Marks {
     /// version; 3.4 and 3.5 look at neither, but a downgrade is not supported by etcd.
     #[must_use]
     pub fn boots_on(&self, line: Line) -> Boots {
-        let from = self.written_by();
+        let from = self.written_by().unwrap_or(self.format());
         if line >= from {
             Boots::Yes
         } else if line >= Line::V3_6 {
@@ -214,6 +218,9 @@ mod tests {
         assert_eq!(boots(marks("3.6.0", "3.7.0", true)), [Unsupported, Unsupported, No, Yes]);
         assert_eq!(marks("", "", false).format(), Line::V3_4);
         assert_eq!(marks("", "", true).format(), Line::V3_5);
+        assert_eq!(marks("", "3.2.0", false).written_by(), Some(Line { major: 3, minor: 2 }));
+        assert_eq!(marks("", "3.0.0", true).written_by(), Some(Line::V3_5));
+        assert_eq!(marks("", "", false).written_by(), None);
     }
 
     #[test]

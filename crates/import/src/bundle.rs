@@ -1,20 +1,13 @@
 //! Selects and extracts one database from a tar or zip file, which may contain several.
 
-use crate::packing::{Codec, UnpackError, copy_limited, is_database, peek};
+use crate::packing::{UnpackError, copy_snapshot, peek};
 use rekindle_etcd::digest::has_digest;
+use rekindle_etcd::header::has_magic;
 use std::io::{self, BufReader, Read, Seek, Write};
 
 /// The first bytes of gzip, zstd, zip, xz, bzip2 and age files.
 const PACKED_MAGICS: [&[u8]; 6] =
     [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PK\x03\x04", b"\xfd7zXZ", b"BZh", b"age-encryption.org/"];
-
-/// The container format of a bundle.
-#[derive(Clone, Copy)]
-pub(crate) enum BundleFormat {
-    Zip,
-    /// A tar file, with the compression around it.
-    Tar(Codec),
-}
 
 /// An entry of a bundle that begins like a bbolt database.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,43 +68,29 @@ struct BundleContents {
     read_error: Option<io::Error>,
 }
 
-/// Writes the database called `entry` to `out`. Without a name it is the only database, or else the only complete
-/// snapshot.
-pub(crate) fn extract(
-    mut input: impl Read + Seek + Send,
-    format: BundleFormat,
+/// Writes the database called `entry` in a tar to `out`. Without a name it is the only database, or
+/// else the only complete snapshot.
+pub(crate) fn from_tar(
+    input: impl Read,
     entry: Option<&str>,
     out: &mut (impl Write + Seek),
     max_bytes: u64,
 ) -> Result<BundleSelection, UnpackError> {
-    let entry = entry.map(|name| name.trim_start_matches("./"));
-    // The first candidate is extracted during the listing, so the usual bundle is decompressed only once.
-    let is_candidate =
-        |found: &Database| entry.is_none_or(|name| name == found.name) && found.bytes <= max_bytes;
-    let mut contents = scan(&mut input, format, is_candidate, out)?;
-    let used = contents.select(entry)?;
-    if used.bytes > max_bytes {
-        return Err(UnpackError::TooLarge { most: max_bytes });
-    }
-    if contents.extracted != Some(used.position) {
-        out.rewind()?;
-        let again = scan(&mut input, format, |found| *found == used, out)?;
-        if again.extracted.is_none() {
-            return Err(again
-                .read_error
-                .unwrap_or_else(|| io::ErrorKind::UnexpectedEof.into())
-                .into());
-        }
-    }
-    let member = used.name.strip_suffix("snap/db");
-    let has_wal = contents.wal_parents.iter().any(|parent| Some(parent.as_str()) == member);
-    contents.databases.retain(|other| *other != used);
-    Ok(BundleSelection {
-        extracted: used,
-        others: contents.databases,
-        has_wal,
-        packed_entries: contents.packed_entries,
-    })
+    let mut scan = BundleScan::new(entry, out, max_bytes);
+    let result = scan.scan_tar(input);
+    scan.finish(result)
+}
+
+/// Like [`from_tar`], for a zip file.
+pub(crate) fn from_zip(
+    input: impl Read + Seek,
+    entry: Option<&str>,
+    out: &mut (impl Write + Seek),
+    max_bytes: u64,
+) -> Result<BundleSelection, UnpackError> {
+    let mut scan = BundleScan::new(entry, out, max_bytes);
+    let result = scan.scan_zip(BufReader::new(input));
+    scan.finish(result)
 }
 
 impl BundleContents {
@@ -133,32 +112,56 @@ impl BundleContents {
     }
 }
 
-/// One pass over a bundle. It extracts the first database that `is_wanted` accepts.
-struct BundleScan<'a, F, W> {
+/// The only pass over a bundle, which may come from a pipe. Each database that is more suitable
+/// than the ones before it overwrites the output.
+struct BundleScan<'a, W> {
     contents: BundleContents,
-    is_wanted: F,
-    /// The destination of the database. `None` once an extraction has started.
-    out: Option<&'a mut W>,
+    /// The name of the requested database.
+    entry: Option<&'a str>,
+    out: &'a mut W,
+    max_bytes: u64,
 }
 
-fn scan<W: Write>(
-    mut input: impl Read + Seek + Send,
-    format: BundleFormat,
-    is_wanted: impl Fn(&Database) -> bool,
-    out: &mut W,
-) -> Result<BundleContents, UnpackError> {
-    input.rewind()?;
-    let input = BufReader::new(input);
-    let mut scan = BundleScan { contents: BundleContents::default(), is_wanted, out: Some(out) };
-    let result = match format {
-        BundleFormat::Zip => scan.scan_zip(input),
-        BundleFormat::Tar(packing) => scan.scan_tar(packing.decompress(input)?),
-    };
-    scan.record_read_error(result)?;
-    Ok(scan.contents)
-}
+impl<'a, W: Write + Seek> BundleScan<'a, W> {
+    fn new(entry: Option<&'a str>, out: &'a mut W, max_bytes: u64) -> Self {
+        let entry = entry.map(|name| name.trim_start_matches("./"));
+        Self { contents: BundleContents::default(), entry, out, max_bytes }
+    }
 
-impl<F: Fn(&Database) -> bool, W: Write> BundleScan<'_, F, W> {
+    /// Selects the database once the scan has ended with `result`.
+    fn finish(mut self, result: Result<(), UnpackError>) -> Result<BundleSelection, UnpackError> {
+        self.record_read_error(result)?;
+        let mut contents = self.contents;
+        let used = contents.select(self.entry)?;
+        if used.bytes > self.max_bytes {
+            return Err(UnpackError::TooLarge { most: self.max_bytes });
+        }
+        if contents.extracted != Some(used.position) {
+            let databases = contents.databases;
+            let ambiguous = UnpackError::NotSelected { fault: SelectError::Ambiguous, databases };
+            return Err(contents.read_error.map_or(ambiguous, UnpackError::Io));
+        }
+        let member = used.name.strip_suffix("snap/db");
+        let has_wal = contents.wal_parents.iter().any(|parent| Some(parent.as_str()) == member);
+        contents.databases.retain(|other| *other != used);
+        Ok(BundleSelection {
+            extracted: used,
+            others: contents.databases,
+            has_wal,
+            packed_entries: contents.packed_entries,
+        })
+    }
+
+    /// Whether `found` would be selected if the bundle ended with it.
+    fn is_wanted(&self, found: &Database) -> bool {
+        let earlier = &self.contents.databases;
+        match self.entry {
+            Some(name) => name == found.name,
+            None if found.is_snapshot() => !earlier.iter().any(Database::is_snapshot),
+            None => earlier.is_empty(),
+        }
+    }
+
     fn scan_zip(&mut self, input: impl Read + Seek) -> Result<(), UnpackError> {
         let damaged = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         let mut archive = zip::ZipArchive::new(input).map_err(damaged)?;
@@ -203,7 +206,7 @@ impl<F: Fn(&Database) -> bool, W: Write> BundleScan<'_, F, W> {
             self.contents.wal_parents.push(parent.to_owned());
         }
         let head = peek(&mut content)?;
-        if !is_database(&head) {
+        if !has_magic(&head) {
             if PACKED_MAGICS.iter().any(|magic| head.starts_with(magic)) {
                 self.contents.packed_entries.push(name);
             }
@@ -212,9 +215,14 @@ impl<F: Fn(&Database) -> bool, W: Write> BundleScan<'_, F, W> {
         let found = Database { name, bytes, position };
         // As with tar itself, an appended entry replaces an earlier one with the same name.
         self.contents.databases.retain(|earlier| earlier.name != found.name);
+        let is_wanted = self.is_wanted(&found) && bytes <= self.max_bytes;
         self.contents.databases.push(found.clone());
-        let Some(out) = self.out.take_if(|_| (self.is_wanted)(&found)) else { return Ok(()) };
-        match copy_limited(head.as_slice().chain(content), out, bytes) {
+        if !is_wanted {
+            return Ok(());
+        }
+        self.contents.extracted = None;
+        self.out.rewind()?;
+        match copy_snapshot(head.as_slice().chain(content), self.out, bytes) {
             Ok(copied) if copied == bytes => self.contents.extracted = Some(position),
             Ok(_) | Err(UnpackError::TooLarge { .. }) => {
                 let what = format!(

@@ -5,6 +5,7 @@
 //! - [`DeltaReader`]: a streaming reader for a delta snapshot.
 //! - [`unpack`]: extracts a snapshot from a compressed, tar or zip file.
 //! - [`time_from_name`]: a snapshot's time from its file name, for files whose timestamp is lost.
+//! - [`BackupLayout`]: the backup folders of kOps, OpenShift, kubespray and k0s.
 //! - [`untar`]: the host files that OpenShift stores next to its snapshot.
 //! - [`convert`]: translates another tool's settings into a Rekindle configuration.
 //!
@@ -19,6 +20,7 @@
 mod bundle;
 mod changes;
 mod file_names;
+mod folders;
 mod packing;
 mod resources;
 mod set;
@@ -27,7 +29,11 @@ mod settings;
 pub use bundle::{BundleSelection, Database, SelectError};
 pub use changes::{DeltaChange, DeltaError, DeltaReader};
 pub use file_names::time_from_name;
-pub use packing::{Codec, UnpackError, Unpacked, is_packed, unpack};
+pub use folders::{BackupLayout, KOPS_META, kops_time};
+pub use packing::{
+    Codec, MAX_UNPACKED_BYTES, UnpackError, Unpacked, copy_snapshot, is_packed, is_zip, peek,
+    unpack, unpack_stream,
+};
 pub use resources::{TarContents, TarEntry, TarKind, untar};
 pub use set::{ChainError, SnapshotChain, SnapshotKind, SnapshotName};
 pub use settings::{ConvertError, OutputForm, convert};

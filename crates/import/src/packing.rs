@@ -1,9 +1,24 @@
 //! Detects a backup's compression or container format from its first bytes, and unpacks it.
 
-use crate::bundle::{self, BundleFormat, BundleSelection, Database, SelectError};
+use crate::bundle::{self, BundleSelection, Database, SelectError};
 use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
+use rekindle_etcd::digest::DIGEST_BYTES;
+use rekindle_etcd::header::{HEAD_BYTES, LeadingBytes, declared_size, has_magic};
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use weezl::BitOrder;
+
+/// Size limit for an unpacked snapshot. etcd's documentation suggests at most 8 GiB, and the largest
+/// known clusters have about 100 GiB.
+pub const MAX_UNPACKED_BYTES: u64 = 256 << 30;
+/// Bytes by which a file may exceed twice the size of its database. bbolt grows a file ahead of its
+/// use, in steps of 16 MiB.
+const SLACK_BYTES: u64 = 64 << 20;
+/// Memory limit of the xz decoder. `xz -9` needs 65 MiB.
+const XZ_MEMORY_BYTES: u64 = 256 << 20;
+/// Number of compression formats that may be nested.
+const MAX_LAYERS: usize = 4;
+/// Bytes that are read after the end of a tar, so that the writer of a pipe can finish its padding.
+const TAR_PADDING_BYTES: u64 = 1 << 20;
 
 /// A compression format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +33,10 @@ pub enum Codec {
     Lzw,
     /// Zstandard (RFC 8878).
     Zstd,
+    /// xz, with one or more streams.
+    Xz,
+    /// bzip2, with one or more streams.
+    Bzip2,
 }
 
 impl Codec {
@@ -47,6 +66,12 @@ impl Codec {
             Self::Zlib => Box::new(ZlibDecoder::new(input)),
             Self::Lzw => Box::new(Lzw::new(input)),
             Self::Zstd => Box::new(zstd::Decoder::with_buffer(input)?),
+            Self::Xz => {
+                use liblzma::stream::{CONCATENATED, Stream};
+                let stream = Stream::new_stream_decoder(XZ_MEMORY_BYTES, CONCATENATED)?;
+                Box::new(liblzma::bufread::XzDecoder::new_stream(input, stream))
+            }
+            Self::Bzip2 => Box::new(bzip2::bufread::MultiBzDecoder::new(input)),
         })
     }
 }
@@ -118,6 +143,18 @@ pub enum UnpackError {
         /// Advice for the user.
         remedy: &'static str,
     },
+    /// The data does not begin like a database. The text says what it begins with.
+    #[error("{0}")]
+    NotDatabase(String),
+    /// The database does not begin at the start of the data.
+    #[error(transparent)]
+    Leading(LeadingBytes),
+    /// The data continues far beyond the end of the database.
+    #[error("the data continues far beyond the end of the database, which has {declared} bytes")]
+    Overlong {
+        /// The size that the database's meta pages state; 0 if they are corrupt.
+        declared: u64,
+    },
     /// The tar or zip file contains no etcd database.
     #[error("the file contains no etcd snapshot")]
     NoSnapshot,
@@ -137,9 +174,6 @@ pub enum UnpackError {
     },
 }
 
-/// bbolt's magic number and its offset in the first page (bbolt `db.go`).
-const BOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
-const BOLT_MAGIC_OFFSET: usize = 16;
 /// Number of bytes needed to detect a format. The tar magic is at offset 257.
 const HEADER_BYTES: usize = 512;
 
@@ -152,7 +186,7 @@ pub fn is_packed(mut input: impl Read + Seek) -> Result<bool, UnpackError> {
     Ok(OuterFormat::detect(&peek(&mut input)?)?.is_some())
 }
 
-/// Extracts the snapshot from a gzip, zstd, zlib or zip file, or from a tar that may be compressed.
+/// Extracts the snapshot from a compressed file, a zip file, or a tar that may be compressed.
 /// From a tar or zip it takes the database called `entry`; without a name, the only database or
 /// else the only complete snapshot.
 ///
@@ -169,24 +203,59 @@ pub fn unpack<R: Read + Seek + Send>(
 ) -> Result<Unpacked, UnpackError> {
     input.rewind()?;
     let Some(packed) = OuterFormat::detect(&peek(&mut input)?)? else { return Ok(Unpacked::Plain) };
-    let format = match packed {
-        OuterFormat::Zip => BundleFormat::Zip,
-        OuterFormat::Tar => BundleFormat::Tar(Codec::Plain),
-        OuterFormat::Stream(packing) => {
-            input.rewind()?;
-            let mut stream = packing.decompress(BufReader::new(&mut input))?;
-            let head = peek(&mut stream)?;
-            // A tar is the only format that is unpacked from inside a compressed stream.
-            if !matches!(OuterFormat::detect(&head)?, Some(OuterFormat::Tar)) {
-                let bytes = copy_limited(head.as_slice().chain(stream), out, most)?;
+    input.rewind()?;
+    match packed {
+        OuterFormat::Zip => Ok(from_bundle(packed, bundle::from_zip(input, entry, out, most)?)),
+        _ => unpack_stream(input, entry, out, most),
+    }
+}
+
+/// Whether `head` is the start of a zip file, which [`unpack_stream`] cannot read.
+#[must_use]
+pub fn is_zip(head: &[u8]) -> bool {
+    matches!(OuterFormat::detect(head), Ok(Some(OuterFormat::Zip)))
+}
+
+/// Like [`unpack`], for input that can be read only once. A snapshot that is not packed is copied.
+///
+/// # Errors
+/// As for [`unpack`].
+pub fn unpack_stream<'a>(
+    input: impl Read + Send + 'a,
+    entry: Option<&str>,
+    out: &mut (impl Write + Seek),
+    most: u64,
+) -> Result<Unpacked, UnpackError> {
+    let mut stream: Box<dyn Read + Send + 'a> = Box::new(input);
+    let mut outermost = None;
+    for _ in 0..=MAX_LAYERS {
+        let head = peek(&mut stream)?;
+        let format = OuterFormat::detect(&head)?;
+        let packed = *outermost.get_or_insert(format.unwrap_or(OuterFormat::Stream(Codec::Plain)));
+        let mut whole = BufReader::new(io::Cursor::new(head).chain(stream));
+        match format {
+            Some(OuterFormat::Stream(codec)) => stream = codec.decompress(whole)?,
+            Some(OuterFormat::Tar) => {
+                let selection = bundle::from_tar(&mut whole, entry, out, most)?;
+                let _ = io::copy(&mut whole.take(TAR_PADDING_BYTES), &mut io::sink());
+                return Ok(from_bundle(packed, selection));
+            }
+            Some(OuterFormat::Zip) => break,
+            None => {
+                let bytes = copy_snapshot(whole, out, most)?;
                 return Ok(Unpacked::Snapshot { packed: packed.name(), bytes, selection: None });
             }
-            BundleFormat::Tar(packing)
         }
-    };
-    let selection = bundle::extract(input, format, entry, out, most)?;
+    }
+    Err(UnpackError::Unsupported {
+        what: "a compressed zip file, or compressed too many times",
+        remedy: "decompress the file first",
+    })
+}
+
+fn from_bundle(packed: OuterFormat, selection: BundleSelection) -> Unpacked {
     let bytes = selection.extracted.bytes;
-    Ok(Unpacked::Snapshot { packed: packed.name(), bytes, selection: Some(selection) })
+    Unpacked::Snapshot { packed: packed.name(), bytes, selection: Some(selection) }
 }
 
 /// The outer format of a file, as detected from its first bytes.
@@ -199,7 +268,7 @@ enum OuterFormat {
 
 impl OuterFormat {
     fn detect(head: &[u8]) -> Result<Option<Self>, UnpackError> {
-        if head.get(BOLT_MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(&BOLT_MAGIC)) {
+        if has_magic(head) {
             return Ok(None);
         }
         if head.starts_with(b"age-encryption.org/v1") {
@@ -208,7 +277,12 @@ impl OuterFormat {
         }
         Ok(match head {
             [0x1f, 0x8b, ..] => Some(Self::Stream(Codec::Gzip)),
-            [0x28, 0xb5, 0x2f, 0xfd, ..] => Some(Self::Stream(Codec::Zstd)),
+            // pzstd begins with a skippable frame.
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
+                Some(Self::Stream(Codec::Zstd))
+            }
+            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Some(Self::Stream(Codec::Xz)),
+            [b'B', b'Z', b'h', b'1'..=b'9', ..] => Some(Self::Stream(Codec::Bzip2)),
             [b'P', b'K', 3, 4, ..] => Some(Self::Zip),
             [0x78, 0x01 | 0x5e | 0x9c | 0xda, ..] => Some(Self::Stream(Codec::Zlib)),
             _ if head.get(257..262) == Some(b"ustar") => Some(Self::Tar),
@@ -222,6 +296,8 @@ impl OuterFormat {
             Self::Tar => "tar",
             Self::Stream(Codec::Gzip) => "gzip",
             Self::Stream(Codec::Zstd) => "zstd",
+            Self::Stream(Codec::Xz) => "xz",
+            Self::Stream(Codec::Bzip2) => "bzip2",
             Self::Stream(Codec::Zlib) => "zlib",
             Self::Stream(Codec::Lzw) => "lzw",
             Self::Stream(Codec::Plain) => "nothing",
@@ -230,23 +306,62 @@ impl OuterFormat {
 }
 
 /// Reads the first bytes of a stream, enough to recognise its format.
-pub(crate) fn peek(stream: &mut impl Read) -> io::Result<Vec<u8>> {
+///
+/// # Errors
+/// The stream cannot be read.
+pub fn peek(stream: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut head = Vec::new();
     stream.take(HEADER_BYTES as u64).read_to_end(&mut head)?;
     Ok(head)
 }
 
-pub(crate) fn is_database(head: &[u8]) -> bool {
-    head.get(BOLT_MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(&BOLT_MAGIC))
-}
-
-pub(crate) fn copy_limited(
-    input: impl Read,
+/// Copies a snapshot or db file of at most `most` bytes, and returns its size. Nothing is written
+/// unless the input begins like a database, whose stated size then bounds the copy.
+///
+/// # Errors
+/// Returns an [`UnpackError`], after which the contents of `out` are not a valid snapshot.
+pub fn copy_snapshot(
+    mut input: impl Read,
     out: &mut impl Write,
     most: u64,
 ) -> Result<u64, UnpackError> {
-    let copied = io::copy(&mut input.take(most.saturating_add(1)), out)?;
-    if copied > most { Err(UnpackError::TooLarge { most }) } else { Ok(copied) }
+    let mut head = Vec::new();
+    let read = input.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head);
+    let declared = match (declared_size(&head), read) {
+        (Ok(declared), Err(error)) => return Err(explain(error, head.len() as u64, declared)),
+        (Ok(declared), Ok(_)) => declared,
+        (Err(_), Err(error)) => return Err(error.into()),
+        // Opening the copy reports what is wrong with its meta pages.
+        (Err(_), Ok(_)) if has_magic(&head) => 0,
+        (Err(error), Ok(_)) => {
+            let other = || UnpackError::NotDatabase(error.to_string());
+            return Err(LeadingBytes::find(&head).map_or_else(other, UnpackError::Leading));
+        }
+    };
+    if declared > MAX_UNPACKED_BYTES {
+        return Err(UnpackError::TooLarge { most: MAX_UNPACKED_BYTES });
+    }
+    let plausible = declared.saturating_mul(2).saturating_add(SLACK_BYTES);
+    let limit = plausible.min(most).saturating_add(1);
+    let mut limited = head.as_slice().chain(input).take(limit);
+    match io::copy(&mut limited, out) {
+        Ok(copied) if copied > plausible => Err(UnpackError::Overlong { declared }),
+        Ok(copied) if copied > most => Err(UnpackError::TooLarge { most }),
+        Ok(copied) => Ok(copied),
+        Err(error) => Err(explain(error, limit - limited.limit(), declared)),
+    }
+}
+
+/// Adds to a decoder's error that it came after a whole snapshot, which is therefore not truncated.
+fn explain(error: io::Error, read: u64, declared: u64) -> UnpackError {
+    if read.checked_sub(declared) != Some(DIGEST_BYTES as u64) || error.raw_os_error().is_some() {
+        return error.into();
+    }
+    let message = format!(
+        "all {read} bytes of the snapshot were unpacked, but the compressed data has an invalid \
+         ending or is followed by extra bytes ({error})"
+    );
+    io::Error::new(error.kind(), message).into()
 }
 
 #[cfg(test)]
@@ -259,13 +374,25 @@ mod tests {
     /// Returns bytes that start like a bbolt database.
     fn fake_database() -> Vec<u8> {
         let mut bytes = vec![0; 100_000];
-        bytes[BOLT_MAGIC_OFFSET..BOLT_MAGIC_OFFSET + 4].copy_from_slice(&BOLT_MAGIC);
+        bytes[16..20].copy_from_slice(&0xED0C_DAED_u32.to_le_bytes());
         bytes.iter_mut().skip(64).zip(0..).for_each(|(byte, at)| *byte = (at % 251) as u8);
         bytes
     }
 
     fn gzip(bytes: &[u8]) -> Vec<u8> {
         let mut packer = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        packer.write_all(bytes).unwrap();
+        packer.finish().unwrap()
+    }
+
+    fn xz(bytes: &[u8]) -> Vec<u8> {
+        let mut packer = liblzma::write::XzEncoder::new(Vec::new(), 0);
+        packer.write_all(bytes).unwrap();
+        packer.finish().unwrap()
+    }
+
+    fn bzip2(bytes: &[u8]) -> Vec<u8> {
+        let mut packer = bzip2::write::BzEncoder::new(Vec::new(), bzip2::Compression::fast());
         packer.write_all(bytes).unwrap();
         packer.finish().unwrap()
     }
@@ -387,6 +514,39 @@ mod tests {
         check_unpacks(&make_zip(files), "zip");
         check_unpacks(&make_tar(files), "tar");
         check_unpacks(&gzip(&make_tar(files)), "gzip");
+        let (first, second) = db.split_at(30_000);
+        check_unpacks(&[xz(first), xz(second)].concat(), "xz");
+        check_unpacks(&[bzip2(first), bzip2(second)].concat(), "bzip2");
+        check_unpacks(&xz(&make_tar(files)), "xz");
+        check_unpacks(&bzip2(&make_tar(files)), "bzip2");
+        check_unpacks(&gzip(&xz(&db)), "gzip");
+    }
+
+    #[test]
+    fn writes_nothing_unless_the_data_begins_like_a_database() {
+        let zeros = vec![0; 200_000];
+        let files: &[(&str, &[u8])] = &[("snapshot.db", &zeros)];
+        for packed in [
+            gzip(&zeros),
+            zstd::encode_all(&*zeros, 1).unwrap(),
+            xz(&zeros),
+            bzip2(&zeros),
+            gzip(&xz(&zeros)),
+            make_zip(files),
+            gzip(&make_tar(files)),
+        ] {
+            let mut out = Cursor::new(Vec::new());
+            let error = unpack(Cursor::new(packed), None, &mut out, u64::MAX).unwrap_err();
+            assert!(matches!(error, UnpackError::NotDatabase(_) | UnpackError::NoSnapshot));
+            assert!(out.get_ref().is_empty());
+        }
+    }
+
+    #[test]
+    fn stops_reading_endless_data_after_a_header() {
+        let endless = Cursor::new(fake_database()).chain(io::repeat(0));
+        let error = copy_snapshot(endless, &mut io::sink(), u64::MAX).unwrap_err();
+        assert!(matches!(error, UnpackError::Overlong { .. }), "{error}");
     }
 
     #[test]
@@ -399,8 +559,7 @@ mod tests {
         check(&make_tar(&[("a", b"b")]), 1 << 20, "no etcd snapshot");
         check(&gzip(&make_tar(&[("metadata/version", b"1")])), 1 << 20, "Velero");
         check(b"age-encryption.org/v1\n-> X25519", 1 << 20, "encrypted with age");
-        // A megabyte of zeros compresses to very few bytes.
-        check(&gzip(&vec![0; 1 << 20]), 1000, "more than 1000 bytes");
+        check(&gzip(&fake_database()), 1000, "more than 1000 bytes");
         check(&gzip(&fake_database())[..500], 1 << 20, "");
     }
 

@@ -9,6 +9,7 @@ use rekindle_archive::format::Fingerprint;
 use rekindle_config::{Archive, Cluster, Config};
 use std::ffi::OsString;
 use std::fmt::{self, Display};
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -90,6 +91,16 @@ impl Context {
     /// See [`Ui::print`].
     pub fn print(&self, text: &str) -> Result<(), Failure> {
         self.ui.print(text)
+    }
+
+    /// See [`Ui::binary_input`].
+    pub(crate) fn binary_input(&self) -> Result<Box<dyn Read + Send>, Failure> {
+        self.ui.binary_input()
+    }
+
+    /// See [`Ui::binary_output`].
+    pub(crate) fn binary_output(&self) -> Result<Box<dyn Write>, Failure> {
+        self.ui.binary_output()
     }
 
     /// See [`Ui::show`].

@@ -4,6 +4,7 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::ui::{Progress, Ui};
 use parking_lot::Mutex;
+use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -66,6 +67,14 @@ impl Ui for RecordingUi {
     fn print(&self, text: &str) -> Result<(), Failure> {
         self.record(UiEvent::Printed, text);
         Ok(())
+    }
+
+    fn binary_input(&self) -> Result<Box<dyn Read + Send>, Failure> {
+        Ok(Box::new(io::empty()))
+    }
+
+    fn binary_output(&self) -> Result<Box<dyn Write>, Failure> {
+        Ok(Box::new(io::sink()))
     }
 
     fn show(&self, text: &str) {

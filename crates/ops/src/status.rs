@@ -5,8 +5,9 @@ use crate::error::Failure;
 use crate::options::{ReadKeyOptions, StorageOptions};
 use crate::outcome::Outcome;
 use crate::report::{Output, Tone};
-use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions, WalSummary};
+use crate::source::{AuthPolicy, LengthFault, Source, SourceKind, SourceOptions, WalSummary};
 use crate::text::{self, group_digits};
+use crate::time::format_time;
 use rekindle_bolt::Usage;
 use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::{AlarmKind, Boots, BucketUse, Error, Facts, KeyCount, Line, Member, Status};
@@ -69,20 +70,31 @@ pub fn status(context: &Context, options: &StatusOptions) -> Result<Outcome, Fai
     };
     // Unreadable metadata buckets are one more finding; the rest of the report is still useful.
     let facts = backend.facts();
-    let truncation = source.describe_truncation(backend.db().page_size());
+    let length_fault = unusable_length(&source, backend.db().page_size());
+    if let Some(extra) = source.extra_bytes_error().filter(|_| length_fault.is_none()) {
+        context.warn(format!("{}; {}", extra.message, extra.remedy.unwrap_or_default()));
+    }
     let report = StatusReport {
         source: &source,
         status: &status,
         facts: &facts,
         digest: &digest,
-        truncation,
+        length_fault,
     };
     Ok(Outcome { report: report.output(), status: report.ensure_intact() })
+}
+
+/// The fault of a file that does not consist of whole pages.
+fn unusable_length(source: &Source, page_size: usize) -> Option<LengthFault> {
+    source.length_fault().filter(|_| !source.has_whole_pages(page_size))
 }
 
 /// The result of the hash check, if it was requested. A missing hash is a failure. A
 /// base backup has digests of its own.
 fn verify_hash(source: &Source, is_requested: bool) -> Option<Result<Sha256Digest, Failure>> {
+    if let Some(extra) = source.extra_bytes_error().filter(|_| is_requested) {
+        return Some(Err(extra));
+    }
     if is_requested && source.require_hash().is_err() {
         let message = "cannot verify the SHA-256 checksum, because the file has none: it is a db file or a \
              truncated snapshot";
@@ -97,9 +109,9 @@ pub fn ensure_intact(source: &Source) -> Result<(), Failure> {
     let backend = source.backend()?;
     let status = backend.status(KeyCount::Reckoned);
     let status = status.map_err(|error| Failure::from(error).with_path(&source.path))?;
-    let (facts, truncation) =
-        (backend.facts(), source.describe_truncation(backend.db().page_size()));
-    StatusReport { source, status: &status, facts: &facts, digest: &None, truncation }
+    let (facts, length_fault) =
+        (backend.facts(), unusable_length(source, backend.db().page_size()));
+    StatusReport { source, status: &status, facts: &facts, digest: &None, length_fault }
         .ensure_intact()
 }
 
@@ -108,15 +120,14 @@ struct StatusReport<'a> {
     status: &'a Status,
     facts: &'a Result<Facts, Error>,
     digest: &'a Option<Result<Sha256Digest, Failure>>,
-    /// Describes the truncation, if the file is truncated.
-    truncation: Option<String>,
+    length_fault: Option<LengthFault>,
 }
 
 impl StatusReport<'_> {
     /// All problems found, one line each.
     fn findings(&self) -> Vec<String> {
         let status = self.status;
-        let mut findings: Vec<_> = self.truncation.iter().cloned().collect();
+        let mut findings: Vec<_> = self.length_fault.iter().map(ToString::to_string).collect();
         findings.extend(status.report.findings.iter().map(ToString::to_string));
         findings.extend(status.record_damage.iter().map(ToString::to_string));
         findings.extend(self.facts.as_ref().err().map(ToString::to_string));
@@ -126,15 +137,24 @@ impl StatusReport<'_> {
         findings
     }
 
+    /// The failure for an intact snapshot whose only problem is the data that follows it.
+    fn only_extra_bytes(&self) -> Option<Failure> {
+        let is_intact = self.status.report.findings_total + self.status.record_damage_total == 0;
+        self.source.extra_bytes_error().filter(|_| is_intact && self.facts.is_ok())
+    }
+
     /// Fails with [`Code::BadData`] if any corruption was found.
     fn ensure_intact(&self) -> Result<(), Failure> {
         let count = self.status.report.findings_total
             + self.status.record_damage_total
-            + u64::from(self.truncation.is_some())
+            + u64::from(self.length_fault.is_some())
             + u64::from(self.facts.is_err())
             + u64::from(matches!(self.digest, Some(Err(_))));
         if count == 0 {
             return Ok(());
+        }
+        if let Some(failure) = self.only_extra_bytes() {
+            return Err(failure);
         }
         let first = self.findings().into_iter().next().unwrap_or_default();
         let message = format!(
@@ -144,7 +164,7 @@ impl StatusReport<'_> {
         let failure = Failure::new(Code::BadData, message).with_path(&self.source.path);
         let is_lossless = self.status.report.content_damage == 0
             && self.status.record_damage_total == 0
-            && self.truncation.is_none()
+            && self.length_fault.is_none()
             && self.facts.is_ok()
             && !matches!(self.digest, Some(Err(_)));
         Err(if is_lossless {
@@ -193,6 +213,9 @@ impl StatusReport<'_> {
         out.add("source", "Source", self.source_field());
         if let Some(entry) = &self.source.bundle_entry {
             out.add("entry", "Entry", entry.clone());
+        }
+        if let Some(time) = self.source.taken_at {
+            out.json.insert("backupTime".to_owned(), format_time(time).into());
         }
         self.add_digest(&mut out);
         if let Ok(facts) = self.facts {
@@ -311,15 +334,23 @@ impl StatusReport<'_> {
 
     /// The `source` value in output for programs, which must not change.
     fn source_field(&self) -> String {
-        match self.truncation {
-            Some(_) => "snapshot or db file that was cut".to_owned(),
+        match self.length_fault {
+            Some(LengthFault::Truncated { .. }) => "snapshot or db file that was cut".to_owned(),
+            Some(_) => "snapshot or db file with extra bytes".to_owned(),
             None => self.source.status_field(),
         }
     }
 
     fn source_line(&self) -> String {
-        if self.truncation.is_some() {
-            return "truncated snapshot or db file".to_owned();
+        match self.source.length_fault() {
+            Some(LengthFault::Truncated { .. }) => {
+                return "truncated snapshot or db file".to_owned();
+            }
+            Some(LengthFault::Unexplained { .. }) => {
+                return "snapshot or db file of unexpected size".to_owned();
+            }
+            Some(LengthFault::ExtraBytes { .. }) => return self.source.describe(),
+            None => {}
         }
         let digest = match (&self.source.kind, self.digest) {
             (SourceKind::Snapshot(_), None) => {
@@ -338,6 +369,9 @@ impl StatusReport<'_> {
 
     fn checker_lines(&self) -> String {
         let findings = self.findings();
+        if self.only_extra_bytes().is_some() {
+            return "the snapshot itself is intact, and matches its SHA-256".to_owned();
+        }
         if findings.is_empty() {
             // The checker validates the page structure, not the contents of values.
             let unproven = match (&self.source.kind, self.digest) {
@@ -469,7 +503,13 @@ pub(crate) fn compatibility_line(facts: &Facts) -> String {
         let lines = RELEASE_LINES.iter().filter(|line| facts.marks.boots_on(**line) == boots);
         lines.map(ToString::to_string).collect::<Vec<_>>().join(", ")
     };
-    let mut line = format!("written by {}; starts on {}", facts.marks.written_by(), on(Boots::Yes));
+    let mut line = match facts.marks.written_by() {
+        Some(old) if old < Line::V3_4 => {
+            return format!("written by {old}; restoring it is untested");
+        }
+        Some(writer) => format!("written by {writer}; starts on {}", on(Boots::Yes)),
+        None => format!("version not recorded; starts on {}", on(Boots::Yes)),
+    };
     let refused = on(Boots::No);
     if !refused.is_empty() {
         line += &format!("; does not start on {refused}");

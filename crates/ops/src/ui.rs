@@ -1,8 +1,12 @@
 //! The interface through which a workflow reaches its user.
 
 use crate::error::Failure;
+use std::io::{Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+
+/// The name of standard input as a source, and of standard output as a target.
+pub const STANDARD_STREAM: &str = "-";
 
 /// An operation whose progress is shown.
 #[derive(Clone, Copy)]
@@ -22,6 +26,18 @@ pub trait Ui: Send + Sync {
     /// # Errors
     /// The output cannot be written. A closed pipe is not an error.
     fn print(&self, text: &str) -> Result<(), Failure>;
+
+    /// Takes standard input to read a snapshot from. Questions are then answered elsewhere.
+    ///
+    /// # Errors
+    /// Standard input is a terminal, or was already taken.
+    fn binary_input(&self) -> Result<Box<dyn Read + Send>, Failure>;
+
+    /// Opens standard output to write a snapshot to, without buffering.
+    ///
+    /// # Errors
+    /// Standard output is a terminal.
+    fn binary_output(&self) -> Result<Box<dyn Write>, Failure>;
 
     /// Writes text, such as a plan, to standard error at every log level. Adds no line break.
     fn show(&self, text: &str);

@@ -116,6 +116,7 @@ fn is_source(argument: &OsStr) -> bool {
     let before_point = text.split('@').next().unwrap_or_default();
     text.contains("://")
         || before_point == rekindle_ops::browse::open::LIVE_SOURCE
+        || text == rekindle_ops::ui::STANDARD_STREAM
         || (text != "/" && (Path::new(argument).exists() || Path::new(before_point).exists()))
 }
 

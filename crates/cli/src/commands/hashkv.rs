@@ -20,7 +20,8 @@ use std::path::PathBuf;
 /// equal hashes mean equal data. The source is never modified.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct HashkvArgs {
-    /// Snapshot file, db file, data directory of a stopped member, or ARCHIVE[@POINT].
+    /// Snapshot file (- for standard input), db file, backup folder, data directory of a stopped
+    /// member, or ARCHIVE[@POINT].
     #[arg(required_unless_present = "storage_provider")]
     pub source: Option<PathBuf>,
     #[command(flatten)]
@@ -71,9 +72,8 @@ pub(crate) fn run(context: &Context, args: &HashkvArgs) -> Result<(), Failure> {
         auth_policy: AuthPolicy::Unchecked,
     };
     let source = Source::open_any(context, &path, None, &access)?.with_read_ahead();
-    let backend = source.backend()?;
-    if let Some(truncation) = source.describe_truncation(backend.db().page_size()) {
-        context.warn(format!("{}: {truncation}", source.path.display()));
+    if let Some(fault) = source.length_fault() {
+        context.warn(format!("{}: {fault}", source.path.display()));
     }
     let hash = source.hash_kv(&request).map_err(|failure| match failure.code {
         Code::NotFound => failure.remedy("run rekindle status to see the available revisions"),

@@ -2,11 +2,12 @@
 
 use crate::args::keys::{EncryptArgs, WriteKeyArgs};
 use crate::args::{ConnectArgs, ENVIRONMENT_HELP, OutputArgs, SpoolArgs, StoreArgs};
-use crate::output::print_report;
+use crate::output::{format_report, print_report};
 use clap::Args as ClapArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::save::{SaveOptions, save};
+use rekindle_ops::ui::STANDARD_STREAM;
 
 /// Save a snapshot to a file, a URL or an archive.
 ///
@@ -17,7 +18,8 @@ use rekindle_ops::save::{SaveOptions, save};
 #[command(after_help = ENVIRONMENT_HELP)]
 pub(crate) struct SaveArgs {
     /// File, URL or archive to write to. Date patterns such as %Y-%m-%d are expanded in UTC. An
-    /// existing file or object is replaced after the new one is complete.
+    /// existing file or object is replaced after the new one is complete. With -, the verified
+    /// snapshot goes to standard output and the report to standard error.
     #[arg(required_unless_present = "storage_provider")]
     pub target: Option<String>,
     #[command(flatten)]
@@ -75,6 +77,11 @@ impl From<&SaveArgs> for SaveOptions {
 
 pub(crate) fn run(context: &Context, args: &SaveArgs) -> Result<(), Failure> {
     let outcome = save(context, &args.into())?;
-    print_report(&outcome.report, args.output.format())?;
+    match args.target.as_deref() {
+        Some(STANDARD_STREAM) => {
+            context.show(&format_report(&outcome.report, args.output.format()))
+        }
+        _ => print_report(&outcome.report, args.output.format())?,
+    }
     outcome.status
 }

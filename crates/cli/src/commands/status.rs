@@ -15,7 +15,8 @@ use std::path::PathBuf;
 /// resources. The source is never modified. Exit code 3 if it is corrupt.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct StatusArgs {
-    /// Snapshot file, db file, data directory of a stopped member, or ARCHIVE[@POINT].
+    /// Snapshot file (- for standard input), db file, backup folder, data directory of a stopped
+    /// member, or ARCHIVE[@POINT].
     #[arg(required_unless_present = "storage_provider")]
     pub source: Option<PathBuf>,
     #[command(flatten)]

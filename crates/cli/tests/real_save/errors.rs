@@ -121,9 +121,7 @@ fn rejects_invalid_file_names() {
     let directory = target.dir().display().to_string();
     check(2, &target, &mut save(&directory), &["is a directory", "%Y"]);
     check(2, &target, &mut save("ftp://bucket/x"), &["ftp://", "s3://BUCKET"]);
-    for nothing in ["", "-"] {
-        check(2, &target, &mut save(nothing), &["invalid snapshot file name", "specify a file"]);
-    }
+    check(2, &target, &mut save(""), &["invalid snapshot file name", "specify a file"]);
     check(2, &target, &mut save("%!.db"), &["%!", "write %%"]);
 }
 

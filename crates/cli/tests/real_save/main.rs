@@ -8,3 +8,4 @@ mod errors;
 mod etcdctl;
 mod faults;
 mod history;
+mod pipes;

@@ -8,9 +8,11 @@ use crate::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
 use crate::snapshots::is_encrypted;
 use crate::source::point::parse_source;
 use crate::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
+use crate::ui::STANDARD_STREAM;
 use rekindle_archive::FoundRecord;
 use rekindle_browse::KeyFilter;
 use rekindle_etcd::{Error, KeyValue, RecordKey, RecordsError, Revision, read_record};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 /// Source name for the running cluster that the connection flags select.
@@ -63,16 +65,18 @@ impl BrowseOptions {
             }
             _ => false,
         };
+        // A pipe cannot be inspected in advance, and ignores keys that it does not need.
+        let is_pipe = source.as_os_str() == STANDARD_STREAM
+            || source.metadata().is_ok_and(|found| found.file_type().is_fifo());
+        let needs_keys = || is_pipe || is_encrypted(context, source, store);
         match is_archive {
             true => self.open(context, source, store),
-            false if !self.keys.identities.is_empty() && is_encrypted(context, source, store) => {
-                self.open_with(
-                    context,
-                    &ReadKeyOptions { fingerprint: None, ..self.keys.clone() },
-                    source,
-                    store,
-                )
-            }
+            false if !self.keys.identities.is_empty() && needs_keys() => self.open_with(
+                context,
+                &ReadKeyOptions { fingerprint: None, ..self.keys.clone() },
+                source,
+                store,
+            ),
             false => self.open_with(context, &ReadKeyOptions::default(), source, store),
         }
     }

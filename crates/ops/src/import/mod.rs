@@ -55,6 +55,10 @@ pub struct ImportOptions {
 /// Shows the plan and imports the backups. Returns `None` for a dry run. The status is an error if a
 /// file was skipped.
 pub fn run(context: &Context, options: &ImportOptions) -> Result<Option<Outcome>, Failure> {
+    if options.from == crate::ui::STANDARD_STREAM {
+        return Err(Failure::usage("cannot import from standard input, which has no backup time")
+            .remedy("write the snapshot to a file, and import that file"));
+    }
     let location = Location::parse(split_entry(&options.from).0)?;
     let other = options.store.for_second(&options.other);
     let Some(mut objects) = BrctlBackups::find(context, &location, &other)? else {

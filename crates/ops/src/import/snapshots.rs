@@ -5,6 +5,7 @@ use crate::context::Context;
 use crate::error::{Failure, host_files_failure};
 use crate::options::{ReadKeyOptions, StorageOptions};
 use crate::report::Output;
+use crate::source::folder::{backup_time, list_backups};
 use crate::source::foreign::ingest::Importer;
 use crate::source::{AuthPolicy, Source, SourceOptions, split_entry};
 use crate::text;
@@ -14,7 +15,7 @@ use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup, MAX_
 use rekindle_archive::format::header::{Moment, ObjectFacts};
 use rekindle_archive::{Archive, Location, Store};
 use rekindle_etcd::{ClusterId, MemberId};
-use rekindle_import::{Codec, TarContents, TarKind, time_from_name, untar};
+use rekindle_import::{Codec, KOPS_META, TarContents, TarKind, time_from_name, untar};
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
 use std::io::{BufReader, Read};
@@ -23,7 +24,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 /// Suffixes of files that are often stored next to snapshots: checksums, notes and partial saves.
-const SIDECAR_SUFFIXES: [&str; 11] = [
+const SIDECAR_SUFFIXES: [&str; 12] = [
+    KOPS_META,
     ".sha256",
     ".sha256sum",
     ".sha1",
@@ -70,15 +72,56 @@ pub(super) struct PlainSnapshots {
 }
 
 impl PlainSnapshots {
-    /// Lists snapshot candidates by name. Subdirectories are not searched, because they may belong
-    /// to other clusters.
+    /// Lists snapshot candidates by name. Subdirectories may belong to other clusters, so they are
+    /// searched only for the backup folders of kOps and kubespray.
     pub(super) fn find(
         context: &Context,
         location: &Location,
         store: &StorageOptions,
     ) -> Result<Self, Failure> {
+        let (options, (store, names)) = (store, Self::list(context, location, store)?);
+        let mut names: Vec<_> = names.into_iter().filter(|name| may_be_snapshot(name)).collect();
+        if names.is_empty() {
+            names = list_backups(context, location, options)?;
+        }
+        let mut found: Vec<ImportCandidate> = Vec::new();
+        // A timestamp that all names share cannot be the backup time.
+        let snapshots = names.iter().filter(|name| !name.starts_with(RESOURCES_PREFIX));
+        let times: Vec<_> = snapshots.map(|name| time_from_name(name)).collect();
+        let is_own = times.len() == 1 || times.iter().collect::<BTreeSet<_>>().len() > 1;
+        for name in names {
+            let path = PathBuf::from(store.full_name(&name));
+            let at = match location {
+                Location::Directory(_) => modified_time(&path)?,
+                Location::Bucket { .. } => store.modified(&name)?,
+            };
+            // OpenShift's files have the time of the snapshot that they were saved with.
+            let snapshot = name.replace(RESOURCES_PREFIX, "snapshot");
+            let snapshot =
+                if snapshot == name { snapshot } else { snapshot.replace(".tar.gz", ".db") };
+            let stated = backup_time(context, &store.full_name(&snapshot), options);
+            let named = plausible_time(&name, at).filter(|_| is_own && stated.is_none());
+            found.push(ImportCandidate {
+                name,
+                path,
+                taken_at: stated.or(named).unwrap_or(at),
+                is_copy: named.is_some(),
+            });
+        }
+        found.sort_by(|a, b| (a.taken_at, &a.name).cmp(&(b.taken_at, &b.name)));
+        let (resources, snapshots) =
+            found.into_iter().partition(|it| it.base_name().starts_with(RESOURCES_PREFIX));
+        Ok(Self { store, snapshots, resources })
+    }
+
+    /// The files directly in `location`, or the one file that it names.
+    fn list(
+        context: &Context,
+        location: &Location,
+        store: &StorageOptions,
+    ) -> Result<(Store, Vec<String>), Failure> {
         let store = store.clone().read_only();
-        let (store, names) = match location {
+        Ok(match location {
             Location::Directory(path) if path.is_file() => {
                 let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
                 let parent = parent.unwrap_or(Path::new(".")).to_owned();
@@ -107,31 +150,7 @@ impl PlainSnapshots {
                     _ => (below, names.into_iter().filter(|it| !it.contains('/')).collect()),
                 }
             }
-        };
-        let mut found: Vec<ImportCandidate> = Vec::new();
-        let names: Vec<String> = names.into_iter().filter(|name| may_be_snapshot(name)).collect();
-        // A timestamp that all names share cannot be the backup time.
-        let snapshots = names.iter().filter(|name| !name.starts_with(RESOURCES_PREFIX));
-        let times: Vec<_> = snapshots.map(|name| time_from_name(name)).collect();
-        let is_own = times.len() == 1 || times.iter().collect::<BTreeSet<_>>().len() > 1;
-        for name in names {
-            let path = PathBuf::from(store.full_name(&name));
-            let at = match location {
-                Location::Directory(_) => modified_time(&path)?,
-                Location::Bucket { .. } => store.modified(&name)?,
-            };
-            let named = plausible_time(&name, at).filter(|_| is_own);
-            found.push(ImportCandidate {
-                name,
-                path,
-                taken_at: named.unwrap_or(at),
-                is_copy: named.is_some(),
-            });
-        }
-        found.sort_by(|a, b| (a.taken_at, &a.name).cmp(&(b.taken_at, &b.name)));
-        let (resources, snapshots) =
-            found.into_iter().partition(|it| it.base_name().starts_with(RESOURCES_PREFIX));
-        Ok(Self { store, snapshots, resources })
+        })
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -54,30 +54,45 @@ pub(super) fn recipients(
 
 /// A checked snapshot in the staging directory.
 pub(super) struct SpooledSnapshot<'a> {
-    pub path: &'a Path,
+    path: &'a Path,
+    file: File,
     /// CRC-32C of the bytes that the member sent.
-    pub crc: u32,
+    crc: u32,
 }
 
-impl SpooledSnapshot<'_> {
-    /// Encrypts the snapshot into `write`, and returns the number of bytes written.
-    pub(super) fn encrypt(
-        &self,
+impl<'a> SpooledSnapshot<'a> {
+    /// Opens the staging file, which may then be removed.
+    pub(super) fn open(path: &'a Path, crc: u32) -> Result<Self, Failure> {
+        let file = File::open(path).map_err(|error| Failure::io("opening", path, &error))?;
+        Ok(Self { path, file, crc })
+    }
+
+    /// Passes the snapshot to `write`, encrypted if there are recipients. Returns the number of
+    /// bytes written.
+    pub(super) fn copy(
+        self,
         encryption: Encryption<'_>,
         calls: &CallRunner,
-        write: impl FnMut(Bytes) -> Result<(), Failure>,
+        mut write: impl FnMut(Bytes) -> Result<(), Failure>,
     ) -> Result<u64, Failure> {
         let failed = |error| Failure::io("reading", self.path, &error);
-        let file = File::open(self.path).map_err(failed)?;
         let mut crc = Crc32c::new();
         let mut next = || {
             calls.check_interrupted()?;
             let mut piece = Vec::new();
-            (&file).take(CHUNK_BYTES).read_to_end(&mut piece).map_err(failed)?;
+            (&self.file).take(CHUNK_BYTES).read_to_end(&mut piece).map_err(failed)?;
             crc.update(&piece);
-            Ok((!piece.is_empty()).then(|| Bytes::from(piece)))
+            Ok::<_, Failure>((!piece.is_empty()).then(|| Bytes::from(piece)))
         };
-        let size = encryption.encrypt(std::iter::from_fn(|| next().transpose()), write)?;
+        let mut pieces = std::iter::from_fn(|| next().transpose());
+        let size = match encryption.recipients {
+            [] => pieces.try_fold(0, |size, piece| {
+                let piece = piece?;
+                let size = size + piece.len() as u64;
+                write(piece).map(|()| size)
+            })?,
+            _ => encryption.encrypt(pieces, write)?,
+        };
         if crc.value() != self.crc {
             let message =
                 format!("checksum mismatch: {} changed after it was written", self.path.display());

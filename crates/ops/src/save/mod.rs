@@ -16,6 +16,7 @@ use crate::access::cluster::{connect, explain};
 use crate::access::discovery::single_cluster_client;
 use crate::access::key_pin::KeyPin;
 use crate::access::spool::Spool;
+use crate::access::topology::warn_of_v2_keys;
 use crate::calls::CallRunner;
 use crate::context::Context;
 use crate::error::Failure;
@@ -23,6 +24,7 @@ use crate::options::{ConnectOptions, EncryptOptions, StorageOptions, WriteKeyOpt
 use crate::outcome::Outcome;
 use crate::snapshots::Storage;
 use crate::time::now;
+use crate::ui::STANDARD_STREAM;
 
 use previous::PreviousSnapshot;
 use publish::UnpublishedSnapshot;
@@ -122,6 +124,8 @@ enum SaveTarget {
     Archive(Box<base::ArchiveTarget>),
     /// A single object in object storage.
     Object(Box<object::ObjectTarget>),
+    /// Standard output, which receives the snapshot once it is verified in the spool.
+    Stdout(Spool),
 }
 
 impl SaveTarget {
@@ -134,6 +138,9 @@ impl SaveTarget {
         if options.target.is_none() {
             // etcdbrctl's flags name a folder.
             pattern.push('/');
+        }
+        if pattern == STANDARD_STREAM {
+            return Self::for_stdout(context, options);
         }
         let is_url = pattern.contains("://");
         let text = if is_url { expand_date_patterns(&pattern)? } else { pattern.clone() };
@@ -163,12 +170,7 @@ impl SaveTarget {
         }
         let spool = Spool::new(context, options.spool.as_deref(), "any")?;
         KeyPin::ensure_not_pinned(spool.directory(), &text)?;
-        if options.keys.fingerprint.is_some() || options.keys.signing_key.is_some() {
-            return Err(Failure::usage(format!(
-                "{text} is not an archive, so it has no key fingerprint or signing key"
-            ))
-            .remedy("remove --fingerprint and --signing-key"));
-        }
+        refuse_archive_keys(&text, &options.keys)?;
         let spool = (!recipients.is_empty())
             .then(|| object::spool_for(context, &pattern, options))
             .transpose()?;
@@ -182,6 +184,14 @@ impl SaveTarget {
             }
             None => Self::for_file(context, &text, spool, options),
         }
+    }
+
+    fn for_stdout(context: &Context, options: &SaveOptions) -> Result<Self, Failure> {
+        refuse_archive_keys("standard output", &options.keys)?;
+        // Refuse a terminal before the cluster does any work.
+        context.binary_output()?;
+        rekindle_os::fs::set_private_umask();
+        Ok(Self::Stdout(object::spool_for(context, "standard-output", options)?))
     }
 
     fn for_file(
@@ -207,7 +217,7 @@ impl SaveTarget {
         let (storage, name) = match self {
             Self::File { path: file, .. } => (Storage::Files, file.display().to_string()),
             Self::Object(object) => (Storage::Objects(object.store.clone()), object.name.clone()),
-            Self::Archive(_) => return Ok(None),
+            Self::Archive(_) | Self::Stdout(_) => return Ok(None),
         };
         if options.allow_history_loss {
             return Ok(None);
@@ -230,8 +240,19 @@ impl SaveTarget {
             Self::File { spool, .. } => spool.as_ref(),
             Self::Archive(place) => Some(&place.spool),
             Self::Object(object) => Some(&object.spool),
+            Self::Stdout(spool) => Some(spool),
         }
     }
+}
+
+/// Rejects the keys of an archive for a target that is not one.
+fn refuse_archive_keys(target: &str, keys: &WriteKeyOptions) -> Result<(), Failure> {
+    if keys.fingerprint.is_none() && keys.signing_key.is_none() {
+        return Ok(());
+    }
+    let message =
+        format!("{target} is not an archive, so it has no key fingerprint or signing key");
+    Err(Failure::usage(message).remedy("remove --fingerprint and --signing-key"))
 }
 
 /// Expands the date fields in a name.
@@ -249,11 +270,9 @@ const ARCHIVE_MARKER: &str = "archive.json";
 /// Expands the date fields in a file name. Refuses a directory, and an existing file that must not
 /// be overwritten.
 fn resolve_target_file(text: &str) -> Result<PathBuf, Failure> {
-    if text.is_empty() || text == "-" {
-        return Err(Failure::usage(format!("invalid snapshot file name \"{text}\"")).remedy(
-            "specify a file name; a snapshot cannot be written to standard output, because it is \
-             verified before it is published",
-        ));
+    if text.is_empty() {
+        return Err(Failure::usage("invalid snapshot file name \"\"")
+            .remedy("specify a file name, or - for standard output"));
     }
     let filled = expand_date_patterns(text)?;
     let path = PathBuf::from(&filled);
@@ -367,9 +386,16 @@ async fn select_members(
             ));
             0
         }
+        Err(error) if only_learners_respond(client, &error).await => {
+            context.warn(
+                "the snapshot may be out of date, because only a learner responds and a learner \
+                 can lag behind the cluster; add a voting member to --endpoints",
+            );
+            0
+        }
         Err(error) => return Err(explain(error)),
     };
-    let candidates = query_statuses(client).await;
+    let (candidates, ()) = tokio::join!(query_statuses(client), warn_of_v2_keys(context, client));
     for error in status_errors(&candidates) {
         context.warn(error);
     }
@@ -381,6 +407,20 @@ async fn select_members(
         NoMemberError::NoneEligible { .. } => Failure::new(Code::Failed, error.to_string()),
     })?;
     Ok(SnapshotCandidates { members, min_revision })
+}
+
+/// Whether a read failed with `error` because no endpoint that responds is a voter.
+async fn only_learners_respond(client: &Client, error: &Error) -> bool {
+    let failures = match error {
+        Error::AllFailed { failures } => failures.as_slice(),
+        error => std::slice::from_ref(error),
+    };
+    if !failures.iter().any(Error::is_refused_by_learners) {
+        return false;
+    }
+    let candidates = query_statuses(client).await;
+    let statuses: Vec<_> = candidates.into_iter().filter_map(|it| it.status.ok()).collect();
+    !statuses.is_empty() && statuses.iter().all(|status| status.is_learner)
 }
 
 /// One attempt to save, from one member.
@@ -403,6 +443,7 @@ impl SaveAttempt<'_> {
     ) -> Result<Result<Outcome, Failure>, Failure> {
         let role = match member_status.leader == member_status.header.member_id {
             true => "leader",
+            false if member_status.is_learner => "learner",
             false => "follower",
         };
         let version = &member_status.version;

@@ -6,10 +6,13 @@ use super::{SaveAttempt, SaveTarget, mounts};
 use crate::error::Failure;
 use crate::outcome::Outcome;
 use crate::snapshots::Encryption;
+use crate::ui::STANDARD_STREAM;
+use bytes::Bytes;
 use rekindle_archive::Upload;
 use rekindle_datadir::{FileSource, NewSnapshot, RealDisk};
 use rekindle_etcd::{Backend, Lineage};
 use rekindle_protocol::exit::Code;
+use std::io::Write;
 use std::path::Path;
 
 /// A snapshot that was received and checked, but is not visible yet.
@@ -32,7 +35,7 @@ impl SaveAttempt<'_> {
         let UnpublishedSnapshot { mut snapshot, upload, crc } = new;
         let part = snapshot.part().to_owned();
         let lineage = self.lineage(&part)?;
-        let spooled = SpooledSnapshot { path: &part, crc };
+        let spooled = SpooledSnapshot::open(&part, crc)?;
         let encryption = Encryption { recipients: self.recipients, lineage: &lineage };
         let is_encrypted = !self.recipients.is_empty();
         let keep_previous = || match self.previous {
@@ -44,7 +47,7 @@ impl SaveAttempt<'_> {
                 if is_encrypted {
                     let mut encrypted = NewSnapshot::create(&RealDisk, file)?;
                     let write = |bytes| Ok(encrypted.write(&[bytes])?);
-                    saved.size = spooled.encrypt(encryption, self.calls, write)?;
+                    saved.size = spooled.copy(encryption, self.calls, write)?;
                     snapshot = encrypted;
                 }
                 let kept = keep_previous()?;
@@ -57,13 +60,19 @@ impl SaveAttempt<'_> {
                 let kept = self.context.with_traffic("uploading", || {
                     if is_encrypted {
                         let write = |bytes| Ok(upload.write(bytes)?);
-                        saved.size = spooled.encrypt(encryption, self.calls, write)?;
+                        saved.size = spooled.copy(encryption, self.calls, write)?;
                     }
                     let kept = keep_previous()?;
                     upload.complete()?;
                     Ok::<_, Failure>(kept)
                 })?;
                 (object.url.clone(), kept)
+            }
+            SaveTarget::Stdout(_) => {
+                // Release the staging file's name, so that a slow reader blocks no other save.
+                drop(snapshot);
+                saved.size = self.write_to_stdout(spooled, encryption)?;
+                (STANDARD_STREAM.to_owned(), None)
             }
             SaveTarget::Archive(_) => {
                 return Err(Failure::new(
@@ -77,6 +86,19 @@ impl SaveAttempt<'_> {
             self.context.info(format!("encrypted to {}", recipients.join(", ")));
         }
         Ok(Outcome { report: saved.output(location, is_encrypted, kept), status: Ok(()) })
+    }
+
+    fn write_to_stdout(
+        &self,
+        spooled: SpooledSnapshot<'_>,
+        encryption: Encryption<'_>,
+    ) -> Result<u64, Failure> {
+        let mut out = self.context.binary_output()?;
+        let failed = |error| {
+            Failure::new(Code::Failed, format!("writing to standard output: {error}"))
+                .remedy("discard the incomplete output, and check the command that reads it")
+        };
+        spooled.copy(encryption, self.calls, |bytes: Bytes| out.write_all(&bytes).map_err(failed))
     }
 
     fn lineage(&self, part: &Path) -> Result<Lineage, Failure> {

@@ -1,19 +1,29 @@
-//! Snapshots in compressed files and in bundles (tar or zip). `FILE#ENTRY` selects one database of a bundle.
+//! Snapshots in pipes, in encrypted or compressed files, and in bundles (tar or zip). `FILE#ENTRY`
+//! selects one database of a bundle.
 
 use super::download::unnamed_file;
 use super::foreign::objects::{available_space, too_large_error};
+use super::{SourceOptions, refuse_keys};
+use crate::access::key_files::load_identities;
 use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::snapshots::configured_identities;
 use crate::text;
+use rekindle_archive::decrypt_stream;
 use rekindle_datadir::FileSource;
 use rekindle_import::{
-    BundleSelection, Database, SelectError, UnpackError, Unpacked, is_packed, unpack,
+    BundleSelection, Database, SelectError, UnpackError, Unpacked, is_packed, is_zip, peek, unpack,
+    unpack_stream,
 };
 use rekindle_os::exec::shell_quote;
 use rekindle_protocol::exit::Code;
 use std::fs::File;
+use std::io::{self, BufReader, Read, Seek};
 use std::path::Path;
+
+/// The first bytes of an age-encrypted file.
+const AGE_MAGIC: &[u8] = b"age-encryption.org/v1";
 
 /// Splits `FILE#ENTRY` or `URL#ENTRY`. An existing file whose own name contains `#` is not split.
 pub(crate) fn split_entry(text: &str) -> (&str, Option<&str>) {
@@ -23,7 +33,8 @@ pub(crate) fn split_entry(text: &str) -> (&str, Option<&str>) {
         return (text, None);
     }
     let mut splits = text.match_indices('#').map(|(at, _)| (&text[..at], &text[at + 1..]));
-    let split = splits.find(|(file, _)| is_url || local(file).is_file());
+    let split = splits
+        .find(|(file, _)| is_url || local(file).metadata().is_ok_and(|found| !found.is_dir()));
     split.map_or((text, None), |(file, entry)| (file, Some(entry)))
 }
 
@@ -34,34 +45,105 @@ pub(super) struct ExtractedDatabase {
     pub entry: Option<String>,
 }
 
-/// Unpacks the database in `packed`, which the user named as `path`. Returns `None` if the file is not packed.
-pub(super) fn extract(
-    context: &Context,
-    packed: &File,
-    path: &Path,
-    entry: Option<&str>,
-    spool: Option<&Path>,
-) -> Result<Option<ExtractedDatabase>, Failure> {
-    let failed = |error| unpack_failure(error, path);
-    // Most files are not packed, and need no spool.
-    if !is_packed(packed).map_err(failed)? {
-        return entry.map_or(Ok(None), |_| Err(not_a_bundle_error(path)));
+/// Unpacks one source into the staging directory.
+pub(super) struct Unpacker<'a> {
+    pub context: &'a Context,
+    /// The name of the source, for messages.
+    pub path: &'a Path,
+    /// The database to take from a tar or zip.
+    pub entry: Option<&'a str>,
+    pub options: &'a SourceOptions<'a>,
+}
+
+impl Unpacker<'_> {
+    /// Decrypts and unpacks a file. Returns `None` if it is a plain file, which needs no spool.
+    pub(super) fn unpack_file(
+        &self,
+        mut file: &File,
+    ) -> Result<Option<ExtractedDatabase>, Failure> {
+        let head = file.rewind().and_then(|()| peek(&mut file));
+        let head = head.map_err(|error| Failure::io("reading", self.path, &error))?;
+        if head.starts_with(AGE_MAGIC) {
+            return self.decrypt(head.as_slice().chain(file)).map(Some);
+        }
+        refuse_keys(self.path, self.options.keys)?;
+        if !is_packed(file).map_err(|error| unpack_failure(error, self.path))? {
+            return self.entry.map_or(Ok(None), |_| Err(not_a_bundle_error(self.path)));
+        }
+        self.extract(|out, most| unpack(file, self.entry, out, most)).map(Some)
     }
-    let spool = Spool::new(context, spool, &format!("unpack-{}.db", std::process::id()))?;
-    let mut file = unnamed_file(&spool)?;
-    let Unpacked::Snapshot { bytes, selection, .. } =
-        unpack(packed, entry, &mut file, available_space(&spool)?).map_err(failed)?
-    else {
-        return Ok(None);
-    };
-    match &selection {
-        Some(selection) => report_selection(context, selection, path, entry.is_some()),
-        None if entry.is_some() => return Err(not_a_bundle_error(path)),
-        None => {}
+
+    /// Decrypts and unpacks input that can be read only once. Keys are ignored if it is not
+    /// encrypted, because a caller cannot look at it first.
+    pub(super) fn unpack_pipe(
+        &self,
+        mut pipe: impl Read + Send,
+    ) -> Result<ExtractedDatabase, Failure> {
+        let head = peek(&mut pipe).map_err(|error| Failure::io("reading", self.path, &error))?;
+        let whole = head.as_slice().chain(pipe);
+        if head.starts_with(AGE_MAGIC) { self.decrypt(whole) } else { self.unpack_plaintext(whole) }
     }
-    let file = file.set_len(bytes).and_then(|()| FileSource::of(file));
-    let file = file.map_err(|error| Failure::io("opening", &spool.file, &error))?;
-    Ok(Some(ExtractedDatabase { file, entry: selection.map(|selection| selection.extracted.name) }))
+
+    fn decrypt(&self, encrypted: impl Read + Send) -> Result<ExtractedDatabase, Failure> {
+        let (name, keys) = (self.path.display().to_string(), self.options.keys);
+        if keys.fingerprint.is_some() {
+            let message =
+                format!("--fingerprint requires an archive, but {name} is not an archive");
+            return Err(Failure::usage(message).remedy("remove --fingerprint"));
+        }
+        let identities = load_identities(&name, keys, configured_identities(self.context))?;
+        let plaintext =
+            decrypt_stream(&identities, BufReader::new(encrypted)).map_err(|error| {
+                Failure::new(Code::BadData, format!("{name}: {error}")).remedy(
+                "set --identity to the private key that this snapshot was encrypted for, or use \
+                 another copy of the snapshot",
+            )
+            })?;
+        self.unpack_plaintext(plaintext)
+    }
+
+    fn unpack_plaintext(&self, mut input: impl Read + Send) -> Result<ExtractedDatabase, Failure> {
+        let failed = |error: io::Error| unpack_failure(error.into(), self.path);
+        let head = peek(&mut input).map_err(failed)?;
+        let whole = head.as_slice().chain(input);
+        if !is_zip(&head) {
+            return self.extract(|out, most| unpack_stream(whole, self.entry, out, most));
+        }
+        // The list of entries is at the end of a zip file, so the file is stored first.
+        let (mut zip, most) = self.staging_file()?;
+        if io::copy(&mut whole.take(most + 1), &mut zip).map_err(failed)? > most {
+            return Err(unpack_failure(UnpackError::TooLarge { most }, self.path));
+        }
+        self.extract(|out, most| unpack(&zip, self.entry, out, most))
+    }
+
+    /// An unnamed file in the staging directory, and the number of bytes that it may take.
+    fn staging_file(&self) -> Result<(File, u64), Failure> {
+        let name = format!("unpack-{}.db", std::process::id());
+        let spool = Spool::new(self.context, self.options.spool, &name)?;
+        Ok((unnamed_file(&spool)?, available_space(&spool)?))
+    }
+
+    /// Calls `write` with a staging file and its size limit, and opens the result.
+    fn extract(
+        &self,
+        write: impl FnOnce(&mut File, u64) -> Result<Unpacked, UnpackError>,
+    ) -> Result<ExtractedDatabase, Failure> {
+        let (mut file, most) = self.staging_file()?;
+        let unpacked = write(&mut file, most).map_err(|error| unpack_failure(error, self.path))?;
+        let Unpacked::Snapshot { bytes, selection, .. } = unpacked else {
+            let message = format!("{} changed while it was read", self.path.display());
+            return Err(Failure::new(Code::Failed, message));
+        };
+        match &selection {
+            Some(found) => report_selection(self.context, found, self.path, self.entry.is_some()),
+            None if self.entry.is_some() => return Err(not_a_bundle_error(self.path)),
+            None => {}
+        }
+        let file = file.set_len(bytes).and_then(|()| FileSource::of(file));
+        let file = file.map_err(|error| Failure::io("unpacking", self.path, &error))?;
+        Ok(ExtractedDatabase { file, entry: selection.map(|selection| selection.extracted.name) })
+    }
 }
 
 fn report_selection(context: &Context, selection: &BundleSelection, path: &Path, was_named: bool) {
@@ -114,6 +196,15 @@ fn unpack_failure(error: UnpackError, path: &Path) -> Failure {
             Failure::new(Code::BadData, format!("cannot use {name} as a snapshot: it is {what}"))
                 .remedy(remedy)
         }
+        UnpackError::Io(error) if error.kind() == io::ErrorKind::StorageFull => {
+            Failure::io("unpacking", path, &error)
+                .remedy("use --spool to choose a staging directory with more free space")
+        }
+        UnpackError::Leading(leading) => Failure::new(Code::BadData, format!("{name}: {leading}"))
+            .remedy(format!(
+                "remove them by piping the unpacked snapshot through: tail -c +{}",
+                leading.count + 1
+            )),
         UnpackError::TooLarge { most } => too_large_error(&name.to_string(), most),
         UnpackError::NotSelected { fault: error, databases } => {
             let code = match error {

@@ -6,11 +6,15 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{PointOptions, ReadKeyOptions, StorageOptions};
 use crate::time::{format_time, now};
+use crate::ui::STANDARD_STREAM;
 use alternatives::suggest_intact_point;
+use bundle::{ExtractedDatabase, Unpacker};
 use download::fetch;
-use foreign::objects::{BrctlBackups, decrypt_to_spool};
+use foreign::objects::BrctlBackups;
 use foreign::{TemporaryArchive, import_for_restore};
-use point::{PointSpec, parse_source};
+pub use point::PointSpec;
+use point::parse_source;
+use rekindle_archive::format::header::Moment;
 use rekindle_archive::{BaseEntry, BaseRecords, Location};
 use rekindle_bolt::{Piece, ReadAt};
 use rekindle_datadir::FileSource;
@@ -20,7 +24,9 @@ use rekindle_protocol::exit::Code;
 use staleness::remedy_before_corruption;
 use std::fs::{File, TryLockError};
 use std::io;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
 use wal::read_required_wal;
@@ -32,7 +38,9 @@ mod bundle;
 mod conflicts;
 mod disputes;
 mod download;
+pub(crate) mod folder;
 pub mod foreign;
+mod length;
 mod lineage;
 pub mod point;
 mod resolve;
@@ -43,8 +51,11 @@ pub use archive::ArchivePoint;
 pub(crate) use archive::MAX_CHANGE_SCAN_BYTES;
 pub use auth::AuthPolicy;
 pub(crate) use bundle::split_entry;
+pub use length::LengthFault;
 pub use wal::{WalSummary, read_wal};
 
+/// The name of standard input in messages. Unlike `-`, it can be followed by `#ENTRY`.
+const STDIN_PATH: &str = "/dev/stdin";
 /// Size of each read when computing a checksum, in bytes.
 const DIGEST_CHUNK_BYTES: usize = 256 << 10;
 /// Number of checksum reads that are prefetched.
@@ -59,6 +70,10 @@ pub struct Source {
     pub kind: SourceKind,
     /// The entry that was used, if the source is a tar or zip.
     pub bundle_entry: Option<String>,
+    /// The time that a distribution's backup states for itself.
+    pub taken_at: Option<Moment>,
+    /// The cached result of [`Self::length_fault`].
+    length_fault: OnceLock<Option<LengthFault>>,
     /// Whether the source was read from a file without a trailing SHA-256.
     lacks_hash: bool,
     bytes: SourceBytes,
@@ -111,7 +126,7 @@ impl SourceOptions<'_> {
 }
 
 impl Source {
-    /// Opens any kind of source: a local path, a URL, or `ARCHIVE[@POINT]`.
+    /// Opens any kind of source: a local path, a URL, `ARCHIVE[@POINT]`, or `-` for standard input.
     pub fn open_any(
         context: &Context,
         path: &Path,
@@ -119,13 +134,14 @@ impl Source {
         options: &SourceOptions<'_>,
     ) -> Result<Self, Failure> {
         let Some(text) = path.to_str() else { return Self::open(path, wal_dir) };
-        let refuse_wal_dir = || match wal_dir {
-            Some(_) => Err(Failure::usage(
-                "a WAL directory can be used only with a data directory, not with an archive or \
-                 object storage",
-            )),
-            None => Ok(()),
-        };
+        let refuse_wal_dir = || wal_dir.map_or(Ok(()), |_| Err(wal_dir_error()));
+        if text == STANDARD_STREAM {
+            refuse_wal_dir()?;
+            let path = Path::new(STDIN_PATH);
+            refuse_archive_flags(path, options)?;
+            let unpacker = Unpacker { context, path, entry: None, options };
+            return Self::from_unpacked(path, unpacker.unpack_pipe(context.binary_input()?)?);
+        }
         if let Some((archive, point)) = parse_source(context, text, options.store)? {
             refuse_wal_dir()?;
             let point = merge_point(text, point, options)?;
@@ -148,32 +164,69 @@ impl Source {
             return Self::from_brctl(context, path, &objects, options);
         }
         refuse_archive_flags(path, options)?;
-        match location {
-            location @ Location::Bucket { .. } => {
-                refuse_wal_dir()?;
-                Self::from_packed(
-                    context,
-                    path,
-                    fetch(context, &location, options)?,
-                    entry,
-                    options,
-                )
+        match (&location, wal_dir) {
+            (_, None) => {
+                Self::from_location(&Unpacker { context, path, entry, options }, &location)
             }
-            Location::Directory(path) if path.is_file() => match wal_dir {
-                None => Self::from_packed(context, &path, open_file(&path)?, entry, options),
-                Some(_) if entry.is_some() => {
-                    Err(Failure::usage("a WAL directory cannot be used with a tar or zip file"))
-                }
-                Some(_) => {
-                    refuse_keys(&path, options.keys)?;
-                    Self::open(&path, wal_dir)
+            (Location::Directory(path), Some(_)) if entry.is_none() => {
+                refuse_keys(path, options.keys)?;
+                Self::open(path, wal_dir)
+            }
+            (Location::Directory(_), Some(_)) => {
+                Err(Failure::usage("a WAL directory cannot be used with a tar or zip file"))
+            }
+            (Location::Bucket { .. }, Some(_)) => Err(wal_dir_error()),
+        }
+    }
+
+    /// Opens a file, an object, a pipe, a backup folder or a data directory.
+    fn from_location(unpacker: &Unpacker<'_>, location: &Location) -> Result<Self, Failure> {
+        let Unpacker { context, options, .. } = *unpacker;
+        let newest = || folder::newest_backup(context, location, options.store);
+        let backup = match location {
+            Location::Directory(path) if path.is_dir() => match newest()? {
+                Some(backup) => backup,
+                None => {
+                    refuse_keys(path, options.keys)?;
+                    return Self::open(path, None);
                 }
             },
-            Location::Directory(path) => {
-                refuse_keys(&path, options.keys)?;
-                Self::open(&path, wal_dir)
+            Location::Directory(_) => return Self::from_single(unpacker, location),
+            // Only a failed download tells a folder from an object.
+            Location::Bucket { .. } => match Self::from_single(unpacker, location) {
+                Err(failure) if failure.code == Code::NotFound => match newest() {
+                    Ok(Some(backup)) => backup,
+                    Err(several) if several.code == Code::Refused => return Err(several),
+                    _ => return Err(failure),
+                },
+                opened => return opened,
+            },
+        };
+        let path = Path::new(&backup);
+        Self::from_single(&Unpacker { path, ..*unpacker }, &Location::parse(&backup)?)
+    }
+
+    /// Opens a file, an object or a pipe, decrypting and unpacking it first if necessary.
+    fn from_single(unpacker: &Unpacker<'_>, location: &Location) -> Result<Self, Failure> {
+        let Unpacker { context, options, .. } = *unpacker;
+        let (path, file) = match location {
+            Location::Directory(path)
+                if path.metadata().is_ok_and(|it| it.file_type().is_fifo()) =>
+            {
+                let pipe =
+                    File::open(path).map_err(|error| Failure::io("opening", path, &error))?;
+                return Self::from_unpacked(path, unpacker.unpack_pipe(pipe)?);
             }
-        }
+            Location::Directory(path) => (path.as_path(), open_file(path)?),
+            Location::Bucket { .. } => (unpacker.path, fetch(context, location, options)?),
+        };
+        let source = match unpacker.unpack_file(file.file())? {
+            Some(unpacked) => Self::from_unpacked(path, unpacked)?,
+            None => Self::from_file(path, file)?,
+        };
+        source.ensure_unlocked()?;
+        let taken_at = folder::backup_time(context, &path.to_string_lossy(), options.store);
+        Ok(Self { taken_at, ..source })
     }
 
     /// Opens a restore point in etcdbrctl's backups through a temporary archive.
@@ -195,33 +248,11 @@ impl Source {
         self._temporary.is_some()
     }
 
-    /// Opens a snapshot file, decrypting and unpacking it first if necessary.
-    fn from_packed(
-        context: &Context,
-        path: &Path,
-        file: FileSource,
-        entry: Option<&str>,
-        options: &SourceOptions<'_>,
-    ) -> Result<Self, Failure> {
-        let file = match decrypt_to_spool(context, &file, path, options)? {
-            Some(decrypted) => decrypted,
-            None => {
-                refuse_keys(path, options.keys)?;
-                file
-            }
-        };
-        match bundle::extract(context, file.file(), path, entry, options.spool)? {
-            Some(bundle::ExtractedDatabase { file, entry: None }) => Self::from_file(path, file),
-            Some(bundle::ExtractedDatabase { file, entry: Some(entry) }) => {
-                let path = PathBuf::from(format!("{}#{entry}", path.display()));
-                Ok(Self { bundle_entry: Some(entry), ..Self::from_file(&path, file)? })
-            }
-            None => {
-                let source = Self::from_file(path, file)?;
-                source.ensure_unlocked()?;
-                Ok(source)
-            }
-        }
+    fn from_unpacked(path: &Path, unpacked: ExtractedDatabase) -> Result<Self, Failure> {
+        let ExtractedDatabase { file, entry } = unpacked;
+        let Some(entry) = entry else { return Self::from_file(path, file) };
+        let path = PathBuf::from(format!("{}#{entry}", path.display()));
+        Ok(Self { bundle_entry: Some(entry), ..Self::from_file(&path, file)? })
     }
 
     /// Opens an uncompressed file as a snapshot or, if it has no SHA-256, as a db file.
@@ -242,6 +273,8 @@ impl Source {
             path: path.to_owned(),
             kind,
             bundle_entry: None,
+            taken_at: None,
+            length_fault: OnceLock::new(),
             lacks_hash,
             bytes,
             _temporary: None,
@@ -253,13 +286,23 @@ impl Source {
         if !self.lacks_hash {
             return Ok(());
         }
-        let message = format!(
-            "{} has no SHA-256 checksum: it is a db file or a truncated snapshot",
-            self.path.display()
-        );
-        Err(Failure::new(Code::BadData, message).remedy(
-            "fetch the snapshot again, or add --skip-hash-check if it is a db file copied from a stopped member",
-        ))
+        self.backend()?;
+        Err(self.missing_hash_error())
+    }
+
+    /// The failure for a database that does not end with a SHA-256.
+    pub(crate) fn missing_hash_error(&self) -> Failure {
+        self.extra_bytes_error().unwrap_or_else(|| {
+            let reason = match self.length_fault() {
+                Some(fault) => fault.to_string(),
+                None => "it is a db file or a truncated snapshot".to_owned(),
+            };
+            let message = format!("{} has no SHA-256 checksum: {reason}", self.path.display());
+            Failure::new(Code::BadData, message).remedy(
+                "fetch the snapshot again, or add --skip-hash-check if it is a db file copied \
+                 from a stopped member",
+            )
+        })
     }
 
     /// Whether the source's base backup, or a change log segment that it needs, has since been
@@ -367,7 +410,9 @@ impl Source {
 
     /// Opens the source as an etcd backend database.
     pub fn backend(&self) -> Result<Backend<&Self>, Failure> {
-        Backend::open(self).map_err(|error| Failure::from(error).with_path(&self.path))
+        Backend::open(self).map_err(|error| {
+            self.leading_bytes_error().unwrap_or_else(|| Failure::from(error).with_path(&self.path))
+        })
     }
 
     /// A reader for an archive's key versions; `None` if they are in the database file itself.
@@ -385,27 +430,16 @@ impl Source {
         }
     }
 
-    /// Describes the truncation if the file size is not a multiple of `page_size`, with or without
-    /// a SHA-256.
-    pub fn describe_truncation(&self, page_size: usize) -> Option<String> {
-        if matches!(self.kind, SourceKind::DataDir(_) | SourceKind::Base(_)) {
-            return None;
-        }
-        let size = self.size();
-        let beyond = size % page_size as u64;
-        (beyond != 0 && beyond != DIGEST_BYTES as u64).then(|| {
-            format!(
-                "the file is truncated: its size of {size} bytes is not a multiple of the \
-                     page size ({page_size} bytes), with or without a SHA-256 checksum"
-            )
-        })
-    }
-
     /// Describes the source for display.
     pub fn describe(&self) -> String {
+        if let Some(LengthFault::ExtraBytes { extra, .. }) = self.length_fault() {
+            return format!("snapshot followed by {extra} extra bytes");
+        }
+        let taken = self.taken_at.map(|time| format!(" from {}", format_time(time)));
+        let taken = taken.unwrap_or_default();
         let base = match &self.kind {
-            SourceKind::Snapshot(_) => return "snapshot".to_owned(),
-            SourceKind::Database => return "db file without a SHA-256 checksum".to_owned(),
+            SourceKind::Snapshot(_) => return format!("snapshot{taken}"),
+            SourceKind::Database => return format!("db file{taken} without a SHA-256 checksum"),
             SourceKind::DataDir(_) => return "data directory of a stopped member".to_owned(),
             SourceKind::Base(base) => base,
         };
@@ -465,7 +499,9 @@ impl Source {
     pub(crate) fn verify_digest(&self, stop: &AtomicBool) -> Result<Sha256Digest, Failure> {
         let mut digest = SnapshotDigest::new();
         self.read_all(stop, |bytes| digest.update(bytes))?;
-        digest.finish().map_err(|error| digest_failure(&error).with_path(&self.path))
+        digest.finish().map_err(|error| {
+            self.extra_bytes_error().unwrap_or_else(|| digest_failure(&error).with_path(&self.path))
+        })
     }
 
     /// Verifies the file's CRC-32C against `want`, which was computed when the file was written.
@@ -532,6 +568,13 @@ fn merge_point(
     Ok(point.with_point(selected))
 }
 
+fn wal_dir_error() -> Failure {
+    Failure::usage(
+        "a WAL directory can be used only with a data directory, not with an archive or object \
+         storage, or with standard input",
+    )
+}
+
 /// Rejects key flags for an unencrypted source: the user may have named the wrong file.
 fn refuse_keys(path: &Path, keys: &ReadKeyOptions) -> Result<(), Failure> {
     if keys.identities.is_empty() && keys.fingerprint.is_none() {
@@ -563,9 +606,8 @@ fn refuse_archive_flags(path: &Path, options: &SourceOptions<'_>) -> Result<(), 
 }
 
 fn digest_failure(error: &DigestFault) -> Failure {
-    Failure::new(Code::BadData, error.to_string()).remedy(
-        "use another copy of the snapshot; this file was modified or corrupted after it was saved",
-    )
+    Failure::new(Code::BadData, error.to_string())
+        .remedy("use another copy of the snapshot; this file differs from the one that was saved")
 }
 
 impl ReadAt for Source {

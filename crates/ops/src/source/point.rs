@@ -185,7 +185,7 @@ pub fn parse_source(
     text: &str,
     store: &StorageOptions,
 ) -> Result<Option<(Archive, PointSpec)>, Failure> {
-    if split_entry(text).1.is_some() {
+    if text == crate::ui::STANDARD_STREAM || split_entry(text).1.is_some() {
         return Ok(None);
     }
     let is_url = text.contains("://");

@@ -1,20 +1,18 @@
 //! Finds, downloads, decompresses and decrypts other tools' backups.
 
-use crate::access::key_files::load_identities;
 use crate::access::spool::{Spool, free_space};
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
-use crate::snapshots::configured_identities;
-use crate::source::SourceOptions;
 use crate::source::download::unnamed_file;
 use crate::text;
-use rekindle_archive::{Location, ObjectReader, Store, decrypt_stream};
-use rekindle_bolt::ReadAt;
+use rekindle_archive::{Location, ObjectReader, Store};
 use rekindle_datadir::FileSource;
-use rekindle_import::{DeltaChange, DeltaReader, SnapshotName};
+use rekindle_import::{
+    DeltaChange, DeltaReader, MAX_UNPACKED_BYTES, SnapshotName, UnpackError, copy_snapshot,
+};
 use rekindle_protocol::exit::Code;
-use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
@@ -111,23 +109,28 @@ pub(crate) fn fetch_full_snapshot(
 ) -> Result<FileSource, Failure> {
     let mut file = unnamed_file(spool)?;
     let max_bytes = available_space(spool)?;
-    let mut input = open_object(store, object)?.take(max_bytes.saturating_add(1));
-    let copied = io::copy(&mut input, &mut file);
-    let copied = copied.map_err(|error| bad_object_error(store, object, &error.to_string()))?;
-    if copied > max_bytes {
-        return Err(too_large_error(&store.full_name(&object.name), max_bytes));
-    }
+    copy_snapshot(open_object(store, object)?, &mut file, max_bytes).map_err(
+        |error| match error {
+            UnpackError::TooLarge { most } => too_large_error(&store.full_name(&object.name), most),
+            error => bad_object_error(store, object, &error.to_string()),
+        },
+    )?;
     FileSource::of(file).map_err(|error| Failure::io("opening", &spool.file, &error))
 }
 
-/// Bytes that may be written to the staging directory.
+/// Bytes that an unpacked snapshot may take in the staging directory.
 pub(crate) fn available_space(spool: &Spool) -> Result<u64, Failure> {
-    Ok(free_space(spool.directory())?.saturating_sub(SPACE_MARGIN))
+    Ok(free_space(spool.directory())?.saturating_sub(SPACE_MARGIN).min(MAX_UNPACKED_BYTES))
 }
 
 /// The refusal for a file that needs more than `max_bytes` in the staging directory when
 /// decompressed.
 pub(crate) fn too_large_error(name: &str, max_bytes: u64) -> Failure {
+    if max_bytes == MAX_UNPACKED_BYTES {
+        let limit = MAX_UNPACKED_BYTES >> 30;
+        return Failure::refused(format!("{name} is larger than {limit} GiB when unpacked"))
+            .remedy("unpack the snapshot into a file, and specify that file");
+    }
     let message = format!(
         "not enough free space in the staging directory: {name} needs more than the available {} \
          when decompressed",
@@ -135,47 +138,6 @@ pub(crate) fn too_large_error(name: &str, max_bytes: u64) -> Failure {
     );
     Failure::refused(message)
         .remedy("use --spool to choose a staging directory with more free space")
-}
-
-/// The magic bytes at the start of an age-encrypted file.
-const AGE_MAGIC: &[u8; 21] = b"age-encryption.org/v1";
-
-/// Decrypts an age-encrypted file, such as talos-backup writes, into the spool. Returns `None` if
-/// the file is not encrypted.
-pub(crate) fn decrypt_to_spool(
-    context: &Context,
-    encrypted: &FileSource,
-    path: &Path,
-    options: &SourceOptions<'_>,
-) -> Result<Option<FileSource>, Failure> {
-    let mut head = [0; AGE_MAGIC.len()];
-    if encrypted.read_exact_at(&mut head, 0).is_err() || head != *AGE_MAGIC {
-        return Ok(None);
-    }
-    let name = path.display().to_string();
-    if options.keys.fingerprint.is_some() {
-        let message = format!("--fingerprint requires an archive, but {name} is not an archive");
-        return Err(Failure::usage(message).remedy("remove --fingerprint"));
-    }
-    let identities = load_identities(&name, options.keys, configured_identities(context))?;
-    let failed = |error: &str| {
-        Failure::new(Code::BadData, format!("{name}: {error}")).remedy(
-            "set --identity to the private key that this snapshot was encrypted for, or use \
-             another copy of the snapshot",
-        )
-    };
-    let mut input = encrypted.file();
-    input.rewind().map_err(|error| Failure::io("reading", path, &error))?;
-    let opened = decrypt_stream(&identities, BufReader::new(input)).map_err(failed)?;
-    let spool = Spool::new(context, options.spool, &format!("unseal-{}.db", std::process::id()))?;
-    spool.check_space(encrypted.size())?;
-    let mut file = unnamed_file(&spool)?;
-    io::copy(&mut BufReader::new(opened), &mut file).map_err(|error| match error.kind() {
-        io::ErrorKind::StorageFull => Failure::io("writing to", spool.directory(), &error),
-        _ => failed(&error.to_string()),
-    })?;
-    let file = FileSource::of(file);
-    file.map(Some).map_err(|error| Failure::io("opening", &spool.file, &error))
 }
 
 /// Reads delta snapshots on a separate thread and sends their changes in batches. An empty batch

@@ -1,0 +1,198 @@
+//! The backup folders of kOps, OpenShift, kubespray and k0s, on disk or in object storage.
+
+use super::find_database;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::StorageOptions;
+use crate::time::now;
+use rekindle_archive::Location;
+use rekindle_archive::format::header::Moment;
+use rekindle_datadir::FileSource;
+use rekindle_etcd::{Backend, Error};
+use rekindle_import::{BackupLayout, KOPS_META, kops_time, time_from_name};
+use rekindle_os::exec::shell_quote;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+/// Size limit for the metadata file of a kOps backup.
+const MAX_META_BYTES: u64 = 64 << 10;
+/// The folders between a cluster's kOps state store and its backups.
+const KOPS_FOLDERS: [&str; 5] = ["backups", "etcd", "main", "events", "cilium"];
+/// Number of folders in `backups/etcd/main/TIME`, the deepest layout.
+const MAX_DEPTH: usize = 4;
+
+/// Lists the snapshots in a backup folder by their relative names, oldest first.
+///
+/// # Errors
+/// The folder cannot be listed, or holds the backups of several etcd clusters.
+pub(crate) fn list_backups(
+    context: &Context,
+    folder: &Location,
+    store: &StorageOptions,
+) -> Result<Vec<String>, Failure> {
+    let names = match folder {
+        Location::Directory(path) if is_data_directory(path) => return Ok(Vec::new()),
+        Location::Directory(path) => list_directory(path, MAX_DEPTH),
+        Location::Bucket { .. } => {
+            let listed = store.clone().read_only().open(context, folder)?.list("")?;
+            listed.into_iter().map(|object| object.name).collect()
+        }
+    };
+    let mut backups: Vec<_> = names.iter().filter(|name| is_backup(name, &names)).collect();
+    if backups.iter().any(|name| !name.contains('/')) {
+        backups.retain(|name| !name.contains('/'));
+    }
+    let clusters: BTreeSet<_> =
+        backups.iter().map(|name| name.rsplitn(3, '/').nth(2).unwrap_or_default()).collect();
+    if clusters.len() > 1 {
+        let line = |cluster: &&str| format!("\n  {}", shell_quote(&join(folder, cluster)));
+        let message = format!("{folder} contains the backups of more than one etcd cluster");
+        return Err(Failure::refused(message).remedy(format!(
+            "specify one of these folders (kOps keeps Kubernetes objects in main, and only events \
+             in events):{}",
+            clusters.iter().map(line).collect::<String>()
+        )));
+    }
+    backups.sort_by_cached_key(|name| (named_time(name), *name));
+    Ok(backups.into_iter().cloned().collect())
+}
+
+/// The path or URL of the newest snapshot in a backup folder; `None` if `folder` is not one.
+pub(super) fn newest_backup(
+    context: &Context,
+    folder: &Location,
+    store: &StorageOptions,
+) -> Result<Option<String>, Failure> {
+    let backups = list_backups(context, folder, store)?;
+    let Some(name) = backups.last() else { return Ok(None) };
+    context.info(match backups.len() {
+        1 => format!("note: using the file {name} inside {folder}"),
+        count => format!("note: using {name}, the newest of {count} backups inside {folder}"),
+    });
+    Ok(Some(join(folder, name)))
+}
+
+/// The time at which the snapshot at the path or URL `file` was taken, if its backup states one.
+pub(crate) fn backup_time(context: &Context, file: &str, store: &StorageOptions) -> Option<Moment> {
+    let location = match Location::parse(file).ok()? {
+        // The name of the current directory may hold the time.
+        Location::Directory(path) => Location::Directory(std::path::absolute(path).ok()?),
+        object => object,
+    };
+    let recorded = match BackupLayout::of(file)? {
+        BackupLayout::Kops => read_kops_meta(context, &location, store),
+        _ => None,
+    };
+    let time = recorded.and_then(|meta| kops_time(&meta));
+    let time = time.or_else(|| named_time(&location.to_string())).map(Moment);
+    // A name in local time can seem to be from the future.
+    time.filter(|time| *time <= now())
+}
+
+fn read_kops_meta(
+    context: &Context,
+    snapshot: &Location,
+    store: &StorageOptions,
+) -> Option<Vec<u8>> {
+    if let Location::Directory(path) = snapshot {
+        let mut meta = Vec::new();
+        let file = File::open(path.with_file_name(KOPS_META)).ok()?;
+        return file.take(MAX_META_BYTES).read_to_end(&mut meta).ok().map(|_| meta);
+    }
+    let folder = store.clone().read_only().open(context, &snapshot.split_object()?.0).ok()?;
+    Some(folder.read(KOPS_META, MAX_META_BYTES).ok()?.to_vec())
+}
+
+fn named_time(path: &str) -> Option<i64> {
+    BackupLayout::of(path)?.time(path)
+}
+
+fn join(folder: &Location, name: &str) -> String {
+    format!("{}/{name}", folder.to_string().trim_end_matches('/'))
+}
+
+/// Whether `name`, one of a folder's `names`, is the snapshot of a backup.
+fn is_backup(name: &str, names: &BTreeSet<String>) -> bool {
+    match (BackupLayout::of(name), name.rsplit_once('/')) {
+        (Some(_), None) => true,
+        (Some(BackupLayout::Kops), Some((parent, _))) => {
+            names.contains(&format!("{parent}/{KOPS_META}"))
+        }
+        (Some(layout), Some(_)) => layout.has_own_folder() && layout.time(name).is_some(),
+        (None, _) => false,
+    }
+}
+
+/// Whether `path` holds a member's database, which takes precedence over a snapshot that was left
+/// next to it. The `member` directory of a kubespray backup has a database without a `key` bucket.
+fn is_data_directory(path: &Path) -> bool {
+    let Ok(database) = find_database(path) else { return false };
+    let is_stub = |file| {
+        matches!(
+            Backend::open(file),
+            Err(Error::NotEtcd | Error::Bolt(rekindle_bolt::Error::Empty))
+        )
+    };
+    !FileSource::open(&database).is_ok_and(is_stub)
+}
+
+/// Lists the files in `path` and in the folders that may hold backups, so that a mistyped path does
+/// not cause a listing of a whole disk.
+fn list_directory(path: &Path, depth: usize) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for entry in std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok) {
+        let (Ok(name), path) = (entry.file_name().into_string(), entry.path()) else { continue };
+        if path.is_file() {
+            names.insert(name);
+        } else if depth > 0 && (KOPS_FOLDERS.contains(&&*name) || time_from_name(&name).is_some()) {
+            let below = list_directory(&path, depth - 1);
+            names.extend(below.iter().map(|file| format!("{name}/{file}")));
+        }
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::snapshot;
+    use crate::recording::test_context;
+    use rekindle_protocol::exit::Code;
+
+    #[test]
+    fn selects_the_newest_complete_backup_of_one_cluster() {
+        let root = tempfile::tempdir().unwrap();
+        let (meta, database) = (br#"{"timestamp":"1700000000"}"#, snapshot(3));
+        for (name, bytes) in [
+            ("kops/main/2023-11-13T00:00:00Z-000009/etcd.backup.gz", &b""[..]),
+            ("kops/main/2023-11-13T00:00:00Z-000009/_etcd_backup.meta", b"{}"),
+            ("kops/main/2023-11-14T22:13:25Z-000001/etcd.backup.gz", b""),
+            ("kops/main/2023-11-14T22:13:25Z-000001/_etcd_backup.meta", meta),
+            ("kops/main/2023-11-15T00:00:00Z-000002/etcd.backup.gz", b""),
+            ("kops/events/2023-11-16T00:00:00Z-000001/etcd.backup.gz", b""),
+            ("kops/events/2023-11-16T00:00:00Z-000001/_etcd_backup.meta", b"{}"),
+            ("openshift/snapshot_2023-11-13_000000.db", b""),
+            ("openshift/snapshot_2023-11-14_221320.db", b""),
+            ("openshift/static_kuberesources_2023-11-14_221320.tar.gz", b""),
+            ("etcd-2023-11-14_22:13:20/snapshot.db", b""),
+            ("etcd-2023-11-14_22:13:20/member/snap/db", b""),
+            ("data/snapshot.db", b""),
+            ("data/member/snap/db", &database),
+        ] {
+            let path = root.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, bytes).unwrap();
+        }
+        let (context, store) = (test_context(), StorageOptions::default());
+        let newest =
+            |name| newest_backup(&context, &Location::Directory(root.path().join(name)), &store);
+        for folder in ["kops/main", "openshift", "etcd-2023-11-14_22:13:20"] {
+            let file = newest(folder).unwrap().unwrap();
+            assert_eq!(backup_time(&context, &file, &store), Some(Moment(1_700_000_000_000)));
+        }
+        assert_eq!(newest("kops").unwrap_err().code, Code::Refused);
+        assert_eq!(newest("data").unwrap(), None);
+    }
+}
