@@ -54,6 +54,12 @@ impl Member {
 }
 
 impl MemberList {
+    /// Whether `etcd grpc-proxy` made up this list. It then names proxies, which have no ID and no peer URL.
+    pub fn is_from_proxy(&self) -> bool {
+        let is_proxy = |member: &MemberInfo| member.id == 0 && member.peer_urls.is_empty();
+        !self.members.is_empty() && self.members.iter().all(is_proxy)
+    }
+
     /// The client URLs of a member that no other member advertises. A shared URL identifies none of them.
     pub fn own_urls<'a>(&'a self, member: &'a MemberInfo) -> impl Iterator<Item = &'a String> {
         let others = || self.members.iter().filter(|other| other.id != member.id);
@@ -92,7 +98,7 @@ impl Client {
     pub fn advertised(&self, list: &MemberList) -> Vec<Member> {
         let mut advertised: Vec<Member> = Vec::new();
         let has_peers = list.started().count() > 1;
-        for info in &list.members {
+        for info in list.members.iter().filter(|_| !list.is_from_proxy()) {
             let identity = Identity { cluster: list.header.cluster_id, member: info.id };
             for member in list.own_urls(info).filter_map(|url| self.member_at(url).ok()) {
                 let is_new =

@@ -1,18 +1,15 @@
 //! What a member shows of itself beside its status: whether a quorum is behind it, whom it knows, its certificate and its
 //! clock.
 
-use http::{Request, header};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::header;
 use tokio::time::timeout;
 
 use crate::error::{Error, EtcdFault};
+use crate::http_api::{VERSION_PATH, is_proxy_response};
 use crate::member::Member;
 use crate::membership::MemberList;
 use crate::proto::etcdserverpb as pb;
 
-/// Where a member tells anyone its version (etcd's `server/etcdserver/api/etcdhttp/version.go`).
-const VERSION: &str = "/version";
 /// A key that need not be there, as etcdctl's `endpoint health` asks for it.
 const HEALTH: &[u8] = b"health";
 
@@ -23,6 +20,8 @@ pub struct Introduction {
     pub certificate: Option<Vec<u8>>,
     /// Its clock, as the `Date` of an HTTP answer has it (RFC 9110, 6.6.1); none where it answers none.
     pub date: Option<String>,
+    /// Whether the HTTP answer is that of a gRPC proxy, and not of a member.
+    pub is_proxy: bool,
 }
 
 impl Member {
@@ -59,18 +58,12 @@ impl Member {
     /// No connection comes about.
     pub async fn introduction(&self) -> Result<Introduction, Error> {
         let (wire, certificate) = self.connector().introduction().await?;
-        let asked = async {
-            let (mut sender, connection) = http1::handshake(TokioIo::new(wire)).await.ok()?;
-            let request = Request::get(VERSION).header(header::HOST, self.endpoint().authority());
-            let request = request.body(String::new()).ok()?;
-            // The connection makes progress only while it is polled, and ends when the sender is
-            // dropped.
-            let asked = async move { sender.send_request(request).await };
-            let (response, _) = tokio::join!(asked, connection);
-            let date = response.ok()?.headers().get(header::DATE)?.to_str().ok()?.to_owned();
-            Some(date)
-        };
-        let date = timeout(self.timeouts().command, asked).await.ok().flatten();
-        Ok(Introduction { certificate, date })
+        let response = timeout(self.timeouts().command, self.get(wire, VERSION_PATH, 0)).await;
+        let response = response.ok().flatten();
+        let date = response.as_ref().and_then(|response| {
+            Some(response.headers().get(header::DATE)?.to_str().ok()?.to_owned())
+        });
+        let is_proxy = response.as_ref().is_some_and(is_proxy_response);
+        Ok(Introduction { certificate, date, is_proxy })
     }
 }

@@ -52,7 +52,7 @@ pub use maintenance::{Alarm, AlarmKind, Downgrade, HashKv, Status};
 pub use member::Member;
 pub use member_cache::{Membership, RememberedMember};
 pub use membership::{MemberInfo, MemberList, Role};
-pub use peer::{AtPeerUrl, at_peer_url};
+pub use peer::{AtPeerUrl, at_peer_url, members_at_peer_url};
 pub use proto::mvccpb::event::EventType;
 pub use proto::mvccpb::{Event, KeyValue};
 pub use snapshot::{SnapshotChunk, SnapshotStream};

@@ -97,6 +97,8 @@ pub(crate) fn health_report(
         Verdict::Unreached => {
             "unreachable: cannot get the member list from any endpoint\n".to_owned()
         }
+        _ if observed.is_behind_proxy() => format!("{verdict}: checked through a gRPC proxy\n"),
+        _ if observed.has_only_learners() => format!("{verdict}: only a learner was checked\n"),
         _ if unchecked > 0 => format!(
             "{verdict}: {serving} of {voters} voting members are available, and {unchecked} were not checked (quorum: {quorum})\n"
         ),

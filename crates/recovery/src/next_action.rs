@@ -1,5 +1,6 @@
 //! Recommends the next repair step from repeated health checks and the state of this host's member.
 
+use crate::deployment::RUNBOOK_REMEDY;
 use crate::health::{
     DebouncedState, Health, HealthHistory, ObservedCluster, ObservedMember, Thresholds,
 };
@@ -27,6 +28,8 @@ pub(crate) struct Recommendation {
     decision: RepairDecision,
     /// Whether the step concerns this host's member.
     is_local: bool,
+    /// Whether a distribution owns the membership.
+    is_owned: bool,
 }
 
 /// Decides the next step, assuming that every repair that loses no data may run automatically.
@@ -41,7 +44,20 @@ pub(crate) fn recommend(
     if observed.may_serve_undetected() {
         let why = "no member is reachable from this host, but the cluster may still be available. Run \
              `rekindle check` on another member's host";
-        return Recommendation { decision: RepairDecision::Wait(why), is_local: false };
+        return Recommendation {
+            decision: RepairDecision::Wait(why),
+            is_local: false,
+            is_owned: false,
+        };
+    }
+    if observed.is_behind_proxy() || observed.has_only_learners() {
+        let decision = match health.serving {
+            0 => RepairDecision::Wait(
+                "the members are unknown. Run `rekindle check` with the endpoints of voting members",
+            ),
+            _ => RepairDecision::NoAction,
+        };
+        return Recommendation { decision, is_local: false, is_owned: false };
     }
     // While no member answers, the member list comes from the cache and may be outdated, so it
     // does not justify acting on this host's member.
@@ -73,7 +89,7 @@ pub(crate) fn recommend(
         RepairDecision::NoAction | RepairDecision::Wait(_) => None,
     };
     let is_local = local.is_some_and(|local| subject.is_some_and(|name| name == local.name));
-    Recommendation { decision, is_local }
+    Recommendation { decision, is_local, is_owned: false }
 }
 
 /// The state of each member in the member list.
@@ -207,6 +223,17 @@ fn step_member(step: &RepairStep) -> Option<&str> {
 }
 
 impl Recommendation {
+    /// The recommendation for a cluster that a distribution owns. No step runs automatically.
+    pub(crate) fn left_to_distribution(self) -> Self {
+        let decision = match self.decision {
+            RepairDecision::Execute(step) => {
+                RepairDecision::NeedsApproval("the distribution manages etcd", step)
+            }
+            decision => decision,
+        };
+        Self { decision, is_owned: true, ..self }
+    }
+
     /// The recommendation as `check` prints it in JSON.
     pub(crate) fn json(&self) -> Next {
         let (decision, why, step) = match &self.decision {
@@ -239,6 +266,17 @@ impl Recommendation {
             false => format!("on the host of {name}: "),
         };
         match step {
+            RepairStep::Restart(name) if self.is_owned => {
+                format!("{}restart the distribution's service", on(name))
+            }
+            RepairStep::Replace(_)
+            | RepairStep::FinishReplacement(_)
+            | RepairStep::Remove(_)
+            | RepairStep::Recover
+                if self.is_owned =>
+            {
+                RUNBOOK_REMEDY.to_owned()
+            }
             RepairStep::Restart(name) => {
                 format!("{}restart etcd with its existing data", on(name))
             }
@@ -273,6 +311,21 @@ impl Recommendation {
             RepairDecision::NeedsApproval(why, step) => {
                 format!("your decision is needed: {why}\nsuggested step: {}\n", self.command(step))
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_owned_member_is_never_repaired_automatically() {
+        for step in [RepairStep::Replace("a".to_owned()), RepairStep::Recover] {
+            let decision = RepairDecision::Execute(step);
+            let next = Recommendation { decision, is_local: true, is_owned: false };
+            let next = next.left_to_distribution().json();
+            assert_eq!((&*next.decision, next.command.as_deref()), ("ask", Some(RUNBOOK_REMEDY)));
         }
     }
 }

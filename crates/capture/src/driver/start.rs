@@ -62,7 +62,9 @@ impl Capture {
         let cluster =
             match (block_on_unless_stopped(signals.stop, &runtime, most.header())?, followed) {
                 (Ok(header), _) => ClusterId(header.cluster_id),
-                (Err(error), Some((cluster, newest))) if error.is_transient() => {
+                (Err(error), Some((cluster, newest)))
+                    if error.is_transient() && !error.is_refused_by_learners() =>
+                {
                     emit(CaptureEvent::ClusterUnreachable {
                         cause: error.to_string(),
                         until: newest.last,

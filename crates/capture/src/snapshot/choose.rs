@@ -65,8 +65,8 @@ fn raw_status_errors(candidates: &[Candidate]) -> impl Iterator<Item = &str> {
 
 /// Chooses the members whose revision is at least `floor`: followers first, then the leader,
 /// otherwise in the given order. Members without a leader come last, because they may have missed
-/// changes to users and roles, which create no revision. Learners are excluded, and so are members
-/// for which any candidate reports a CORRUPT alarm.
+/// changes to users and roles, which create no revision. Members for which any candidate reports a
+/// CORRUPT alarm are excluded. Learners are chosen only if no voter remains.
 pub fn choose(candidates: &[Candidate], floor: i64) -> MemberChoice {
     let is_corrupt = |member: u64| {
         let corrupt = MemberAlarm { member, alarm: "CORRUPT" };
@@ -75,9 +75,10 @@ pub fn choose(candidates: &[Candidate], floor: i64) -> MemberChoice {
     let able = candidates.iter().enumerate().filter_map(|(index, candidate)| {
         let status = candidate.status.as_ref().ok()?;
         let id = status.header.member_id;
-        (!status.is_learner && !is_corrupt(id)).then_some((index, status))
+        (!is_corrupt(id)).then_some((index, status))
     });
-    let able: Vec<_> = able.collect();
+    let (learners, voters): (Vec<_>, Vec<_>) = able.partition(|(_, status)| status.is_learner);
+    let able = if voters.is_empty() { learners } else { voters };
     let mut ready: Vec<_> =
         able.iter().filter(|(_, status)| status.header.revision >= floor).collect();
     ready.sort_by_key(|(_, status)| (status.leader == 0, status.leader == status.header.member_id));
@@ -149,14 +150,20 @@ mod tests {
     }
 
     #[test]
-    fn learners_and_corrupt_members_are_never_chosen() {
-        let learner = Candidate { status: Ok(Status { is_learner: true, ..status(2, 10) }) };
+    fn learner_is_chosen_only_without_a_voter() {
+        let learner = || Candidate { status: Ok(Status { is_learner: true, ..status(2, 10) }) };
+        assert_eq!(choose(&[learner(), member(1, 10)], 10), MemberChoice::Eligible(vec![1]));
+        assert_eq!(choose(&[learner(), down()], 0), MemberChoice::Eligible(vec![0]));
+    }
+
+    #[test]
+    fn corrupt_members_are_never_chosen() {
         let corrupt = "memberID:3 alarm:CORRUPT ";
         let full = "memberID:4 alarm:NOSPACE ";
         let aware = Candidate {
             status: Ok(Status { errors: vec![corrupt.into(), full.into()], ..status(4, 10) }),
         };
-        let candidates = [learner, member(3, 10), aware];
+        let candidates = [down(), member(3, 10), aware];
         assert_eq!(choose(&candidates, 10), MemberChoice::Eligible(vec![2]));
         let errors = vec![corrupt.to_owned()];
         let itself = Candidate { status: Ok(Status { errors, ..status(3, 10) }) };

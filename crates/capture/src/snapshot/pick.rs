@@ -160,7 +160,6 @@ fn none_eligible_error(client: &Client, candidates: &[Candidate]) -> NoMemberErr
     let why = client.members().iter().zip(candidates).map(|(member, candidate)| {
         let why = match &candidate.status {
             Err(error) => error.clone(),
-            Ok(status) if status.is_learner => "the member is a learner".to_owned(),
             Ok(_) => "the member has an active CORRUPT alarm".to_owned(),
         };
         (member.endpoint().clone(), why)

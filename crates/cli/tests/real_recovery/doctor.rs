@@ -324,6 +324,22 @@ fn reports_version_data_and_cluster_mismatches() {
     }
 }
 
+#[test]
+fn reports_a_copy_of_the_manifest() {
+    let sites = rekindle_testkit::etcd::Sites::new(Members(1));
+    let site = sites.iter().next().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let manifest = directory.path().join("etcd.yaml");
+    let flags = words(&site.client_url(), "m0", site.data_dir(), &site.peer_url());
+    let command = flags[1..].join("', '");
+    let pod = format!(
+        "kind: Pod\nmetadata: {{name: etcd}}\nspec:\n  containers:\n  - name: etcd\n    command: [etcd, '{command}']\n"
+    );
+    fs::write(&manifest, &pod).unwrap();
+    fs::write(manifest.with_extension("yaml.bak"), &pod).unwrap();
+    finds(&[flags[0].clone(), format!("--from-manifest={}", manifest.display())], "StrayManifest");
+}
+
 /// Every finding must be produced by a test here, or be listed with the reason why it cannot be.
 #[test]
 fn every_finding_has_a_test() {
@@ -346,7 +362,8 @@ fn every_finding_has_a_test() {
     };
     let names: Vec<_> = sources.iter().flat_map(|text| text.lines()).filter_map(named).collect();
     assert!(names.len() > 20, "{names:?}");
-    let own = concat!(include_str!("doctor.rs"), include_str!("check.rs"));
+    let own =
+        concat!(include_str!("doctor.rs"), include_str!("check.rs"), include_str!("topology.rs"));
     let is_made = |name: &&str| own.contains(&format!("\"{name}\""));
     let judged = include_str!("../../../recovery/src/health/judge.rs");
     let is_shown = |name: &&str| judged.matches(&format!("\"{name}\"")).count() > 1;

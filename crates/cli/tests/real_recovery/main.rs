@@ -12,4 +12,5 @@ mod recover;
 mod replace;
 mod scene;
 mod starts;
+mod topology;
 mod unattended;

@@ -28,16 +28,22 @@ pub fn cached_members(context: &Context) -> Membership {
     state.map(|state| state.membership).unwrap_or_default()
 }
 
-/// Adds the remembered members if no given endpoint responds. A given endpoint that responds always
+/// Adds the remembered members if no given voter responds. A given endpoint that responds always
 /// determines the cluster, because a restore changes the cluster ID.
 pub async fn with_cached_members(context: &Context, given: Client) -> Client {
     let Some(list) = cached_members(context).remembered_list(&given) else { return given };
-    if query_statuses_within(&given, IDENTIFY_TIMEOUT).await.iter().any(|it| it.status.is_ok()) {
+    let answers = query_statuses_within(&given, IDENTIFY_TIMEOUT).await;
+    let mut statuses = answers.iter().filter_map(|answer| answer.status.as_ref().ok());
+    if statuses.any(|it| !it.is_learner || it.header.cluster_id != list.header.cluster_id) {
         return given;
     }
     let client = given.discover(&list, IDENTIFY_TIMEOUT).await;
     if client.members().len() > given.members().len() {
-        context.warn("no configured endpoint is reachable; using other members of the cluster");
+        let why = match answers.iter().any(|answer| answer.status.is_ok()) {
+            true => "only a learner responds at the configured endpoints",
+            false => "no configured endpoint is reachable",
+        };
+        context.warn(format!("{why}; using other members of the cluster"));
     }
     client
 }

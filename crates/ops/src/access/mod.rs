@@ -6,7 +6,9 @@ mod credentials;
 pub mod discovery;
 pub mod key_files;
 pub mod key_pin;
-pub mod manifest;
 pub mod mounts;
 pub mod spool;
 pub mod store;
+
+pub use crate::local_etcd::manifest;
+pub mod topology;

@@ -4,6 +4,7 @@ mod plan;
 
 use crate::access::cluster::connect;
 use crate::access::discovery::single_cluster_client;
+use crate::access::topology::without_proxies;
 use crate::calls::CallRunner;
 use crate::context::Context;
 use crate::error::Failure;
@@ -97,9 +98,21 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
 /// One verified endpoint for each member. A member that cannot be checked may be down, and
 /// then the quorum is at risk.
 async fn connect_all_members(context: &Context, given: Client) -> Result<Client, Failure> {
+    let given = without_proxies(context, given, "defragment").await?;
     let client = single_cluster_client(context, given).await?;
     let list = client.member_list().await?;
     client.one_endpoint_each(&list).await.map_err(|missing| {
+        if missing.iter().all(|member| list.own_urls(member).next().is_none()) {
+            let names: Vec<_> = missing.iter().map(|member| member.name.as_str()).collect();
+            return refusal(format!(
+                "members that share a client URL are not reachable from here: {}",
+                names.join(", ")
+            ))
+            .remedy(
+                "list one endpoint for each member in --endpoints, or run `etcdctl defrag` on each \
+                 host, one host at a time",
+            );
+        }
         let missing = missing.iter().map(|member| {
             format!("member {} is unreachable at {}", member.name, member.client_urls.join(", "))
         });

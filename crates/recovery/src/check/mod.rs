@@ -7,7 +7,7 @@ use crate::health::{
     observe_with,
 };
 use crate::health_report::{health_json, health_report, member_prefix};
-use crate::{next_action, participant};
+use crate::{deployment, next_action, participant};
 use rekindle_client::Client;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery;
@@ -62,12 +62,12 @@ pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckResult, F
         Some(history) => &mut history.membership,
         None => &mut discovery::cached_members(context),
     };
-    let (observed, mut health) = check_once(options, &calls, &client, membership)?;
+    let (observed, mut health) = check_once(context, options, &calls, &client, membership)?;
     if let (Some(history), Some(path)) = (&mut history, &options.state) {
         history.record(&observed, &mut health, options.thresholds);
         write_state(path, history)?;
     }
-    let mut report = build_report(context, options, &observed, &health, history.as_ref());
+    let mut report = build_report(context, options, &observed, &mut health, history.as_ref());
     if options.witnesses {
         recorded_hashes::add_recorded_hashes(context, &mut report, &observed)?;
     }
@@ -94,9 +94,18 @@ fn build_report(
     context: &Context,
     options: &CheckOptions,
     observed: &ObservedCluster,
-    health: &Health,
+    health: &mut Health,
     history: Option<&HealthHistory>,
 ) -> Report {
+    // A healthy cluster needs no advice, so most checks skip the discovery.
+    let is_owned = (health.verdict != Verdict::Healthy || !health.findings.is_empty()) && {
+        let peer_urls = observed.members.iter().flat_map(|member| &member.peer_urls);
+        let etcd = deployment::related_etcd(context, &options.connect, None, peer_urls);
+        deployment::owner(context, &options.connect, etcd.ok().flatten().as_ref()).is_some()
+    };
+    if is_owned {
+        deployment::adapt_remedies(&mut health.findings);
+    }
     let mut output = health_report(observed, health, history);
     let mut json = health_json(observed, health, history);
     if let Some(history) = history {
@@ -108,6 +117,7 @@ fn build_report(
             history,
             options.thresholds,
         );
+        let next = if is_owned { next.left_to_distribution() } else { next };
         output.text += &next.text();
         json.next = Some(next.json());
     }
@@ -131,13 +141,15 @@ fn format_recovery_status(standing: &Standing) -> String {
 }
 
 fn check_once(
+    context: &Context,
     options: &CheckOptions,
     calls: &CallRunner,
     client: &Client,
     membership: &mut Membership,
 ) -> Result<(ObservedCluster, Health), Failure> {
     let observation = observe_with(client, membership, options.timeout, options.deep);
-    let observed = calls.wait(async { Ok::<_, Failure>(observation.await) })?;
+    let mut observed = calls.wait(async { Ok::<_, Failure>(observation.await) })?;
+    observed.add_local_quota(context, &options.connect);
     observed.remember(client, membership);
     let health = evaluate(&observed);
     Ok((observed, health))
@@ -160,7 +172,8 @@ pub fn watch(
     history.membership = discovery::cached_members(context);
     let mut before: Option<Health> = None;
     loop {
-        let (observed, mut health) = check_once(options, &calls, &client, &mut history.membership)?;
+        let (observed, mut health) =
+            check_once(context, options, &calls, &client, &mut history.membership)?;
         history.record(&observed, &mut health, options.thresholds);
         let is_new = before.as_ref().is_none_or(|before| {
             let summary = |health: &Health| {
@@ -176,7 +189,8 @@ pub fn watch(
         if is_new {
             context.print(&format!("{}\n", observed.at.strftime("%Y-%m-%dT%H:%M:%SZ")))?;
             on_change(
-                &build_report(context, options, &observed, &health, Some(&history)).into_output(),
+                &build_report(context, options, &observed, &mut health, Some(&history))
+                    .into_output(),
             )?;
         }
         before = Some(health);

@@ -4,6 +4,7 @@
 use super::observe::{EndpointProbe, ObservedMember};
 use rekindle_client::{MemberInfo, MemberList, Role};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 /// The result of querying one endpoint.
 pub(super) struct Probe {
@@ -29,8 +30,10 @@ pub(super) fn attribute_probes(
     let mut expected = BTreeSet::new();
     for Probe { result: seen, advertised_by } in probes {
         let before = last_answered.get(&seen.endpoint).copied();
+        // Without a list, a proxy stands for the cluster, and not for the member that happened to answer.
+        let responder = seen.identity.filter(|_| list.is_some() || !seen.is_proxy);
         let id = advertised_by
-            .or(seen.identity.map(|identity| identity.member))
+            .or(responder.map(|identity| identity.member))
             .or_else(|| advertiser(list?, &seen.endpoint))
             .or(before.filter(|id| !answering.contains(id)));
         if advertised_by.is_none() || before == id {
@@ -97,20 +100,32 @@ fn mark_unchecked(list: &MemberList, members: &mut [ObservedMember], expected: &
     for member in members.iter_mut().filter(|member| !member.has_responded()) {
         let Some(url) = member.client_urls.first() else { continue };
         let leads_to_peer = |seen: &EndpointProbe| {
-            seen.identity.is_some_and(|identity| identity.cluster == list.header.cluster_id)
+            let peer = seen.identity.filter(|identity| Some(identity.member) != member.id);
+            peer.is_some_and(|identity| identity.cluster == list.header.cluster_id)
         };
-        let has_no_url = member.probes.iter().all(leads_to_peer);
-        let is_hidden = has_no_url || quorum_is_hidden || !advertised_urls_work;
+        // A member with routable peer URLs may be on another host, and its loopback URLs with it.
+        let is_loopback_only = member.client_urls.iter().all(|url| is_host_local(url))
+            && !member.peer_urls.iter().any(|url| is_host_local(url));
+        let has_no_url = is_loopback_only || member.probes.iter().all(leads_to_peer);
+        let is_hidden = quorum_is_hidden || !advertised_urls_work;
         let is_expected = member.id.is_some_and(|id| expected.contains(&id));
         // Such a URL is reachable, and the member fails its clients there.
         let is_outdated = member.probes.iter().any(|seen| seen.is_cert_outdated);
         member.is_unchecked =
-            !is_expected && !is_outdated && (no_answer || serving > 0 && is_hidden);
+            !is_expected && !is_outdated && (no_answer || has_no_url || serving > 0 && is_hidden);
         if member.probes.is_empty() {
-            let why = "this host cannot reach the member at its advertised URL";
+            let why = "not reachable from here: the URL leads to another member";
             member.probes.push(EndpointProbe::failed(url.clone(), why.to_owned()));
         }
     }
+}
+
+/// Whether a URL names whichever host uses it: `localhost`, or a loopback or unspecified address.
+fn is_host_local(url: &str) -> bool {
+    let authority = authority(url);
+    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || address.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
 }
 
 /// Host and port of a URL.
@@ -188,6 +203,43 @@ mod tests {
         check(&[("local", 1)], [1, 2, 1], &[], "++?");
         check(&[("a", 1), ("b", 2)], [0, 0, 0], &[], "++?");
         check(&[("local", 0)], [0, 0, 0], &[("local", 1)], "-??");
+    }
+
+    /// Whether member 3 is unchecked if it advertises `url` and `probes` are all results.
+    fn is_third_unchecked(urls: [&str; 3], probes: Vec<Probe>) -> bool {
+        let info = |(id, url): (u64, &str)| MemberInfo {
+            id,
+            name: format!("m{id}"),
+            peer_urls: vec![format!("https://10.0.0.{id}:2380")],
+            client_urls: vec![url.to_owned()],
+            role: Role::Voter,
+        };
+        let header = Header { cluster_id: CLUSTER, ..Header::default() };
+        let list = MemberList { header, members: (1..).zip(urls).map(info).collect() };
+        attribute_probes(Some(&list), probes, &BTreeMap::new())[2].is_unchecked
+    }
+
+    #[test]
+    fn a_loopback_url_of_another_host_is_not_evidence_of_a_failure() {
+        for (url, want) in [
+            ("https://127.0.0.1:2379", true),
+            ("http://localhost:2379/", true),
+            ("http://[::1]:2379", true),
+            ("http://0.0.0.0:2379", true),
+            ("https://10.0.0.3:2379", false),
+        ] {
+            let probes =
+                vec![probe("m1", None, 1), probe("m2", Some(2), 2), probe(url, Some(3), 0)];
+            assert_eq!(is_third_unchecked(["m1", "m2", url], probes), want, "{url}");
+        }
+    }
+
+    #[test]
+    fn members_with_a_shared_url_stay_unchecked_without_a_quorum() {
+        let url = "https://127.0.0.1:2379";
+        let mut local = probe(url, None, 1);
+        local.result.read = Err("no leader".to_owned());
+        assert!(is_third_unchecked([url; 3], vec![local]));
     }
 
     #[test]

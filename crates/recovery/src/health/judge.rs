@@ -4,6 +4,7 @@ use super::observe::{EndpointProbe, HashError, ObservedCluster, ObservedMember};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::Status;
 use rekindle_etcd::Version;
+use rekindle_ops::access::topology::{V2_KEYS_REMEDY, V2_KEYS_WARNING};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +14,8 @@ const APPLY_LAG_MAX: u64 = 5000;
 /// Quota usage, in percent, that causes a warning. `QUOTA_CRITICAL_PERCENT` causes a critical finding.
 const QUOTA_WARNING_PERCENT: u64 = 80;
 const QUOTA_CRITICAL_PERCENT: u64 = 95;
+/// etcd's quota without `--quota-backend-bytes`.
+const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// Remaining certificate lifetime that causes a warning. `CERT_EXPIRY_CRITICAL` causes a critical finding.
 const CERT_EXPIRY_WARNING: SignedDuration = SignedDuration::from_hours(28 * 24);
 const CERT_EXPIRY_CRITICAL: SignedDuration = SignedDuration::from_hours(7 * 24);
@@ -106,7 +109,7 @@ pub(crate) fn evaluate(observed: &ObservedCluster) -> Health {
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     let verdict = match (serving, findings.first().map(|finding| finding.severity)) {
         _ if observed.is_unreachable() => Verdict::Unreached,
-        (0, _) => Verdict::NoQuorum,
+        (0, _) if !observed.has_only_learners() => Verdict::NoQuorum,
         (_, Some(Severity::Urgent)) => Verdict::Degraded,
         _ => Verdict::Healthy,
     };
@@ -161,17 +164,20 @@ impl Evaluator {
                  `systemctl status etcd` or `crictl ps` on each host";
             return self.add_finding(("Unreached", Severity::Urgent), None, message, remedy);
         }
-        if let Some(why) = &observed.list_error {
-            let message = format!("cannot get the member list: {why}");
-            let remedy = "check --endpoints, and --user if authentication is enabled. Then run `systemctl \
-                 status etcd` or `crictl ps` on each host";
-            self.add_finding(("Unlisted", Severity::Urgent), None, message, remedy);
+        self.check_member_list(observed);
+        if observed.members.iter().flat_map(|it| &it.probes).any(|probe| probe.has_v2_keys) {
+            self.add_finding(("V2Keys", Severity::Warning), None, V2_KEYS_WARNING, V2_KEYS_REMEDY);
         }
-        if serving == 0 {
+        let unchecked = observed.members.iter().filter(|it| it.is_voter && it.is_unchecked).count();
+        if serving == 0 && !observed.has_only_learners() {
             let message = match answering > voters / 2 {
                 true => format!(
                     "{answering} of {voters} voting members respond, but none can serve a \
                      linearizable read"
+                ),
+                false if answering + unchecked > voters / 2 => format!(
+                    "no member that this host can reach has a quorum; {unchecked} of {voters} voting \
+                     members are not reachable from here, and may still have one"
                 ),
                 false => format!(
                     "the quorum is lost: only {answering} of {voters} voting members respond"
@@ -243,6 +249,7 @@ impl Evaluator {
         }
         if let Ok(status) = &best.status {
             self.check_status(member, status);
+            self.check_quota(member, best, status);
         }
         self.check_cert_and_clock(member, best);
     }
@@ -271,15 +278,50 @@ impl Evaluator {
             let remedy = "run `etcdctl member promote ID` when the learner has caught up";
             self.add_finding(("Learner", Severity::Warning), Some(member), message, remedy);
         }
-        let share = status.db_size.saturating_mul(100).checked_div(status.db_size_quota);
-        if let Some(share) = share.filter(|share| *share >= QUOTA_WARNING_PERCENT) {
-            let severity =
-                if share >= QUOTA_CRITICAL_PERCENT { Severity::Urgent } else { Severity::Warning };
-            let message = format!("the database uses {share}% of its quota");
-            let remedy = "run `rekindle defragment` if much of the database is unused. Otherwise, find the \
-                 client that writes the most, or raise --quota-backend-bytes";
-            self.add_finding(("Quota", severity), Some(member), message, remedy);
+    }
+
+    fn check_quota(&mut self, member: &ObservedMember, probe: &EndpointProbe, status: &Status) {
+        let quota = match probe.is_quota_unknown {
+            // A larger database without an alarm shows that the quota was raised.
+            true if status.db_size > DEFAULT_QUOTA_BYTES => return,
+            true => DEFAULT_QUOTA_BYTES,
+            false => status.db_size_quota,
+        };
+        let share = status.db_size.saturating_mul(100).checked_div(quota);
+        let Some(share) = share.filter(|share| *share >= QUOTA_WARNING_PERCENT) else { return };
+        let mut message = format!("the database uses {share}% of its quota");
+        if probe.is_quota_unknown {
+            message += ", assuming etcd's default of 2 GiB because the member does not report it";
         }
+        let is_critical = share >= QUOTA_CRITICAL_PERCENT && !probe.is_quota_unknown;
+        let severity = if is_critical { Severity::Urgent } else { Severity::Warning };
+        let remedy = "run `rekindle defragment` if much of the database is unused. Otherwise, find the \
+             client that writes the most, or raise --quota-backend-bytes";
+        self.add_finding(("Quota", severity), Some(member), message, remedy);
+    }
+
+    /// Reports why there is no member list.
+    fn check_member_list(&mut self, observed: &ObservedCluster) {
+        let Some(why) = &observed.list_error else { return };
+        if observed.is_behind_proxy() {
+            let message = "the endpoint is a gRPC proxy that hides the members, so only the cluster \
+                 as a whole was checked";
+            let remedy = "set --endpoints to the members' client URLs to check each member";
+            return self.add_finding(("Proxy", Severity::Warning), None, message, remedy);
+        }
+        let (why, remedy) = match observed.has_only_learners() {
+            true => (
+                "the endpoint is a learner, which knows neither the members nor the quorum",
+                "add the client URL of a voting member to --endpoints",
+            ),
+            false => (
+                why.as_str(),
+                "check --endpoints, and --user if authentication is enabled. Then run `systemctl \
+                 status etcd` or `crictl ps` on each host",
+            ),
+        };
+        let message = format!("cannot get the member list: {why}");
+        self.add_finding(("Unlisted", Severity::Urgent), None, message, remedy);
     }
 
     /// Reports each alarm once, although every member lists the alarms of the whole cluster.
@@ -368,6 +410,17 @@ impl Evaluator {
         self.compare_hashes(observed);
     }
 
+    fn add_unhashed(
+        &mut self,
+        member: &ObservedMember,
+        severity: Severity,
+        why: &str,
+        remedy: &'static str,
+    ) {
+        let message = format!("the member's data was not compared, because {why}");
+        self.add_finding(("Unhashed", severity), Some(member), message, remedy);
+    }
+
     fn compare_hashes(&mut self, observed: &ObservedCluster) {
         // Group by revision and compact revision, because the hash depends on both.
         let mut hashes = BTreeMap::<_, BTreeSet<_>>::new();
@@ -388,26 +441,27 @@ impl Evaluator {
                     self.add_finding(name, Some(member), message, INCONSISTENCY_REMEDY);
                 }
                 Some(Err(HashError::Failed(why))) => {
-                    let message = format!(
-                        "the member's data was not compared, because its HashKV request failed: \
-                         {why}"
-                    );
-                    self.add_finding(
-                        ("Unhashed", Severity::Warning),
-                        Some(member),
-                        message,
-                        "run the check again",
-                    );
+                    let why = format!("its HashKV request failed: {why}");
+                    self.add_unhashed(member, Severity::Warning, &why, "run the check again");
+                }
+                Some(Err(HashError::Learner)) => {
+                    let why = "a learner does not serve HashKV";
+                    let remedy = "run the check again after the learner is promoted";
+                    self.add_unhashed(member, Severity::Warning, why, remedy);
+                }
+                Some(Err(HashError::Proxy)) => {
+                    let why = "its endpoint is a gRPC proxy";
+                    let remedy = "set --endpoints to the members' client URLs";
+                    self.add_unhashed(member, Severity::Urgent, why, remedy);
                 }
                 None => {}
             }
         }
         if !hashes.is_empty() {
             for member in observed.members.iter().filter(|member| member.is_unchecked) {
-                let message =
-                    "the member's data was not compared, because it is unreachable from this host";
+                let why = "it is unreachable from this host";
                 let remedy = "add an endpoint of this member to --endpoints";
-                self.add_finding(("Unhashed", Severity::Urgent), Some(member), message, remedy);
+                self.add_unhashed(member, Severity::Urgent, why, remedy);
             }
         }
         if hashes.values().any(|hashes| hashes.len() > 1) {
@@ -455,6 +509,9 @@ mod tests {
             is_rejected: false,
             is_cert_outdated: false,
             hash: None,
+            is_proxy: false,
+            is_quota_unknown: false,
+            has_v2_keys: false,
         }
     }
 
@@ -564,6 +621,21 @@ mod tests {
         check(status(|it| it.db_size_quota = 0), Healthy, &[]);
         check(status(|it| it.version = "3.5.1".to_owned()), Healthy, &["Versions"]);
         check(status(|it| it.header.cluster_id = 8), Degraded, &["Foreign"]);
+    }
+
+    #[test]
+    fn an_assumed_quota_causes_at_most_a_warning() {
+        for (mebibytes, want) in
+            [(1600, &[][..]), (1700, &["Quota"]), (2040, &["Quota"]), (3000, &[])]
+        {
+            let change = |observed: &mut ObservedCluster| {
+                let probe = &mut observed.members[1].probes[0];
+                probe.is_quota_unknown = true;
+                let status = probe.status.as_mut().unwrap();
+                (status.db_size, status.db_size_quota) = (mebibytes << 20, 0);
+            };
+            check(change, Healthy, want);
+        }
     }
 
     /// Makes every member report the same alarm.

@@ -6,6 +6,7 @@ mod history;
 mod judge;
 mod membership;
 pub mod observe;
+mod quota;
 
 pub use history::Thresholds;
 pub(crate) use history::{DebouncedState, HealthHistory};

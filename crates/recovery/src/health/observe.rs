@@ -6,11 +6,12 @@ use rekindle_client::Membership;
 use rekindle_client::{
     Client, EtcdFault, HashKv, Identity, Introduction, Member, MemberList, Status,
 };
+use rekindle_etcd::Version;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Interval between HashKV requests to a member that has not reached the revision yet. `CATCH_UP_TIMEOUT`
 /// limits the total wait.
@@ -74,6 +75,12 @@ pub(crate) struct EndpointProbe {
     pub clock_skew: Option<SignedDuration>,
     /// The member's HashKV, if it was requested.
     pub hash: Option<Result<HashKv, HashError>>,
+    /// Whether the endpoint is a gRPC proxy, which may send each request to a different member.
+    pub is_proxy: bool,
+    /// Whether no source has told the member's quota. A known one is in `status`, where 0 means disabled.
+    pub is_quota_unknown: bool,
+    /// Whether the member has keys in the v2 store.
+    pub has_v2_keys: bool,
 }
 
 /// The reason why a member's hash is missing.
@@ -81,6 +88,10 @@ pub(crate) struct EndpointProbe {
 pub(crate) enum HashError {
     /// The member has not reached this revision, which another member has.
     MissingRevision(i64),
+    /// A learner does not serve HashKV.
+    Learner,
+    /// A proxy would return the hash of an arbitrary member.
+    Proxy,
     /// The request failed with this error.
     Failed(String),
 }
@@ -107,6 +118,28 @@ impl ObservedCluster {
             && (is_replaced || is_size_unknown || unchecked > voters().count() / 2)
     }
 
+    /// Whether the members are unknown because the endpoints that respond are gRPC proxies.
+    #[must_use]
+    pub(crate) fn is_behind_proxy(&self) -> bool {
+        self.is_unlisted_with(|probe| probe.is_proxy)
+    }
+
+    /// Whether the members are unknown because every given endpoint is a learner. A learner can
+    /// neither list the members nor tell whether they have a quorum.
+    #[must_use]
+    pub(crate) fn has_only_learners(&self) -> bool {
+        let is_learner =
+            |probe: &EndpointProbe| probe.status.as_ref().is_ok_and(|it| it.is_learner);
+        self.is_unlisted_with(is_learner) && !self.members.iter().any(|member| member.is_voter)
+    }
+
+    /// Whether there is no member list, some endpoint responds, and all that do pass `test`.
+    fn is_unlisted_with(&self, test: impl Fn(&EndpointProbe) -> bool) -> bool {
+        let probes = self.members.iter().flat_map(|member| &member.probes);
+        let mut responding = probes.filter(|probe| probe.has_responded()).peekable();
+        self.list_error.is_some() && responding.peek().is_some() && responding.all(test)
+    }
+
     /// Whether no member answers, not even with a member list.
     #[must_use]
     pub(crate) fn is_unreachable(&self) -> bool {
@@ -126,6 +159,9 @@ impl EndpointProbe {
             cert_expiry: None,
             clock_skew: None,
             hash: None,
+            is_proxy: false,
+            is_quota_unknown: false,
+            has_v2_keys: false,
         }
     }
 
@@ -146,10 +182,13 @@ impl ObservedMember {
         self.probes.iter().any(EndpointProbe::has_responded)
     }
 
-    /// The best endpoint's result: one that served a read, else one that returned a status.
+    /// The best endpoint's result: one that served a read, else one that returned a status. A proxy
+    /// counts only if the member does not respond directly.
     #[must_use]
     pub(crate) fn best_probe(&self) -> Option<&EndpointProbe> {
-        self.probes.iter().min_by_key(|seen| (seen.read.is_err(), seen.status.is_err()))
+        self.probes.iter().min_by_key(|seen| {
+            (!seen.has_responded(), seen.is_proxy, seen.read.is_err(), seen.status.is_err())
+        })
     }
 
     /// The member's status, if any endpoint returned it.
@@ -197,6 +236,9 @@ pub(crate) async fn observe_with(
     let remembered = membership.remembered_list(client);
     // The member list may use half of the timeout.
     let listed = list_or_remembered(client, remembered.as_ref(), within / 2).await;
+    let is_proxied = listed.as_ref().is_ok_and(MemberList::is_from_proxy);
+    let listed =
+        if is_proxied { Err("a gRPC proxy lists only proxies".to_owned()) } else { listed };
     let cluster = listed.as_ref().ok().map(|list| list.header.cluster_id);
     let (mut list, unlisted) = match listed {
         Ok(list) => (Some(list), None),
@@ -206,11 +248,19 @@ pub(crate) async fn observe_with(
     let all: Vec<_> = client.given().cloned().chain(advertised).collect();
     let mut asked = JoinSet::new();
     for (number, member) in all.iter().cloned().enumerate() {
-        asked.spawn(async move { (number, probe_endpoint(member, deadline).await) });
+        asked.spawn(async move {
+            let mut probe = probe_endpoint(member.clone(), deadline).await;
+            // These facts are optional, so they may be missing when the time is up.
+            let _ = timeout_at(deadline, add_http_facts(&member, &mut probe)).await;
+            (number, probe)
+        });
     }
     let mut seen = asked.join_all().await;
     seen.sort_by_key(|(number, _)| *number);
     let mut seen: Vec<_> = seen.into_iter().map(|(_, seen)| seen).collect();
+    for (member, probe) in all.iter().zip(&mut seen).filter(|_| is_proxied) {
+        probe.is_proxy |= member.expected().is_none();
+    }
     if deep {
         hash_all(&all, &mut seen, within).await;
     }
@@ -219,9 +269,13 @@ pub(crate) async fn observe_with(
         advertised_by: member.expected().map(|identity| identity.member),
     };
     let mut probes: Vec<_> = all.iter().zip(seen).map(probe).collect();
-    if cluster.is_none()
-        && probes.iter().any(|it| it.advertised_by.is_none() && it.result.has_responded())
-    {
+    let listed_cluster = list.as_ref().map(|list| list.header.cluster_id);
+    let is_own_learner = |probe: &EndpointProbe| {
+        let status = probe.status.as_ref();
+        status.is_ok_and(|it| it.is_learner && Some(it.header.cluster_id) == listed_cluster)
+    };
+    let mut given = probes.iter().filter(|it| it.advertised_by.is_none()).map(|it| &it.result);
+    if cluster.is_none() && given.any(|probe| probe.has_responded() && !is_own_learner(probe)) {
         // A given endpoint answers without listing its members, so the remembered list may be of another cluster.
         probes.retain(|probe| probe.advertised_by.is_none());
         list = None;
@@ -267,11 +321,12 @@ async fn fetch_member_list(client: &Client, within: Duration) -> Result<MemberLi
         let all = asked.join_all().await;
         let why = all.iter().find_map(|known| known.as_ref().err().cloned());
         // The longest list is presumed to be the most recent.
-        let known = all.into_iter().filter_map(Result::ok).max_by_key(|list| list.members.len());
+        let lists = all.into_iter().filter_map(Result::ok);
+        let known = lists.max_by_key(|list| (!list.is_from_proxy(), list.members.len()));
         known.ok_or_else(|| why.unwrap_or_else(|| "no endpoint was given".to_owned()))
     };
     let (agreed, known) = tokio::join!(agreed, known);
-    agreed.or(known)
+    agreed.ok().filter(|list| !list.is_from_proxy()).map_or(known, Ok)
 }
 
 fn is_outdated_cert_error(error: &rekindle_client::Error) -> bool {
@@ -313,6 +368,9 @@ async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
             ..EndpointProbe::failed(endpoint, why)
         },
         status => EndpointProbe {
+            is_proxy: introduction.is_some_and(|(it, _)| it.is_proxy),
+            is_quota_unknown: status.as_ref().is_ok_and(lacks_quota),
+            has_v2_keys: false,
             endpoint,
             identity,
             status,
@@ -324,6 +382,23 @@ async fn probe_endpoint(member: Member, deadline: Instant) -> EndpointProbe {
             hash: None,
         },
     }
+}
+
+/// Whether the status comes from an etcd that does not report its quota.
+fn lacks_quota(status: &Status) -> bool {
+    let version = Version::parse(&status.version);
+    status.db_size_quota == 0 && version.is_some_and(|it| (it.major, it.minor) < (3, 6))
+}
+
+/// Adds the quota, if the status has none, and whether the v2 store is in use.
+async fn add_http_facts(member: &Member, probe: &mut EndpointProbe) {
+    let Ok(status) = &mut probe.status else { return };
+    if status.db_size_quota == 0
+        && let Some(quota) = member.quota_from_metrics(status.header.member_id).await
+    {
+        (status.db_size_quota, probe.is_quota_unknown) = (quota, false);
+    }
+    probe.has_v2_keys = member.has_v2_keys(status).await;
 }
 
 /// Requests a member's status and identity. If the user may not read the status, the identity is
@@ -370,7 +445,11 @@ async fn hash_all(members: &[Member], seen: &mut [EndpointProbe], within: Durati
     for _ in 0..HASH_ATTEMPTS {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         for (member, seen) in members.iter().zip(&mut *seen).filter(|(_, it)| it.status.is_ok()) {
-            seen.hash = Some(fetch_hash(member, revision, within, deadline).await);
+            seen.hash = Some(match &seen.status {
+                _ if seen.is_proxy => Err(HashError::Proxy),
+                Ok(status) if status.is_learner => Err(HashError::Learner),
+                _ => fetch_hash(member, revision, within, deadline).await,
+            });
         }
         // Hashes are comparable only at the same compact revision.
         let hashes = seen.iter().filter_map(|seen| seen.hash.as_ref()?.as_ref().ok());

@@ -12,6 +12,7 @@ use rekindle_config::{parse_bytes, parse_duration};
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery;
 use rekindle_ops::access::spool::Spool;
+use rekindle_ops::access::topology;
 use rekindle_ops::calls::CallRunner;
 use rekindle_ops::capture::{self, ArchiveConnector, OpenedArchives};
 use rekindle_ops::context::Context;
@@ -94,7 +95,12 @@ pub(crate) fn run(context: &Context, args: &CaptureArgs) -> Result<(), Failure> 
     let stop = context.stop_flag()?;
     let cluster = connect(context, &(&args.connect).into())?.client;
     let cluster = CallRunner::new(Arc::clone(&stop))?.wait(async {
-        Ok::<_, Failure>(discovery::with_cached_members(context, cluster).await.disconnected())
+        let cluster = discovery::with_cached_members(context, cluster).await;
+        let (members, ()) = tokio::join!(
+            topology::without_proxies(context, cluster.disconnected(), "capture"),
+            topology::warn_of_v2_keys(context, &cluster),
+        );
+        Ok::<_, Failure>(members?.disconnected())
     })?;
     spool.warn_if_on_etcd_disk();
     let capture = Capture {

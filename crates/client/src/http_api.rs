@@ -1,0 +1,134 @@
+//! Facts that only etcd's HTTP endpoints provide. The requests are best effort, because a client
+//! port may serve only gRPC.
+
+use std::time::Duration;
+
+use http::{Request, Response, StatusCode, header};
+use http_body_util::BodyExt;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use tokio::time::timeout;
+
+use crate::maintenance::Status;
+use crate::member::Member;
+use crate::wire::Wire;
+
+/// Served by every member without authentication, and not by grpc-proxy.
+pub(crate) const VERSION_PATH: &str = "/version";
+/// Timeout for an optional request, including its connection.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of bytes that are read of `/metrics`, which usually has less than 1 MiB.
+const METRICS_BYTES_MAX: usize = 8 << 20;
+/// Number of bytes of a v2 directory listing that show whether it has entries.
+const V2_LISTING_BYTES: usize = 256;
+
+impl Member {
+    /// Whether the endpoint is `etcd grpc-proxy`. A proxy lists itself instead of the members, unless
+    /// its `--advertise-client-url` is empty. `false` if there is no answer `within` the timeout.
+    ///
+    /// `etcd gateway` and TCP load balancers connect a client to one real member, so they do not count.
+    pub async fn is_grpc_proxy(&self, within: Duration) -> bool {
+        let detect = async {
+            match self.known_members().await {
+                Ok(list) if list.is_from_proxy() => true,
+                Ok(_) => {
+                    let response = self.get_optional(VERSION_PATH, 0).await;
+                    response.is_some_and(|response| is_proxy_response(&response))
+                }
+                Err(_) => false,
+            }
+        };
+        timeout(within, detect).await.unwrap_or(false)
+    }
+
+    /// The backend quota in bytes from `/metrics`, or 0 if the quota is disabled. `None` if the
+    /// metrics are unavailable, or are not those of `member_id`, as can happen behind a load balancer.
+    pub async fn quota_from_metrics(&self, member_id: u64) -> Option<u64> {
+        let response = self.get_optional("/metrics", METRICS_BYTES_MAX).await?;
+        parse_quota(&String::from_utf8_lossy(response.body()), member_id)
+    }
+
+    /// Whether the member, whose status is `status`, serves the v2 API and has keys in the v2 store.
+    /// `false` after any error. etcd 3.6 removed that API.
+    pub async fn has_v2_keys(&self, status: &Status) -> bool {
+        if !["3.4.", "3.5."].iter().any(|minor| status.version.starts_with(minor)) {
+            return false;
+        }
+        self.get_optional("/v2/keys", V2_LISTING_BYTES).await.is_some_and(|response| {
+            response.status().is_success()
+                && String::from_utf8_lossy(response.body()).contains(r#""nodes":[{"#)
+        })
+    }
+
+    async fn get_optional(&self, path: &str, body_bytes: usize) -> Option<Response<Vec<u8>>> {
+        let request = async {
+            let (wire, _) = self.connector().introduction().await.ok()?;
+            self.get(wire, path, body_bytes).await
+        };
+        timeout(OPTIONAL_TIMEOUT, request).await.ok().flatten()
+    }
+
+    /// Sends an HTTP/1.1 GET request. Stops reading the body once it has `body_bytes` bytes.
+    pub(crate) async fn get(
+        &self,
+        wire: Wire,
+        path: &str,
+        body_bytes: usize,
+    ) -> Option<Response<Vec<u8>>> {
+        let (mut sender, connection) = http1::handshake(TokioIo::new(wire)).await.ok()?;
+        let request = Request::get(path).header(header::HOST, self.endpoint().authority());
+        let request = request.body(String::new()).ok()?;
+        // The connection makes progress only while it is polled, and ends when the sender is dropped.
+        let response = async move {
+            let (head, mut stream) = sender.send_request(request).await.ok()?.into_parts();
+            let mut body = Vec::new();
+            while body.len() < body_bytes
+                && let Some(frame) = stream.frame().await
+            {
+                body.extend(frame.ok()?.into_data().unwrap_or_default());
+            }
+            Some(Response::from_parts(head, body))
+        };
+        tokio::join!(response, connection).0
+    }
+}
+
+/// Whether the response to a request for [`VERSION_PATH`] comes from a proxy.
+pub(crate) fn is_proxy_response(response: &Response<Vec<u8>>) -> bool {
+    response.status() == StatusCode::NOT_FOUND
+}
+
+fn parse_quota(metrics: &str, member_id: u64) -> Option<u64> {
+    let value = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name));
+    value(&format!("etcd_server_id{{server_id=\"{member_id:x}\"}}"))?;
+    // Prometheus prints a float, such as 2.147483648e+09.
+    let bytes: f64 = value("etcd_server_quota_backend_bytes ")?.trim().parse().ok()?;
+    if bytes < 0.0 {
+        return Some(0);
+    }
+    format!("{bytes:.0}").parse().ok().filter(|bytes| *bytes > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_quota_of_the_expected_member() {
+        for (member, value, want) in [
+            (0xab, "2.147483648e+09", Some(2 << 30)),
+            (0xab, "65536", Some(65536)),
+            (0xab, "-1", Some(0)),
+            (0xab, "0", None),
+            (0xab, "NaN", None),
+            (0xab, "1e300", None),
+            (0xa, "65536", None),
+        ] {
+            let metrics = format!(
+                "etcd_server_id{{server_id=\"ab\"}} 1\n# TYPE etcd_server_quota_backend_bytes gauge\n\
+                 etcd_server_quota_backend_bytes {value}\n"
+            );
+            assert_eq!(parse_quota(&metrics, member), want, "{value}");
+        }
+    }
+}
