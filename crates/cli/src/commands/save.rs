@@ -79,7 +79,7 @@ pub(crate) fn run(context: &Context, args: &SaveArgs) -> Result<(), Failure> {
     let outcome = save(context, &args.into())?;
     match args.target.as_deref() {
         Some(STANDARD_STREAM) => {
-            context.show(&format_report(&outcome.report, args.output.format()))
+            context.show(&format_report(&outcome.report, args.output.format()));
         }
         _ => print_report(&outcome.report, args.output.format())?,
     }
