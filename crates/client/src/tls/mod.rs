@@ -12,7 +12,6 @@ mod tests;
 mod trust;
 mod verify;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -155,7 +154,7 @@ fn load_identity(cert: &Path, key: &Path) -> Result<CertifiedKey, Error> {
 }
 
 fn read(role: FileRole, path: &Path) -> Result<Vec<u8>, Error> {
-    fs::read(path).map_err(|error| {
+    rekindle_os::fs::read_small(path).map_err(|error| {
         file_error(role, path, FileFault::Read { kind: error.kind(), message: error.to_string() })
     })
 }
