@@ -9,7 +9,8 @@
 //!
 //! Renaming a directory does not stop a running etcd from writing to it, so the directory's locks
 //! are acquired first. The progress of an interrupted step is determined from which files exist,
-//! so every step can be repeated. See [`Place`] for data and WAL directories that are mount points.
+//! so every step can be repeated. See [`Place`] for mount points, and for data directories that hold
+//! other files than `member`.
 
 use crate::disk::{Disk, Lock};
 use crate::error::{At, Error};
@@ -25,7 +26,7 @@ const ID_MAX: usize = 64;
 /// A fence, there or to be put up.
 #[derive(Clone, Debug)]
 pub struct Fence<'a> {
-    place: &'a Place,
+    place: Place,
     id: &'a str,
 }
 
@@ -46,7 +47,17 @@ pub enum Fenced {
 /// # Errors
 /// [`Error::Io`].
 pub fn fence_at(disk: &dyn Disk, place: &Place) -> Result<Option<String>, Error> {
-    blocked_by(disk, &place.swapped)
+    let data_dir = &place.data_dir;
+    match is_directory(disk, data_dir)? {
+        true => match blocked_by(disk, &data_dir.join("member")) {
+            // A user who cannot enter the data directory can still diagnose the host.
+            Err(Error::Io { error, .. }) if error.kind() == io::ErrorKind::PermissionDenied => {
+                Ok(None)
+            }
+            found => found,
+        },
+        false => blocked_by(disk, data_dir),
+    }
 }
 
 impl<'a> Fence<'a> {
@@ -54,12 +65,26 @@ impl<'a> Fence<'a> {
     ///
     /// # Errors
     /// [`Error::FenceId`].
-    pub fn new(place: &'a Place, id: &'a str) -> Result<Self, Error> {
+    pub fn new(place: &Place, id: &'a str) -> Result<Self, Error> {
         let is_good = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
         match !id.is_empty() && id.len() <= ID_MAX && id.bytes().all(is_good) {
-            true => Ok(Self { place, id }),
+            true => Ok(Self { place: place.clone(), id }),
             false => Err(Error::FenceId { id: id.to_owned() }),
         }
+    }
+
+    /// Like [`Self::new`], but fences only `member` if the data directory holds other files.
+    ///
+    /// # Errors
+    /// [`Error::FenceId`], [`Error::Io`].
+    pub fn locate(disk: &dyn Disk, place: &Place, id: &'a str) -> Result<Self, Error> {
+        Self::new(&place.for_fence(disk, id)?, id)
+    }
+
+    /// The path that the fence replaces: the data directory, or `member` below it.
+    #[must_use]
+    pub fn exchanged(&self) -> &Path {
+        &self.place.swapped
     }
 
     /// Where what was there is while it stands, and afterwards.

@@ -8,14 +8,20 @@
 //! <data-dir>.restore.json    the journal: there only while a restore is under way
 //! ```
 //!
-//! A data directory that is a mount point cannot be renamed: there `member` below it takes its
-//! place in all of these. A WAL directory of its own is exchanged like the data directory, and where
-//! it is a mount point, its files one by one.
+//! A data directory that is a mount point cannot be renamed, and one that holds other files must
+//! keep them: there `member` below it takes its place in all of these. A WAL directory of its own is
+//! exchanged like the data directory, and where it is a mount point, its files one by one.
 
 use crate::disk::Disk;
 use crate::error::{At, Error};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+
+/// The subdirectory of a data directory that holds etcd's database and WAL.
+const MEMBER: &str = "member";
+/// Files that etcd (`--auto-tls`), a file system, k3s, RKE2 and OpenShift put beside [`MEMBER`].
+const KNOWN_FILES: [&str; 6] =
+    ["fixtures", "lost+found", "name", "config", "tombstone", "revision.json"];
 
 /// The directories of one member and all that is named after them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +32,8 @@ pub struct Place {
     pub(crate) swapped: PathBuf,
     /// Where the data directory's content begins below what is exchanged: empty, or `member`.
     pub(crate) below: &'static str,
+    /// Whether the data directory is a mount point.
+    is_mount_point: bool,
     /// A WAL directory of its own.
     pub wal: Option<WalPlace>,
 }
@@ -40,19 +48,20 @@ pub struct WalPlace {
 }
 
 impl Place {
-    /// What a fence exchanges: the data directory, or `member` below it where that is a mount point.
+    /// What is exchanged: the data directory, or `member` below it.
     #[must_use]
     pub fn exchanged(&self) -> &Path {
         &self.swapped
     }
 
     /// The place of a data directory, given what is mounted. Both paths are absolute and without
-    /// links.
+    /// links. [`Self::for_restore`], [`Self::for_last_restore`] and
+    /// [`Fence::locate`](crate::Fence::locate) adapt it to the files that exist.
     #[must_use]
     pub fn new(data_dir: &Path, wal_dir: Option<&Path>, mount_points: &[PathBuf]) -> Self {
         let is_mount_point = |path: &Path| mount_points.iter().any(|mount| mount == path);
         let (swapped, below) = if is_mount_point(data_dir) {
-            (data_dir.join("member"), "member")
+            (data_dir.join(MEMBER), MEMBER)
         } else {
             (data_dir.to_owned(), "")
         };
@@ -62,7 +71,72 @@ impl Place {
             wal_dir: wal_dir.to_owned(),
             is_mount_point: is_mount_point(wal_dir),
         });
-        Self { data_dir: data_dir.to_owned(), swapped, below, wal }
+        let is_mount_point = is_mount_point(data_dir);
+        Self { data_dir: data_dir.to_owned(), swapped, below, is_mount_point, wal }
+    }
+
+    /// The place for a new restore: only `member` is exchanged if the data directory holds anything
+    /// else.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn for_restore(&self, disk: &dyn Disk) -> Result<Self, Error> {
+        let has_other_files = names_in(disk, &self.data_dir)?.iter().any(|name| name != MEMBER);
+        Ok(if has_other_files { self.member_only() } else { self.clone() })
+    }
+
+    /// The place for resuming or rolling back the last restore, judged by its journal or by the data
+    /// that it moved aside.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn for_last_restore(&self, disk: &dyn Disk) -> Result<Self, Error> {
+        let (current, journal) = (self.for_restore(disk)?, self.journal());
+        if current == *self || disk.stat(&journal).at("inspecting", &journal)?.is_some() {
+            return Ok(self.clone());
+        }
+        let journal = current.journal();
+        let is_interrupted = disk.stat(&journal).at("inspecting", &journal)?.is_some();
+        let time = |place: &Self| Ok::<_, Error>(place.newest_before(disk)?.map(|(_, time)| time));
+        Ok(if is_interrupted || time(&current)? >= time(self)? { current } else { self.clone() })
+    }
+
+    /// The place for the fence `id`. A fence that began on the whole data directory stays there,
+    /// whatever files have appeared in the directory since.
+    pub(crate) fn for_fence(&self, disk: &dyn Disk, id: &str) -> Result<Self, Error> {
+        let current = self.for_restore(disk)?;
+        if current == *self {
+            return Ok(current);
+        }
+        let name = file_name(&self.data_dir).to_string_lossy().into_owned();
+        let stems = ["fenced", "staged", "undone"].map(|word| format!("{name}.{word}-{id}"));
+        let is_of_fence = |sibling: &String| {
+            let mut rests = stems.iter().filter_map(|stem| sibling.strip_prefix(stem));
+            rests.any(|rest| rest.is_empty() || rest.starts_with('.'))
+        };
+        let has_begun = names_in(disk, &parent(&self.data_dir))?.iter().any(is_of_fence);
+        Ok(if has_begun { self.clone() } else { current })
+    }
+
+    /// Whether the data directory holds a file that suggests that etcd has used it.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn has_etcd_files(&self, disk: &dyn Disk) -> Result<bool, Error> {
+        let is_known = |name: &String| {
+            name.split(['.', '-', '_']).next() == Some(MEMBER) || KNOWN_FILES.contains(&&**name)
+        };
+        Ok(names_in(disk, &self.data_dir)?.iter().any(is_known))
+    }
+
+    fn member_only(&self) -> Self {
+        Self { swapped: self.data_dir.join(MEMBER), below: MEMBER, ..self.clone() }
+    }
+
+    /// The place that exchanges the whole data directory, if this one does not and that is possible.
+    pub(crate) fn whole(&self) -> Option<Self> {
+        let whole = || Self { swapped: self.data_dir.clone(), below: "", ..self.clone() };
+        (!self.below.is_empty() && !self.is_mount_point).then(whole)
     }
 
     /// What is exchanged.
@@ -113,13 +187,45 @@ impl Place {
         &self,
         disk: &dyn Disk,
     ) -> Result<Option<(PathBuf, String)>, Error> {
+        let mut found = self.moved_aside(disk)?;
+        // Of a whole directory that holds nothing else, `member` alone can be put back.
+        for (path, time) in self.whole().map_or(Ok(Vec::new()), |whole| whole.moved_aside(disk))? {
+            if names_in(disk, &path)? == [MEMBER] {
+                found.insert(0, (path.join(MEMBER), time));
+            }
+        }
+        Ok(found.into_iter().max_by(|(_, one), (_, other)| one.cmp(other)))
+    }
+
+    /// The directories that restores of this place moved aside, with their timestamps.
+    fn moved_aside(&self, disk: &dyn Disk) -> Result<Vec<(PathBuf, String)>, Error> {
         let parent = parent(&self.swapped);
         let prefix = file_name(&self.before("")).into_string().unwrap_or_default();
         let names = disk.list(&parent).at("listing", &parent)?;
         let times = names.iter().filter_map(|name| name.strip_prefix(&prefix));
-        let newest = times.filter(|time| is_time(time)).max();
-        Ok(newest.map(|time| (self.before(time), time.to_owned())))
+        let mut found = Vec::new();
+        for time in times.filter(|time| is_time(time)) {
+            let path = self.before(time);
+            // An interrupted rollback can leave the directory from which it took `member`.
+            if !is_empty_directory(disk, &path)? {
+                found.push((path, time.to_owned()));
+            }
+        }
+        Ok(found)
     }
+}
+
+/// The names in a directory; none if `path` is not a directory.
+fn names_in(disk: &dyn Disk, path: &Path) -> Result<Vec<String>, Error> {
+    match disk.stat(path).at("inspecting", path)? {
+        Some(found) if found.is_directory => disk.list(path).at("listing", path),
+        _ => Ok(Vec::new()),
+    }
+}
+
+pub(crate) fn is_empty_directory(disk: &dyn Disk, path: &Path) -> Result<bool, Error> {
+    let is_directory = disk.stat(path).at("inspecting", path)?.is_some_and(|it| it.is_directory);
+    Ok(is_directory && disk.list(path).at("listing", path)?.is_empty())
 }
 
 impl WalPlace {

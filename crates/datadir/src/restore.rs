@@ -7,7 +7,7 @@
 use crate::disk::{Disk, Lock, NewFile};
 use crate::error::{At, Error};
 use crate::journal::{Journal, Made, State};
-use crate::paths::{Place, WalPlace, make_parents, parent};
+use crate::paths::{Place, WalPlace, is_empty_directory, make_parents, parent};
 use crate::swap::{self, Blocker, Leg, Move, check_unlocked};
 use rekindle_bolt::{Damage, Layout, ReadAt};
 use rekindle_etcd::Member;
@@ -72,14 +72,17 @@ pub enum Ended {
 /// [`Error::Unfinished`], [`Error::InUse`], [`Error::NotADirectory`], [`Error::InTheWay`],
 /// [`Error::Io`].
 pub fn check_target(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
-    let path = place.journal();
-    if let Some(journal) = Journal::read(disk, &path)? {
-        check_idle(disk, place, &journal)?;
-        if matches!(journal.state, State::Swapping { .. }) {
-            return Err(Error::Unfinished { journal: path });
+    for place in place.whole().iter().chain([place]) {
+        let path = place.journal();
+        if let Some(journal) = Journal::read(disk, &path)? {
+            check_idle(disk, place, &journal)?;
+            if matches!(journal.state, State::Swapping { .. }) {
+                return Err(Error::Unfinished { journal: path });
+            }
         }
     }
-    for path in [Some(&place.data_dir), place.wal.as_ref().map(|wal| &wal.wal_dir)] {
+    let wal_dir = place.wal.as_ref().map(|wal| &wal.wal_dir);
+    for path in [Some(&place.data_dir), Some(&place.swapped), wal_dir] {
         let Some(path) = path else { continue };
         let found = disk.stat(path).at("inspecting", path)?;
         if found.is_some_and(|found| !found.is_directory) {
@@ -321,6 +324,11 @@ pub fn roll_back(disk: &dyn Disk, place: &Place, time: &str) -> Result<Ended, Er
     };
     let site = Site { place, made: Vec::new(), lock: None };
     site.exchange(disk, &data, &log)?;
+    if let Some(emptied) = place.whole().map(|whole| whole.before(&then))
+        && is_empty_directory(disk, &emptied)?
+    {
+        disk.remove_tree(&emptied).at("removing", &emptied)?;
+    }
     Ok(Ended::RolledBack { undone: place.undone(time) })
 }
 
@@ -425,9 +433,14 @@ impl Site<'_> {
     fn begin(&mut self, disk: &dyn Disk) -> Result<(), Error> {
         let (part, path) = (self.place.part(), self.place.journal());
         make_parents(disk, &part)?;
-        if let Some(journal) = Journal::read(disk, &path)? {
-            check_idle(disk, self.place, &journal)?;
-            journal.remove_made(disk)?;
+        for place in self.place.whole().iter().chain([self.place]) {
+            if let Some(journal) = Journal::read(disk, &place.journal())? {
+                check_idle(disk, place, &journal)?;
+                journal.remove_made(disk)?;
+                if place != self.place {
+                    Journal::remove(disk, &place.journal())?;
+                }
+            }
         }
         self.make(disk, &part, &self.place.swapped)?;
         self.lock = Some(disk.lock(&part).at("locking", &part)?);

@@ -5,7 +5,7 @@ use crate::error::{At, Error};
 use crate::paths::{make_parents, parent};
 use crate::restore::{Progress, Watched};
 use rekindle_bolt::{Layout, ReadAt};
-use rekindle_etcd::restore::{Source, copy};
+use rekindle_etcd::restore::{Bump, Source, copy};
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -101,18 +101,19 @@ impl<'a> NewSnapshot<'a> {
     }
 
     /// Writes a database with the very content of `source` from front to back, and hands it to the
-    /// file system. Its digest is still to come.
+    /// file system. Its digest is still to come. `bump` is as for [`copy`].
     ///
     /// # Errors
     /// [`Error::Rebuild`], [`Error::Io`], [`Error::Interrupted`].
     pub fn write_database<S: ReadAt>(
         &mut self,
         source: Source<'_, S>,
+        bump: Option<Bump>,
         layout: Layout,
         progress: &Progress,
     ) -> Result<Database, Error> {
         let Some(files) = self.file.take() else { return Err(Error::Interrupted) };
-        let copied = copy(source, layout, Watched { files, progress });
+        let copied = copy(source, bump, layout, Watched { files, progress });
         if progress.stop.load(Ordering::Relaxed) {
             return Err(Error::Interrupted);
         }

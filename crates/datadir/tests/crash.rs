@@ -327,6 +327,51 @@ fn on_mount_points() {
     check_all("mounts", &scene);
 }
 
+/// A file that a distribution keeps beside `member`.
+const NEIGHBOUR: &str = "/var/lib/etcd/name";
+
+#[test]
+fn beside_other_files() {
+    let mut scene = Scene::new(SimDisk::new(), None, &[]);
+    scene.disk.put(Path::new(NEIGHBOUR), b"node-a");
+    scene.place = scene.place.for_restore(&scene.disk).unwrap();
+    assert_eq!(scene.place.swapped(), Path::new(DATA).join("member"));
+    let scene = scene.with_old();
+    let check = |scene: &Scene, what: &str, at, _| {
+        let scene = scene.on(scene.disk.after_power_cut(at));
+        let found = Place::new(Path::new(DATA), None, &[]).for_last_restore(&scene.disk).unwrap();
+        assert_eq!(found, scene.place, "{what}");
+        assert!(scene.disk.read(Path::new(NEIGHBOUR)).unwrap().is_some(), "{what}");
+        scene.check_ways_out(what);
+    };
+    every_operation("other files", &scene, check, SimDisk::cut_power_at);
+}
+
+#[test]
+fn a_rollback_keeps_files_that_appeared_after_the_restore() {
+    let scene = Scene::new(SimDisk::new(), None, &[]).with_old();
+    scene.run().unwrap();
+    scene.disk.put(Path::new(NEIGHBOUR), b"node-a");
+    let place = scene.place.for_last_restore(&scene.disk).unwrap();
+    roll_back(&scene.disk, &place, T2).unwrap();
+    assert!(scene.is_old(), "{:?}", scene.names());
+    assert!(scene.disk.read(Path::new(NEIGHBOUR)).unwrap().is_some());
+    assert_eq!(scene.disk.list(Path::new("/var/lib")).unwrap(), ["etcd"]);
+}
+
+/// The first release moved the whole directory aside, whatever it held.
+#[test]
+fn a_whole_directory_with_other_files_is_rolled_back_whole() {
+    let scene = Scene::new(SimDisk::new(), None, &[]);
+    scene.disk.put(Path::new(NEIGHBOUR), b"node-a");
+    let scene = scene.with_old();
+    scene.run().unwrap();
+    scene.disk.put(&Path::new(DATA).join("config"), b"");
+    let place = scene.place.for_last_restore(&scene.disk).unwrap();
+    roll_back(&scene.disk, &place, T2).unwrap();
+    assert!(scene.is_old(), "{:?}", scene.names());
+}
+
 #[test]
 fn where_names_cannot_be_exchanged() {
     let disk = SimDisk::new().without_exchange();

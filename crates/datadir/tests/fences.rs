@@ -180,6 +180,30 @@ fn interrupted(scene: &Scene, story: &[Turn], at: u64, context: &str) {
 }
 
 #[test]
+fn a_fence_leaves_other_files_in_place() {
+    let Scene { disk, place, .. } = Scene::new(SimDisk::new(), None, &[]);
+    disk.put(&Path::new(DATA).join("name"), b"node-a");
+    let (before, fence) =
+        (disk.tree(Path::new(DATA)), || Fence::locate(&disk, &place, ID).unwrap());
+    fence().put(&disk, "why").unwrap();
+    assert_eq!(fence_at(&disk, &place).unwrap().as_deref(), Some(ID));
+    assert!(disk.tree(Path::new(DATA)).contains_key("/name"));
+    fence().undo(&disk).unwrap();
+    assert_eq!(disk.tree(Path::new(DATA)), before);
+}
+
+#[test]
+fn a_fence_on_the_whole_directory_is_found_after_files_appeared() {
+    let scene = Scene::new(SimDisk::new(), None, &[]);
+    scene.take(&[Put, Stage, Open]).unwrap();
+    scene.disk.put(&Path::new(DATA).join("fixtures/peer/cert.pem"), b"");
+    Fence::locate(&scene.disk, &scene.place, ID).unwrap().undo(&scene.disk).unwrap();
+    scene.is_at_the_end_of(&[Undo], "undone");
+    let next = Fence::locate(&scene.disk, &scene.place, "r2").unwrap();
+    assert_eq!(next.exchanged(), Path::new(DATA));
+}
+
+#[test]
 fn a_fence_of_another_is_respected() {
     let scene = Scene::new(SimDisk::new(), None, &[]);
     scene.take(&[Put]).unwrap();

@@ -17,6 +17,8 @@ pub struct LogState {
     pub last_entry: Option<(RaftTerm, RaftIndex)>,
     /// Index of the first entry that it still has.
     pub first_entry: Option<RaftIndex>,
+    /// Whether any entry writes a key through the v2 API.
+    pub has_v2_writes: bool,
     marks: Vec<SnapshotMark>,
     /// Entries that change the members; no more than [`CHANGES_MAX`], the newest.
     changes: VecDeque<(RaftIndex, Option<ConfChange>)>,
@@ -41,6 +43,8 @@ impl LogState {
                 self.last_entry = Some((entry.term, entry.index));
                 self.first_entry.get_or_insert(entry.index);
                 self.print(entry);
+                self.has_v2_writes |=
+                    entry.kind == EntryKind::Normal && crate::v2::is_key_write(entry.data);
                 let changes = matches!(entry.kind, EntryKind::ConfChange | EntryKind::ConfChangeV2);
                 // etcd never proposes the newer form, so that one is only counted.
                 let is_readable = entry.kind == EntryKind::ConfChange;

@@ -59,7 +59,7 @@ pub mod auth {
 }
 
 /// Where Kubernetes keeps its objects: the API server's default, and OpenShift's.
-pub const KUBERNETES_PREFIXES: [&[u8]; 2] = [b"/registry/", b"/kubernetes.io/"];
+pub const KUBERNETES_PREFIXES: [&[u8]; 3] = [b"/registry/", b"/kubernetes.io/", b"/openshift.io/"];
 
 /// The key belongs to Kubernetes.
 #[must_use]
@@ -98,6 +98,8 @@ mod tests {
     fn kubernetes_is_recognised_by_keys_and_by_values() {
         for (key, value, want) in [
             ("/registry/pods/a/b", "", true),
+            ("/kubernetes.io/pods/a/b", "", true),
+            ("/openshift.io/routes/a/b", "", true),
             ("compact_rev_key", "7", true),
             ("/tenant/pods/a/b", "k8s\0\n\t", true),
             ("/tenant/secrets/a/b", "k8s:enc:aescbc:v1:key:", true),

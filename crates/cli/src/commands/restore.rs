@@ -12,11 +12,13 @@ use std::path::PathBuf;
 /// Restore a backup into new etcd data directories.
 ///
 /// Builds and verifies the new data directory, then moves it into place. An existing data directory
-/// is renamed to <data-dir>.before-<time> and never deleted. The restored database is defragmented.
+/// is renamed to <data-dir>.before-<time> and never deleted. If it also holds other files, they stay,
+/// and only its member subdirectory is renamed. The restored database is defragmented.
 /// This command does not stop or start etcd; `rekindle recover` does.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RestoreArgs {
-    /// Snapshot file, db file, data directory of a stopped member, or ARCHIVE[@POINT].
+    /// Snapshot file (- for standard input), db file, backup folder, data directory of a stopped
+    /// member, or ARCHIVE[@POINT].
     #[arg(required_unless_present_any = ["rollback", "resume", "storage_provider"])]
     pub source: Option<PathBuf>,
     #[command(flatten)]
@@ -51,6 +53,14 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
           default_missing_value = rekindle_ops::access::manifest::KUBEADM_PATH)]
     pub from_manifest: Option<PathBuf>,
+    /// Read the member's name, URLs, directories and quota from the etcd on this host. WHICH is auto
+    /// (search), a unit name, a manifest, a configuration or environment file, a process ID, or none.
+    #[arg(long, value_name = "WHICH", num_args = 0..=1, require_equals = true,
+          default_missing_value = "auto", conflicts_with = "from_manifest")]
+    pub local_etcd: Option<String>,
+    /// Read these settings from a systemd unit; the same as --local-etcd=NAME.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["from_manifest", "local_etcd"])]
+    pub unit: Option<String>,
     /// Do not verify the SHA-256 checksum. Required for a db file copied from a data directory,
     /// which has none.
     #[arg(long)]
@@ -77,7 +87,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, hide = true, value_name = "REVISION")]
     pub compact_revision: Option<i64>,
     /// Database size quota that etcd will run with, in bytes. The restore is refused if the
-    /// database is larger; otherwise any NOSPACE alarm is cleared [default: the manifest's quota,
+    /// database is larger; otherwise any NOSPACE alarm is cleared [default: the local etcd's quota,
     /// else etcd's default of 2 GiB unless the backup is larger]
     #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
@@ -155,6 +165,8 @@ impl From<&RestoreArgs> for RestoreOptions {
             wal_dir,
             members,
             from_manifest,
+            local_etcd,
+            unit,
             skip_hash_check,
             bump_revision,
             mark_compacted,
@@ -187,6 +199,7 @@ impl From<&RestoreArgs> for RestoreOptions {
             wal_dir: wal_dir.clone(),
             members: members.clone(),
             from_manifest: from_manifest.clone(),
+            local_etcd: local_etcd.clone().or_else(|| unit.clone()),
             skip_hash_check: *skip_hash_check,
             bump_revision: *bump_revision,
             mark_compacted: *mark_compacted,

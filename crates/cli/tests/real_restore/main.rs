@@ -6,6 +6,7 @@
 mod archives;
 mod booted;
 mod command;
+mod deployments;
 mod directories;
 mod killed;
 mod leases;

@@ -2,11 +2,11 @@
 //! current.
 
 use crate::booted::{self, ask, ask_json, first_message, hashes};
-use crate::command::{done, refused, restore_alone};
+use crate::command::{done, identity, only, refused, restore_alone};
 use crate::sources::{Source, revision_of};
 use rekindle_client::{Error, WatchRequest};
 use rekindle_testkit::Version;
-use rekindle_testkit::etcd::{Cluster, Members, Sites};
+use rekindle_testkit::etcd::{Cluster, Members, Sites, etcdutl};
 
 /// The default revision bump for a Kubernetes keyspace.
 const DEFAULT_AMOUNT: i64 = 1_000_000_000;
@@ -49,6 +49,27 @@ fn bumps_revision_on_every_version() {
         let from = Source::kubernetes().revision;
         let announced = format!("{from}, will be bumped by 1,000 to {}", from + 1000);
         assert!(plan.contains(&announced), "{plan}");
+        check_raised(&Cluster::with(version).on(sites).start(), 1000);
+    }
+}
+
+#[test]
+fn a_bumped_export_is_restored_by_the_tools_of_every_version() {
+    let (source, directory) = (Source::kubernetes(), tempfile::tempdir().unwrap());
+    let paths = [source.write_archive(directory.path()), directory.path().join("bumped.db")];
+    let [archive, file] = paths.each_ref().map(|path| path.to_str().unwrap());
+    let export = ["archive", "export", archive, file, "-w=json", "--bump-revision=1000"];
+    refused(2, export);
+    let printed = done(export.into_iter().chain(["--mark-compacted"]));
+    let printed: serde_json::Value = serde_json::from_str(&printed).unwrap();
+    assert_eq!(printed["revision"], source.revision);
+    assert_eq!(printed["bumpedRevision"], source.revision + 1000);
+    for version in Version::ALL {
+        let sites = Sites::new(Members(1));
+        let mut args = ["snapshot", "restore", file].map(str::to_owned).to_vec();
+        args.extend(identity(&sites, only(&sites)));
+        args.push(format!("--data-dir={}", only(&sites).data_dir().display()));
+        etcdutl(version, args);
         check_raised(&Cluster::with(version).on(sites).start(), 1000);
     }
 }

@@ -256,7 +256,7 @@ mod tests {
             }
             let (survivors, source) = (compactor.finish(), database(&records));
             let content = Source { survivors: Some(&survivors), ..source.db().into() };
-            let copied = open(copy(content, layout(), Vec::new()).unwrap().file);
+            let copied = open(copy(content, None, layout(), Vec::new()).unwrap().file);
 
             let survives = |(key, name, _): &&Record| {
                 let supersedes = |(later, other, _): &Record| {

@@ -103,6 +103,16 @@ pub struct Bump {
     pub to: Revision,
 }
 
+impl Bump {
+    /// Raises the revision `from` by `amount`.
+    ///
+    /// # Errors
+    /// [`BumpTooFar`].
+    pub fn new(from: Revision, amount: u64) -> Result<Self, BumpTooFar> {
+        from.later(amount).map(|to| Self { amount, to }).ok_or(BumpTooFar { from, amount })
+    }
+}
+
 /// What becomes of an alarm of the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AlarmFate {
@@ -150,11 +160,7 @@ pub struct BumpTooFar {
 /// [`BumpTooFar`].
 pub fn plan(source: &SourceFacts<'_>, request: &Request) -> Result<Plan, BumpTooFar> {
     let revision = source.facts.revision();
-    let bump = request.bump.amount(source).map(|amount| match revision.later(amount) {
-        Some(to) => Ok(Bump { amount, to }),
-        None => Err(BumpTooFar { from: revision, amount }),
-    });
-    let bump = bump.transpose()?;
+    let bump = request.bump.amount(source).map(|amount| Bump::new(revision, amount)).transpose()?;
     let fate = |alarm: &Alarm| match alarm.kind {
         // The caller refuses a database that exceeds the quota.
         AlarmKind::NoSpace => AlarmFate::Cleared(*alarm),

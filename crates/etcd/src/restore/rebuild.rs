@@ -14,7 +14,7 @@
 //! With [`Source::survivors`], `key` has only those records, and `meta` records the finished compaction.
 
 use super::compact::Survivors;
-use super::plan::{AlarmFate, LeaseFate, Plan};
+use super::plan::{AlarmFate, Bump, LeaseFate, Plan};
 use super::unknown_leases::{Hanging, LeaseKey, UNKNOWN_LEASE_S};
 use crate::backend::{Alarm, AlarmKind};
 use crate::error::{Error, RecordDamage, RecordFault};
@@ -115,31 +115,37 @@ pub fn rebuild<S: ReadAt, W: Write>(
     layout: Layout,
     out: W,
 ) -> Result<Rebuilt<W>, RebuildError> {
-    write(source, Some(plan), layout, out)
+    write(source, Some(plan), plan.bump, layout, out)
 }
 
 /// Writes a database with the very buckets and pairs of `source` into `out`. A compacted copy has no
 /// NOSPACE alarm: etcd raises it again if the database still exceeds the quota.
 ///
+/// With `bump`, the copy is at the bumped revision. [`Source::survivors`] must then be those of a
+/// compaction at that revision.
+///
 /// # Errors
 /// [`RebuildError`]. What was written until then is no database.
 pub fn copy<S: ReadAt, W: Write>(
     source: Source<'_, S>,
+    bump: Option<Bump>,
     layout: Layout,
     out: W,
 ) -> Result<Rebuilt<W>, RebuildError> {
-    write(source, None, layout, out)
+    write(source, None, bump, layout, out)
 }
 
 fn write<S: ReadAt, W: Write>(
     source: Source<'_, S>,
     plan: Option<&Plan>,
+    bump: Option<Bump>,
     layout: Layout,
     out: W,
 ) -> Result<Rebuilt<W>, RebuildError> {
     let brings_leases = plan.is_none_or(|plan| plan.leases != LeaseFate::Detach);
     let mut rebuild = Rebuild {
         plan,
+        bump,
         elsewhere: source.records,
         survivors: source.survivors,
         position: 0,
@@ -171,6 +177,7 @@ fn write<S: ReadAt, W: Write>(
 struct Rebuild<'a, 'r, W> {
     /// Without one nothing changes.
     plan: Option<&'a Plan>,
+    bump: Option<Bump>,
     /// The records, where they lie elsewhere and have not come yet.
     elsewhere: Option<&'r mut dyn Records>,
     survivors: Option<&'a Survivors>,
@@ -370,10 +377,10 @@ impl<W: Write> Rebuild<'_, '_, W> {
         if self.bucket == schema::KEY {
             let hanging = self.hanging.take().map(Hanging::into_leases);
             self.missing_leases = hanging.unwrap_or_default();
+            self.add_bump_record()?;
         }
         if let Some(plan) = self.plan {
             match self.bucket.as_slice() {
-                schema::KEY => self.add_bump_record(plan)?,
                 schema::META => self.edit_meta(plan),
                 schema::CLUSTER => drop(self.edited.remove(schema::cluster::DOWNGRADE)),
                 schema::ALARM => self.clear_alarms(plan),
@@ -414,8 +421,8 @@ impl<W: Write> Rebuild<'_, '_, W> {
         Ok(())
     }
 
-    fn add_bump_record(&mut self, plan: &Plan) -> Result<(), RebuildError> {
-        let Some(bump) = plan.bump else { return Ok(()) };
+    fn add_bump_record(&mut self) -> Result<(), RebuildError> {
+        let Some(bump) = self.bump else { return Ok(()) };
         self.records += 1;
         self.put(&RecordKey::first_of(bump.to).to_bytes(), &[])
     }
@@ -538,7 +545,7 @@ mod tests {
         let db = Db::open(buckets(&[&key(7)])).unwrap();
         let mut records = Elsewhere((2..=6).rev().map(key).collect(), false, Vec::new());
         let source = Source { records: Some(&mut records), ..Source::from(&db) };
-        let copied = copy(source, layout(), Vec::new()).unwrap();
+        let copied = copy(source, None, layout(), Vec::new()).unwrap();
         assert_eq!(copied.records, 5);
         let records: Vec<_> = (2..=6).map(key).collect();
         let records: Vec<&[u8]> = records.iter().map(Vec::as_slice).collect();
@@ -644,7 +651,7 @@ mod tests {
             let leased_from = Revision::new(3);
             let source =
                 Source { db: &db, records: Some(&mut records), leased_from, survivors: None };
-            let rebuilt = write(source, plan.as_ref(), layout(), Vec::new()).unwrap();
+            let rebuilt = write(source, plan.as_ref(), None, layout(), Vec::new()).unwrap();
             assert_eq!(rebuilt.unknown_leases, unknown, "{fate:?}");
             let want = want.iter().map(|(id, ttl_s)| Lease { id: *id, ttl_s: *ttl_s });
             let want: Vec<_> = want.map(|it| (it.key().to_vec(), it.to_bytes())).collect();

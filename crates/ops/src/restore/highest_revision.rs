@@ -40,7 +40,7 @@ pub(super) fn known_revision(
 /// The highest revision that clients may have seen from `data_dir`, including its directories that
 /// earlier restores and rollbacks moved aside.
 fn highest_served_revision(data_dir: &Path) -> Option<Revision> {
-    // If the data directory is a mount point, a restore swaps its `member` subdirectory instead.
+    // A restore swaps either the data directory or its `member` subdirectory.
     let swapped = [data_dir.to_owned(), data_dir.join("member")];
     let aside = swapped.iter().flat_map(|swapped| {
         let parent = swapped.parent().filter(|parent| !parent.as_os_str().is_empty());

@@ -7,8 +7,8 @@ use rekindle_archive::BaseRecords;
 use rekindle_bolt::{Pair, Scan};
 use rekindle_etcd::restore::{Compactor, Records, Source as Content, Survivors};
 use rekindle_etcd::{
-    Backend, Facts, HashKv, HashRequest, RecordsError, Revision, TombstonesAtCompaction, Version,
-    schema,
+    Backend, Facts, HashKv, HashKvHasher, HashRequest, RecordKey, RecordsError, Revision,
+    TombstonesAtCompaction, Version, schema,
 };
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -134,7 +134,18 @@ impl<'a> CompactedSource<'a> {
     /// The HashKV that the new database must have. It is computed directly from the source,
     /// independently of [`Self::survivors`].
     pub fn expected_hash(&self) -> Result<HashKv, Failure> {
-        self.source.hash_kv(&self.hash_request())
+        let mut facts = self.source.backend()?.facts()?;
+        let Some(bumped) = self.compact_revision.filter(|to| *to > facts.revision()) else {
+            return self.source.hash_kv(&self.hash_request());
+        };
+        // A bump adds one empty record at the new revision.
+        let key = RecordKey::first_of(bumped);
+        facts.last_record = Some(key);
+        let mut hasher = HashKvHasher::new(&self.hash_request(), &facts)?;
+        let mut add = |pair: Pair<'_>| -> Result<(), Failure> { Ok(hasher.add(pair).map(drop)?) };
+        for_each_record(self.source, &mut add)?;
+        add(Pair { key: &key.to_bytes(), value: &[], is_bucket: false })?;
+        Ok(hasher.finish())
     }
 
     /// The request whose result is comparable with [`Self::expected_hash`].

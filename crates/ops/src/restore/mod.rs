@@ -3,6 +3,7 @@
 mod highest_revision;
 mod history;
 mod kubernetes;
+mod local;
 mod options;
 mod peers;
 mod prepared;
@@ -13,14 +14,16 @@ mod separate_hosts;
 mod target;
 #[cfg(test)]
 mod tests;
+mod v2_keys;
 
-use crate::access::manifest::Manifest;
 use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::local_etcd::LocalEtcd;
 use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 use crate::time::{self, format_time, now};
 pub use history::{CompactedSource, KeepHistory};
+pub use kubernetes::RESTART_ADVICE;
 pub(crate) use kubernetes::is_kubernetes;
 pub use options::RestoreOptions;
 use prepared::PreparedRestore;
@@ -36,7 +39,7 @@ pub use report::format_key_sample;
 pub use rosters::{distinct_voters, rosters};
 use std::path::Path;
 use target::{RestoreSettings, TargetDirectories};
-pub use target::{real_path, resolve_directories};
+pub use target::{is_same_path, parse_bump, real_path, resolve_directories};
 
 /// Maximum number of attempts if the restore point is pruned or replaced during the restore.
 const MAX_ATTEMPTS: usize = 3;
@@ -50,16 +53,17 @@ const UPLOAD_GRACE_MS: i64 = 60_000;
 /// The options conflict, the source is unusable, a safety check refuses the restore, the user
 /// declines it, or the new directories cannot be written.
 pub fn restore(context: &Context, options: &RestoreOptions) -> Result<(), Failure> {
-    let manifest = options.from_manifest.as_deref().map(Manifest::read).transpose()?;
-    let settings = RestoreSettings::new(context, options, manifest.as_ref())?;
+    let local = local::select(context, options)?;
+    let local = local.as_ref();
+    let settings = RestoreSettings::new(context, options, local)?;
     if options.rollback || options.resume {
-        return resume_or_roll_back(context, options, &settings);
+        return resume_or_roll_back(context, options, &settings, local);
     }
     let mut attempts_left = MAX_ATTEMPTS;
     loop {
         let source = open_source(context, options)?;
         attempts_left -= 1;
-        match restore_from(context, options, &source, &settings) {
+        match restore_from(context, options, &source, &settings, local) {
             Err(failure) if attempts_left > 0 && source.is_removed_from_archive() => {
                 context.warn(&failure.message);
                 context.info(
@@ -110,6 +114,7 @@ fn restore_from(
     options: &RestoreOptions,
     source: &Source,
     settings: &RestoreSettings,
+    local: Option<&LocalEtcd>,
 ) -> Result<(), Failure> {
     let now = time::filename_timestamp();
     separate_hosts::check(options, source, settings)?;
@@ -122,6 +127,8 @@ fn restore_from(
         SourceKind::Base(base) => Some(base.describe_downloads()?),
         _ => None,
     };
+    let mut host_warnings = local::warnings(context, options, settings, local);
+    host_warnings.extend(v2_keys::warning(source, &prepared.targets, local));
     let formatter = PlanFormatter {
         source,
         facts: &prepared.facts,
@@ -135,6 +142,7 @@ fn restore_from(
         downloads,
         history: &prepared.history,
         quota: prepared.quota,
+        host_warnings,
     };
     context.print(&formatter.render())?;
     let has_newer = warn_if_journal_is_newer(context, options, source);
@@ -155,8 +163,15 @@ fn restore_from(
     } else if has_newer && !options.yes {
         context.confirm("Changes that exist only in this host's journal will not be restored.")?;
     }
+    let places = prepared.targets.iter().map(|target| &target.place);
+    let written: Vec<_> = places.flat_map(local::written_directories).collect();
     let restored = prepared.execute(context, source, &now)?;
-    context.print(&report::result_text(source, &prepared.plan, &prepared.targets, &restored))
+    let mut text = report::result_text(source, &prepared.plan, &prepared.targets, &restored);
+    if prepared.is_kubernetes {
+        text += &format!("then: {RESTART_ADVICE}\n");
+    }
+    context.print(&text)?;
+    local::chown_to_unit_user(local.filter(|_| options.members.is_none()), &written)
 }
 
 /// Warns if this host's journal has newer changes than the archive, as happens if the archive was
@@ -221,13 +236,14 @@ fn resume_or_roll_back(
     context: &Context,
     options: &RestoreOptions,
     settings: &RestoreSettings,
+    local: Option<&LocalEtcd>,
 ) -> Result<(), Failure> {
     let TargetDirectories::One { data_dir, wal_dir, .. } = &settings.directories else {
         return Err(Failure::usage(
             "--resume and --rollback apply to a single data directory; specify it with --data-dir",
         ));
     };
-    let place = resolve_directories(data_dir, wal_dir.as_deref())?;
+    let place = resolve_directories(data_dir, wal_dir.as_deref())?.for_last_restore(&RealDisk)?;
     let now = unused_suffix(&place, &time::filename_timestamp());
     if options.resume {
         if options.dry_run {
@@ -235,7 +251,8 @@ fn resume_or_roll_back(
             return context.print(&report::resume_plan(&place));
         }
         let ended = resume(&RealDisk, &place)?;
-        return context.print(&report::completion_text(&place, &ended));
+        context.print(&report::completion_text(&place, &ended))?;
+        return local::chown_to_unit_user(local, &local::written_directories(&place));
     }
     let undo = plan_roll_back(&RealDisk, &place)?;
     context.print(&report::rollback_plan(&place, &undo, &now))?;

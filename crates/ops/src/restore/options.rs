@@ -31,6 +31,8 @@ pub struct RestoreOptions {
     pub members: Option<PathBuf>,
     /// A static pod manifest that supplies the member's name, URLs and directories.
     pub from_manifest: Option<PathBuf>,
+    /// Selects the etcd on this host whose settings supply the same; see `--local-etcd`.
+    pub local_etcd: Option<String>,
     /// Skips the SHA-256 verification, and accepts a db file, which has no checksum.
     pub skip_hash_check: bool,
     /// The amount to add to the revision. `Some(0)` disables the automatic bump of Kubernetes data;

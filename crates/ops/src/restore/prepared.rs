@@ -41,6 +41,7 @@ pub(super) struct PreparedRestore<'a> {
     /// For each target, whether its data directory has contents that will be moved aside.
     pub replaced: Vec<bool>,
     pub checks_digest: bool,
+    pub is_kubernetes: bool,
     /// A refusal that is returned only after the plan is printed.
     pub refusal: Option<Failure>,
 }
@@ -57,19 +58,26 @@ impl<'a> PreparedRestore<'a> {
         let checks_digest = match source.kind {
             SourceKind::Snapshot(_) => !options.skip_hash_check,
             SourceKind::Database if !options.skip_hash_check => {
-                return Err(missing_digest_error(source));
+                return Err(source.missing_hash_error());
             }
             SourceKind::Database | SourceKind::DataDir(_) | SourceKind::Base(_) => false,
         };
         let facts = backend.facts().map_err(at)?;
         let quota = Quota::for_source(settings.quota, source, &facts);
-        let plan = build_plan(source, &backend, &facts, settings)?;
+        let is_kubernetes = is_kubernetes(source, &backend)?;
+        let plan = build_plan(source, &backend, &facts, settings, is_kubernetes)?;
         let compact_revision = match plan.bump {
             Some(bump) => Some(bump.to),
             None => settings.keep_history.compact_revision(source, &facts)?,
         };
         let history = CompactedSource::new(context, source, compact_revision);
-        let targets = resolve_targets(&plan, &settings.directories)?;
+        let mut targets = resolve_targets(&plan, &settings.directories)?;
+        for Target { place, .. } in &mut targets {
+            // `check_target` refuses any other directory that is not empty as a mistyped path.
+            if settings.has_local_etcd || place.has_etcd_files(&RealDisk)? {
+                *place = place.for_restore(&RealDisk)?;
+            }
+        }
         let mut refusal = None;
         for target in &targets {
             ensure_not_source(source, &target.place)?;
@@ -91,7 +99,17 @@ impl<'a> PreparedRestore<'a> {
         }
         let replaced = targets.iter().map(|target| has_contents(&target.place));
         let replaced = replaced.collect::<Result<_, _>>()?;
-        Ok(Self { facts, plan, history, quota, targets, replaced, checks_digest, refusal })
+        Ok(Self {
+            facts,
+            plan,
+            history,
+            quota,
+            targets,
+            replaced,
+            checks_digest,
+            is_kubernetes,
+            refusal,
+        })
     }
 
     /// Builds the data directories while another thread verifies the SHA-256. Nothing is moved into
@@ -183,17 +201,6 @@ impl<'scope> DigestCheck<'scope> {
     }
 }
 
-fn missing_digest_error(source: &Source) -> Failure {
-    let message = format!(
-        "{} has no SHA-256 checksum: it is a db file or a truncated snapshot",
-        source.path.display()
-    );
-    Failure::new(Code::BadData, message).remedy(
-        "fetch the snapshot again, or add --skip-hash-check if it is a db file copied from a \
-         stopped member",
-    )
-}
-
 /// A digest that identifies the source identically on every host that restores it.
 ///
 /// A snapshot uses its SHA-256. A database uses its header, which holds the transaction ID and root
@@ -220,8 +227,8 @@ fn build_plan(
     backend: &Backend<&Source>,
     facts: &Facts,
     settings: &RestoreSettings,
+    kubernetes: bool,
 ) -> Result<Plan, Failure> {
-    let kubernetes = is_kubernetes(source, backend)?;
     let own = SourceFacts { facts, kubernetes, highest: facts.revision() };
     // The highest known revision matters only if the revision is bumped.
     let highest = match settings.bump.amount(&own) {

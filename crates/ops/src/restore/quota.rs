@@ -1,9 +1,9 @@
 //! Refuses a restored database with which etcd would reject all writes.
 
 use super::history::CompactedSource;
-use crate::access::manifest::Manifest;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::local_etcd::{Selector, selected};
 use crate::source::{Source, SourceKind};
 use crate::text;
 use rekindle_bolt::ReadAt;
@@ -123,10 +123,10 @@ impl Quota {
     }
 }
 
-/// The quota in the manifest that `--config` names, if it sets one.
+/// The quota of the local etcd that `--config` names, if it sets one.
 pub(crate) fn configured_bytes(context: &Context) -> Option<u64> {
-    let manifest = Manifest::read(context.cluster()?.manifest.as_ref()?).ok()?;
-    parse_setting(manifest.flag("quota-backend-bytes")?)
+    let local = selected(context, Selector::default()).ok()??;
+    parse_setting(local.flag("quota-backend-bytes")?)
 }
 
 /// Whether the change log adds much history that no recorded compaction removes.

@@ -36,6 +36,8 @@ pub(crate) struct PlanFormatter<'a> {
     pub downloads: Option<String>,
     pub history: &'a CompactedSource<'a>,
     pub quota: Quota,
+    /// Warnings about this host's deployment and data directories.
+    pub host_warnings: Vec<String>,
 }
 
 impl PlanFormatter<'_> {
@@ -195,6 +197,9 @@ impl PlanFormatter<'_> {
                     line += &format!(" and {}", wal.before(self.time).display());
                 }
             }
+            if *replaced && place.swapped() != place.data_dir {
+                line += "\n  other files in the data directory will stay in place";
+            }
             lines.push(line);
         }
         lines.join("\n")
@@ -262,6 +267,7 @@ impl PlanFormatter<'_> {
             );
         }
         warnings.extend(self.wal_loss_warnings());
+        warnings.extend(self.host_warnings.iter().cloned());
         warnings
     }
 
@@ -270,7 +276,9 @@ impl PlanFormatter<'_> {
         let new = &self.plan.cluster.members;
         // A backup can lack the name of a promoted learner.
         let name = |member: &rekindle_etcd::Member| {
-            let same = new.iter().find(|new| new.peer_urls == member.peer_urls);
+            let same = new.iter().find(|new| {
+                BTreeSet::from_iter(&new.peer_urls) == BTreeSet::from_iter(&member.peer_urls)
+            });
             match (member.name.is_empty() || is_placeholder(&member.name), same) {
                 (true, Some(same)) => same.name.clone(),
                 (true, None) => member.peer_urls.join(","),
@@ -435,10 +443,11 @@ pub(crate) fn rollback_plan(place: &Place, undo: &Undo, now: &str) -> String {
         Undo::Interrupted => format!("will roll back the interrupted restore of {data_dir}\n"),
         Undo::Finished { before, time } => format!(
             "will put back {}, which was moved aside at {time}\nthe current contents of \
-             {data_dir} will be moved to {}\nroll back either all members or none; then restart \
+             {} will be moved to {}\nroll back either all members or none; then restart \
              API servers and controllers, because clients that watched the restored cluster will \
              miss changes until they restart\n",
             before.display(),
+            place.swapped().display(),
             place.undone(now).display()
         ),
     }

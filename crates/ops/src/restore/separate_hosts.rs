@@ -29,7 +29,7 @@ pub(super) fn check(
     source: &Source,
     settings: &RestoreSettings,
 ) -> Result<(), Failure> {
-    if options.from_manifest.is_some() && options.initial_cluster.is_none() {
+    if settings.has_local_etcd && options.initial_cluster.is_none() {
         ensure_lists_all_members(source, &settings.initial_cluster)?;
     }
     let is_one_of_several = matches!(settings.directories, TargetDirectories::One { .. })

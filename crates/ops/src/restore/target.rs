@@ -1,4 +1,4 @@
-//! The options of a restore, checked against each other and against a manifest.
+//! The options of a restore, checked against each other and against the local etcd.
 
 use super::history::KeepHistory;
 use super::options::RestoreOptions;
@@ -7,6 +7,7 @@ use crate::access::manifest::Manifest;
 use crate::access::mounts::mount_points;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::local_etcd::LocalEtcd;
 use rekindle_client::TlsFiles;
 use rekindle_config::etcd_flags::forces_new_cluster;
 use rekindle_datadir::Place;
@@ -22,7 +23,7 @@ const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct RestoreSettings {
     pub initial_cluster: InitialCluster,
-    /// The `--initial-cluster-token` value. The manifest's token is never used: it belongs to the
+    /// The `--initial-cluster-token` value. The local etcd's token is never used: it belongs to the
     /// old cluster, and etcd ignores it after the first start.
     pub token: Option<String>,
     pub directories: TargetDirectories,
@@ -31,10 +32,12 @@ pub(crate) struct RestoreSettings {
     pub highest_revision: Option<Revision>,
     pub leases: LeaseFate,
     pub keep_history: KeepHistory,
-    /// The quota from the flag or the manifest.
+    /// The quota from the flag or the local etcd.
     pub quota: Option<u64>,
-    /// The peer certificate and key from the manifest, used to probe peer URLs.
+    /// The peer certificate and key from the local etcd, used to probe peer URLs.
     pub peer_identity: TlsFiles,
+    /// Whether the settings of the local etcd were merged in.
+    pub has_local_etcd: bool,
 }
 
 /// The data directories that a restore creates.
@@ -46,55 +49,61 @@ pub(crate) enum TargetDirectories {
     All(PathBuf),
 }
 
-/// Merges command-line flags with a manifest's settings, and rejects contradictions.
+/// Merges command-line flags with the local etcd's settings, and rejects contradictions.
 struct FlagMerger<'a> {
-    manifest: Option<&'a Manifest>,
+    local: Option<&'a LocalEtcd>,
 }
 
 impl<'a> FlagMerger<'a> {
-    /// Reads a setting from the manifest. A value that the manifest does not determine is an error
+    /// Reads a setting from the local etcd. A value that the local etcd does not determine is an error
     /// unless `is_optional` is set.
-    fn manifest_setting<T>(
+    fn local_setting<T>(
         &self,
         is_optional: bool,
-        read: impl Fn(&'a Manifest) -> Result<Option<T>, Failure>,
+        read: impl Fn(&'a LocalEtcd) -> Result<Option<T>, Failure>,
     ) -> Result<Option<T>, Failure> {
-        match self.manifest.map(read) {
+        match self.local.map(read) {
             Some(Err(_)) if is_optional => Ok(None),
             listed => listed.unwrap_or(Ok(None)),
         }
     }
 
-    /// Whether the manifest sets the flag, even if its value cannot be determined.
-    fn manifest_has_flag(&self, flag: &str) -> bool {
-        self.manifest.is_some_and(|manifest| manifest.mentions_flag(flag))
+    /// Whether the local etcd sets the flag, even if its value cannot be determined.
+    fn local_has_flag(&self, flag: &str) -> bool {
+        self.local.is_some_and(|local| local.mentions_flag(flag))
     }
 
-    /// Refuses to use the default of a setting that the user expects from a manifest.
-    fn ensure_no_manifest(&self, flag: &str) -> Result<(), Failure> {
-        self.manifest.map_or(Ok(()), |manifest| {
-            Err(manifest.unresolved_error(flag, "the manifest does not set this flag"))
-        })
+    /// Refuses to use the default of a setting that the user expects from the local etcd.
+    fn ensure_no_local(&self, flag: &str) -> Result<(), Failure> {
+        self.local
+            .map_or(Ok(()), |local| Err(local.unresolved_error(flag, "this flag is not set there")))
     }
 
     fn merge_text(&self, flag: &str, given: Option<&String>) -> Result<Option<String>, Failure> {
-        let listed = self.manifest_setting(given.is_some(), |manifest| manifest.setting(flag))?;
-        self.ensure_equal(flag, given.cloned(), listed.map(str::to_owned))
+        let listed = self.local_setting(given.is_some(), |local| local.setting(flag))?;
+        match (given, listed) {
+            (Some(given), Some(listed)) if given != listed => {
+                Err(self.conflict_error(flag, given, listed))
+            }
+            _ => Ok(given.map(String::as_str).or(listed).map(str::to_owned)),
+        }
     }
 
     fn merge_path(&self, flag: &str, given: Option<&PathBuf>) -> Result<Option<PathBuf>, Failure> {
-        let listed = self.manifest_setting(given.is_some(), |manifest| manifest.directory(flag))?;
-        let shown = |path: PathBuf| path.display().to_string();
-        let agreed = self.ensure_equal(flag, given.cloned().map(shown), listed.map(shown))?;
-        Ok(agreed.map(PathBuf::from))
+        let listed = self.local_setting(given.is_some(), |local| local.directory(flag))?;
+        match (given, listed) {
+            (Some(given), Some(listed)) if !is_same_path(given, &listed) => {
+                Err(self.conflict_error(flag, &given.to_string_lossy(), &listed.to_string_lossy()))
+            }
+            (given, listed) => Ok(given.cloned().or(listed)),
+        }
     }
 
-    /// The initial cluster from the flag or the manifest. The flag may list more members, because
+    /// The initial cluster from the flag or the local etcd. The flag may list more members, because
     /// kubeadm writes only those that existed when the host joined.
     fn merge_cluster(&self, given: Option<&String>) -> Result<Option<InitialCluster>, Failure> {
-        let is_optional = given.is_some() || !self.manifest_has_flag("initial-cluster");
-        let listed =
-            self.manifest_setting(is_optional, |manifest| manifest.setting("initial-cluster"))?;
+        let is_optional = given.is_some() || !self.local_has_flag("initial-cluster");
+        let listed = self.local_setting(is_optional, |local| local.setting("initial-cluster"))?;
         let (Some(given), Some(listed)) = (given, listed) else {
             return given.map(String::as_str).or(listed).map(parse_cluster).transpose();
         };
@@ -103,8 +112,8 @@ impl<'a> FlagMerger<'a> {
             member_name_at(&cluster, urls)
                 .is_some_and(|given| given == name || is_placeholder(given))
         };
-        // The manifest may also list members that were removed since. Only its own member must be given.
-        let own_name = self.manifest.and_then(|manifest| manifest.flag("name"));
+        // The local etcd may also list members that were removed since. Only its own member must be given.
+        let own_name = self.local.and_then(|local| local.flag("name"));
         let own_name = own_name.filter(|own_name| known.peer_urls(own_name).is_some());
         if !known
             .iter()
@@ -116,30 +125,13 @@ impl<'a> FlagMerger<'a> {
         Ok(Some(cluster))
     }
 
-    fn ensure_equal(
-        &self,
-        flag: &str,
-        given: Option<String>,
-        listed: Option<String>,
-    ) -> Result<Option<String>, Failure> {
-        match (given, listed) {
-            (Some(given), Some(listed)) if given != listed => {
-                Err(self.conflict_error(flag, &given, &listed))
-            }
-            (given, listed) => Ok(given.or(listed)),
-        }
-    }
-
     fn conflict_error(&self, flag: &str, given: &str, listed: &str) -> Failure {
-        let path = self.manifest.map(|manifest| manifest.path.display().to_string());
-        let message = format!(
-            "--{flag} is \"{given}\", but manifest {} sets it to \"{listed}\"",
-            path.unwrap_or_default()
-        );
-        Failure::refused(message).remedy(
-            "use the same value in both, or remove either the flag or --from-manifest; etcd will \
-             start with the value in the manifest",
-        )
+        let source = self.local.map(LocalEtcd::description).unwrap_or_default();
+        let message = format!("--{flag} is \"{given}\", but {source} sets it to \"{listed}\"");
+        Failure::refused(message).remedy(format!(
+            "remove --{flag}, or use the same value in both; etcd will start with the value from \
+             {source}"
+        ))
     }
 }
 
@@ -147,10 +139,10 @@ impl RestoreSettings {
     pub(crate) fn new(
         context: &Context,
         options: &RestoreOptions,
-        manifest: Option<&Manifest>,
+        local: Option<&LocalEtcd>,
     ) -> Result<Self, Failure> {
-        let merger = FlagMerger { manifest };
-        let peer_file = |flag| manifest.and_then(|manifest| manifest.path_flag(flag));
+        let merger = FlagMerger { local };
+        let peer_file = |flag| local.and_then(|local| local.path_flag(flag));
         let peer_identity = TlsFiles {
             cert: peer_file("peer-cert-file"),
             key: peer_file("peer-key-file"),
@@ -166,61 +158,71 @@ impl RestoreSettings {
             }
             None => resolve_single_member(options, &merger)?,
         };
-        if let Some(manifest) = manifest.filter(|_| initial_cluster.iter().count() > 1) {
-            ensure_keeps_members(manifest)?;
+        if let Some(local) = local.filter(|_| initial_cluster.iter().count() > 1) {
+            ensure_keeps_members(local)?;
         }
         let quota = match options.quota_backend_bytes {
             Some(quota) => Some(quota),
-            None => manifest_quota(context, manifest)?,
+            None => local_quota(context, local)?,
         };
         Ok(Self {
             initial_cluster,
             token: options.initial_cluster_token.clone(),
             directories,
-            bump: parse_bump(options)?,
+            bump: parse_bump(options.bump_revision, options.mark_compacted)?,
             highest_revision: options.highest_revision.and_then(Revision::new),
             leases: options.leases,
             keep_history: KeepHistory::from_flags(options.compact, options.compact_revision),
             quota,
             peer_identity,
+            has_local_etcd: local.is_some(),
         })
     }
 }
 
 /// With `--force-new-cluster`, each restored member would become a cluster of its own.
-fn ensure_keeps_members(manifest: &Manifest) -> Result<(), Failure> {
-    if !forces_new_cluster(&manifest.flags_on_host()) {
+fn ensure_keeps_members(local: &LocalEtcd) -> Result<(), Failure> {
+    if !forces_new_cluster(&local.flags_on_host()) {
         return Ok(());
     }
     let message = format!(
-        "manifest {} has --force-new-cluster, so etcd would drop all other members when it starts",
-        manifest.path.display()
+        "{} has --force-new-cluster, so etcd would drop all other members when it starts",
+        local.description()
     );
     Err(Failure::refused(message)
-        .remedy("remove --force-new-cluster from the manifest, and run this command again"))
+        .remedy("remove --force-new-cluster from etcd's settings, and run this command again"))
 }
 
-fn manifest_quota(context: &Context, manifest: Option<&Manifest>) -> Result<Option<u64>, Failure> {
+fn local_quota(context: &Context, local: Option<&LocalEtcd>) -> Result<Option<u64>, Failure> {
     const FLAG: &str = "quota-backend-bytes";
-    let Some(manifest) = manifest else { return Ok(super::quota::configured_bytes(context)) };
-    let Some(text) = manifest.flag(FLAG) else {
-        return match manifest.mentions_flag(FLAG) {
-            true => Err(manifest.unresolved_error(FLAG, "a script in the manifest sets this flag")),
+    let Some(local) = local else { return Ok(super::quota::configured_bytes(context)) };
+    let Some(text) = local.flag(FLAG) else {
+        return match local.mentions_flag(FLAG) {
+            true => Err(local.unresolved_error(FLAG, "a script sets this flag")),
             false => Ok(None),
         };
     };
     if text.contains('$') {
         return Err(
-            manifest.unresolved_error(FLAG, &format!("the value \"{text}\" contains a variable"))
+            local.unresolved_error(FLAG, &format!("the value \"{text}\" contains a variable"))
         );
     }
-    let fault =
-        || Failure::usage(format!("invalid --quota-backend-bytes in the manifest: \"{text}\""));
+    let fault = || {
+        Failure::usage(format!(
+            "invalid --quota-backend-bytes in {}: \"{text}\"",
+            local.description()
+        ))
+    };
     super::quota::parse_setting(text).map(Some).ok_or_else(fault)
 }
 
+/// The items of a comma-separated list of URLs, without trailing slashes.
+fn list_items(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(|item| item.trim().trim_end_matches('/'))
+}
+
 fn parse_cluster(text: &str) -> Result<InitialCluster, Failure> {
-    InitialCluster::parse(text)
+    InitialCluster::parse(&list_items(text).collect::<Vec<_>>().join(","))
         .map_err(|fault| Failure::usage(format!("invalid --initial-cluster: {fault}")))
 }
 
@@ -246,17 +248,16 @@ fn resolve_single_member(
     }
     let data_dir = merger.merge_path("data-dir", options.data_dir.as_ref())?;
     if data_dir.is_none() {
-        merger.ensure_no_manifest("data-dir")?;
+        merger.ensure_no_local("data-dir")?;
     }
     let data_dir = data_dir.unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
-    let wal_dir = match merger.manifest_has_flag("wal-dir") {
+    let wal_dir = match merger.local_has_flag("wal-dir") {
         true => merger.merge_path("wal-dir", options.wal_dir.as_ref())?,
         false => options.wal_dir.clone(),
     };
-    if let Some(manifest) = merger.manifest.filter(|it| it.mounts_wal() && wal_dir.is_none()) {
-        return Err(
-            manifest.unresolved_error("wal-dir", "a separate volume is mounted at member/wal")
-        );
+    let mounts_wal = |local: &&LocalEtcd| local.manifest().is_some_and(Manifest::mounts_wal);
+    if let Some(local) = merger.local.filter(mounts_wal).filter(|_| wal_dir.is_none()) {
+        return Err(local.unresolved_error("wal-dir", "a separate volume is mounted at member/wal"));
     }
     Ok((cluster, TargetDirectories::One { name, data_dir, wal_dir }))
 }
@@ -272,14 +273,18 @@ fn member_identity(
     let given = options.initial_advertise_peer_urls.as_ref();
     // A member list has the URLs too.
     let listed =
-        merger.manifest_setting(given.is_some() || cluster.is_some(), |it| it.setting(URLS))?;
-    let advertised = merger.ensure_equal(URLS, given.cloned(), listed.map(str::to_owned))?;
-    let advertised = advertised.map(|text| parse_urls(&text)).transpose()?;
+        merger.local_setting(given.is_some() || cluster.is_some(), |it| it.setting(URLS))?;
+    if let (Some(given), Some(listed)) = (given, listed)
+        && parse_urls(given)? != parse_urls(listed)?
+    {
+        return Err(merger.conflict_error(URLS, given, listed));
+    }
+    let advertised = given.map(String::as_str).or(listed).map(parse_urls).transpose()?;
     let at_urls = cluster.as_ref().zip(advertised.as_ref());
     let name = match (name, at_urls.and_then(|(cluster, urls)| member_name_at(cluster, urls))) {
         (_, Some(found)) if is_placeholder(found) => found.to_owned(),
         (Some(name), _) => name,
-        (None, Some(found)) if merger.manifest.is_none() => found.to_owned(),
+        (None, Some(found)) if merger.local.is_none() => found.to_owned(),
         (None, _) => DEFAULT_NAME.to_owned(),
     };
     let cluster = match (cluster, &advertised) {
@@ -289,7 +294,11 @@ fn member_identity(
             parse_cluster(&parts.join(","))?
         }
         (None, None) => {
-            merger.ensure_no_manifest(URLS)?;
+            // If etcd listens on all addresses, it advertises that of the default route instead.
+            let listens_at = merger.local.and_then(|local| local.flag("listen-peer-urls"));
+            if listens_at.is_some_and(|urls| urls.contains("//0.0.0.0:")) {
+                merger.ensure_no_local(URLS)?;
+            }
             parse_cluster(&format!("{name}={DEFAULT_PEER_URL}"))?
         }
     };
@@ -302,7 +311,7 @@ fn member_name_at<'a>(cluster: &'a InitialCluster, urls: &[Url]) -> Option<&'a s
 }
 
 fn parse_urls(text: &str) -> Result<Vec<Url>, Failure> {
-    let urls: Result<Vec<_>, _> = text.split(',').map(Url::parse).collect();
+    let urls: Result<Vec<_>, _> = list_items(text).map(Url::parse).collect();
     let mut urls = urls.map_err(|fault| {
         Failure::usage(format!("invalid --initial-advertise-peer-urls: {fault}"))
     })?;
@@ -312,8 +321,8 @@ fn parse_urls(text: &str) -> Result<Vec<Url>, Failure> {
 
 /// Validates `--bump-revision` and `--mark-compacted`. As in etcdutl, both or neither must be
 /// given; `--bump-revision 0` alone disables the automatic bump for Kubernetes.
-fn parse_bump(options: &RestoreOptions) -> Result<BumpRequest, Failure> {
-    match (options.bump_revision, options.mark_compacted) {
+pub fn parse_bump(amount: Option<u64>, mark_compacted: bool) -> Result<BumpRequest, Failure> {
+    match (amount, mark_compacted) {
         (None, false) => Ok(BumpRequest::IfKubernetes),
         (Some(0), false) => Ok(BumpRequest::Never),
         (Some(amount), true) if amount > 0 => Ok(BumpRequest::By(amount)),
@@ -346,6 +355,12 @@ pub fn resolve_directories(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Pl
     Ok(Place::new(&data_dir, wal_dir.as_deref(), &mount_points()?))
 }
 
+/// Whether two paths name the same file, whatever their spelling and symbolic links. The file need
+/// not exist.
+pub fn is_same_path(one: &Path, other: &Path) -> bool {
+    one == other || real_path(one).is_ok_and(|one| real_path(other).is_ok_and(|other| one == other))
+}
+
 /// Canonicalizes `path`. If it does not exist yet, canonicalizes its nearest existing ancestor and
 /// appends the rest.
 pub fn real_path(path: &Path) -> Result<PathBuf, Failure> {
@@ -376,11 +391,12 @@ pub fn real_path(path: &Path) -> Result<PathBuf, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::local_etcd::{Selector, selected};
     use crate::recording::{Answer, RecordingUi};
     use rekindle_protocol::exit::Code;
 
     /// Validates the options that `flags`, a list of names and values, describes.
-    fn validate(flags: &str, manifest: Option<&Manifest>) -> Result<RestoreSettings, Failure> {
+    fn validate(flags: &str, local: Option<&LocalEtcd>) -> Result<RestoreSettings, Failure> {
         let words: Vec<_> = flags.split_whitespace().collect();
         let value = |flag| words.windows(2).find(|pair| pair[0] == flag).map(|pair| pair[1]);
         let options = RestoreOptions {
@@ -393,7 +409,7 @@ mod tests {
             mark_compacted: words.contains(&"--mark-compacted"),
             ..RestoreOptions::default()
         };
-        RestoreSettings::new(&RecordingUi::with_context(Answer::No).1, &options, manifest)
+        RestoreSettings::new(&RecordingUi::with_context(Answer::No).1, &options, local)
     }
 
     fn check_refused(flags: &str, want: &str) {
@@ -447,6 +463,16 @@ mod tests {
     }
 
     #[test]
+    fn a_symbolic_link_is_the_same_path_as_its_target() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        std::fs::create_dir(path("disk")).unwrap();
+        std::os::unix::fs::symlink("disk", path("link")).unwrap();
+        assert!(is_same_path(&path("link/etcd/"), &path("disk/etcd")));
+        assert!(!is_same_path(&path("link/etcd"), &path("etcd")));
+    }
+
+    #[test]
     fn bump_requires_mark_compacted() {
         let bump = |flags| validate(flags, None).map(|options| options.bump);
         assert_eq!(bump("--bump-revision 0"), Ok(BumpRequest::Never));
@@ -472,14 +498,24 @@ spec:
 ";
         let file = std::env::temp_dir().join(format!("manifest-{}.yaml", std::process::id()));
         std::fs::write(&file, yaml).unwrap();
-        let manifest = Manifest::read(&file).unwrap();
+        let selector = Selector { from_manifest: Some(&file), ..Selector::default() };
+        let context = RecordingUi::with_context(Answer::No).1;
+        let manifest = selected(&context, selector).unwrap().unwrap();
         std::fs::remove_file(&file).unwrap();
         let filled = validate("", Some(&manifest)).unwrap();
         assert_eq!(filled.initial_cluster.to_string(), "cp=https://h:2380");
         assert_eq!(filled.quota, Some(8 << 30));
         let (name, data_dir) = ("cp".to_owned(), PathBuf::from("/var/lib/etcd"));
         assert_eq!(filled.directories, TargetDirectories::One { name, data_dir, wal_dir: None });
-        assert!(validate("--name cp", Some(&manifest)).is_ok());
+        for same in [
+            "--name cp",
+            "--data-dir /var/lib/etcd/",
+            "--data-dir /var//lib/./etcd",
+            "--initial-advertise-peer-urls https://h:2380/",
+            "--initial-cluster cp=https://h:2380/",
+        ] {
+            assert!(validate(same, Some(&manifest)).is_ok(), "{same}");
+        }
         let refused = validate("--name other", Some(&manifest)).unwrap_err();
         let want =
             format!("--name is \"other\", but manifest {} sets it to \"cp\"", file.display());

@@ -5,7 +5,7 @@ use crate::member::{LocalMember, data_dir, steps, wal_replay};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{BaseComparison, BaseRequest, SnapshotOrigin, WriteProgress, prepare_base};
 use rekindle_config::Cluster;
-use rekindle_datadir::Fence;
+use rekindle_datadir::{Fence, RealDisk};
 use rekindle_etcd::{ClusterId, MemberId};
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::access::key_files::with_signing_key;
@@ -125,7 +125,7 @@ pub(super) fn publish(
     etcd: Option<&Path>,
     archive: &rekindle_config::Archive,
 ) -> Result<LedgerPoint, Failure> {
-    let (data, wal) = steps::data_paths(local, &Fence::new(&local.paths, id)?)?;
+    let (data, wal) = steps::data_paths(local, &Fence::locate(&RealDisk, &local.paths, id)?)?;
     let wal_only = data_dir::facts(&data, wal.as_deref(), None)?.0.beyond;
     let replayed = etcd
         .filter(|_| wal_only > 0)

@@ -10,14 +10,16 @@ use rekindle_archive::Location;
 use rekindle_bolt::ReadAt;
 use rekindle_datadir::{Database, FileSource, NewSnapshot, Progress, RealDisk};
 use rekindle_etcd::digest::{Sha256Digest, SnapshotDigest};
-use rekindle_etcd::restore::UNKNOWN_LEASE_S;
+use rekindle_etcd::restore::{Bump, BumpRequest, UNKNOWN_LEASE_S, bump_above};
 use rekindle_etcd::{Backend, HashKv, KeyCount, Revision};
 use rekindle_ops::access::spool::free_space;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::StorageOptions;
 use rekindle_ops::report::Output;
-use rekindle_ops::restore::{CompactedSource, KeepHistory, max_database_size, page_layout};
+use rekindle_ops::restore::{
+    CompactedSource, KeepHistory, max_database_size, page_layout, parse_bump,
+};
 use rekindle_ops::save::{ensure_replaceable, missing_directories};
 use rekindle_ops::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
 use rekindle_ops::text::{self, group_digits};
@@ -42,6 +44,14 @@ pub(crate) struct ExportArgs {
     /// Export only the current version of each key, mark all history as compacted, and clear a NOSPACE alarm.
     #[arg(long)]
     pub compact: bool,
+    /// Increase the revision by this amount, and export only the current version of each key; use
+    /// with --mark-compacted. For Kubernetes data that another tool will restore, use 1000000000.
+    #[arg(long, value_name = "AMOUNT")]
+    pub bump_revision: Option<u64>,
+    /// Mark all revisions before the bumped revision as compacted, so that watchers reload their
+    /// data.
+    #[arg(long)]
+    pub mark_compacted: bool,
     #[command(flatten)]
     pub point: PointArgs,
     /// Which users, roles and passwords to export. The default is those of the restore point, with
@@ -60,6 +70,7 @@ pub(crate) struct ExportArgs {
 const DIGEST_CHUNK_BYTES: usize = 1 << 20;
 
 pub(super) fn run(context: &Context, args: &ExportArgs) -> Result<(), Failure> {
+    let request = parse_bump(args.bump_revision, args.mark_compacted)?;
     let (store, keys, point) =
         (&StorageOptions::from(&args.store), &(&args.keys).into(), &(&args.point).into());
     let accepted = args.accept_auth_from.map(|from| AuthPolicy::Enforce(Some(from.into())));
@@ -78,19 +89,42 @@ pub(super) fn run(context: &Context, args: &ExportArgs) -> Result<(), Failure> {
         );
     };
     let keep = KeepHistory::from_flags(args.compact, None);
-    let history = CompactedSource::new(
-        context,
-        &source,
-        keep.compact_revision(&source, &source.backend()?.facts()?)?,
-    );
+    let facts = source.backend()?.facts()?;
+    let bump = plan_bump(context, request, base, facts.revision())?;
+    let compact_revision = match bump {
+        Some(bump) => Some(bump.to),
+        None => keep.compact_revision(&source, &facts)?,
+    };
+    let history = CompactedSource::new(context, &source, compact_revision);
     check_target(args, &history)?;
     for directory in missing_directories(&args.file) {
         eprintln!("creating directory {}", directory.display());
     }
     let progress = Progress { stop: context.stop_flag()?, ..Progress::default() };
-    let exported = export(context, &history, base, &args.file, &progress);
+    let exported = export(context, &history, bump, base, &args.file, &progress);
     let exported = exported.map_err(|failure| source.suggest_intact_point(context, failure))?;
     print_report(&exported.output(base, &args.file), args.output.format())
+}
+
+/// The bump that the flags request. Warns if the cluster has already been at the bumped revision.
+fn plan_bump(
+    context: &Context,
+    request: BumpRequest,
+    base: &ArchivePoint,
+    revision: Revision,
+) -> Result<Option<Bump>, Failure> {
+    let BumpRequest::By(amount) = request else { return Ok(None) };
+    let bump = Bump::new(revision, amount).map_err(|error| Failure::usage(error.to_string()))?;
+    let highest = base.archive.highest_revision()?;
+    if bump.to <= highest {
+        context.warn(format!(
+            "the cluster had already reached revision {highest}: clients that saw this revision \
+             will miss changes until the restored cluster reaches it. Use --bump-revision {} to \
+             prevent this",
+            bump_above(revision, highest)
+        ));
+    }
+    Ok(Some(bump))
 }
 
 /// Refuses a destination that must not be overwritten or has too little free space.
@@ -141,11 +175,13 @@ struct ExportedSnapshot {
     digest: Sha256Digest,
     hash: HashKv,
     is_compacted: bool,
+    bump: Option<Bump>,
 }
 
 fn export(
     context: &Context,
     history: &CompactedSource<'_>,
+    bump: Option<Bump>,
     base: &ArchivePoint,
     path: &Path,
     progress: &Progress,
@@ -155,7 +191,7 @@ fn export(
     let mut snapshot = NewSnapshot::create(&RealDisk, path)?;
     let write = || {
         history.write(&backend, &progress.stop, |content| {
-            Ok(snapshot.write_database(content, layout, progress)?)
+            Ok(snapshot.write_database(content, bump, layout, progress)?)
         })
     };
     let written = || progress.written.load(Ordering::Relaxed);
@@ -186,6 +222,7 @@ fn export(
         digest,
         hash,
         is_compacted: history.compact_revision.is_some(),
+        bump,
     })
 }
 
@@ -297,6 +334,13 @@ impl ExportedSnapshot {
                  starts"
             );
             lines.push(("leases", text));
+        }
+        if let Some(Bump { amount, to }) = self.bump {
+            let amount = group_digits(amount);
+            let text =
+                format!("by {amount} to {to}; all earlier revisions are marked as compacted");
+            lines.insert(2, ("bumped", text));
+            out.add("bumpedRevision", "Bumped revision", to.get());
         }
         out.text = text::key_value_lines(&lines);
         out
