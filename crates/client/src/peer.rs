@@ -1,5 +1,6 @@
 //! The port on which members speak with each other: does a member serve there, and whose?
 
+use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt, Limited};
 use hyper::client::conn::http1;
@@ -10,6 +11,8 @@ use crate::config::Timeouts;
 use crate::connect::Connector;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
+use crate::kv::Header;
+use crate::membership::{MemberInfo, MemberList, Role};
 use crate::tls::TlsFiles;
 
 /// Where a member tells anyone its cluster (etcd's `server/etcdserver/api/etcdhttp/peer.go`).
@@ -67,12 +70,37 @@ pub async fn at_peer_url(
     let within = timeouts.command;
     let answer = timeout(within, asked).await;
     let answer = answer.unwrap_or_else(|_| Err(format!("the request timed out after {within:?}")));
-    let cluster = |(id, started)| AtPeerUrl::Cluster { id, started };
+    let cluster = |(id, list): (u64, Bytes)| AtPeerUrl::Cluster { id, started: started(&list) };
     Ok(answer.map_or_else(AtPeerUrl::Unknown, cluster))
 }
 
-/// The cluster's id and the members that have started, or why there is none.
-async fn ask(endpoint: &Endpoint, connector: &Connector) -> Result<(u64, Vec<u64>), String> {
+/// The member list that is served at a peer URL, if there is one. The server is not verified, so the
+/// list is only a hint. `identity` is as for [`at_peer_url`].
+pub async fn members_at_peer_url(
+    url: &str,
+    identity: TlsFiles,
+    timeouts: &Timeouts,
+) -> Option<MemberList> {
+    let endpoint = Endpoint::parse(url, false).ok()?;
+    let files = TlsFiles { ca_cert: None, insecure_skip_verify: true, ..identity };
+    let connector = Connector::new(endpoint.clone(), files, timeouts.clone());
+    let (cluster_id, list) =
+        timeout(timeouts.command, ask(&endpoint, &connector)).await.ok()?.ok()?;
+    let members: Vec<serde_json::Value> = serde_json::from_slice(&list).ok()?;
+    let urls = |list: &serde_json::Value| serde_json::from_value(list.clone()).unwrap_or_default();
+    let members = members.iter().map(|member| MemberInfo {
+        id: member["id"].as_u64().unwrap_or_default(),
+        name: member["name"].as_str().unwrap_or_default().to_owned(),
+        peer_urls: urls(&member["peerURLs"]),
+        client_urls: urls(&member["clientURLs"]),
+        role: if member["isLearner"] == true { Role::Learner } else { Role::Voter },
+    });
+    let header = Header { cluster_id, member_id: 0, revision: 0, raft_term: 0 };
+    Some(MemberList { header, members: members.collect() })
+}
+
+/// The cluster's ID and its member list as JSON, or why there is none.
+async fn ask(endpoint: &Endpoint, connector: &Connector) -> Result<(u64, Bytes), String> {
     let wire = connector.connect().await.map_err(|error| error.to_string())?;
     let failed = |error: hyper::Error| error.to_string();
     let (mut sender, connection) = http1::handshake(TokioIo::new(wire)).await.map_err(failed)?;
@@ -89,7 +117,7 @@ async fn ask(endpoint: &Endpoint, connector: &Connector) -> Result<(u64, Vec<u64
             format!("the server returned HTTP {} without an etcd cluster ID", response.status())
         })?;
         let body = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
-        Ok((id, started(&body.map_err(|error| error.to_string())?.to_bytes())))
+        Ok((id, body.map_err(|error| error.to_string())?.to_bytes()))
     };
     tokio::join!(asked, connection).0
 }

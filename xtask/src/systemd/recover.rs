@@ -11,7 +11,7 @@ use crate::runbooks;
 const UNIT: &str = "etcd.service";
 const DATA_DIR: &str = "/var/lib/etcd";
 const BACKUP: &str = "/backup/member.db";
-const SETTINGS: &str = "/etc/systemd/system/etcd.service.d/80-rekindle.conf";
+const SETTINGS: &str = "/etc/systemd/system/etcd.service.d/zzz-rekindle.conf";
 /// The archive in each host's configuration.
 const ARCHIVE: &str = "/backup/units";
 /// The stand-in for ssh, and the user that the members of the three-member cluster run as.
@@ -76,7 +76,7 @@ impl Trial {
     fn has_come_back(&self, site: &Site, printed: &str) -> Result<()> {
         ensure!(printed.contains("1 of 1 members report this HashKV"), "{printed}");
         ensure!(self.count(site)? == KEPT, "the key count differs from the backup");
-        ensure!(printed.contains("+ ExecStart=/usr/local/bin/etcd"), "{printed}");
+        ensure!(!printed.contains("--initial-cluster"), "recovery changed flags: {printed}");
         ensure!(!self.machine.path(SETTINGS).exists(), "recovery left a drop-in for the unit");
         self.machine.run(&["systemctl", "restart", UNIT])?;
         self.wait_for_member(site)
@@ -156,12 +156,12 @@ impl Trial {
         let planned = self.typed(site, plan)?;
         ensure!(planned.contains("as a learner"), "{planned}");
         let printed = self.typed(site, &format!("{replace} --yes"))?;
-        ensure!(printed.contains("+ ExecStart=/usr/local/bin/etcd"), "{printed}");
+        ensure!(printed.contains("+ --initial-cluster=m"), "{printed}");
         self.wait_for_member(site)?;
         self.is_as_it_was(site)
     }
 
-    /// `replace` exits with 4 and leaves the member in the cluster, if its unit would not pass the flags to etcd.
+    /// `replace` exits with 4 and leaves the member in the cluster, if its unit would not start etcd with the flags.
     fn refuses_units_that_cannot_join(
         &self,
         other: &Site,
@@ -171,11 +171,13 @@ impl Trial {
         let members = self.etcdctl(other, &["member", "list"])?;
         let command = |line: &str| format!("ExecStart=\nExecStart={line}");
         for (file, text) in [
-            ("10-own.conf", command("/bin/bash -c \"GOMAXPROCS=$(nproc) /usr/local/bin/etcd\"")),
-            ("10-own.conf", command("/usr/local/bin/etcd --config-file /etc/etcd.yml")),
-            ("10-own.conf", "Environment=ETCD_CONFIG_FILE=/etc/etcd.yml".to_owned()),
+            ("10-own.conf", command("/missing/bin/etcd")),
+            ("10-own.conf", "User=no-such-user".to_owned()),
+            ("10-own.conf", "EnvironmentFile=/etc/missing.env".to_owned()),
+            ("10-own.conf", command("/usr/local/bin/etcd --config-file /etc/missing.yml")),
+            ("10-own.conf", "Environment=ETCD_CONFIG_FILE=/etc/missing.yml".to_owned()),
             ("10-own.conf", command("/usr/local/bin/k3s server")),
-            ("override.conf", command("/usr/local/bin/etcd")),
+            ("zzzz.conf", command("/usr/local/bin/etcd")),
         ] {
             let path = format!("/etc/systemd/system/{}.d/{file}", unit_of(site));
             self.machine.write(&path, &format!("[Service]\n{text}\n"))?;

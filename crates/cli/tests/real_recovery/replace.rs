@@ -61,6 +61,48 @@ fn a_member_whose_disk_is_gone_is_replaced() {
     check_whole(&hosts, 8);
 }
 
+/// The only known peer is a follower, and in etcd 3.5.16 only the leader promotes with authentication on.
+#[test]
+fn the_other_members_are_found_and_the_leader_promotes() {
+    let hosts = Hosts::start(Version::V3_5_16, Members(3), false);
+    fill(&hosts, 0, 2);
+    let host = hosts.host(0);
+    host.lose();
+    hosts.wait_until_serving(&["m1", "m2"]);
+    let is_follower = |other: &&Host| {
+        let mut status = Command::new(Version::V3_5_16.binary("etcdctl"));
+        status.env_clear().args([
+            "endpoint",
+            "status",
+            "-w=json",
+            "--endpoints",
+            &other.client_url,
+        ]);
+        let json: serde_json::Value =
+            serde_json::from_slice(&status.output().unwrap().stdout).unwrap();
+        json[0]["Status"]["leader"] != json[0]["Status"]["header"]["member_id"]
+    };
+    let follower = hosts.iter().skip(1).find(is_follower).unwrap();
+    hosts.enable_users();
+    let directory = tempfile::tempdir().unwrap();
+    let manifest = directory.path().join("etcd.yaml");
+    let replace_knowing = |members: &str| {
+        let flags =
+            format!("'--listen-client-urls={}', '--initial-cluster={members}'", host.client_url);
+        let pod = format!("kind: Pod\nspec: {{containers: [{{command: [etcd, {flags}]}}]}}");
+        std::fs::write(&manifest, pod).unwrap();
+        let mut command = rekindle(["replace", "--yes", "--user=root:right", "--catch-up=30s"]);
+        command.arg("--from-manifest").arg(&manifest);
+        command.args(member(&hosts, host).iter().filter(|flag| !flag.starts_with("--endpoints")));
+        command
+    };
+    let alone = replace_knowing(&host.initial()).output().unwrap();
+    assert!(!alone.status.success() && told(&alone).contains("--endpoints"), "{}", told(&alone));
+    done(replace_knowing(&format!("{},{}", host.initial(), follower.initial())));
+    hosts.etcdctl(&["--user=root:right", "auth", "disable"]);
+    check_whole(&hosts, 2);
+}
+
 /// Plans the same replacement for a static pod.
 fn a_manifest_is_changed_as_the_plan_says(hosts: &Hosts, host: &Host) {
     let directory = tempfile::tempdir().unwrap();

@@ -29,22 +29,21 @@ fn accepts_clients(host: &Host) -> bool {
 /// Refusals come before any change, so `systemctl` has only to describe `etcd.service`. `--dry-run` keeps a regression away from
 /// this machine's units.
 fn units_that_cannot_join_are_refused(scene: &Scene, host: &Host) {
-    for (argv, environment, code) in [
-        ("/usr/bin/etcd", "", 0),
-        ("/bin/bash -c GOMAXPROCS=$(nproc) /usr/bin/etcd", "", 4),
-        ("/usr/bin/etcd --config-file /etc/etcd.yml", "", 4),
-        ("/usr/bin/etcd", "ETCD_CONFIG_FILE=/etc/etcd.yml", 4),
-        ("/usr/local/bin/k3s server", "", 4),
+    let (etcd, k3s) = (scene.script("etcd", "exec etcd3 \"$@\""), "/usr/local/bin/k3s server");
+    let config = scene.path("missing.yml");
+    for (argv, state, code) in [
+        (&*etcd, "loaded", 0),
+        (&format!("/bin/sh -c GOMAXPROCS=$(nproc) {etcd}"), "loaded", 0),
+        (&format!("{etcd} --config-file {config}"), "loaded", 4),
+        (&etcd, "masked", 4),
+        ("/missing/bin/etcd", "loaded", 4),
+        (k3s, "loaded", 4),
     ] {
         let path = argv.split(' ').next().unwrap();
         let exec = format!("{{ path={path} ; argv[]={argv} ; ignore_errors=no }}");
-        scene.script(
-            "systemctl",
-            &format!(
-                "case \"$*\" in\n'show --property=ExecStart --value etcd.service') echo '{exec}';;\n\
-                 *,Environment,*) echo 'ExecStart={exec}'; echo 'Environment={environment}';;\nesac"
-            ),
-        );
+        let shown = format!("Id=etcd.service\nLoadState={state}\nExecStart={exec}");
+        scene
+            .script("systemctl", &format!("case \"$*\" in *--value*) ;; *) echo '{shown}';; esac"));
         let mut replace = command(scene, host, &["replace", "--dry-run"], &["--unit=etcd"]);
         replace.env("PATH", scene.path(""));
         ends_with(code, replace);

@@ -1,16 +1,20 @@
 //! Stops, configures and starts this host's etcd through systemd, the kubelet or custom commands.
 
 mod command;
-mod exec_start;
+mod edited_files;
+mod join;
+mod setting_text;
 mod static_pod;
 mod systemd;
+mod unit;
 
+pub(crate) use join::is_plain_value;
 pub use rekindle_config::etcd_flags::{
     Flags, StartSettings, env_var_name, flags_from_args, flags_from_env, forces_new_cluster,
     is_etcd,
 };
 pub use rekindle_config::static_pod::{current_manifest_path, patch};
-pub(crate) use static_pod::held_manifests;
+pub(crate) use static_pod::{KubeletState, held_manifests, kubelet_state};
 
 use rekindle_config::static_pod::held_path;
 use std::io;
@@ -70,6 +74,14 @@ pub enum HostError {
     /// etcd cannot be started with the settings that it needs. Nothing was changed.
     #[error("{0}")]
     Unsupported(String),
+    /// The unit would not start etcd. Nothing was changed.
+    #[error("cannot start etcd with unit {unit}: {why}")]
+    CannotStart {
+        /// The unit's full name.
+        unit: String,
+        /// The reason.
+        why: String,
+    },
 }
 
 impl ServiceManager {
@@ -79,14 +91,31 @@ impl ServiceManager {
         Self::Systemd { unit: systemd::full_name(unit) }
     }
 
-    /// Checks that a unit's etcd would use the settings of [`Self::start`]. An etcd without data needs them to join its cluster.
+    /// Checks that a unit can start etcd.
     ///
     /// # Errors
-    /// [`HostError::Unsupported`] if it would not.
-    pub(crate) fn ensure_accepts_settings(&self) -> Result<(), HostError> {
+    /// [`HostError::CannotStart`] if it cannot.
+    pub(crate) fn ensure_startable(&self) -> Result<(), HostError> {
         match self {
-            Self::Systemd { unit } => systemd::ensure_accepts_settings(unit),
+            Self::Systemd { unit } => systemd::ensure_startable(unit),
             Self::Command { .. } | Self::StaticPod { .. } => Ok(()),
+        }
+    }
+
+    /// The directories in which [`Self::stop`], and [`Self::start`] with `settings`, create files.
+    pub(crate) fn written_directories(&self, settings: &StartSettings) -> Vec<PathBuf> {
+        let parent = |path: &Path| path.parent().map(Path::to_owned);
+        match self {
+            Self::Command { .. } => Vec::new(),
+            Self::Systemd { unit } => {
+                let plan = (!settings.is_empty()).then(|| systemd::plan_join(unit, settings).ok());
+                let files = plan.flatten().unwrap_or_default().files.into_keys();
+                let edited = files.filter_map(|file| parent(&file.canonicalize().ok()?));
+                edited.chain([systemd::drop_in_dir(unit)]).collect()
+            }
+            Self::StaticPod { manifest } => {
+                parent(manifest).into_iter().chain(parent(&held_path(manifest))).collect()
+            }
         }
     }
 
@@ -118,14 +147,15 @@ impl ServiceManager {
         }
     }
 
-    /// The lines of the unit or manifest that [`Self::start`] would remove and add.
+    /// The changes that [`Self::start`] would make to the unit or manifest, one per line.
     ///
     /// # Errors
     /// Fails if the settings cannot be applied, in which case [`Self::start`] would fail too.
     pub(crate) fn settings_diff(&self, settings: &StartSettings) -> Result<Vec<String>, HostError> {
         match self {
             Self::Command { .. } => Ok(Vec::new()),
-            Self::Systemd { unit } => systemd::settings_diff(unit, settings),
+            Self::Systemd { .. } if settings.is_empty() => Ok(Vec::new()),
+            Self::Systemd { unit } => Ok(systemd::plan_join(unit, settings)?.summary),
             Self::StaticPod { manifest } => static_pod::settings_diff(manifest, settings),
         }
     }
@@ -152,18 +182,6 @@ impl ServiceManager {
             Self::Command { .. } => Ok(false),
             Self::Systemd { unit } => systemd::is_stopped_manually(unit),
             Self::StaticPod { manifest } => Ok(!manifest.exists()),
-        }
-    }
-
-    /// etcd's flags according to its systemd unit, as far as they can be determined. `None` without
-    /// a unit, or if etcd uses a configuration file.
-    #[must_use]
-    pub fn flags(&self) -> Option<Flags> {
-        match self {
-            Self::Systemd { unit } => {
-                Some(systemd::flags(unit)).filter(|flags| !flags.contains_key("config-file"))
-            }
-            Self::Command { .. } | Self::StaticPod { .. } => None,
         }
     }
 

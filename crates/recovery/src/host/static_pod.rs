@@ -45,6 +45,31 @@ pub(crate) fn held_manifests(manifest: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
+/// Whether this host's kubelet would start a static pod.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KubeletState {
+    /// A kubelet process exists.
+    Running,
+    /// The kubelet's unit is stopped.
+    Stopped,
+    /// No kubelet is visible, as from inside a container.
+    Unknown,
+}
+
+pub(crate) fn kubelet_state() -> KubeletState {
+    let is_kubelet = |entry: std::fs::DirEntry| {
+        std::fs::read_to_string(entry.path().join("comm"))
+            .is_ok_and(|name| name.trim() == "kubelet")
+    };
+    if std::fs::read_dir("/proc").into_iter().flatten().flatten().any(is_kubelet) {
+        KubeletState::Running
+    } else if super::systemd::is_down("kubelet.service") {
+        KubeletState::Stopped
+    } else {
+        KubeletState::Unknown
+    }
+}
+
 /// Moves the manifests away and waits for their processes to exit. kube-apiserver uses its whole
 /// grace period.
 pub(super) fn stop(manifest: &Path) -> Result<(), HostError> {

@@ -1,14 +1,10 @@
 //! Stops, configures and starts etcd's systemd unit. A drop-in blocks the start, because `mask`
 //! does not work on a unit file in `/etc`.
 
-use super::exec_start::{ExecStart, LaunchKind};
-use super::{
-    Flags, HostError, START_STOP_TIMEOUT, StartSettings, command, env_var_name, flags_from_args,
-    flags_from_env, io_error,
-};
-use rekindle_config::static_pod::diff_lines as lines_of;
-use std::collections::BTreeMap;
-use std::io::Read;
+use super::join::{JoinPlan, is_plain_value};
+use super::unit::{PROPERTIES, Unit};
+use super::{HostError, START_STOP_TIMEOUT, StartSettings, command, edited_files, io_error};
+use rekindle_ops::local_etcd::read_unit;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -16,10 +12,20 @@ use std::process::Command;
 const UNIT_DIR: &str = "/etc/systemd/system";
 /// Name of the drop-in that prevents the unit from starting.
 const HOLD_DROP_IN: &str = "90-rekindle-held.conf";
-/// Name of the drop-in that sets etcd's flags.
+/// Name of the drop-in that passes settings to a joining member. systemd applies drop-ins in the order
+/// of their names, and this one must be last.
+const JOIN_DROP_IN: &str = "zzz-rekindle.conf";
+/// Name of the environment file that [`JOIN_DROP_IN`] adds.
+const JOIN_VARIABLES: &str = "zzz-rekindle.env";
+/// Name of the record of the files that were edited for a joining member.
+const JOIN_EDITS: &str = "zzz-rekindle.json";
+/// Settings that etcd rejects in combination with `--initial-cluster`.
+const DISCOVERY_FLAGS: [&str; 4] =
+    ["discovery", "discovery-srv", "discovery-token", "discovery-endpoints"];
+/// Name of the drop-in in which the first release sets etcd's flags. A resumed operation removes it.
 const SETTINGS_DROP_IN: &str = "80-rekindle.conf";
 /// Name of the saved copy of [`SETTINGS_DROP_IN`], which systemd ignores. It is empty if that drop-in did
-/// not exist.
+/// not exist. The copy also marks an unfinished operation.
 const SAVED_DROP_IN: &str = "80-rekindle.conf.before";
 /// The suffixes of unit names (systemd.unit(5)).
 const UNIT_TYPES: [&str; 11] = [
@@ -61,10 +67,12 @@ pub(super) fn stop(unit: &str) -> Result<(), HostError> {
 }
 
 pub(super) fn start(unit: &str, settings: &StartSettings) -> Result<(), HostError> {
-    if !settings.is_empty()
-        && let Some(argv) = editable_argv(unit)?
-    {
-        write(&drop_in(unit, SETTINGS_DROP_IN), &settings_text(&argv, settings))?;
+    if !settings.is_empty() {
+        save_original(&drop_in(unit, SETTINGS_DROP_IN), &drop_in(unit, SAVED_DROP_IN))?;
+        // An interrupted run may have left its own changes.
+        restore_settings(unit)?;
+        systemctl(&["daemon-reload"])?;
+        apply(unit, &plan_join(unit, settings)?)?;
     }
     remove_if_exists(&drop_in(unit, HOLD_DROP_IN))?;
     systemctl(&["daemon-reload"])?;
@@ -73,78 +81,78 @@ pub(super) fn start(unit: &str, settings: &StartSettings) -> Result<(), HostErro
     systemctl(&["start", "--no-block", unit]).map(drop)
 }
 
-/// The unit's command line, and how it runs etcd.
-fn inspect(unit: &str) -> Result<(String, LaunchKind), HostError> {
-    let command = match ExecStart::parse(&show_property(unit, "ExecStart")?) {
-        Ok(command) => command,
-        Err(why) => return Ok((String::new(), LaunchKind::Foreign(why))),
-    };
-    let mut launch = command.classify(read_script);
-    if launch == LaunchKind::Direct {
-        if flags(unit).contains_key("config-file") {
-            launch = LaunchKind::Indirect(
-                "etcd uses --config-file, which makes it ignore all flags".into(),
-            );
-        } else if let Some(path) =
-            overriding_drop_in(&show_property(unit, "DropInPaths")?, read_or_empty)
-        {
-            launch = LaunchKind::Indirect(format!(
-                "drop-in {path} sets ExecStart and would override Rekindle's {SETTINGS_DROP_IN}"
-            ));
+fn apply(unit: &str, plan: &JoinPlan) -> Result<(), HostError> {
+    let variables = drop_in(unit, JOIN_VARIABLES);
+    write(&variables, &plan.variables)?;
+    let text = format!(
+        "# Written by Rekindle. Temporary settings of a member that joins its cluster.\n\
+         [Service]\nEnvironmentFile=-{}\n{}",
+        variables.display(),
+        plan.directives
+    );
+    // The text can repeat the unit's command line and variables, which `systemctl show` also shows.
+    write(&drop_in(unit, JOIN_DROP_IN), &text)?;
+    edited_files::apply(&drop_in(unit, JOIN_EDITS), &plan.files)
+}
+
+fn load(unit: &str) -> Result<Unit, HostError> {
+    let shown = systemctl(&["show", &format!("--property={PROPERTIES}"), unit])?;
+    let own = [JOIN_DROP_IN, JOIN_VARIABLES].map(|name| drop_in(unit, name));
+    Ok(Unit::parse(&shown, |path| read_text(path).filter(|_| own.iter().all(|own| own != path))))
+}
+
+/// The contents of a regular file, unless it is large or not text.
+fn read_text(path: &Path) -> Option<String> {
+    path.metadata().ok().filter(|file| file.is_file() && file.len() <= SCRIPT_BYTES_MAX)?;
+    std::fs::read_to_string(path).ok()
+}
+
+pub(super) fn ensure_startable(unit: &str) -> Result<(), HostError> {
+    load(unit)?.check().map_err(|why| HostError::CannotStart { unit: unit.to_owned(), why })
+}
+
+/// Plans the changes that pass `settings` to the unit's etcd.
+pub(super) fn plan_join(unit: &str, settings: &StartSettings) -> Result<JoinPlan, HostError> {
+    let unsupported =
+        |why| HostError::Unsupported(format!("cannot set etcd's flags in unit {unit}: {why}"));
+    if let Some(value) = settings.values().find(|value| !is_plain_value(value)) {
+        return Err(unsupported(format!("{value:?} contains special characters")));
+    }
+    let (definition, etcd) = (load(unit)?, read_unit(unit).ok());
+    let is_set =
+        |flag: &&str| etcd.as_ref().and_then(|it| it.flag(flag)).is_some_and(|it| !it.is_empty());
+    let mut settings = settings.clone();
+    let discovery = DISCOVERY_FLAGS.into_iter().filter(is_set);
+    let plan = match etcd.as_ref().and_then(|etcd| etcd.config_file()) {
+        Some(path) if definition.generates(path) => {
+            Err(format!("the unit writes {} at each start", path.display()))
         }
-    }
-    Ok((command.argv, launch))
+        Some(path) => {
+            settings.extend(discovery.map(|flag| (flag, String::new())));
+            let text = read_text(path).ok_or_else(|| format!("cannot read {}", path.display()));
+            text.and_then(|text| JoinPlan::for_config_file(path, &text, &settings))
+        }
+        None if *definition.last_drop_in > *JOIN_DROP_IN => Err(format!(
+            "drop-in {} would override Rekindle's {JOIN_DROP_IN}",
+            definition.last_drop_in
+        )),
+        None => {
+            settings.extend(discovery.map(|flag| (flag, "''".to_owned())));
+            JoinPlan::for_unit(&definition, &settings)
+        }
+    };
+    plan.map_err(unsupported)
 }
 
-/// The command line to add settings to. `None` if added settings would not reach etcd. That is not
-/// an error, because a member with data does not need them.
-fn editable_argv(unit: &str) -> Result<Option<String>, HostError> {
-    match inspect(unit)? {
-        (argv, LaunchKind::Direct) => Ok(Some(argv)),
-        (_, LaunchKind::Indirect(_)) => Ok(None),
-        (_, LaunchKind::Foreign(why)) => Err(unsupported(unit, &why)),
-    }
+/// The directory of the unit's drop-ins.
+pub(super) fn drop_in_dir(unit: &str) -> PathBuf {
+    Path::new(UNIT_DIR).join(format!("{unit}.d"))
 }
 
-pub(super) fn ensure_accepts_settings(unit: &str) -> Result<(), HostError> {
-    match inspect(unit)?.1 {
-        LaunchKind::Direct => Ok(()),
-        LaunchKind::Indirect(why) | LaunchKind::Foreign(why) => Err(unsupported(unit, &why)),
-    }
-}
-
-fn unsupported(unit: &str, why: &str) -> HostError {
-    HostError::Unsupported(format!("cannot set etcd's flags in unit {unit}: {why}"))
-}
-
-/// The drop-in whose `ExecStart` would replace the one in Rekindle's drop-in. systemd applies
-/// drop-ins in the order of their file names.
-fn overriding_drop_in(paths: &str, read: impl Fn(&str) -> String) -> Option<&str> {
-    let is_later =
-        |path: &&str| path.rsplit('/').next().is_some_and(|name| name > SETTINGS_DROP_IN);
-    let sets_command =
-        |line: &str| line.split_once('=').is_some_and(|it| it.0.trim() == "ExecStart");
-    paths.split_whitespace().filter(is_later).find(|path| read(path).lines().any(sets_command))
-}
-
-/// The text of an executable that starts with `#!`.
-fn read_script(path: &str) -> Option<String> {
-    let mut bytes = Vec::new();
-    std::fs::File::open(path).ok()?.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
-    bytes.starts_with(b"#!").then(|| String::from_utf8_lossy(&bytes).into_owned())
-}
-
-fn read_or_empty(path: &str) -> String {
-    std::fs::read_to_string(path).unwrap_or_default()
-}
-
-pub(super) fn settings_diff(
-    unit: &str,
-    settings: &StartSettings,
-) -> Result<Vec<String>, HostError> {
-    let Some(argv) = editable_argv(unit)? else { return Ok(Vec::new()) };
-    let text = settings_text(&argv, settings);
-    Ok(lines_of(&format!("ExecStart={argv}"), text.lines().last().unwrap_or_default()))
+/// Whether the unit exists and is not running. False if there is no systemd.
+pub(super) fn is_down(unit: &str) -> bool {
+    show_property(unit, "LoadState").is_ok_and(|state| ["loaded", "masked"].contains(&state.trim()))
+        && should_be_running(unit).is_ok_and(|runs| !runs)
 }
 
 pub(super) fn should_be_running(unit: &str) -> Result<bool, HostError> {
@@ -158,47 +166,11 @@ pub(super) fn is_stopped_manually(unit: &str) -> Result<bool, HostError> {
     Ok(show_property(unit, "ActiveState")?.trim() == "inactive")
 }
 
-/// etcd's flags from the unit's command line, environment and environment files.
-pub(super) fn flags(unit: &str) -> Flags {
-    let words = ["show", "--property=ExecStart,Environment,EnvironmentFiles", unit];
-    let shown = systemctl(&words).unwrap_or_default();
-    merge_flags(&shown, read_or_empty)
-}
-
-/// Merges the flags. Environment files override the unit's environment, and the command line
-/// overrides both.
-fn merge_flags(shown: &str, read: impl Fn(&str) -> String) -> Flags {
-    let named = |name: &'static str| {
-        shown.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
-    };
-    let own =
-        named("Environment").flat_map(str::split_whitespace).map(|word| word.trim_matches('"'));
-    let files: String = named("EnvironmentFiles")
-        .filter_map(|file| Some(read(file.rsplit_once(" (")?.0) + "\n"))
-        .collect();
-    let variables = own.chain(files.lines()).filter_map(|line| line.trim().split_once('='));
-    let variables: BTreeMap<_, _> =
-        variables.map(|(name, value)| (name, value.trim_matches(['"', '\'']))).collect();
-    // etcd ignores an empty variable.
-    let set = variables.iter().filter(|(_, value)| !value.is_empty());
-    let mut flags = flags_from_env(set.map(|(name, value)| (*name, *value)));
-    let command = named("ExecStart").find_map(|shown| ExecStart::parse(shown).ok());
-    let argv = command.map(|command| command.argv).unwrap_or_default();
-    // A word that is one variable, such as Debian's `$DAEMON_ARGS`, can hold flags.
-    let words = argv.split_whitespace().flat_map(|word| {
-        let name = word.strip_prefix('$').map(|name| name.trim_matches(['{', '}']));
-        name.and_then(|name| variables.get(name)).copied().unwrap_or(word).split_whitespace()
-    });
-    flags.extend(flags_from_args(words));
-    // Any other variable stays unknown; a configuration file counts wherever it is.
-    flags.retain(|name, value| name == "config-file" || !value.contains('$'));
-    flags
-}
-
 pub(super) fn chown_to_etcd(unit: &str, directory: &Path) -> Result<(), HostError> {
     let (user, group) = (show_property(unit, "User")?, show_property(unit, "Group")?);
     let (user, group) = (user.trim(), group.trim());
-    if user.is_empty() {
+    // systemd itself changes the owner of a dynamic user's directories.
+    if user.is_empty() || show_property(unit, "DynamicUser")?.trim() == "yes" {
         return Ok(());
     }
     let mut command = Command::new("chown");
@@ -208,8 +180,11 @@ pub(super) fn chown_to_etcd(unit: &str, directory: &Path) -> Result<(), HostErro
     command::run(command, &text, START_STOP_TIMEOUT).map(drop)
 }
 
-/// Restores the settings drop-in to its original state.
+/// Restores the unit and the edited files to their original state.
 pub(super) fn restore_settings(unit: &str) -> Result<(), HostError> {
+    edited_files::restore(&drop_in(unit, JOIN_EDITS))?;
+    remove_if_exists(&drop_in(unit, JOIN_DROP_IN))?;
+    remove_if_exists(&drop_in(unit, JOIN_VARIABLES))?;
     restore_original(&drop_in(unit, SETTINGS_DROP_IN), &drop_in(unit, SAVED_DROP_IN))
 }
 
@@ -263,35 +238,8 @@ fn remove_if_exists(path: &Path) -> Result<(), HostError> {
     }
 }
 
-/// Builds a drop-in that runs `argv` with `settings` replacing its flags. The matching variables
-/// are unset, because etcd exits if a flag is also set in its environment (`pkg/flags/flag.go`).
-fn settings_text(argv: &str, settings: &StartSettings) -> String {
-    let mut words = argv.split_whitespace().peekable();
-    let mut kept = Vec::new();
-    while let Some(word) = words.next() {
-        let flag = word.trim_start_matches('-');
-        let (name, value) =
-            flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value)));
-        if !word.starts_with('-') || !settings.contains_key(name) {
-            kept.push(word.replace('%', "%%"));
-        } else if value.is_none() {
-            words.next_if(|next| !next.starts_with('-'));
-        }
-    }
-    kept.extend(
-        settings.iter().map(|(flag, value)| format!("--{flag}={}", value.replace('%', "%%"))),
-    );
-    let unset: Vec<_> = settings.keys().map(|flag| env_var_name(flag)).collect();
-    format!(
-        "# Written by Rekindle. Temporary etcd flags for a \
-         recovery.\n[Service]\nUnsetEnvironment={}\nExecStart=\nExecStart={}\n",
-        unset.join(" "),
-        kept.join(" ")
-    )
-}
-
 fn drop_in(unit: &str, name: &str) -> PathBuf {
-    Path::new(UNIT_DIR).join(format!("{unit}.d")).join(name)
+    drop_in_dir(unit).join(name)
 }
 
 fn write(path: &Path, text: &str) -> Result<(), HostError> {
@@ -314,9 +262,6 @@ fn systemctl(words: &[&str]) -> Result<String, HostError> {
 mod tests {
     use super::*;
 
-    const EXEC_START: &str = "{ path=/usr/bin/etcd ; argv[]=/usr/bin/etcd --name m1 --initial-cluster m1=http://a:1 \
-                         --initial-cluster-state=new -v ; ignore_errors=no ; start_time=[n/a] }";
-
     #[test]
     fn restores_original_drop_in() {
         let directory = tempfile::tempdir().unwrap();
@@ -338,19 +283,6 @@ mod tests {
     }
 
     #[test]
-    fn drop_in_changes_only_the_given_flags() {
-        let settings = StartSettings::from([
-            ("initial-cluster", "m1=http://[fe80::1%eth0]:1".to_owned()),
-            ("initial-cluster-state", "existing".to_owned()),
-        ]);
-        let text = settings_text(&ExecStart::parse(EXEC_START).unwrap().argv, &settings);
-        let want = "[Service]\nUnsetEnvironment=ETCD_INITIAL_CLUSTER ETCD_INITIAL_CLUSTER_STATE\nExecStart=\n\
-                    ExecStart=/usr/bin/etcd --name m1 -v --initial-cluster=m1=http://[fe80::1%%eth0]:1 \
-                    --initial-cluster-state=existing\n";
-        assert_eq!(text.split_once('\n').unwrap().1, want);
-    }
-
-    #[test]
     fn drop_ins_go_where_systemd_reads_them() {
         for (unit, want) in [
             ("etcd", "etcd.service"),
@@ -361,59 +293,5 @@ mod tests {
             let want = format!("{UNIT_DIR}/{want}.d/{SETTINGS_DROP_IN}");
             assert_eq!(drop_in(&full_name(unit), SETTINGS_DROP_IN), Path::new(&want));
         }
-    }
-
-    #[test]
-    fn a_later_drop_in_with_a_command_overrides_ours() {
-        let read = |path: &str| match path.ends_with("limits.conf") {
-            true => "[Service]\nExecStartPre=/bin/true\n".to_owned(),
-            false => "[Service]\nExecStart=\nExecStart=/usr/bin/etcd\n".to_owned(),
-        };
-        assert_eq!(
-            overriding_drop_in("/z/10-own.conf /z/80-rekindle.conf /z/limits.conf\n", read),
-            None
-        );
-        assert_eq!(overriding_drop_in("/a/override.conf\n", read), Some("/a/override.conf"));
-    }
-
-    #[test]
-    fn a_configuration_file_is_found_wherever_it_is_named() {
-        for (arguments, environment) in [
-            ("--config-file /c", ""),
-            ("--config-file=${DIR}/c", ""),
-            ("--name m1", "ETCD_CONFIG_FILE=/c"),
-            ("$DAEMON_ARGS", "DAEMON_ARGS=\"--config-file /c\""),
-        ] {
-            let shown = format!(
-                "ExecStart={{ path=/etcd ; argv[]=/etcd {arguments} ; ignore_errors=no }}\nEnvironmentFiles=/e (ignore_errors=no)\n"
-            );
-            let flags = merge_flags(&shown, |_| environment.to_owned());
-            assert!(flags.contains_key("config-file"), "{arguments} {environment}");
-        }
-    }
-
-    #[test]
-    fn merges_flags_from_command_line_environment_and_files() {
-        let shown = format!(
-            "ExecStart={EXEC_START}\nEnvironment=ETCD_QUOTA_BACKEND_BYTES=5 X=1 \"ETCD_NAME=other\" ETCD_WAL_DIR=$X\n\
-             EnvironmentFiles=/etc/default/etcd (ignore_errors=yes)\nEnvironmentFiles=/none (ignore_errors=yes)\n"
-        );
-        let read = |path: &str| match path {
-            "/etc/default/etcd" => {
-                "# ETCD_X=1\nETCD_DATA_DIR=\"/d\"\nETCD_QUOTA_BACKEND_BYTES=6".to_owned()
-            }
-            _ => String::new(),
-        };
-        let found = merge_flags(&shown, read);
-        let want = [
-            ("data-dir", "/d"),
-            ("initial-cluster", "m1=http://a:1"),
-            ("initial-cluster-state", "new"),
-            ("name", "m1"),
-            ("quota-backend-bytes", "6"),
-            ("v", "true"),
-        ];
-        let found: Vec<_> = found.iter().map(|(name, value)| (&**name, &**value)).collect();
-        assert_eq!(found, want);
     }
 }

@@ -27,7 +27,7 @@ pub enum HostStep {
         /// Inspects the data even if etcd is running.
         allow_running: bool,
     },
-    /// Replies with the lines of etcd's unit or manifest that would change.
+    /// Replies with the lines of etcd's manifest that would change.
     Compare {
         /// All members of the restored cluster.
         initial_cluster: String,
@@ -108,11 +108,12 @@ pub fn run_step(
     input: impl Read,
     output: impl Write,
 ) -> Result<(), Failure> {
-    let local = member.resolve(context, connect)?;
+    let local = member.resolve(context, connect, "recover")?;
     match step {
         HostStep::Look { id, since, allow_running } => {
             let (since, allow_running) = (since.and_then(Revision::new), *allow_running);
             let report = inspect_host(&local, InspectOptions { id, since, allow_running })?;
+            let connect = &local.connect_options(context, connect);
             let asked = report.runs.then(|| query_availability(context, connect)).transpose()?;
             print_reply(context, &HostReport { asked, ..report })
         }

@@ -2,8 +2,9 @@
 
 pub mod data_dir;
 mod host_step;
-mod process;
+mod obstacles;
 mod report;
+mod resolve;
 pub mod restore_source;
 mod started;
 pub mod steps;
@@ -12,7 +13,7 @@ pub mod wal_replay;
 
 pub use data_dir::{MemberDataReport, NewerKeyCounts};
 pub use host_step::{HostStep, run_step};
-pub(crate) use process::{EtcdProcess, etcd_processes};
+pub use obstacles::Obstacle;
 pub use report::{Availability, HostReport};
 pub use started::MemberIdentity;
 pub use steps::{StagedSummary, StateAfterUndo};
@@ -20,13 +21,13 @@ pub(crate) use voters::{VoterSets, VotersAt};
 pub use wal_replay::ReplayedCopy;
 
 use crate::doctor::{FlagSource, check_flag_sources};
-use crate::host::{Flags, HostError, ServiceManager, current_manifest_path};
+use crate::host::{Flags, HostError, ServiceManager};
 use rekindle_datadir::{Error, Fence, Place, RealDisk};
-use rekindle_ops::access::manifest::{KUBEADM_PATH, Manifest, USE_COMMANDS_REMEDY};
-use rekindle_ops::context::Context;
+use rekindle_ops::access::manifest::USE_COMMANDS_REMEDY;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::ConnectOptions;
-use rekindle_ops::restore::{real_path, resolve_directories};
+use rekindle_ops::local_etcd::process::etcd_processes;
+use rekindle_ops::local_etcd::{LocalEtcd, read_unit};
+use rekindle_ops::restore::real_path;
 use rekindle_protocol::exit::Code;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -45,7 +46,7 @@ const CLUSTER_WIDE_FLAGS: [&str; 3] =
 /// Delay before the stop is repeated. A supervisor may restart etcd between the stop and the fence.
 const STOP_RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// This host's etcd member. The configuration's `member` or a static pod manifest supplies the
+/// This host's etcd member. The configuration's `member` or the local etcd supplies the
 /// settings that are not given.
 #[derive(Clone, Debug, Default)]
 pub struct MemberOptions {
@@ -76,93 +77,8 @@ pub struct LocalMember {
     pub paths: Place,
     /// Starts and stops etcd.
     pub host: ServiceManager,
-    manifest: Option<Manifest>,
-}
-
-impl MemberOptions {
-    /// Like [`Self::resolve`], for callers that never start or stop etcd and so need no unit or
-    /// commands.
-    ///
-    /// # Errors
-    /// The name, peer URLs or data directory are unknown, or the manifest is unreadable.
-    pub(crate) fn resolve_paths(
-        &self,
-        context: &Context,
-        connect: &ConnectOptions,
-    ) -> Result<LocalMember, Failure> {
-        self.resolve(context, connect).or_else(|_| {
-            let unit = self.unit.clone().or_else(|| Some("etcd.service".to_owned()));
-            let unit = unit.filter(|_| self.start_command.is_none());
-            Self { unit, ..self.clone() }.resolve(context, connect)
-        })
-    }
-
-    /// Resolves the member's settings. Flags take precedence over the configuration, and the
-    /// configuration over the manifest.
-    ///
-    /// # Errors
-    /// A required setting is unknown, or the manifest is unreadable.
-    pub fn resolve(
-        &self,
-        context: &Context,
-        connect: &ConnectOptions,
-    ) -> Result<LocalMember, Failure> {
-        let configured = context.cluster();
-        let member = configured.and_then(|cluster| cluster.member.as_ref());
-        let is_described = self.unit.is_some() || self.start_command.is_some() || member.is_some();
-        let implied = || {
-            (!is_described && current_manifest_path(Path::new(KUBEADM_PATH)).exists())
-                .then(|| KUBEADM_PATH.into())
-        };
-        let path = connect.from_manifest.clone();
-        let path = path.or_else(|| configured?.manifest.clone()).or_else(implied);
-        let manifest = path.as_deref().map(Manifest::read).transpose()?;
-        let text = |given: Option<String>, name: &str| match (given, &manifest) {
-            (None, Some(manifest)) => Ok(manifest.setting(name)?.map(str::to_owned)),
-            (given, _) => Ok::<_, Failure>(given),
-        };
-        let directory = |given: Option<PathBuf>, name: &str| match (given, &manifest) {
-            (None, Some(manifest)) => manifest.directory(name),
-            (given, _) => Ok(given),
-        };
-        let missing = |message: &str, flag: &str| {
-            Failure::usage(format!("cannot determine {message} of this host's etcd member")).remedy(
-                format!("add {flag} or --from-manifest, or set `member` in the configuration"),
-            )
-        };
-        let name = self.name.clone().or_else(|| Some(member?.name.clone()));
-        let name = text(name, "name")?.ok_or_else(|| missing("the name", "--name"))?;
-        let given = self.initial_advertise_peer_urls.clone();
-        let given = given.or_else(|| Some(member?.peer_urls.join(",")));
-        let urls = text(given, "initial-advertise-peer-urls")?;
-        let urls = urls.ok_or_else(|| missing("the peer URLs", "--initial-advertise-peer-urls"))?;
-        let data_dir = self.data_dir.clone().or_else(|| Some(member?.data_dir.clone()));
-        let data_dir = directory(data_dir, "data-dir")?;
-        let data_dir = data_dir.ok_or_else(|| missing("the data directory", "--data-dir"))?;
-        let wal_dir = self.wal_dir.clone().or_else(|| member?.wal_dir.clone());
-        let shows_wal_dir = manifest.as_ref().is_some_and(|it| it.flag("wal-dir").is_some());
-        let wal_dir = if shows_wal_dir { directory(wal_dir, "wal-dir")? } else { wal_dir };
-        let unit = self.unit.clone().or_else(|| member?.unit.clone());
-        let commands = self.start_command.clone().zip(self.stop_command.clone());
-        let commands = commands.or_else(|| {
-            let member = member?;
-            member.start.clone().zip(member.stop.clone())
-        });
-        let host = match (commands, unit, path) {
-            (Some((start, stop)), ..) => ServiceManager::Command { start, stop },
-            (None, Some(unit), _) => ServiceManager::systemd(&unit),
-            (None, None, Some(manifest)) => ServiceManager::StaticPod { manifest },
-            (None, None, None) => {
-                return Err(Failure::usage(
-                    "cannot determine how to start and stop etcd on this host",
-                )
-                .remedy("add --unit, or both --start-command and --stop-command"));
-            }
-        };
-        let peer_urls = urls.split(',').map(|url| url.trim().to_owned()).collect();
-        let paths = resolve_directories(&data_dir, wal_dir.as_deref())?;
-        Ok(LocalMember { name, peer_urls, paths, host, manifest })
-    }
+    /// etcd's own settings, if they were found.
+    pub(crate) etcd: Option<LocalEtcd>,
 }
 
 impl LocalMember {
@@ -181,18 +97,24 @@ impl LocalMember {
         )
     }
 
-    /// etcd's flags according to its manifest or unit. `None` if a custom command starts etcd.
+    /// etcd's flags according to its manifest or unit. `None` if they were not found.
     pub(crate) fn configured_flags(&self) -> Option<FlagSource> {
-        let description = match &self.host {
-            ServiceManager::Systemd { unit } => unit.clone(),
-            ServiceManager::Command { .. } | ServiceManager::StaticPod { .. } => {
-                "the static pod manifest".to_owned()
+        let of_unit;
+        let etcd = match (&self.host, self.etcd.as_ref()?) {
+            // The unit decides how etcd starts, even if a manifest was named too.
+            (ServiceManager::Systemd { unit }, etcd) if etcd.manifest().is_some() => {
+                of_unit = read_unit(unit).ok()?;
+                &of_unit
             }
+            (_, etcd) => etcd,
         };
-        let mut flags = match (&self.host, &self.manifest) {
-            (ServiceManager::Systemd { .. }, _) => self.host.flags()?,
-            (_, manifest) => manifest.as_ref()?.flags_on_host(),
+        let description = match etcd.manifest() {
+            Some(_) => "the static pod manifest".to_owned(),
+            None => etcd.description(),
         };
+        let mut flags = etcd.flags_on_host();
+        // A wrapper that cannot be read may override etcd's defaults.
+        flags.retain(|name, _| etcd.mentions_flag(name));
         for name in ["data-dir", "wal-dir"] {
             // Resolve symbolic links, as for the paths in `self.paths`.
             let real = flags.get(name).and_then(|path| real_path(Path::new(path)).ok());
@@ -240,7 +162,7 @@ impl LocalMember {
     /// Stops etcd, waits for it to exit, and fences its data directory.
     pub fn fence(&self, id: &str, why: &str) -> Result<(), Failure> {
         self.ensure_settings_match()?;
-        let fence = Fence::new(&self.paths, id)?;
+        let fence = Fence::locate(&RealDisk, &self.paths, id)?;
         self.stop_then(|| fence.put(&RealDisk, why))?;
         self.wait_for_peer_urls_closed();
         Ok(())
@@ -293,6 +215,12 @@ impl From<HostError> for Failure {
             HostError::Command { .. } => failure
                 .remedy("fix the reported problem, then run the same command again to resume"),
             HostError::Unsupported(message) => Self::refused(message).remedy(USE_COMMANDS_REMEDY),
+            HostError::CannotStart { ref unit, .. } => {
+                Self::refused(error.to_string()).remedy(format!(
+                    "fix the unit (see `systemctl cat {unit}`), or give --start-command and \
+                 --stop-command"
+                ))
+            }
             _ => failure,
         }
     }

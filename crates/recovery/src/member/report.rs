@@ -1,9 +1,10 @@
 //! The state that a host reports before and during a cluster recovery.
 
-use super::LocalMember;
 use super::data_dir::{self, MemberDataReport};
 use super::steps::{WAS_RUNNING, data_paths, source_label_path, was_running_path};
+use super::{LocalMember, Obstacle};
 use crate::health::{ObservedMember, observe};
+use crate::host::StartSettings;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_etcd::Revision;
 use rekindle_ops::access::cluster::connect;
@@ -72,6 +73,9 @@ pub struct HostReport {
     /// Whether the host's `restore` accepts `--compact` and `--compact-revision`. The first release does not.
     #[serde(default)]
     pub compacts: bool,
+    /// Conditions that may keep etcd from starting again. The first release reports none.
+    #[serde(default)]
+    pub obstacles: Vec<Obstacle>,
 }
 
 /// Options for inspecting a host.
@@ -90,7 +94,7 @@ pub(super) fn inspect_host(
     options: InspectOptions<'_>,
 ) -> Result<HostReport, Failure> {
     let InspectOptions { id, since, allow_running } = options;
-    let fence = Fence::new(&local.paths, id)?;
+    let fence = Fence::locate(&RealDisk, &local.paths, id)?;
     let (stops, starts) = local.host.describe_actions();
     let runs = data_dir::is_running(&local.paths)?;
     let restored_from = std::fs::read_to_string(source_label_path(&fence)).ok();
@@ -107,6 +111,12 @@ pub(super) fn inspect_host(
         Ok((data, fault)) => (Some(data), fault),
         Err(fault) => (None, Some(fault)),
     };
+    let unstartable = local.host.ensure_startable().map_err(Failure::from).err();
+    let unstartable = unstartable.map(|failure| Obstacle {
+        message: format!("{}: {}", local.name, failure.message),
+        remedy: failure.remedy.unwrap_or_default(),
+        is_blocking: true,
+    });
     Ok(HostReport {
         name: local.name.clone(),
         peer_urls: local.peer_urls.clone(),
@@ -125,6 +135,7 @@ pub(super) fn inspect_host(
         etcd: find_in_path(Path::new("etcd")),
         fault,
         compacts: true,
+        obstacles: unstartable.into_iter().chain(local.obstacles(&StartSettings::new())).collect(),
     })
 }
 

@@ -4,13 +4,16 @@
 //! An etcd that starts without its data or its settings forms a healthy, empty cluster at the clients' address. The founding member of
 //! a cluster even gets the old cluster ID that way, so the member ID and the data directory are checked too.
 
-use super::{LocalMember, data_dir, etcd_processes};
+use super::{LocalMember, data_dir};
 use crate::host::{ServiceManager, StartSettings, forces_new_cluster};
 use rekindle_client::{AtPeerUrl, Timeouts, TlsFiles, at_peer_url};
 use rekindle_etcd::InitialCluster;
 use rekindle_etcd::raft::Metadata;
+use rekindle_ops::access::manifest::Manifest;
 use rekindle_ops::calls::CallRunner;
 use rekindle_ops::error::Failure;
+use rekindle_ops::local_etcd::LocalEtcd;
+use rekindle_ops::local_etcd::process::etcd_processes;
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -47,11 +50,21 @@ impl LocalMember {
         data_dir::wal_metadata(&data_dir::wal_directory(&self.paths)).map(MemberIdentity::from)
     }
 
-    /// Refuses if etcd could not be started on restored data. Returns the lines of its unit or manifest that `settings` change.
+    /// The part of `settings` that etcd gets when it starts with data. A unit gets none, because etcd
+    /// then ignores them. A manifest keeps them, and so stays true to the cluster.
+    pub(crate) fn settings_with_data(&self, settings: StartSettings) -> StartSettings {
+        match self.host {
+            ServiceManager::Systemd { .. } => StartSettings::new(),
+            ServiceManager::StaticPod { .. } | ServiceManager::Command { .. } => settings,
+        }
+    }
+
+    /// Refuses if etcd could not be started on restored data. Returns the changes to its manifest.
     pub(crate) fn ensure_can_start(
         &self,
         settings: &StartSettings,
     ) -> Result<Vec<String>, Failure> {
+        self.host.ensure_startable()?;
         let has_several =
             |members: &String| InitialCluster::parse(members).is_ok_and(|it| it.iter().count() > 1);
         if let Some(configured) = self.configured_flags()
@@ -66,19 +79,33 @@ impl LocalMember {
                 Failure::refused(message).remedy("remove that flag, and run this command again")
             );
         }
-        let difference = self.host.settings_diff(settings)?;
-        if let (ServiceManager::StaticPod { .. }, Some(manifest)) = (&self.host, &self.manifest) {
+        let difference = self.host.settings_diff(&self.settings_with_data(settings.clone()))?;
+        if let Some(manifest) = self.static_pod() {
             manifest.ensure_patch_applies(settings)?;
         }
         Ok(difference)
     }
 
-    /// Refuses if an etcd without data would not use the settings that make it join the cluster.
-    pub(crate) fn ensure_can_join(&self) -> Result<(), Failure> {
-        if let (ServiceManager::StaticPod { .. }, Some(manifest)) = (&self.host, &self.manifest) {
+    /// Refuses if an etcd without data would not start with `settings`, which make it join the cluster.
+    /// Returns the changes to its unit or manifest.
+    pub(crate) fn ensure_can_join(&self, settings: &StartSettings) -> Result<Vec<String>, Failure> {
+        if let Some(manifest) = self.static_pod() {
             manifest.ensure_takes_flags()?;
         }
-        Ok(self.host.ensure_accepts_settings()?)
+        self.ensure_can_start(settings)?;
+        Ok(self.host.settings_diff(settings)?)
+    }
+
+    /// The manifest, if the kubelet starts etcd.
+    fn static_pod(&self) -> Option<&Manifest> {
+        let is_pod = matches!(self.host, ServiceManager::StaticPod { .. });
+        self.etcd.as_ref().filter(|_| is_pod).and_then(LocalEtcd::manifest)
+    }
+
+    /// The certificate that the member presents to its peers, as far as it is known.
+    pub(crate) fn peer_identity(&self) -> TlsFiles {
+        let file = |flag| self.etcd.as_ref()?.path_flag(flag);
+        TlsFiles { cert: file("peer-cert-file"), key: file("peer-key-file"), ..TlsFiles::default() }
     }
 
     /// Whether etcd runs on this data directory as `expected`. If it has started as anything else, it is stopped and this fails.
@@ -143,11 +170,9 @@ impl LocalMember {
     /// server requires a client certificate that this host does not know.
     fn cluster_at_peer_url(&self) -> Result<Option<u64>, Failure> {
         let Some(url) = self.peer_urls.first() else { return Ok(None) };
-        let file = |flag| self.manifest.as_ref()?.path_flag(flag);
-        let (cert, key) = (file("peer-cert-file"), file("peer-key-file"));
         let timeouts =
             Timeouts { dial: PEER_TIMEOUT, command: PEER_TIMEOUT, ..Timeouts::default() };
-        let request = at_peer_url(url, TlsFiles { cert, key, ..TlsFiles::default() }, &timeouts);
+        let request = at_peer_url(url, self.peer_identity(), &timeouts);
         match CallRunner::new(Arc::default())?.wait(async { Ok::<_, Failure>(request.await) })? {
             Ok(AtPeerUrl::Cluster { id, .. }) => Ok(Some(id)),
             Ok(AtPeerUrl::Nobody | AtPeerUrl::Unknown(_)) | Err(_) => Ok(None),

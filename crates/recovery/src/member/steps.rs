@@ -56,9 +56,10 @@ pub(crate) fn activate(
     initial_cluster: &str,
     ready_timeout: Duration,
 ) -> Result<(), Failure> {
-    Fence::new(&local.paths, id)?.open(&RealDisk)?;
+    Fence::locate(&RealDisk, &local.paths, id)?.open(&RealDisk)?;
     clear_excluded_marker(&local.paths)?;
-    start(local, &existing_cluster_settings(initial_cluster), ready_timeout)
+    let settings = local.settings_with_data(existing_cluster_settings(initial_cluster));
+    start(local, &settings, ready_timeout)
 }
 
 /// Startup settings of a member that was restored together with all other members.
@@ -98,7 +99,7 @@ pub struct StagedSummary {
 
 /// Stops etcd and fences its data directory. `why` is written into the fence for administrators.
 pub fn fence(local: &LocalMember, id: &str, why: &str) -> Result<(), Failure> {
-    let fence = Fence::new(&local.paths, id)?;
+    let fence = Fence::locate(&RealDisk, &local.paths, id)?;
     match fence.state(&RealDisk)? {
         Fenced::Opened => Ok(()),
         Fenced::No | Fenced::Yes => {
@@ -111,7 +112,7 @@ pub fn fence(local: &LocalMember, id: &str, why: &str) -> Result<(), Failure> {
                 std::fs::write(&note, if runs { WAS_RUNNING } else { "" })
                     .map_err(|error| Failure::io("writing", &note, &error))?;
             }
-            create_missing_dirs(local)?;
+            create_missing_dirs(local, &fence)?;
             local.fence(id, why)
         }
     }
@@ -119,17 +120,21 @@ pub fn fence(local: &LocalMember, id: &str, why: &str) -> Result<(), Failure> {
 
 /// Creates empty directories in place of missing ones. Otherwise a rollback would take the restored
 /// data for the original data, and keep it.
-fn create_missing_dirs(local: &LocalMember) -> Result<(), Failure> {
+fn create_missing_dirs(local: &LocalMember, fence: &Fence<'_>) -> Result<(), Failure> {
     let wal = local.paths.wal.as_ref().map(|wal| wal.wal_dir.as_path());
-    for path in std::iter::once(local.paths.exchanged()).chain(wal) {
-        if !path.exists() {
-            let mut directory = std::fs::DirBuilder::new();
-            std::os::unix::fs::DirBuilderExt::mode(directory.recursive(true), 0o700);
-            directory.create(path).map_err(|error| Failure::io("creating", path, &error))?;
-            local.host.chown_to_etcd(path)?;
-        }
+    for path in std::iter::once(fence.exchanged()).chain(wal) {
+        create_missing_dir(local, path)?;
     }
     Ok(())
+}
+
+/// Creates a directory and its missing parents for etcd's user, who may not be allowed to.
+pub(crate) fn create_missing_dir(local: &LocalMember, path: &Path) -> Result<(), Failure> {
+    let Some(top) = path.ancestors().take_while(|it| !it.exists()).last() else { return Ok(()) };
+    let mut directory = std::fs::DirBuilder::new();
+    std::os::unix::fs::DirBuilderExt::mode(directory.recursive(true), 0o700);
+    directory.create(path).map_err(|error| Failure::io("creating", path, &error))?;
+    Ok(local.host.chown_to_etcd(top)?)
 }
 
 /// Path of the marker file for a member that was left stopped because its data has a different
@@ -184,7 +189,7 @@ pub(super) fn send(
     ready_timeout: Duration,
     mut output: impl Write,
 ) -> Result<(), Failure> {
-    let fence = Fence::new(&local.paths, id)?;
+    let fence = Fence::locate(&RealDisk, &local.paths, id)?;
     let (data, wal) = data_paths(local, &fence)?;
     let replayed = etcd.map(|etcd| replay(context, &data, wal.as_deref(), etcd, ready_timeout));
     let replayed = replayed.transpose()?;
@@ -209,7 +214,7 @@ pub(super) fn send(
 
 /// Stores the database from `input` for [`stage`].
 pub(super) fn receive(local: &LocalMember, id: &str, input: impl Read) -> Result<(), Failure> {
-    let path = received_db_path(&Fence::new(&local.paths, id)?);
+    let path = received_db_path(&Fence::locate(&RealDisk, &local.paths, id)?);
     let failed = |error| Failure::io("writing", &path, &error);
     let mut options = std::fs::OpenOptions::new();
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
@@ -225,7 +230,7 @@ pub(crate) fn staged_from(
     id: &str,
     from: &str,
 ) -> Result<Option<StagedSummary>, Failure> {
-    let fence = Fence::new(&local.paths, id)?;
+    let fence = Fence::locate(&RealDisk, &local.paths, id)?;
     let is_same_source =
         std::fs::read_to_string(source_label_path(&fence)).is_ok_and(|text| text == from);
     Ok(std::fs::read(summary_path(&fence))
@@ -245,7 +250,7 @@ pub fn stage(
     initial_cluster: &str,
     options: &RestoreOptions,
 ) -> Result<StagedSummary, Failure> {
-    let fence = Fence::new(&local.paths, id)?;
+    let fence = Fence::locate(&RealDisk, &local.paths, id)?;
     if fence.state(&RealDisk)? == Fenced::Opened {
         let path = summary_path(&fence);
         let summary =
@@ -369,7 +374,7 @@ pub fn restart(local: &LocalMember, timeout: Duration) -> Result<(), Failure> {
 /// Restarts the components that were stopped together with etcd.
 pub fn finish(local: &LocalMember, id: &str) -> Result<(), Failure> {
     // Fails if another operation has fenced this member.
-    Fence::new(&local.paths, id)?.state(&RealDisk)?;
+    Fence::locate(&RealDisk, &local.paths, id)?.state(&RealDisk)?;
     Ok(local.host.finish()?)
 }
 
@@ -380,7 +385,7 @@ pub fn undo(
     id: &str,
     then: StateAfterUndo,
 ) -> Result<(), Failure> {
-    let fence = Fence::new(&local.paths, id)?;
+    let fence = Fence::locate(&RealDisk, &local.paths, id)?;
     let ran_note = was_running_path(&fence);
     let ran = std::fs::read_to_string(&ran_note).ok().map(|text| text == WAS_RUNNING);
     match fence.state(&RealDisk)? {

@@ -98,7 +98,7 @@ fn ensure_can_decrypt(cluster: &Cluster) -> Result<(), Failure> {
 }
 
 fn local_member(context: &Context, connect: &ConnectOptions) -> Result<LocalMember, Failure> {
-    MemberOptions::default().resolve(context, connect)
+    MemberOptions::default().resolve(context, connect, "auto-recovery")
 }
 
 fn random_bytes<const N: usize>() -> Result<[u8; N], Failure> {
@@ -451,6 +451,10 @@ impl<'a> Participant<'a> {
             member_steps::existing_cluster_settings(&members.collect::<Vec<_>>().join(","));
         if let Err(failure) = self.local.ensure_can_start(&settings) {
             return Some(failure.message);
+        }
+        let obstacles = self.local.obstacles(&self.local.settings_with_data(settings));
+        if let Some(obstacle) = obstacles.into_iter().find(|obstacle| obstacle.is_blocking) {
+            return Some(obstacle.message);
         }
         let election_timeout = self
             .local

@@ -7,6 +7,7 @@ mod tests;
 use crate::health::{ObservedCluster, ObservedMember, observe};
 use crate::host::env_var_name;
 use crate::member::restore_source::{exact_point, storage_for_restore};
+use crate::member::steps::create_missing_dir;
 use crate::member::{LocalMember, MemberOptions, data_dir};
 use crate::participant;
 use crate::plan::reconfigure::{
@@ -19,6 +20,7 @@ use rekindle_etcd::InitialCluster;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
 use rekindle_ops::restore::{RestoreOptions, restore};
 use rekindle_os::fs::{Durability, write_atomic};
@@ -26,6 +28,10 @@ use rekindle_protocol::exit::Code;
 use rendezvous::{CandidateArchives, NewestPoint, Rendezvous};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+/// The remedy if the environment file is not writable.
+const RUN_AS_ROOT: &str =
+    "in a unit with User=, write `ExecStartPre=+` before the command, so that it runs as root";
 
 /// The inputs of [`reconfigure`].
 #[derive(Clone, Debug)]
@@ -84,7 +90,13 @@ impl ReconfigureOptions {
 /// # Errors
 /// etcd must not start: the failure is transient if the next attempt may succeed.
 pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<(), Failure> {
-    let local = options.member.resolve_paths(context, &options.connect)?;
+    let local = member_of_unit(context, &options.member).resolve_unowned_paths(
+        context,
+        &options.connect,
+        "reconfigure",
+    )?;
+    let connect = local.connect_options(context, &options.connect);
+    let options = &ReconfigureOptions { connect, ..options.clone() };
     participant::ensure_may_start(context, &local)?;
     let invalid = |error| Failure::usage(format!("invalid --initial-cluster: {error}"));
     let cluster = InitialCluster::parse(&options.initial_cluster).map_err(invalid)?;
@@ -145,9 +157,19 @@ pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<()
         }
     };
     if let Some(path) = &options.environment {
-        write_environment(path, &settings)?;
+        write_environment(context, path, &settings)?;
     }
     context.print(&format!("{}: {outcome}\n", local.name))
+}
+
+/// `member`, with the unit whose `ExecStartPre` runs this command if nothing else names one.
+fn member_of_unit(context: &Context, member: &MemberOptions) -> MemberOptions {
+    let configured = context.cluster().and_then(|cluster| cluster.member.as_ref()?.unit.as_ref());
+    let cgroup = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let own =
+        cgroup.split(['/', '\n']).rfind(|name| name.ends_with(".service") && name.contains("etcd"));
+    let unit = member.unit.clone().or(own.filter(|_| configured.is_none()).map(str::to_owned));
+    MemberOptions { unit, ..member.clone() }
 }
 
 fn inspect_data_dir(local: &LocalMember) -> Result<LocalData, Failure> {
@@ -269,7 +291,20 @@ fn restore_member(
     // `Restoring` allows a retry after a failure. `Restored` prevents a second restore from the
     // same point.
     rendezvous.publish_note(&point.archive, &local.name, NoteState::Restoring(point.revision))?;
+    // As root, the restore creates files that the unit's user could not open.
+    let is_unit = |etcd: &LocalEtcd| matches!(etcd.supervisor, Supervisor::Systemd { .. });
+    let is_for_unit =
+        local.etcd.as_ref().is_some_and(is_unit) && rustix::process::geteuid().is_root();
+    if is_for_unit {
+        create_missing_dir(local, &local.paths.data_dir)?;
+    }
     restore(context, &restore_options)?;
+    if is_for_unit {
+        let member = local.paths.data_dir.join("member");
+        for path in std::iter::once(&member).chain(&restore_options.wal_dir) {
+            local.host.chown_to_etcd(path)?;
+        }
+    }
     let LocalData::Member { cluster, .. } = inspect_data_dir(local)? else {
         return Err(Failure::new(
             Code::Failed,
@@ -297,9 +332,19 @@ fn join_settings(local: &LocalMember, answer: &ClusterAnswer) -> Vec<(&'static s
     ]
 }
 
-fn write_environment(path: &Path, settings: &[(&'static str, String)]) -> Result<(), Failure> {
+fn write_environment(
+    context: &Context,
+    path: &Path,
+    settings: &[(&'static str, String)],
+) -> Result<(), Failure> {
     let line = |(flag, value): &(&str, String)| format!("{}={value}\n", env_var_name(flag));
     let text: String = settings.iter().map(line).collect();
-    write_atomic(path, text, 0o666, Durability::Synced)
-        .map_err(|error| Failure::io("writing", path, &error))
+    let Err(error) = write_atomic(path, text, 0o666, Durability::Synced) else { return Ok(()) };
+    let failure = Failure::io("writing", path, &error);
+    if settings.is_empty() {
+        // A member with data ignores the settings that the file may still hold.
+        context.warn(format!("{}; {RUN_AS_ROOT}", failure.message));
+        return Ok(());
+    }
+    Err(failure.remedy(RUN_AS_ROOT))
 }

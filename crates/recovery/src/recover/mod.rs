@@ -18,7 +18,7 @@ mod wal_only;
 
 use crate::health::{Health, ObservedCluster, evaluate, observe};
 use crate::member::{
-    HostReport, HostStep, MemberDataReport, MemberIdentity, StagedSummary, StateAfterUndo,
+    HostReport, HostStep, MemberDataReport, MemberIdentity, Obstacle, StagedSummary, StateAfterUndo,
 };
 use crate::participant;
 use crate::plan::recover::{
@@ -29,10 +29,11 @@ pub use options::RecoverOptions;
 use parking_lot::Mutex;
 use rekindle_client::Client;
 use rekindle_ops::access::cluster::connect;
+use rekindle_ops::access::topology::without_proxies;
 use rekindle_ops::calls::CallRunner;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::restore::RestoreOptions;
+use rekindle_ops::restore::{RESTART_ADVICE, RestoreOptions};
 use rekindle_ops::time;
 use rekindle_protocol::exit::Code;
 use source::RecoveryBackup;
@@ -51,6 +52,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The recovery is unsafe, is declined, or fails. The failure says whether it was rolled back, or
 /// how to resume it.
 pub fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failure> {
+    if options.source.as_ref().is_some_and(|it| it.as_os_str() == rekindle_ops::ui::STANDARD_STREAM)
+    {
+        return Err(Failure::usage(
+            "cannot recover from standard input: an interrupted recovery must read its source again",
+        )
+        .remedy("write the snapshot to a file, and specify that file"));
+    }
     if let Some(directory) = &options.members {
         return offline::write_member_dirs(context, options, directory);
     }
@@ -67,13 +75,18 @@ pub fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failur
         );
         return Err(Failure::refused(message).remedy(participant::DO_NOT_INTERVENE));
     }
+    let forwarded = options.connect.local_etcd.as_deref().filter(|it| it.parse::<u32>().is_err());
+    let options = &with_local_member(context, options)?;
+    let hosts = Transport::for_hosts(context, options, forwarded)?;
+    let client = connect_to_members(context, options)
+        .map_err(|failure| host_refusal(&hosts, &id).unwrap_or(failure))?;
     let recovery = Recovery {
         context,
         options,
         id,
-        hosts: Transport::for_hosts(context, options)?,
+        hosts,
         calls: context.calls()?,
-        client: connect(context, &options.connect)?.client,
+        client,
         has_begun: AtomicBool::new(options.id.is_some()),
         last_step: Mutex::default(),
         stopped_to_inspect: AtomicBool::new(false),
@@ -94,6 +107,9 @@ pub fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failur
     let backup = backup.as_ref();
     ensure_no_foreign_fence(&reports)?;
     ensure_hosts_can_start(&reports)?;
+    if !options.dry_run {
+        Obstacle::ensure_none_blocks(reports.iter().flat_map(|report| &report.obstacles))?;
+    }
     compaction::ensure_hosts_can_compact(context, options, &reports, backup)?;
     recovery.ensure_not_serving(&reports, backup)?;
     let reports = recovery.stop_and_reinspect(reports, backup);
@@ -104,6 +120,27 @@ pub fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failur
         participant::adopt_or_warn(context, &options.connect);
     }
     Ok(())
+}
+
+/// If this host has a member, prints where its settings were found, and connects with them.
+fn with_local_member(
+    context: &Context,
+    options: &RecoverOptions,
+) -> Result<RecoverOptions, Failure> {
+    let mut options = options.clone();
+    if options.hosts.is_empty() || options.hosts.iter().any(|host| host == transport::LOCAL_HOST) {
+        let local = options.member.resolve(context, &options.connect, "recover")?;
+        local.print_source(context);
+        options.connect = local.connect_options(context, &options.connect);
+        local.pin_process_settings(&mut options.member, &mut options.connect);
+    }
+    Ok(options)
+}
+
+/// The refusal of a host to take part, which matters more than a connection error.
+fn host_refusal(hosts: &[Transport], id: &str) -> Option<Failure> {
+    let step = HostStep::Look { id: id.to_owned(), since: None, allow_running: false };
+    hosts.first()?.run(&step, None).err().filter(|failure| failure.code == Code::Refused)
 }
 
 /// One run of a recovery, on the coordinating host.
@@ -126,6 +163,12 @@ struct Recovery<'a> {
     listed_voters: OnceLock<Vec<Voter>>,
     /// The members that the hosts have started. A host with an older binary does not report a restored one.
     started: Mutex<Vec<MemberIdentity>>,
+}
+
+/// A client for the given endpoints, except proxies.
+fn connect_to_members(context: &Context, options: &RecoverOptions) -> Result<Client, Failure> {
+    let given = connect(context, &options.connect)?.client;
+    Ok(context.calls()?.wait(without_proxies(context, given, "recover"))?.disconnected())
 }
 
 impl Recovery<'_> {
@@ -216,6 +259,10 @@ impl Recovery<'_> {
         if is_chosen || self.options.dry_run {
             // The live data is read only for the plan, which reports what will be lost.
             return self.collect_reports(backup, true);
+        }
+        if self.options.from.as_deref() != Some("start") {
+            // Each host checks that it could start on restored data, before any is stopped.
+            self.settings_changes(&reports)?;
         }
         let names: Vec<_> = running.iter().map(|it| &*it.name).collect();
         let question = format!(
@@ -338,8 +385,11 @@ impl Recovery<'_> {
                 true => Ok(()),
                 false => host.run(&HostStep::Finish { id: self.id.clone() }, None).map(drop),
             }
-        })
-        .map(drop)
+        })?;
+        match staged.is_some_and(|staged| staged.kinds.keys().any(|kind| !kind.is_empty())) {
+            true => self.context.print(&format!("Next, {RESTART_ADVICE}.\n")),
+            false => Ok(()),
+        }
     }
 
     /// Chooses the source, and returns it with the text of the plan.
@@ -372,7 +422,7 @@ impl Recovery<'_> {
         Ok((from, plan.render()))
     }
 
-    /// For each host, the lines of its unit or manifest that will change.
+    /// For each host, the lines of its manifest that will change.
     fn settings_changes(&self, reports: &[HostReport]) -> Result<Vec<Vec<String>>, Failure> {
         let step = HostStep::Compare { initial_cluster: report::initial_cluster(reports) };
         self.run_on_all(|_, host| host.run_json(&step))

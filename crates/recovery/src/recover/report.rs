@@ -6,7 +6,7 @@ use super::verify::HashVerification;
 use super::wal_only::UnappliedWal;
 use crate::health::{Health, ObservedCluster};
 use crate::health_report::health_report;
-use crate::member::{HostReport, NewerKeyCounts, StagedSummary};
+use crate::member::{HostReport, NewerKeyCounts, Obstacle, StagedSummary};
 use crate::plan::recover::RecoverySource;
 use rekindle_ops::restore::format_key_sample;
 use rekindle_ops::text;
@@ -40,7 +40,7 @@ pub(super) struct RecoveryPlanText<'a> {
     pub hosts: &'a [Transport],
     /// Indexes of the hosts whose data is intact and shares one history.
     pub startable: &'a [usize],
-    /// For each host, the lines of its unit or manifest that will change.
+    /// For each host, the lines of its manifest that will change.
     pub changes: &'a [Vec<String>],
     pub source: RecoverySource,
     pub backup: Option<&'a RecoveryBackup>,
@@ -72,6 +72,7 @@ impl RecoveryPlanText<'_> {
         for (flag, values) in differing_flags(self.reports) {
             let _ = writeln!(text, "  warning: --{flag} differs between the hosts: {values}");
         }
+        text.extend(self.reports.iter().flat_map(|it| &it.obstacles).map(Obstacle::warning));
         match self.source {
             RecoverySource::Restart => return text + &self.start_section(),
             RecoverySource::Host(at) => text += &self.host_section(at),

@@ -23,6 +23,9 @@ use std::time::Duration;
 /// The source argument of `on-host stage` that stands for the received database.
 pub const RECEIVED_SOURCE: &str = "-";
 
+/// The value of `--host` that stands for this host.
+pub(super) const LOCAL_HOST: &str = "here";
+
 /// Runs steps on one host.
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
@@ -35,14 +38,15 @@ enum Route {
     /// The local host, with extra arguments and environment variables for the program.
     Local { program: PathBuf, args: Vec<OsString>, env: Vec<(&'static str, String)> },
     /// A remote host, reached through ssh.
-    Ssh { ssh: Vec<String>, target: String, command: String },
+    Ssh { ssh: Vec<String>, target: String, command: String, args: Vec<OsString> },
 }
 
 impl Transport {
-    /// One transport for each host of the recovery.
+    /// One transport for each host of the recovery. Other hosts get `local_etcd` as `--local-etcd`.
     pub(super) fn for_hosts(
         context: &Context,
         options: &RecoverOptions,
+        local_etcd: Option<&str>,
     ) -> Result<Vec<Self>, Failure> {
         let program = std::env::current_exe();
         let program = program.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
@@ -59,11 +63,15 @@ impl Transport {
             return Err(Failure::usage("--ssh must not be empty"));
         }
         let route_to = |target: &String| match &**target {
-            "here" => local.clone(),
+            LOCAL_HOST => local.clone(),
             _ => Route::Ssh {
                 ssh: ssh.clone(),
                 target: target.clone(),
                 command: options.remote_command.clone(),
+                args: local_etcd
+                    .iter()
+                    .map(|which| format!("--local-etcd={which}").into())
+                    .collect(),
             },
         };
         let routes = match options.hosts.is_empty() {
@@ -89,11 +97,14 @@ impl Transport {
                 command.arg("on-host").args(args).args(step);
                 command
             }
-            Route::Ssh { ssh, target, command: remote } => {
+            Route::Ssh { ssh, target, command: remote, args } => {
                 let mut command = Command::new(&ssh[0]);
                 command.args(&ssh[1..]).arg(target);
-                let quoted: Vec<_> =
-                    step.iter().map(|arg| shell_quote(&arg.to_string_lossy())).collect();
+                let quoted: Vec<_> = args
+                    .iter()
+                    .chain(step)
+                    .map(|arg| shell_quote(&arg.to_string_lossy()))
+                    .collect();
                 command.arg(format!("{remote} on-host {}", quoted.join(" ")));
                 command
             }
@@ -261,6 +272,7 @@ impl Arguments {
             wal_dir: _,
             members: _,
             from_manifest: _,
+            local_etcd: _,
             bump_revision: _,
             mark_compacted: _,
             skip_space_check: _,
@@ -386,6 +398,7 @@ pub fn local_member_args(member: &MemberOptions, connect: &ConnectOptions) -> Ve
         .joined("--start-command", start_command.as_ref())
         .joined("--stop-command", stop_command.as_ref())
         .joined("--from-manifest", connect.from_manifest.as_ref())
+        .joined("--local-etcd", connect.local_etcd.as_ref())
         .joined("--endpoints", connect.endpoints.as_ref())
         .joined("--cacert", connect.cacert.as_ref())
         .joined("--cert", connect.cert.as_ref())
@@ -406,7 +419,12 @@ mod tests {
 
     fn over_ssh(ssh: &[&str], command: &str) -> Transport {
         let ssh = ssh.iter().map(ToString::to_string).collect();
-        let route = Route::Ssh { ssh, target: "h1".to_owned(), command: command.to_owned() };
+        let route = Route::Ssh {
+            ssh,
+            target: "h1".to_owned(),
+            command: command.to_owned(),
+            args: Vec::new(),
+        };
         Transport { context: RecordingUi::with_context(Answer::No).1, route }
     }
 

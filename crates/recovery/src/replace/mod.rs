@@ -1,18 +1,21 @@
 //! `rekindle replace`: replaces this host's member while the other members keep the quorum.
 
+mod peers;
+mod promote;
 #[cfg(test)]
 mod tests;
 
 use crate::health::{ObservedCluster, ObservedMember, observe};
-use crate::host::StartSettings;
-use crate::member::steps::clear_excluded_marker;
-use crate::member::{LocalMember, MemberIdentity, MemberOptions, data_dir};
+use crate::host::{ServiceManager, StartSettings, is_plain_value};
+use crate::member::steps::{clear_excluded_marker, create_missing_dir};
+use crate::member::{LocalMember, MemberIdentity, MemberOptions, Obstacle, data_dir};
 use crate::participant;
 use crate::plan::replace::{ListedMember, Refusal, ReplaceInputs, ReplaceStep};
 use rekindle_client::{Client, Error, EtcdFault, MemberInfo, Role, Status};
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery::single_cluster_client;
+use rekindle_ops::access::topology::without_proxies;
 use rekindle_ops::calls::CallRunner;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -62,11 +65,16 @@ pub struct ReplaceOptions {
 /// # Errors
 /// The member is healthy, the others have no quorum, the user declines, or a step fails.
 pub fn replace(context: &Context, options: &ReplaceOptions) -> Result<(), Failure> {
-    let local = options.member.resolve(context, &options.connect)?;
+    let local = options.member.resolve(context, &options.connect, "replace")?;
+    local.print_source(context);
     let _suspension = participant::suspend_auto_recovery(context)?;
     let calls = context.calls()?;
-    let client =
-        calls.wait(single_cluster_client(context, connect(context, &options.connect)?.client))?;
+    let given = connect(context, &local.connect_options(context, &options.connect))?.client;
+    let mut client = calls.wait(single_cluster_client(context, given))?;
+    client = calls.wait(without_proxies(context, client, "replace"))?;
+    if options.connect.endpoints.is_none() {
+        client = calls.wait(peers::with_other_members(context, &local, client))?;
+    }
     let replacement = Replacement {
         context,
         local,
@@ -223,12 +231,18 @@ impl Replacement<'_> {
                 // This may fail, so it runs before the fence is lifted. Without the fence, etcd
                 // could start on an empty directory.
                 participant::record_join(self.context, local)?;
-                Fence::new(&local.paths, &self.fence_id()?)?.open_empty(&RealDisk)?;
-                self.start(id, inputs)
+                Fence::locate(&RealDisk, &local.paths, &self.fence_id()?)?.open_empty(&RealDisk)?;
+                if let ServiceManager::Systemd { .. } = local.host {
+                    let wal = local.paths.wal.as_ref().map(|wal| &wal.wal_dir);
+                    for path in std::iter::once(&local.paths.data_dir).chain(wal) {
+                        create_missing_dir(local, path)?;
+                    }
+                }
+                self.start(id, inputs, &self.settings(inputs))
             }
             ReplaceStep::Restart(id) => {
                 participant::record_join(self.context, local)?;
-                self.start(id, inputs)
+                self.start(id, inputs, &local.settings_with_data(self.settings(inputs)))
             }
             ReplaceStep::Promote(id) => {
                 self.promote(id)?;
@@ -285,7 +299,8 @@ impl Replacement<'_> {
         let others = inputs.members.iter().filter(|it| it.peer_urls != *peer_urls);
         let others = others.flat_map(|it| {
             // etcd ignores the other members' names, and a member that has never started has none.
-            let name = if it.name.is_empty() { format!("m{:x}", it.id) } else { it.name.clone() };
+            let is_usable = !it.name.is_empty() && is_plain_value(&it.name);
+            let name = if is_usable { it.name.clone() } else { format!("m{:x}", it.id) };
             it.peer_urls.iter().map(move |url| format!("{name}={url}"))
         });
         let own = peer_urls.iter().map(|url| format!("{name}={url}"));
@@ -297,9 +312,14 @@ impl Replacement<'_> {
 
     /// Starts etcd and promotes the learner directly. A full status query in between would block on
     /// a member that is receiving a snapshot.
-    fn start(&self, id: u64, inputs: &ReplaceInputs) -> Result<(), Failure> {
+    fn start(
+        &self,
+        id: u64,
+        inputs: &ReplaceInputs,
+        settings: &StartSettings,
+    ) -> Result<(), Failure> {
         clear_excluded_marker(&self.local.paths)?;
-        self.local.host.start(&self.settings(inputs))?;
+        self.local.host.start(settings)?;
         self.wait_until_running(id).map_err(|failure| self.fence_other_data(id, failure))?;
         let members = self.members()?;
         let own = members.iter().find(|it| it.peer_urls == self.local.peer_urls);
@@ -354,30 +374,6 @@ impl Replacement<'_> {
                     .any(|member| member.id == Some(id) && self.is_serving(member)))
             },
         )
-    }
-
-    fn promote(&self, id: u64) -> Result<(), Failure> {
-        let deadline = Instant::now() + self.options.catch_up;
-        loop {
-            let promoted = self
-                .calls
-                .wait(async { Ok::<_, Failure>(self.client.member_promote(id).await) })?;
-            match promoted {
-                Ok(()) | Err(Error::Etcd { fault: EtcdFault::NotLearner, .. }) => return Ok(()),
-                Err(Error::Etcd { fault: EtcdFault::LearnerNotReady, .. }) => {}
-                Err(error) if error.is_transient() => {}
-                Err(error) => return Err(error.into()),
-            }
-            if Instant::now() >= deadline {
-                let message = format!(
-                    "the learner did not catch up with the cluster within {:?}",
-                    self.options.catch_up
-                );
-                return Err(Failure::new(Code::Transient, message)
-                    .remedy("check etcd's log, then run the same command again to resume"));
-            }
-            self.sleep()?;
-        }
     }
 
     fn wait_until(
@@ -439,7 +435,7 @@ impl Replacement<'_> {
             )
             .remedy("run `rekindle check` to see the state of the member")
         })?;
-        let fence = Fence::new(paths, &id)?;
+        let fence = Fence::locate(&RealDisk, paths, &id)?;
         let (aside, log) = (fence.set_aside(), fence.set_aside_wal());
         let below = [aside.join("member/wal"), aside.join("wal")];
         let log = log.or_else(|| below.into_iter().find(|log| log.is_dir()));
@@ -479,17 +475,26 @@ impl Replacement<'_> {
         let mut text =
             format!("Will replace member {name} ({}) in these steps:\n", paths.data_dir.display());
         self.local.ensure_settings_match()?;
-        if plan.iter().any(|step| matches!(step, ReplaceStep::Start(_))) {
-            self.local.ensure_can_join()?;
-        }
+        let (settings, mut obstacles) = (self.settings(inputs), Vec::new());
         for (number, step) in plan.iter().enumerate() {
             let _ = writeln!(text, "  {}. {}", number + 1, self.describe_step(*step, inputs)?);
-            if let ReplaceStep::Start(_) | ReplaceStep::Restart(_) = step {
-                for line in self.local.ensure_can_start(&self.settings(inputs))? {
-                    let _ = writeln!(text, "       {line}");
-                }
+            let (changes, settings) = match step {
+                ReplaceStep::Start(_) => (self.local.ensure_can_join(&settings)?, settings.clone()),
+                ReplaceStep::Restart(_) => (
+                    self.local.ensure_can_start(&settings)?,
+                    self.local.settings_with_data(settings.clone()),
+                ),
+                _ => continue,
+            };
+            obstacles = self.local.obstacles(&settings);
+            for line in changes {
+                let _ = writeln!(text, "       {line}");
             }
         }
+        if !self.options.dry_run {
+            Obstacle::ensure_none_blocks(&obstacles)?;
+        }
+        text.extend(obstacles.iter().map(Obstacle::warning));
         Ok(text)
     }
 
@@ -498,7 +503,7 @@ impl Replacement<'_> {
         Ok(match step {
             ReplaceStep::Fence => {
                 let id = self.fence_id()?;
-                let fence = Fence::new(&self.local.paths, &id)?;
+                let fence = Fence::locate(&RealDisk, &self.local.paths, &id)?;
                 format!("stop etcd ({stop}) and move its data to {}", fence.set_aside().display())
             }
             ReplaceStep::Remove(id) => format!("remove member {id:x} from the cluster"),

@@ -27,3 +27,18 @@ fn unreachable_cluster_stops_the_replacement_before_any_change() {
 fn rollback_needs_an_unfinished_replacement() {
     assert_eq!(refused(true).code, Code::NotFound);
 }
+
+#[test]
+fn the_data_directory_of_a_distribution_is_refused_before_connecting() {
+    for directory in ["rancher/k3s/server/db/etcd", "rancher/rke2/server/db/etcd", "k0s/etcd"] {
+        let host = TestHost::new();
+        let (_, context) = RecordingUi::with_context(Answer::Yes);
+        let (mut member, connect) = (host.member(), host.connect());
+        member.data_dir = Some(host.path(directory));
+        let options = ReplaceOptions { member, connect, ..ReplaceOptions::default() };
+        let failure = replace(&context, &options).unwrap_err();
+        assert_eq!(failure.code, Code::Refused, "{failure:?}");
+        assert!(failure.remedy.unwrap().contains("rekindle runbook"));
+        assert!(host.is_untouched());
+    }
+}

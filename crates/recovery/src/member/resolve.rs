@@ -1,0 +1,240 @@
+//! Determines this host's member from flags, then the configuration, then the local etcd's own
+//! settings.
+
+use super::{LocalMember, MemberOptions};
+use crate::host::ServiceManager;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::local_etcd::{self, LocalEtcd, Selector, Supervisor};
+use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::restore::{real_path, resolve_directories};
+use std::path::PathBuf;
+
+/// The unit that is assumed if a command only reads the member's data.
+const DEFAULT_UNIT: &str = "etcd.service";
+
+impl MemberOptions {
+    /// Resolves the member for `command`, which starts and stops etcd. Flags take precedence over the
+    /// configuration, and the configuration over etcd's own settings.
+    ///
+    /// # Errors
+    /// A distribution owns the member, a required setting is unknown, or etcd's settings are
+    /// unreadable.
+    pub fn resolve(
+        &self,
+        context: &Context,
+        connect: &ConnectOptions,
+        command: &str,
+    ) -> Result<LocalMember, Failure> {
+        let given = self.with_configuration(context);
+        let is_complete = given.has_identity() && given.service_manager(None).is_some();
+        let etcd = self.find_etcd(context, connect, is_complete);
+        given.ensure_not_owned(etcd.as_ref().ok().and_then(Option::as_ref), command)?;
+        let etcd = etcd?;
+        if etcd.as_ref().is_some_and(is_external) && !is_complete {
+            return Err(Failure::refused(
+                "etcd does not run on this host: kube-apiserver uses an external etcd",
+            )
+            .remedy(
+                "run `rekindle replace` or `rekindle recover` on the etcd hosts, or name them with \
+                 `rekindle recover --host HOST`",
+            ));
+        }
+        let host = given.service_manager(etcd.as_ref());
+        given.into_member(etcd, host)
+    }
+
+    /// Like [`Self::resolve`], for callers that never start or stop etcd and so need no unit or
+    /// commands. A member that a distribution owns is accepted.
+    pub(crate) fn resolve_paths(
+        &self,
+        context: &Context,
+        connect: &ConnectOptions,
+    ) -> Result<LocalMember, Failure> {
+        let given = self.with_configuration(context);
+        let etcd = self.find_etcd(context, connect, given.has_identity())?;
+        let host = given.service_manager(etcd.as_ref());
+        given.into_member(etcd, host.or_else(|| Some(ServiceManager::systemd(DEFAULT_UNIT))))
+    }
+
+    /// Like [`Self::resolve_paths`], but refuses `command` if a distribution owns the member.
+    pub(crate) fn resolve_unowned_paths(
+        &self,
+        context: &Context,
+        connect: &ConnectOptions,
+        command: &str,
+    ) -> Result<LocalMember, Failure> {
+        let given = self.with_configuration(context);
+        let etcd = self.find_etcd(context, connect, given.has_identity());
+        given.ensure_not_owned(etcd.ok().flatten().as_ref(), command)?;
+        self.resolve_paths(context, connect)
+    }
+
+    fn with_configuration(&self, context: &Context) -> Self {
+        let own = self.clone();
+        let Some(member) = context.cluster().and_then(|it| it.member.clone()) else { return own };
+        let commands = own.start_command.zip(own.stop_command).or(member.start.zip(member.stop));
+        let (start_command, stop_command) = commands.unzip();
+        Self {
+            name: own.name.or(Some(member.name)),
+            data_dir: own.data_dir.or(Some(member.data_dir)),
+            wal_dir: own.wal_dir.or(member.wal_dir),
+            initial_advertise_peer_urls: own
+                .initial_advertise_peer_urls
+                .or(Some(member.peer_urls.join(","))),
+            unit: own.unit.or(member.unit),
+            start_command,
+            stop_command,
+        }
+    }
+
+    fn has_identity(&self) -> bool {
+        self.name.is_some() && self.data_dir.is_some() && self.initial_advertise_peer_urls.is_some()
+    }
+
+    /// The local etcd. The host is searched only if these options are not complete.
+    fn find_etcd(
+        &self,
+        context: &Context,
+        connect: &ConnectOptions,
+        is_complete: bool,
+    ) -> Result<Option<LocalEtcd>, Failure> {
+        let selector = Selector { unit: self.unit.as_deref(), ..connect.selector() };
+        if !is_complete {
+            return local_etcd::discover(context, selector);
+        }
+        let names_source = connect.from_manifest.is_some()
+            || connect.local_etcd.is_some()
+            || context.cluster().is_some_and(|it| it.manifest.is_some() || it.local_etcd.is_some());
+        match local_etcd::selected(context, selector) {
+            // The unit is checked before it is used, and a rollback must work without it.
+            Err(_) if !names_source => Ok(None),
+            selected => selected,
+        }
+    }
+
+    /// Refuses if the local etcd or the data directory belongs to a distribution that manages
+    /// the membership itself.
+    fn ensure_not_owned(&self, etcd: Option<&LocalEtcd>, command: &str) -> Result<(), Failure> {
+        etcd.map_or(Ok(()), |etcd| etcd.ensure_not_owned(command))?;
+        let data_dir =
+            self.data_dir.as_deref().map(|path| real_path(path).unwrap_or(path.to_owned()));
+        data_dir.map_or(Ok(()), |path| local_etcd::ensure_directory_not_owned(&path, command))
+    }
+
+    fn service_manager(&self, etcd: Option<&LocalEtcd>) -> Option<ServiceManager> {
+        let commands = self.start_command.clone().zip(self.stop_command.clone());
+        match (commands, &self.unit, etcd.map(|etcd| &etcd.supervisor)) {
+            (Some((start, stop)), ..) => Some(ServiceManager::Command { start, stop }),
+            (None, Some(unit), _) | (None, None, Some(Supervisor::Systemd { unit })) => {
+                Some(ServiceManager::systemd(unit))
+            }
+            (None, None, Some(Supervisor::StaticPod { manifest })) => {
+                Some(ServiceManager::StaticPod { manifest: manifest.clone() })
+            }
+            (None, None, _) => None,
+        }
+    }
+
+    fn into_member(
+        self,
+        etcd: Option<LocalEtcd>,
+        host: Option<ServiceManager>,
+    ) -> Result<LocalMember, Failure> {
+        let etcd = etcd.filter(|etcd| !is_external(etcd));
+        let text = |given: Option<String>, name: &str| match (given, &etcd) {
+            (None, Some(etcd)) => Ok(etcd.setting(name)?.map(str::to_owned)),
+            (given, _) => Ok::<_, Failure>(given),
+        };
+        let directory = |given: Option<PathBuf>, name: &str| match (given, &etcd) {
+            (None, Some(etcd)) => etcd.directory(name),
+            (given, _) => Ok(given),
+        };
+        let missing = |message: &str, flag: &str| {
+            Failure::usage(format!("cannot determine {message} of this host's etcd member")).remedy(
+                format!(
+                    "add {flag}, --unit or --from-manifest, or set `member` in the configuration"
+                ),
+            )
+        };
+        let name = text(self.name, "name")?.ok_or_else(|| missing("the name", "--name"))?;
+        let urls = text(self.initial_advertise_peer_urls, "initial-advertise-peer-urls")?;
+        let urls = urls.ok_or_else(|| missing("the peer URLs", "--initial-advertise-peer-urls"))?;
+        let data_dir = directory(self.data_dir, "data-dir")?;
+        let data_dir = data_dir.ok_or_else(|| missing("the data directory", "--data-dir"))?;
+        let shows_wal_dir = etcd.as_ref().is_some_and(|it| it.flag("wal-dir").is_some());
+        let wal_dir =
+            if shows_wal_dir { directory(self.wal_dir, "wal-dir")? } else { self.wal_dir };
+        let host = host.ok_or_else(|| {
+            Failure::usage("cannot determine how to start and stop etcd on this host")
+                .remedy("add --unit, or both --start-command and --stop-command")
+        })?;
+        let mut peer_urls: Vec<_> =
+            urls.split(',').map(|url| url.trim().trim_end_matches('/').to_owned()).collect();
+        // etcd reports a member's URLs in this order.
+        peer_urls.sort();
+        let paths = resolve_directories(&data_dir, wal_dir.as_deref())?;
+        Ok(LocalMember { name, peer_urls, paths, host, etcd })
+    }
+}
+
+impl LocalMember {
+    /// Prints where the member's settings were found.
+    pub(crate) fn print_source(&self, context: &Context) {
+        if let Some(etcd) = &self.etcd {
+            context.info(etcd.summary().trim_end());
+        }
+    }
+
+    /// `given`, with this member's unit or manifest as the source of the connection settings that are
+    /// missing. A process ID is replaced too, because it ends when etcd is stopped.
+    pub(crate) fn connect_options(
+        &self,
+        context: &Context,
+        given: &ConnectOptions,
+    ) -> ConnectOptions {
+        let is_complete = match (&given.endpoints, context.cluster()) {
+            (_, Some(cluster)) => !cluster.endpoints.is_empty(),
+            (Some(endpoints), None) => given.cacert.is_some() || endpoints.contains("http://"),
+            (None, None) => false,
+        };
+        let is_kept = match &given.local_etcd {
+            Some(which) => which.parse::<u32>().is_err(),
+            None => is_complete || given.from_manifest.is_some(),
+        };
+        let mut options = given.clone();
+        match self.etcd.as_ref().map(|etcd| &etcd.supervisor).filter(|_| !is_kept) {
+            Some(Supervisor::Systemd { unit }) => options.local_etcd = Some(unit.clone()),
+            Some(Supervisor::StaticPod { manifest }) => {
+                (options.local_etcd, options.from_manifest) = (None, Some(manifest.clone()));
+            }
+            _ => {}
+        }
+        options
+    }
+
+    /// Copies the settings of an etcd without a unit or manifest into the options. Its process is
+    /// gone when later steps need them.
+    pub(crate) fn pin_process_settings(
+        &self,
+        member: &mut MemberOptions,
+        connect: &mut ConnectOptions,
+    ) {
+        let etcd = self.etcd.as_ref().filter(|etcd| matches!(etcd.supervisor, Supervisor::Unknown));
+        let Some(client) = etcd.map(LocalEtcd::client) else { return };
+        member.name = Some(self.name.clone());
+        member.initial_advertise_peer_urls = Some(self.peer_urls.join(","));
+        member.data_dir = Some(self.paths.data_dir.clone());
+        member.wal_dir = self.paths.wal.as_ref().map(|wal| wal.wal_dir.clone());
+        if connect.local_etcd.take_if(|which| which.parse::<u32>().is_ok()).is_some() {
+            connect.endpoints.get_or_insert_with(|| client.endpoints.join(","));
+            connect.cacert = connect.cacert.take().or_else(|| client.cacert.clone());
+            connect.cert = connect.cert.take().or_else(|| client.cert.clone());
+            connect.key = connect.key.take().or_else(|| client.key.clone());
+        }
+    }
+}
+
+fn is_external(etcd: &LocalEtcd) -> bool {
+    matches!(etcd.supervisor, Supervisor::External)
+}
