@@ -147,8 +147,8 @@ pub struct HostFiles {
     /// Name of this host in the archive. The default is the hostname.
     pub host: Option<String>,
     /// Absolute paths of the files and directories to back up. By default, these files are backed
-    /// up if they exist: the files of kubeadm, the kubelet and etcd, and the keys for Kubernetes
-    /// encryption at rest.
+    /// up if they exist: the files of etcd, its distribution and the kubelet, and the keys for
+    /// Kubernetes encryption at rest.
     #[serde(default)]
     pub paths: Vec<PathBuf>,
 }

@@ -1,27 +1,12 @@
 //! Reads host files for a backup.
 
 use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup, MAX_FILES_BYTES};
-use rekindle_config::risks::at_rest_config;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// Default paths needed to rebuild a kubeadm host or a systemd-managed etcd. Paths that do not
-/// exist are skipped.
-pub(crate) const DEFAULT_PATHS: [&str; 10] = [
-    "/etc/default/etcd",
-    "/etc/etcd",
-    "/etc/etcd.env",
-    "/etc/kubernetes",
-    "/etc/rekindle/config.yaml",
-    "/etc/systemd/system/etcd.service",
-    "/etc/systemd/system/kubelet.service.d",
-    "/usr/lib/systemd/system/kubelet.service.d",
-    "/var/lib/kubelet/config.yaml",
-    "/var/lib/kubelet/kubeadm-flags.env",
-];
 /// Mask of the permission bits, including the set-ID and sticky bits.
 const MODE_MASK: u32 = 0o7777;
 
@@ -36,21 +21,21 @@ pub struct CollectedFiles {
     pub skipped: Vec<(String, String)>,
 }
 
-/// Returns the paths that exist among [`DEFAULT_PATHS`] and the encryption-at-rest configuration.
-#[must_use]
-pub(crate) fn default_paths() -> Vec<String> {
-    let mut paths: Vec<_> =
-        DEFAULT_PATHS.map(str::to_owned).into_iter().chain(at_rest_config()).collect();
-    paths.retain(|path| fs::symlink_metadata(path).is_ok());
-    paths
-}
-
 /// Reads the given absolute paths recursively. A symbolic link is stored as a link, and its target
 /// is also stored under the target's own path.
 ///
 /// # Errors
 /// Fails if the files exceed [`MAX_FILES_BYTES`] bytes in total.
 pub fn collect(host: &str, requested: &[String]) -> Result<CollectedFiles, String> {
+    collect_except(host, requested, &[])
+}
+
+/// Like [`collect`], but leaves out the `excluded` paths inside the requested directories.
+pub(super) fn collect_except(
+    host: &str,
+    requested: &[String],
+    excluded: &[PathBuf],
+) -> Result<CollectedFiles, String> {
     let files = HostFilesBackup {
         host: host.to_owned(),
         requested: requested.to_vec(),
@@ -60,11 +45,15 @@ pub fn collect(host: &str, requested: &[String]) -> Result<CollectedFiles, Strin
         collected: CollectedFiles { files, ..CollectedFiles::default() },
         entries: BTreeMap::new(),
         bytes: 0,
+        excluded,
     };
     for path in requested {
         match canonicalize_parent(path.trim_end_matches('/')) {
-            None => this.collected.missing.push(path.clone()),
-            Some(path) => this.add(&path)?,
+            Ok(path) => this.add(&path)?,
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                this.collected.skipped.push((path.clone(), error.to_string()));
+            }
+            Err(_) => this.collected.missing.push(path.clone()),
         }
     }
     this.collected.files.entries = this.entries.into_values().collect();
@@ -74,24 +63,25 @@ pub fn collect(host: &str, requested: &[String]) -> Result<CollectedFiles, Strin
 }
 
 /// Canonicalizes all but the last component of `path`, so that no stored path passes through a link
-/// or contains `..`. Returns `None` if the path does not exist.
-fn canonicalize_parent(path: &str) -> Option<String> {
+/// or contains `..`. Fails if the path does not exist or a parent directory is not searchable.
+fn canonicalize_parent(path: &str) -> io::Result<String> {
     let path = Path::new(path);
     let canonical = match (path.parent(), path.file_name()) {
-        (Some(parent), Some(name)) => fs::canonicalize(parent).ok()?.join(name),
-        _ => fs::canonicalize(path).ok()?,
+        (Some(parent), Some(name)) => fs::canonicalize(parent)?.join(name),
+        _ => fs::canonicalize(path)?,
     };
-    fs::symlink_metadata(&canonical).ok()?;
-    canonical.into_os_string().into_string().ok()
+    fs::symlink_metadata(&canonical)?;
+    canonical.into_os_string().into_string().map_err(|_| io::ErrorKind::InvalidFilename.into())
 }
 
-struct FileCollector {
+struct FileCollector<'a> {
     collected: CollectedFiles,
     entries: BTreeMap<String, FileEntry>,
     bytes: usize,
+    excluded: &'a [PathBuf],
 }
 
-impl FileCollector {
+impl FileCollector<'_> {
     fn add(&mut self, path: &str) -> Result<(), String> {
         if self.entries.contains_key(path) {
             return Ok(());
@@ -144,6 +134,9 @@ impl FileCollector {
             }
         };
         for entry in entries.flatten() {
+            if self.excluded.contains(&entry.path()) {
+                continue;
+            }
             match entry.file_name().into_string() {
                 Ok(name) => self.add(&format!("{path}/{name}"))?,
                 Err(name) => {

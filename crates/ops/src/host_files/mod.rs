@@ -5,6 +5,7 @@
 
 mod certificates;
 mod collect;
+mod defaults;
 mod restore;
 mod save;
 mod write;
@@ -13,6 +14,7 @@ pub use restore::{RestoreFilesOptions, restore};
 pub use save::{SaveFilesOptions, save};
 
 /// This machine's host name, under which its files are saved by default.
-fn local_hostname() -> String {
+#[must_use]
+pub fn local_hostname() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

@@ -1,7 +1,8 @@
 //! Saves this host's files to an archive if they have changed.
 
 use super::certificates::certificates;
-use super::collect::{CollectedFiles, collect, default_paths};
+use super::collect::{CollectedFiles, collect_except};
+use super::defaults::{DefaultFiles, default_files};
 use super::local_hostname;
 use crate::access::archive::open_archive;
 use crate::access::key_files::with_signing_key;
@@ -30,7 +31,7 @@ use std::path::{Path, PathBuf};
 pub struct SaveFilesOptions {
     /// Path or URL of the archive.
     pub archive: String,
-    /// Files and directories to save. If empty, the standard kubeadm and etcd paths.
+    /// Files and directories to save. If empty, those of this host's etcd and its distribution.
     pub paths: Vec<PathBuf>,
     /// Name to save the files under, if not this host's.
     pub host: Option<String>,
@@ -52,12 +53,20 @@ pub fn save(context: &Context, options: &SaveFilesOptions) -> Result<Outcome, Fa
     let expected = context.fingerprint(options.keys.fingerprint, archive.store());
     let pin = KeyPin::check(spool.directory(), &archive, expected)?;
     let archive = with_signing_key(context, archive, &options.keys)?;
-    let requested = requested_paths(options)?;
+    let DefaultFiles { paths: requested, excluded, required } = match &options.paths[..] {
+        [] => default_files(context),
+        _ => DefaultFiles { paths: requested_paths(options)?, ..DefaultFiles::default() },
+    };
     let host = options.host.clone().unwrap_or_else(local_hostname);
-    let found = collect(&host, &requested).map_err(Failure::usage)?;
+    let found = collect_except(&host, &requested, &excluded).map_err(Failure::usage)?;
     if found.files.entries.is_empty() {
-        let message =
-            format!("no files to save: none of {} exists on this host", requested.join(", "));
+        let message = match (found.skipped.first(), &requested[..]) {
+            (Some((path, why)), _) => format!("no files to save: cannot read {path}: {why}"),
+            (None, []) => "no files to save: this host has none of the default paths".to_owned(),
+            (None, paths) => {
+                format!("no files to save: none of {} exists on this host", paths.join(", "))
+            }
+        };
         return Err(Failure::new(Code::NotFound, message)
             .remedy("list the files or directories to save as arguments"));
     }
@@ -83,13 +92,11 @@ pub fn save(context: &Context, options: &SaveFilesOptions) -> Result<Outcome, Fa
         }
     };
     pin.save(context)?;
-    Ok(Outcome { report: saved_output(context, &found, &saved), status: ensure_complete(&found) })
+    let status = ensure_required(&required).and_then(|()| ensure_complete(&found));
+    Ok(Outcome { report: saved_output(context, &found, &saved), status })
 }
 
 fn requested_paths(options: &SaveFilesOptions) -> Result<Vec<String>, Failure> {
-    if options.paths.is_empty() {
-        return Ok(default_paths());
-    }
     let requested = options.paths.iter().map(|path| {
         let whole =
             std::path::absolute(path).map_err(|error| Failure::io("resolving", path, &error))?;
@@ -152,6 +159,24 @@ impl LastSaveRecord {
         });
         write_atomic(&self.path, text.to_string(), 0o600, Durability::Cached).map_err(failure)
     }
+}
+
+/// Fails if a path that a restore needs is missing or unreadable, or is a link to such a path.
+fn ensure_required(required: &[(&str, &str)]) -> Result<(), Failure> {
+    for (path, why) in required {
+        let Err(error) = std::fs::File::open(path) else { continue };
+        let (code, remedy) = match error.kind() {
+            std::io::ErrorKind::NotFound => {
+                (Code::NotFound, "restore the missing path, or list the paths to save")
+            }
+            _ => (Code::Failed, "run the command as a user who can read this path"),
+        };
+        let message = format!(
+            "cannot save {path} (all other files were saved): {error}. A restore needs it: {why}"
+        );
+        return Err(Failure::new(code, message).remedy(remedy));
+    }
+    Ok(())
 }
 
 /// Fails if a requested path was missing or unreadable. Called after the other files are saved.
@@ -225,4 +250,22 @@ fn saved_output(context: &Context, found: &CollectedFiles, saved: &SavedFiles) -
     }
     out.text = text::key_value_lines(&rows);
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dangling_link_does_not_count_as_a_required_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let token = directory.path().join("token");
+        std::os::unix::fs::symlink("node-token", &token).unwrap();
+        let required = [(token.to_str().unwrap(), "it decrypts the snapshot")];
+        let failure = ensure_required(&required).unwrap_err();
+        assert_eq!(failure.code, Code::NotFound);
+        assert!(failure.message.ends_with("it decrypts the snapshot"), "{}", failure.message);
+        std::fs::write(directory.path().join("node-token"), "secret").unwrap();
+        ensure_required(&required).unwrap();
+    }
 }

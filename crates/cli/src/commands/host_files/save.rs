@@ -12,15 +12,16 @@ use std::path::PathBuf;
 
 /// Save this host's certificates, manifests and configuration files to an encrypted archive
 ///
-/// Without PATHS, the command saves the files needed to rebuild a kubeadm node or a systemd etcd
-/// host, if they exist: /etc/kubernetes, Kubernetes' encryption-at-rest keys, the kubelet
-/// configuration, systemd units and /etc/etcd. Owners, permissions and symbolic links are
-/// preserved. Nothing is written if no file has changed since the last save.
+/// Without PATHS, the command saves the files needed to rebuild this host, if they exist:
+/// /etc/kubernetes, Kubernetes' encryption-at-rest keys, the kubelet configuration, etcd's
+/// settings, certificates and unit, and what the distribution's restore needs, such as the k3s
+/// server token. Owners, permissions and symbolic links are preserved. Nothing is written if no
+/// file has changed since the last save.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct SaveFilesArgs {
     /// Path or URL of the archive, which must be encrypted
     pub archive: String,
-    /// Files and directories to save [default: the standard kubeadm and etcd paths]
+    /// Files and directories to save [default: those of etcd and its distribution]
     pub paths: Vec<PathBuf>,
     /// Host name to save the files under [default: this host's name]
     #[arg(long, value_name = "NAME", value_parser = parse_host)]
