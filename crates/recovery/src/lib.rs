@@ -8,6 +8,7 @@
 //! - [`check`], [`diagnose`] and [`runbook`] report and change nothing.
 
 pub mod check;
+pub(crate) mod deployment;
 pub mod diagnose;
 pub mod doctor;
 pub mod health;

@@ -19,7 +19,8 @@ use std::time::Duration;
 ///
 /// Each finding comes with evidence and a suggested fix. For the most complete result, run the
 /// command as root on a member's host. It writes a small temporary file next to the data directory
-/// to measure disk latency, and changes nothing else.
+/// to measure disk latency, and changes nothing else. If a distribution manages etcd and a recovery
+/// is needed, the command prints that distribution's own procedure.
 ///
 /// Exit codes: 0 no critical problem; 10 at least one critical problem.
 #[derive(Debug, ClapArgs)]

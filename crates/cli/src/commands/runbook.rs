@@ -1,19 +1,38 @@
-//! `rekindle runbook`: prints recovery instructions for the configured cluster.
+//! `rekindle runbook`: prints recovery instructions for a cluster.
 
+use crate::args::ConnectArgs;
 use clap::Args as ClapArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_recovery::runbook::runbook;
+use rekindle_recovery::runbook::{RunbookOptions, runbook};
 
-/// Print a disaster recovery runbook for the configured cluster, to keep on paper
+/// Print a disaster recovery runbook for the configured cluster or this host's etcd, to keep on paper
 ///
 /// The runbook lists the members' names and URLs, the locations of backups and keys, the version
-/// and checksum of this program, and the exact recovery commands for this cluster. It contains no
+/// and checksum of this program, and the exact recovery commands for this cluster. If a
+/// distribution manages etcd, the commands are those of its own procedure. The runbook contains no
 /// secrets. Details that cannot be queried now are left blank for you to fill in. Print it again
 /// after members, archives or keys change.
 #[derive(Debug, ClapArgs)]
-pub(crate) struct RunbookArgs {}
+pub(crate) struct RunbookArgs {
+    /// Archive and restore point for the commands: ARCHIVE, ARCHIVE@POINT or @POINT [default: the
+    /// configured archives, and a placeholder for the point]
+    pub source: Option<String>,
+    /// Print the procedure of this distribution: k3s, rke2, k0s, openshift, kops or talos [default:
+    /// the one found on this host]
+    #[arg(long, value_name = "NAME")]
+    pub distribution: Option<String>,
+    #[command(flatten)]
+    pub connect: ConnectArgs,
+}
 
-pub(crate) fn run(context: &Context, _: &RunbookArgs) -> Result<(), Failure> {
-    context.print(&runbook(context)?)
+impl From<&RunbookArgs> for RunbookOptions {
+    fn from(args: &RunbookArgs) -> Self {
+        let RunbookArgs { source, distribution, connect } = args;
+        Self { source: source.clone(), distribution: distribution.clone(), connect: connect.into() }
+    }
+}
+
+pub(crate) fn run(context: &Context, args: &RunbookArgs) -> Result<(), Failure> {
+    context.print(&runbook(context, &args.into())?)
 }

@@ -1,17 +1,19 @@
 //! Collects and checks the facts about this host's member: its data, flags, disk and certificates.
 
 use crate::doctor::{
-    DataDirFacts, FlagSource, KeyPair, check_data_dir, check_disk_latency, check_flag_sources,
+    DataDirFacts, FlagSource, KeyPair, MUST_MATCH_FLAGS, check_data_dir, check_disk_latency,
+    check_flag_sources,
 };
 use crate::health::{Finding, ObservedCluster};
-use crate::host::{ServiceManager, current_manifest_path, held_manifests};
-use crate::member::{EtcdProcess, LocalMember, data_dir, etcd_processes};
+use crate::host::{ServiceManager, held_manifests};
+use crate::member::{LocalMember, data_dir};
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_etcd::{Boots, Version};
-use rekindle_ops::access::manifest::{KUBEADM_PATH, Manifest};
-use rekindle_ops::context::Context;
+use rekindle_ops::access::manifest::Manifest;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::local_etcd::LocalEtcd;
+use rekindle_ops::local_etcd::process::{EtcdProcess, etcd_processes};
+use rekindle_ops::restore::real_path;
 use rekindle_ops::source::Source;
 use rekindle_os::exec::find_in_path;
 use std::collections::BTreeMap;
@@ -25,35 +27,17 @@ const FSYNC_COUNT: usize = 30;
 /// Bytes written before each fsync, about the size of one write to etcd's WAL.
 const FSYNC_BYTES: usize = 2048;
 
-/// Reads the given, the configured or kubeadm's static pod manifest, if there is one.
-pub(super) fn load_manifest(
-    context: &Context,
-    connect: &ConnectOptions,
-) -> Result<Option<Manifest>, Failure> {
-    let configured = context.cluster().and_then(|cluster| cluster.manifest.clone());
-    let path = connect.from_manifest.clone().or(configured);
-    let path = path.or_else(|| {
-        current_manifest_path(Path::new(KUBEADM_PATH)).exists().then(|| PathBuf::from(KUBEADM_PATH))
-    });
-    path.as_deref().map(Manifest::read).transpose()
-}
-
 /// Checks the data directory, flags and disk of this host's member.
 pub(super) fn check_host(
     local: &LocalMember,
     observed: &ObservedCluster,
-    manifest: Option<&Manifest>,
+    etcd: Option<&LocalEtcd>,
 ) -> Result<Vec<Finding>, Failure> {
     let ids: Vec<_> = observed.members.iter().filter_map(|member| member.id).collect();
     let listed = observed.cluster.map(|cluster| (cluster, ids.as_slice()));
-    let dir = inspect_data_dir(local, manifest)?;
+    let dir = inspect_data_dir(local, etcd)?;
     let mut findings = check_data_dir(&dir, listed, observed.revision());
-    findings.extend(check_flag_sources(&collect_flag_sources(
-        local,
-        observed,
-        manifest,
-        dir.wal_ids,
-    )));
+    findings.extend(check_flag_sources(&collect_flag_sources(local, observed, etcd, dir.wal_ids)));
     // The latency test is skipped if the directory is not writable.
     if let Ok(durations) = measure_fsyncs(&disk_test_dir(local)) {
         findings.extend(check_disk_latency(&local.paths.data_dir.display().to_string(), durations));
@@ -80,7 +64,7 @@ fn test_write_error(directory: &Path) -> Option<String> {
 
 fn inspect_data_dir(
     local: &LocalMember,
-    manifest: Option<&Manifest>,
+    etcd: Option<&LocalEtcd>,
 ) -> Result<DataDirFacts, Failure> {
     let path = &local.paths.data_dir;
     let is_running = data_dir::is_running(&local.paths)?;
@@ -105,7 +89,9 @@ fn inspect_data_dir(
         wal_ids: data_dir::wal_metadata(&data_dir::wal_directory(&local.paths))
             .map(|wal| (wal.cluster.0, wal.member.0)),
         revision: data_dir::revision(&local.paths),
-        orphan_pid: find_orphan_pid(local).filter(|_| !has_member && !is_running),
+        orphan_pid: find_etcd_process(local, None)
+            .map(|process| process.pid)
+            .filter(|_| !has_member && !is_running),
         held_manifests: match &local.host {
             ServiceManager::StaticPod { manifest } => held_manifests(manifest),
             ServiceManager::Command { .. } | ServiceManager::Systemd { .. } => Vec::new(),
@@ -114,7 +100,7 @@ fn inspect_data_dir(
         .map(|path| path.display().to_string())
         .collect(),
         incompatible_etcd: match has_member && !is_running && corruption.is_none() {
-            true => incompatible_etcd(local, manifest),
+            true => incompatible_etcd(local, etcd),
             false => None,
         },
         corruption,
@@ -125,15 +111,12 @@ fn inspect_data_dir(
     })
 }
 
-/// The process ID of an etcd that was started with this data directory.
-fn find_orphan_pid(local: &LocalMember) -> Option<u32> {
-    find_etcd_process(&local.paths.data_dir, &FlagSource::default()).map(|process| process.pid)
-}
-
 /// Describes this host's etcd binary or image if it is too old for the data.
-fn incompatible_etcd(local: &LocalMember, manifest: Option<&Manifest>) -> Option<String> {
-    let (name, version) = match manifest.and_then(Manifest::image) {
+fn incompatible_etcd(local: &LocalMember, etcd: Option<&LocalEtcd>) -> Option<String> {
+    let (name, version) = match etcd.and_then(LocalEtcd::manifest).and_then(Manifest::image) {
         Some(image) => (image.to_owned(), image.rsplit_once(':')?.1.to_owned()),
+        // A distribution brings its own etcd, whatever is in PATH.
+        None if etcd.is_some_and(|etcd| etcd.distribution.owns_membership) => return None,
         None => {
             let program = find_in_path(Path::new("etcd"))?;
             let output = std::process::Command::new(&program).arg("--version").output().ok()?;
@@ -149,45 +132,31 @@ fn incompatible_etcd(local: &LocalMember, manifest: Option<&Manifest>) -> Option
     (marks.boots_on(line) != Boots::Yes).then(|| format!("{name} ({version})"))
 }
 
-/// Collects the member's flags from each source: the manifest or configuration, the running process
-/// and the member list.
+/// Collects the member's flags from each source: etcd's settings, Rekindle's settings, the running
+/// process and the member list. Directories are real paths on the host.
 fn collect_flag_sources(
     local: &LocalMember,
     observed: &ObservedCluster,
-    manifest: Option<&Manifest>,
+    etcd: Option<&LocalEtcd>,
     wal_ids: Option<(u64, u64)>,
 ) -> Vec<FlagSource> {
     let flag = |name: &str, value: String| (name.to_owned(), value);
-    let own = match manifest {
-        Some(manifest) => {
-            let flags = [
-                "name",
-                "data-dir",
-                "wal-dir",
-                "initial-advertise-peer-urls",
-                "advertise-client-urls",
-                "quota-backend-bytes",
-            ];
-            let flags = flags
-                .into_iter()
-                .filter_map(|name| Some(flag(name, manifest.flag(name)?.to_owned())));
-            FlagSource { description: manifest.path.display().to_string(), flags: flags.collect() }
+    let mut sources = Vec::from_iter(etcd.map(settings_source));
+    let mut own = BTreeMap::from([
+        flag("name", local.name.clone()),
+        flag("initial-advertise-peer-urls", local.peer_urls.join(",")),
+    ]);
+    own.insert("data-dir".to_owned(), real_text(&local.paths.data_dir));
+    let description = "Rekindle's flags or configuration".to_owned();
+    sources.push(FlagSource { description, flags: own });
+    if let Some(process) = find_etcd_process(local, etcd) {
+        let mut flags = process.flags.clone();
+        for name in ["data-dir", "wal-dir"] {
+            let path = process_path(&process, name, etcd);
+            flags.extend(path.map(|path| flag(name, real_text(&path))));
         }
-        None => FlagSource {
-            description: "Rekindle's flags or configuration".to_owned(),
-            flags: BTreeMap::from([
-                flag("name", local.name.clone()),
-                flag("data-dir", local.paths.data_dir.display().to_string()),
-                flag("initial-advertise-peer-urls", local.peer_urls.join(",")),
-            ]),
-        },
-    };
-    let mut sources = vec![own];
-    if let Some(EtcdProcess { pid, flags }) = find_etcd_process(&local.paths.data_dir, &sources[0])
-    {
-        sources.push(FlagSource { description: format!("etcd process {pid}"), flags });
+        sources.push(FlagSource { description: format!("etcd process {}", process.pid), flags });
     }
-    sources.extend(local.configured_flags().filter(|_| manifest.is_none()));
     let is_own = |id: Option<u64>| wal_ids.is_some_and(|(_, own)| id == Some(own));
     if let Some(member) = observed.members.iter().find(|member| is_own(member.id)) {
         let mut flags = BTreeMap::from([flag("name", member.name.clone())]);
@@ -202,26 +171,50 @@ fn collect_flag_sources(
     sources
 }
 
-/// Finds the etcd process that uses this data directory.
-fn find_etcd_process(data_dir: &Path, own: &FlagSource) -> Option<EtcdProcess> {
-    let named = own.flags.get("data-dir").cloned().unwrap_or_default();
-    let uses_data_dir = |process: &EtcdProcess| {
-        let directory = process.flags.get("data-dir");
-        directory.is_some_and(|directory| Path::new(directory) == data_dir || *directory == named)
+/// The settings of `etcd` that are known exactly.
+fn settings_source(etcd: &LocalEtcd) -> FlagSource {
+    let value = |name: &str| match name.ends_with("-dir") {
+        true => Some(real_text(&etcd.directory(name).ok()??)),
+        false => Some(etcd.setting(name).ok()??.to_owned()),
     };
-    etcd_processes().into_iter().find(uses_data_dir)
+    let flags = MUST_MATCH_FLAGS.iter().filter_map(|name| Some(((*name).to_owned(), value(name)?)));
+    FlagSource { description: etcd.description(), flags: flags.collect() }
+}
+
+fn real_text(path: &Path) -> String {
+    real_path(path).as_deref().unwrap_or(path).display().to_string()
+}
+
+/// The path on the host that a flag of `process` names. The process may run in a container, whose
+/// mounts `etcd` knows.
+fn process_path(process: &EtcdProcess, name: &str, etcd: Option<&LocalEtcd>) -> Option<PathBuf> {
+    let path = Path::new(process.flags.get(name)?);
+    let same = etcd.filter(|etcd| etcd.flag(name).map(Path::new) == Some(path));
+    same.and_then(|etcd| etcd.path_flag(name)).or_else(|| {
+        let directory = std::fs::read_link(format!("/proc/{}/cwd", process.pid));
+        Some(directory.unwrap_or_default().join(path))
+    })
+}
+
+/// Finds the etcd process that uses the member's data directory.
+fn find_etcd_process(local: &LocalMember, etcd: Option<&LocalEtcd>) -> Option<EtcdProcess> {
+    let own = real_text(&local.paths.data_dir);
+    etcd_processes().into_iter().find(|process| {
+        process_path(process, "data-dir", etcd).is_some_and(|path| real_text(&path) == own)
+    })
 }
 
 /// The member's client-facing and peer certificates.
-pub(super) fn key_pairs(manifest: Option<&Manifest>, local: Option<&LocalMember>) -> Vec<KeyPair> {
-    let own = FlagSource::default();
-    let process = local.and_then(|local| find_etcd_process(&local.paths.data_dir, &own));
+pub(super) fn key_pairs(etcd: Option<&LocalEtcd>, local: Option<&LocalMember>) -> Vec<KeyPair> {
+    let process = local.and_then(|local| find_etcd_process(local, etcd));
     let flag = |name: &str| {
-        let listed = manifest.and_then(|manifest| manifest.path_flag(name));
-        listed.or_else(|| process.as_ref()?.flags.get(name).map(PathBuf::from))
+        let listed = etcd.and_then(|etcd| etcd.path_flag(name));
+        let path = listed.or_else(|| process_path(process.as_ref()?, name, None));
+        // An empty setting turns TLS off.
+        path.filter(|path| !path.as_os_str().is_empty() && !path.is_dir())
     };
     let text = |name: &str| {
-        let listed = manifest.and_then(|manifest| manifest.flag(name)).map(str::to_owned);
+        let listed = etcd.and_then(|etcd| etcd.setting(name).ok()?).map(str::to_owned);
         listed.or_else(|| process.as_ref()?.flags.get(name).cloned())
     };
     let roles =
@@ -236,7 +229,11 @@ pub(super) fn key_pairs(manifest: Option<&Manifest>, local: Option<&LocalMember>
             .and_then(|path| Some((path.display().to_string(), std::fs::read(&path).ok()?)));
         let hosts = text(urls).unwrap_or_default();
         let hosts = hosts.split(',').filter_map(url_host).collect();
-        let bytes = std::fs::read(&cert).unwrap_or_default();
+        let bytes = match std::fs::read(&cert) {
+            // This says nothing about the user that runs etcd.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => return None,
+            read => read.unwrap_or_default(),
+        };
         Some(KeyPair {
             cert: (cert.display().to_string(), bytes),
             key,
@@ -248,9 +245,9 @@ pub(super) fn key_pairs(manifest: Option<&Manifest>, local: Option<&LocalMember>
     roles.into_iter().filter_map(pair).collect()
 }
 
-/// Extracts the host name or address from a URL.
+/// Extracts the host name or address from a URL that uses TLS.
 fn url_host(url: &str) -> Option<String> {
-    let (_, rest) = url.trim().split_once("://")?;
+    let rest = url.trim().strip_prefix("https://")?;
     let rest = rest.split('/').next()?;
     let host = match rest.strip_prefix('[') {
         Some(rest) => rest.split(']').next()?,

@@ -3,20 +3,38 @@
 mod backups;
 mod local_member;
 
-use crate::doctor::{check_fragmentation, check_key_pair};
-use crate::health::{Finding, ObservedCluster, Severity, evaluate, observe_with};
+use crate::deployment::{adapt_remedies, named_endpoints, owner, related_etcd};
+use crate::doctor::{check_fragmentation, check_key_pair, check_stray_manifests};
+use crate::health::{Finding, ObservedCluster, ObservedMember, Severity, evaluate, observe_with};
 use crate::health_report::{finding_sign, highlight_findings, member_prefix};
 use crate::member::MemberOptions;
+use crate::runbook::default_procedure_values;
 use jiff::Timestamp;
 use rekindle_archive::Store;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery::cached_members;
+use rekindle_ops::access::manifest::stray_manifests;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::report::{Output, Tone};
 use rekindle_protocol::exit::Code;
 use std::time::Duration;
+
+/// Findings after which one member or the whole cluster may have to be recovered.
+const RECOVERY_FINDINGS: [&str; 10] = [
+    "Connection",
+    "Corrupt",
+    "Damaged",
+    "FilesGone",
+    "KnowsMore",
+    "NoData",
+    "NoQuorum",
+    "OtherCluster",
+    "Removed",
+    "Unreached",
+];
 
 /// The options of [`diagnose`].
 #[derive(Clone, Debug)]
@@ -36,17 +54,22 @@ pub struct DoctorOptions {
 pub type LastVerified<'a> = &'a dyn Fn(&Store, &str) -> Option<Timestamp>;
 
 /// The result of [`diagnose`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Diagnosis {
     /// The problems, most severe first.
     findings: Vec<Finding>,
-    has_local_member: bool,
+    /// This host's etcd, if it belongs to the cluster.
+    etcd: Option<LocalEtcd>,
+    /// What was not checked, and why.
+    notes: Vec<String>,
+    /// The recovery procedure of the distribution that owns etcd, or where to find it.
+    procedure: Option<String>,
 }
 
 /// Looks for problems with the cluster, this host's member, its certificates and the backups.
 ///
 /// # Errors
-/// The manifest or the member's data directory cannot be read, or the user interrupts.
+/// The etcd that a flag selects cannot be read, or the user interrupts.
 pub fn diagnose(
     context: &Context,
     options: &DoctorOptions,
@@ -58,7 +81,8 @@ pub fn diagnose(
         Ok(connection) => {
             let cached = cached_members(context);
             let observation = observe_with(&connection.client, &cached, options.timeout, false);
-            let observed = calls.wait(async { Ok::<_, Failure>(observation.await) })?;
+            let mut observed = calls.wait(async { Ok::<_, Failure>(observation.await) })?;
+            observed.add_local_quota(context, &options.connect);
             let findings = evaluate(&observed).findings;
             (observed, findings)
         }
@@ -69,19 +93,15 @@ pub fn diagnose(
             member.status().and_then(|status| check_fragmentation(&member.label(), status)),
         );
     }
-    let manifest = local_member::load_manifest(context, &options.connect)?;
-    let local = options.member.resolve_paths(context, &options.connect).ok();
-    if let Some(local) = &local {
-        findings.extend(local_member::check_host(local, &observed, manifest.as_ref())?);
-    }
-    for pair in local_member::key_pairs(manifest.as_ref(), local.as_ref()) {
-        findings.extend(check_key_pair(&pair, now));
-    }
+    let mut diagnosis = Diagnosis { findings, ..Diagnosis::default() };
+    diagnosis.check_this_host(context, options, &observed, now)?;
+    let findings = &mut diagnosis.findings;
     let statuses = observed.members.iter().filter_map(|member| member.status());
     let revision = statuses.map(|status| status.header.revision).max();
     findings.extend(backups::check_backups(context, revision, now, &options.keys, last_verified));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-    Ok(Diagnosis { findings, has_local_member: local.is_some() })
+    diagnosis.defer_to_distribution(context, &options.connect, &observed);
+    Ok(diagnosis)
 }
 
 fn connection_finding(what: String) -> Finding {
@@ -89,7 +109,101 @@ fn connection_finding(what: String) -> Finding {
     Finding { name: "Connection", severity: Severity::Urgent, member: None, what, remedy }
 }
 
+fn not_checked_note(failure: &Failure) -> String {
+    let remedy = failure.remedy.as_ref().map(|remedy| format!("\n   what to do: {remedy}"));
+    let (why, remedy) = (&failure.message, remedy.unwrap_or_default());
+    format!("this host's member was not checked: {why}{remedy}")
+}
+
 impl Diagnosis {
+    /// Finds this host's etcd, and checks its manifest, data, flags, disk and certificates.
+    fn check_this_host(
+        &mut self,
+        context: &Context,
+        options: &DoctorOptions,
+        observed: &ObservedCluster,
+        now: Timestamp,
+    ) -> Result<(), Failure> {
+        let DoctorOptions { member, connect, .. } = options;
+        let is_described = member.data_dir.is_some()
+            || context.cluster().is_some_and(|cluster| cluster.member.is_some());
+        let peer_urls = observed.members.iter().flat_map(|member| &member.peer_urls);
+        match related_etcd(context, connect, member.unit.as_deref(), peer_urls) {
+            Ok(etcd) => self.etcd = etcd,
+            Err(failure) if connect.from_manifest.is_some() || connect.local_etcd.is_some() => {
+                return Err(failure);
+            }
+            Err(_) if is_described => {}
+            Err(failure) => {
+                self.notes.push(not_checked_note(&failure));
+                return Ok(());
+            }
+        }
+        let etcd =
+            self.etcd.as_ref().filter(|etcd| !matches!(etcd.supervisor, Supervisor::External));
+        if etcd.is_none() && !is_described {
+            let why = match (&self.etcd, named_endpoints(context, connect)) {
+                (Some(_), _) => "etcd runs on other hosts",
+                (None, Some(_)) => "no member of this cluster was found on this host",
+                (None, None) => "no etcd member was found on this host",
+            };
+            self.notes.push(format!(
+                "{why}, so no member's data, flags and disk were checked. To check them, run \
+                 `rekindle doctor` on a member's host, with --local-etcd if necessary."
+            ));
+            return Ok(());
+        }
+        if let Some(Supervisor::StaticPod { manifest }) = etcd.map(|etcd| &etcd.supervisor) {
+            self.findings.extend(check_stray_manifests(&stray_manifests(manifest)));
+        }
+        let local = member.resolve_paths(context, connect);
+        // Flags may describe another member on this host than the one that the search found.
+        let etcd = match &local {
+            Ok(local) => {
+                local.etcd.as_ref().or(etcd.filter(|etcd| etcd.flag("name") == Some(&local.name)))
+            }
+            Err(_) => etcd,
+        };
+        for pair in local_member::key_pairs(etcd, local.as_ref().ok()) {
+            self.findings.extend(check_key_pair(&pair, now));
+        }
+        let checked = local.as_ref().map_err(Failure::clone);
+        match checked.and_then(|local| local_member::check_host(local, observed, etcd)) {
+            Ok(findings) => self.findings.extend(findings),
+            Err(failure) => self.notes.push(not_checked_note(&failure)),
+        }
+        Ok(())
+    }
+
+    /// If a distribution owns etcd, puts its procedure in place of Rekindle's recovery commands.
+    fn defer_to_distribution(
+        &mut self,
+        context: &Context,
+        connect: &ConnectOptions,
+        observed: &ObservedCluster,
+    ) {
+        let etcd = self.etcd.as_ref();
+        let Some(procedure) = owner(context, connect, etcd) else { return };
+        adapt_remedies(&mut self.findings);
+        let mut text = format!(
+            "{} manages this etcd. `rekindle runbook` prints its recovery procedure.\n",
+            procedure.name
+        );
+        if self.findings.iter().any(|finding| RECOVERY_FINDINGS.contains(&finding.name)) {
+            let status = observed.members.iter().find_map(|member| member.status());
+            let values =
+                default_procedure_values(context, etcd, status.map(|status| &*status.version));
+            text += "\nIf one member is lost, and the others have a quorum:\n\n";
+            text += &procedure.replace_steps(&values);
+            if !observed.members.iter().any(ObservedMember::is_serving) {
+                text += "If the quorum cannot be regained, restore a backup. POINT is `latest`, a \
+                     revision or a time:\n\n";
+                text += &procedure.restore_steps(&values);
+            }
+        }
+        self.procedure = Some(text);
+    }
+
     /// The findings in every output format.
     pub fn report(&self) -> Output {
         let findings = &self.findings;
@@ -98,6 +212,11 @@ impl Diagnosis {
             Output { simple: format!("{urgent}, {}", findings.len()), ..Output::default() };
         out.add("urgent", "Urgent", urgent);
         out.add("findings", "Findings", serde_json::to_value(findings).unwrap_or_default());
+        let summary = self.etcd.as_ref().map(LocalEtcd::summary);
+        out.json.insert("localEtcd".to_owned(), summary.clone().into());
+        out.json.insert("notes".to_owned(), self.notes.clone().into());
+        out.json.insert("procedure".to_owned(), self.procedure.clone().into());
+        out.text.extend(summary.map(|summary| format!("{}\n\n", summary.trim_end())));
         highlight_findings(&mut out);
         out.highlight("No problems", Tone::Good);
         for finding in findings {
@@ -105,13 +224,11 @@ impl Diagnosis {
             let Finding { name, what, remedy, .. } = finding;
             out.text += &format!("{sign} {name}: {member}{what}\n   what to do: {remedy}\n");
         }
-        if !self.has_local_member {
-            out.text += "note: no etcd member was found on this host, so its data, flags and disk were not \
-                 checked. To check them, add --from-manifest, or set `member` in the configuration.\n";
-        }
+        out.text.extend(self.notes.iter().map(|note| format!("note: {note}\n")));
         if findings.is_empty() {
             out.text += "No problems were found from this host.\n";
         }
+        out.text.extend(self.procedure.as_deref());
         out
     }
 

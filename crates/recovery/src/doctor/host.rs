@@ -5,7 +5,8 @@ use crate::health::{Finding, Severity};
 use crate::plan::reconfigure::{KEEP_DATA_REMEDY, describe_if_ahead};
 use crate::plan::unattended;
 use rekindle_client::Status;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// etcd's flags according to one source.
@@ -18,7 +19,7 @@ pub(crate) struct FlagSource {
 }
 
 /// Flags that must have the same value in every source.
-const MUST_MATCH_FLAGS: [&str; 6] = [
+pub(crate) const MUST_MATCH_FLAGS: [&str; 6] = [
     "name",
     "data-dir",
     "wal-dir",
@@ -34,7 +35,7 @@ pub(crate) fn check_flag_sources(claims: &[FlagSource]) -> Vec<Finding> {
     for flag in MUST_MATCH_FLAGS {
         let said: Vec<_> = claims
             .iter()
-            .filter_map(|it| Some((&it.description, normalize(it.flags.get(flag)?))))
+            .filter_map(|it| Some((&it.description, normalize(flag, it.flags.get(flag)?))))
             .collect();
         let Some((first, value)) = said.first() else { continue };
         if let Some((other, differs)) = said.iter().find(|(_, it)| it != value) {
@@ -48,12 +49,30 @@ pub(crate) fn check_flag_sources(claims: &[FlagSource]) -> Vec<Finding> {
     found
 }
 
-/// Normalises a comma-separated value by sorting it and removing spaces and trailing slashes.
-fn normalize(value: &str) -> String {
-    let mut parts: Vec<_> =
-        value.split(',').map(|part| part.trim().trim_end_matches('/')).collect();
-    parts.sort_unstable();
-    parts.join(",")
+/// Gives equal paths and equal lists of URLs the same spelling.
+fn normalize(flag: &str, value: &str) -> String {
+    if flag.ends_with("-dir") {
+        return Path::new(value).components().collect::<PathBuf>().display().to_string();
+    }
+    if !flag.ends_with("-urls") {
+        return value.to_owned();
+    }
+    let urls = value.split(',').map(|url| url.trim().trim_end_matches('/').to_ascii_lowercase());
+    Vec::from_iter(urls.collect::<BTreeSet<_>>()).join(",")
+}
+
+/// Reports files that the kubelet runs in addition to etcd's manifest.
+#[must_use]
+pub(crate) fn check_stray_manifests(strays: &[PathBuf]) -> Vec<Finding> {
+    let report = |path: &PathBuf| {
+        let message = format!(
+            "stray manifest: the kubelet also runs {}, so etcd may start with that file's settings",
+            path.display()
+        );
+        let remedy = "move the file out of the kubelet's manifest directory";
+        finding(("StrayManifest", Severity::Warning), message, remedy)
+    };
+    strays.iter().map(report).collect()
 }
 
 /// The facts about a member's data directory.
@@ -133,7 +152,8 @@ pub(crate) fn check_data_dir(
         );
         add(("DataReadable", Severity::Warning), message, "run `chmod 700` on the data directory");
     }
-    if let Some(stranger) = &dir.foreign_owned_path {
+    // A running etcd has opened its files. kubespray runs it as root in another user's directory.
+    if let Some(stranger) = dir.foreign_owned_path.as_ref().filter(|_| !dir.is_running) {
         let message = format!(
             "{stranger} and {path} have different owners, so etcd may be unable to open the file"
         );
@@ -305,6 +325,22 @@ pub(crate) fn check_disk_latency(path: &str, mut durations: Vec<Duration>) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn compares_paths_and_urls_by_meaning() {
+        for (flag, one, other, is_equal) in [
+            ("data-dir", "/var/lib/etcd/", "/var//lib/./etcd", true),
+            ("data-dir", "/var/lib/etcd", "/var/lib/Etcd", false),
+            ("advertise-client-urls", "http://A:1/, http://b:1", "http://b:1,http://a:1", true),
+            ("advertise-client-urls", "http://a:1", "https://a:1", false),
+        ] {
+            let sources = [one, other].map(|value| FlagSource {
+                flags: [(flag.to_owned(), value.to_owned())].into(),
+                ..FlagSource::default()
+            });
+            assert_eq!(check_flag_sources(&sources).is_empty(), is_equal, "{one} {other}");
+        }
+    }
 
     #[test]
     fn reports_missing_or_full_directory() {

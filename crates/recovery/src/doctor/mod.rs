@@ -8,8 +8,8 @@ mod host;
 pub(crate) use backups::{ArchiveFacts, check_archive};
 pub(crate) use certificates::{KeyPair, check_key_pair};
 pub(crate) use host::{
-    DataDirFacts, FlagSource, check_data_dir, check_disk_latency, check_flag_sources,
-    check_fragmentation,
+    DataDirFacts, FlagSource, MUST_MATCH_FLAGS, check_data_dir, check_disk_latency,
+    check_flag_sources, check_fragmentation, check_stray_manifests,
 };
 
 use crate::health::{Finding, Severity};

@@ -1,16 +1,56 @@
-//! The runbook's sections on `rekindle replace` and `rekindle recover`.
+//! The runbook's sections on `rekindle replace` and `rekindle recover`, and on what a distribution
+//! has in their place.
 
-use super::{DATA_DIR_PLACEHOLDER, POINT_PLACEHOLDER, RunbookFacts};
+use super::source::{ARCHIVE_PLACEHOLDER, ArchiveArgs};
+use super::{POINT_PLACEHOLDER, RunbookFacts, quote_path};
+use crate::deployment::named_endpoints;
 use rekindle_client::MemberInfo;
 use rekindle_config::LocalMember;
+use rekindle_ops::local_etcd::procedure::Procedure;
 use rekindle_os::exec::shell_quote;
 use std::fmt::Write;
-use std::path::Path;
 
 /// Default name of etcd's systemd unit.
 const DEFAULT_UNIT: &str = "etcd";
 
 impl RunbookFacts<'_> {
+    /// The sections on replacing a member and on restoring, if a distribution owns etcd.
+    pub(super) fn distribution_sections(&self, procedure: &Procedure) -> String {
+        let unknown = ArchiveArgs::at(ARCHIVE_PLACEHOLDER);
+        let first = self.sources.first().unwrap_or(&unknown);
+        let values =
+            first.procedure_values(self.point, self.etcd.as_ref(), self.version.as_deref());
+        let name = procedure.name;
+        let mut text = format!(
+            "\n## One member is lost, and the others are healthy\n\n{name} manages etcd's members, \
+             so use its own procedure. No backup is needed. Fill in the words in capitals.\n\n{}\
+             ## The quorum is lost, or the data is wrong\n\nStop the agent on every host that runs \
+             one: `systemctl stop rekindle`. ",
+            procedure.replace_steps(&values)
+        );
+        if self.sources.is_empty() {
+            text += "No archive is configured, so copy a snapshot to the path that the export below \
+                 would write.\n";
+        } else {
+            text += "Then choose a restore point:\n\n";
+            text += &self.restore_point_choice();
+        }
+        let _ = write!(
+            text,
+            "\nRestore with {name}'s own procedure. Stay in one working directory on each host:\n\n{}",
+            procedure.restore_steps(&values)
+        );
+        for other in self.sources.iter().skip(1) {
+            let ArchiveArgs { store, identity, .. } = other;
+            let (first, place) = (&first.name, other.quoted());
+            let _ = writeln!(
+                text,
+                "If archive {first} is unavailable, use `{place}{store}{identity}`."
+            );
+        }
+        format!("{}\n", text.trim_end())
+    }
+
     /// The section on replacing one member, with a command for each member.
     pub(super) fn replace_section(&self) -> String {
         let mut text =
@@ -20,8 +60,9 @@ impl RunbookFacts<'_> {
                 .to_owned();
         let connection = self.connection_flags();
         let mut add = |flags: &str| _ = writeln!(text, "    rekindle replace{connection}{flags}");
-        match &self.manifest {
-            Some((path, _)) => add(&format!(" --from-manifest={}", quote_path(path))),
+        match self.manifest() {
+            Some(path) => add(&format!(" --from-manifest={}", quote_path(path))),
+            None if self.discovered_unit().is_some() => add(&self.selection_flag()),
             None if self.members.is_empty() => {
                 add(&format!(
                     " --name=NAME --initial-advertise-peer-urls=PEER-URL{}",
@@ -30,7 +71,7 @@ impl RunbookFacts<'_> {
             }
             None => {
                 for MemberInfo { name, peer_urls, .. } in &self.members {
-                    let urls = peer_urls.join(",");
+                    let (name, urls) = (shell_quote(name), shell_quote(&peer_urls.join(",")));
                     let host = self.member_flags();
                     add(&format!(" --name={name} --initial-advertise-peer-urls={urls}{host}"));
                 }
@@ -61,20 +102,26 @@ impl RunbookFacts<'_> {
             .iter()
             .map(|argument| format!(" {}", quote_path(argument.as_ref())))
             .collect();
-        let mut text =
+        let needs = match self.manifest().is_some() || self.discovered_unit().is_some() {
+            true => "Rekindle",
+            false => "Rekindle and a configuration with its `member`",
+        };
+        let mut text = format!(
             "To recover with one command, run it on a host that can reach all members with ssh. \
-             Each host needs Rekindle and a configuration with its `member`. The command inspects \
-             every disk, shows what will be lost, and asks for confirmation:\n\n"
-                .to_owned();
-        for source in &self.archives {
-            let (place, store, identity) =
-                (source.location(), source.store_flags(), source.identity_flag());
+             Each host needs {needs}. The command inspects every disk, shows what will be lost, \
+             and asks for confirmation:\n\n"
+        );
+        for ArchiveArgs { location, store, identity, .. } in &self.sources {
+            let place = match self.point {
+                POINT_PLACEHOLDER => shell_quote(location),
+                point => shell_quote(&format!("{location}@{point}")),
+            };
             let _ = writeln!(
                 text,
                 "    rekindle recover {place}{store}{identity}{config_flags}{hosts}"
             );
         }
-        if self.archives.iter().any(|source| !source.identity_flag().is_empty()) {
+        if self.sources.iter().any(|source| !source.identity.is_empty()) {
             text += "\nEach host reads the archive itself, so the private key file must exist at the \
                  same path on every host.\n";
         }
@@ -88,28 +135,38 @@ impl RunbookFacts<'_> {
         text
     }
 
+    /// The flag that selects the discovered unit, if a search alone might not find it.
+    fn selection_flag(&self) -> String {
+        let configured = self.cluster.is_some_and(|cluster| cluster.local_etcd.is_some());
+        let unit =
+            self.discovered_unit().filter(|_| configured || self.connect.local_etcd.is_some());
+        unit.map(|unit| format!(" --local-etcd={}", shell_quote(unit))).unwrap_or_default()
+    }
+
     /// The flags that connect to the cluster.
     fn connection_flags(&self) -> String {
-        let cluster = self.cluster;
-        let mut flags = String::new();
-        if !cluster.endpoints.is_empty() {
-            flags += &format!(" --endpoints={}", cluster.endpoints.join(","));
-        }
-        let files = [("cacert", &cluster.cacert), ("cert", &cluster.cert), ("key", &cluster.key)];
+        let (given, cluster) = (self.connect, self.cluster);
+        let endpoints = named_endpoints(self.context, given);
+        let endpoints = endpoints.map(|list| format!(" --endpoints={}", shell_quote(&list)));
+        let mut flags = endpoints.unwrap_or_default();
+        let files = [
+            ("cacert", given.cacert.as_ref().or_else(|| cluster?.cacert.as_ref())),
+            ("cert", given.cert.as_ref().or_else(|| cluster?.cert.as_ref())),
+            ("key", given.key.as_ref().or_else(|| cluster?.key.as_ref())),
+        ];
         for (flag, path) in files {
-            flags += &path
-                .as_ref()
-                .map(|path| format!(" --{flag}={}", quote_path(path)))
-                .unwrap_or_default();
+            flags +=
+                &path.map(|path| format!(" --{flag}={}", quote_path(path))).unwrap_or_default();
         }
         flags
     }
 
     /// The commands that stop and start etcd, taken from this host's configuration.
     pub(super) fn stop_start_commands(&self) -> (String, String) {
-        let member = self.cluster.member.as_ref();
+        let member = self.member();
         let commands = member.and_then(|member| member.stop.clone().zip(member.start.clone()));
-        let unit = member.and_then(|member| member.unit.as_deref()).unwrap_or(DEFAULT_UNIT);
+        let unit = member.and_then(|member| member.unit.as_deref()).or(self.discovered_unit());
+        let unit = shell_quote(unit.unwrap_or(DEFAULT_UNIT));
         commands.unwrap_or_else(|| {
             (format!("systemctl stop {unit}"), format!("systemctl start {unit}"))
         })
@@ -118,9 +175,8 @@ impl RunbookFacts<'_> {
     /// The flags for the data directory and for starting and stopping etcd, taken from this host's
     /// configuration.
     fn member_flags(&self) -> String {
-        let Some(LocalMember { data_dir, wal_dir, unit, start, stop, .. }) = &self.cluster.member
-        else {
-            return format!(" --data-dir={DATA_DIR_PLACEHOLDER} --unit={DEFAULT_UNIT}");
+        let Some(LocalMember { data_dir, wal_dir, unit, start, stop, .. }) = self.member() else {
+            return format!(" --data-dir={} --unit={DEFAULT_UNIT}", self.data_dir());
         };
         let mut flags = format!(" --data-dir={}", quote_path(data_dir));
         flags += &wal_dir
@@ -139,10 +195,6 @@ impl RunbookFacts<'_> {
                 _ => format!(" --unit={}", unit.as_deref().unwrap_or(DEFAULT_UNIT)),
             }
     }
-}
-
-fn quote_path(path: &Path) -> String {
-    shell_quote(&path.to_string_lossy())
 }
 
 /// Extracts the host from a URL, in the form that ssh accepts.

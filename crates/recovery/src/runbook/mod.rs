@@ -1,9 +1,13 @@
-//! Writes recovery instructions for the configured cluster.
+//! Writes recovery instructions for a configured or discovered cluster.
 
 mod commands;
+mod source;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use source::default_procedure_values;
+
+use crate::deployment::{named_endpoints, owner, related_etcd};
 use jiff::Timestamp;
 use rekindle_archive::Archive;
 use rekindle_client::MemberInfo;
@@ -12,16 +16,19 @@ use rekindle_etcd::digest::SnapshotDigest;
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::key_files::unlock;
-use rekindle_ops::access::manifest::Manifest;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::local_etcd::procedure::{self, Procedure};
+use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::text::group_digits;
 use rekindle_ops::time::format_time;
+use rekindle_os::exec::shell_quote;
 use rekindle_protocol::exit::Code;
+use source::{ARCHIVE_PLACEHOLDER, ArchiveArgs, split_source};
 use std::fmt::Write;
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// A blank for the reader to fill in.
 const BLANK: &str = "______________________________";
@@ -32,20 +39,39 @@ const IDENTITY_PLACEHOLDER: &str = "IDENTITY-FILE";
 /// Directory that holds static pod manifests while their pods must not run.
 const STOPPED_MANIFESTS_DIR: &str = "/etc/kubernetes/stopped";
 
+/// The options of [`runbook`].
+#[derive(Clone, Debug, Default)]
+pub struct RunbookOptions {
+    /// The archive, the restore point or both, for the commands: `[ARCHIVE][@POINT]`.
+    pub source: Option<String>,
+    /// Name of the distribution that owns etcd, if it cannot be discovered on this host.
+    pub distribution: Option<String>,
+    /// The connection to the cluster.
+    pub connect: ConnectOptions,
+}
+
 /// The runbook as Markdown. Facts that cannot be queried are left blank, with a warning.
 ///
 /// # Errors
-/// There is no configuration, the manifest or this program cannot be read, or the user interrupts.
-pub fn runbook(context: &Context) -> Result<String, Failure> {
-    let Some(cluster) = context.cluster() else {
-        return Err(Failure::usage(
-            "a runbook requires a configuration that describes the cluster",
-        )
-        .remedy("add --config FILE"));
-    };
-    let mut facts = RunbookFacts::from_config(context, cluster)?;
-    facts.query_cluster()?;
+/// Nothing identifies a cluster, an option is invalid, the selected etcd or this program cannot be
+/// read, or the user interrupts.
+pub fn runbook(context: &Context, options: &RunbookOptions) -> Result<String, Failure> {
+    let mut facts = RunbookFacts::new(context, options)?;
+    facts.inspect()?;
     Ok(facts.render(&Executable::current()?))
+}
+
+fn named_procedure(name: &str) -> Result<&'static Procedure, Failure> {
+    Procedure::named(name).ok_or_else(|| {
+        let names = procedure::ALL.map(|procedure| procedure.name).join(", ");
+        Failure::usage(format!("unknown distribution {name}")).remedy(format!(
+            "use one of {names}, or omit --distribution if none of them manages etcd"
+        ))
+    })
+}
+
+fn quote_path(path: &Path) -> String {
+    shell_quote(&path.to_string_lossy())
 }
 
 const POST_RECOVERY_SECTION: &str = "
@@ -69,31 +95,6 @@ struct RunbookArchive<'a> {
 impl<'a> RunbookArchive<'a> {
     fn open(archive: &'a rekindle_config::Archive) -> Self {
         Self { archive, opened: open_configured(archive) }
-    }
-
-    /// The storage flags that follow the archive's location in a command.
-    fn store_flags(&self) -> String {
-        let store = &self.archive.store;
-        let mut flags = String::new();
-        let mut add = |flag: &str, value: Option<String>| {
-            flags += &value.map(|value| format!(" --{flag}={value}")).unwrap_or_default();
-        };
-        add("endpoint-url", store.endpoint_url.clone());
-        add("region", store.region.clone());
-        add("store-cacert", store.ca.as_ref().map(|path| path.display().to_string()));
-        if store.virtual_host_style {
-            flags += " --virtual-host-style";
-        }
-        flags
-    }
-
-    /// The `--identity` flag, if the archive is encrypted or could not be opened.
-    fn identity_flag(&self) -> String {
-        match (&self.opened, self.archive.identities.first()) {
-            (Ok(opened), _) if !opened.is_encrypted() => String::new(),
-            (_, Some(path)) => format!(" --identity={}", path.display()),
-            (_, None) => format!(" --identity={IDENTITY_PLACEHOLDER}"),
-        }
     }
 
     fn location(&self) -> &str {
@@ -176,34 +177,99 @@ impl<'a> RunbookArchive<'a> {
 /// The facts for the runbook. Missing facts are printed as blanks.
 struct RunbookFacts<'a> {
     context: &'a Context,
-    cluster: &'a Cluster,
+    connect: &'a ConnectOptions,
+    cluster: Option<&'a Cluster>,
+    /// The configured archives.
     archives: Vec<RunbookArchive<'a>>,
+    /// The archives that the commands name. Empty if the cluster has only snapshot jobs.
+    sources: Vec<ArchiveArgs>,
+    /// The chosen restore point, or its placeholder.
+    point: &'a str,
     id: Option<u64>,
     members: Vec<MemberInfo>,
     version: Option<String>,
-    manifest: Option<(PathBuf, Manifest)>,
+    /// This host's etcd, if it belongs to the cluster.
+    etcd: Option<LocalEtcd>,
+    /// The procedure of the distribution that owns etcd.
+    procedure: Option<&'static Procedure>,
 }
 
 impl<'a> RunbookFacts<'a> {
-    /// Reads the manifest and opens the archives, without contacting the cluster.
-    fn from_config(context: &'a Context, cluster: &'a Cluster) -> Result<Self, Failure> {
-        let manifest = cluster.manifest.clone();
-        let manifest = manifest.map(|path| Manifest::read(&path).map(|read| (path, read)));
+    /// Opens the configured archives, without inspecting the host or the cluster.
+    fn new(context: &'a Context, options: &'a RunbookOptions) -> Result<Self, Failure> {
+        let procedure = options.distribution.as_deref().map(named_procedure).transpose()?;
+        let source = options.source.as_deref().map(split_source).transpose()?;
+        let (location, point) = source.unwrap_or_default();
+        let cluster = context.cluster();
+        let configured = cluster.into_iter().flat_map(|cluster| &cluster.archives);
+        let archives: Vec<_> = configured.map(RunbookArchive::open).collect();
+        let sources = archives.iter().map(|it| ArchiveArgs::configured(it.archive, &it.opened));
+        let mut sources: Vec<_> = sources.collect();
+        if let Some(location) = location.or(cluster.is_none().then_some(ARCHIVE_PLACEHOLDER)) {
+            sources.retain(|source| Path::new(&source.location) == Path::new(location));
+            if sources.is_empty() {
+                sources.push(ArchiveArgs::at(location));
+            }
+        }
         Ok(Self {
             context,
+            connect: &options.connect,
             cluster,
-            archives: cluster.archives.iter().map(RunbookArchive::open).collect(),
+            archives,
+            sources,
+            point: point.unwrap_or(POINT_PLACEHOLDER),
             id: None,
             members: Vec::new(),
             version: None,
-            manifest: manifest.transpose()?,
+            etcd: None,
+            procedure,
         })
+    }
+
+    /// Adds this host's etcd and the facts that the cluster reports.
+    fn inspect(&mut self) -> Result<(), Failure> {
+        let has_endpoints = named_endpoints(self.context, self.connect).is_some();
+        if has_endpoints {
+            self.query_cluster()?;
+        }
+        let is_selected = self.connect.from_manifest.is_some()
+            || self.connect.local_etcd.is_some()
+            || self.cluster.is_some_and(|cluster| cluster.manifest.is_some());
+        let is_described = has_endpoints || self.cluster.is_some() || self.procedure.is_some();
+        let peer_urls = self.members.iter().flat_map(|member| &member.peer_urls);
+        self.etcd = match related_etcd(self.context, self.connect, None, peer_urls) {
+            Err(_) if is_described && !is_selected => None,
+            found => found?,
+        };
+        match self.procedure {
+            // The runbook may be for another cluster than this host's.
+            Some(named) if !is_selected => {
+                self.etcd.take_if(|etcd| etcd.distribution.procedure != Some(named));
+            }
+            Some(_) => {}
+            None => self.procedure = owner(self.context, self.connect, self.etcd.as_ref()),
+        }
+        if self.etcd.is_none() && self.procedure.is_none() && !is_described {
+            return Err(Failure::usage("cannot print a runbook: no etcd was found on this host")
+                .remedy("add --config FILE, --endpoints URL or --distribution NAME"));
+        }
+        if !has_endpoints && (self.etcd.is_some() || self.cluster.is_some()) {
+            self.query_cluster()?;
+        }
+        Ok(())
     }
 
     /// Adds the cluster's ID, members and version. An unreachable cluster is only a warning.
     fn query_cluster(&mut self) -> Result<(), Failure> {
         let calls = self.context.calls()?;
-        let client = connect(self.context, &ConnectOptions::default())?.client;
+        let client = match connect(self.context, self.connect) {
+            Ok(connection) => connection.client,
+            // For example, the certificates were lost with the data.
+            Err(failure) => {
+                self.context.warn(format!("cannot connect to the cluster: {}", failure.message));
+                return Ok(());
+            }
+        };
         match calls.wait(client.member_list()) {
             Ok(mut listed) => {
                 listed.members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -227,8 +293,17 @@ impl<'a> RunbookFacts<'a> {
             text += &source.section(self.context);
         }
         text += &self.snapshots_section();
-        text += &self.replace_section();
-        text += &self.all_members_section();
+        if self.cluster.is_none() {
+            let _ = write!(
+                text,
+                "\n## Archive\n\n- Path or URL ({ARCHIVE_PLACEHOLDER}): {BLANK}\n- If the archive is encrypted, add \
+                 `--identity=FILE` to the commands. The private key is kept at: {BLANK}\n"
+            );
+        }
+        match self.procedure {
+            Some(procedure) => text += &self.distribution_sections(procedure),
+            None => text += &(self.replace_section() + &self.all_members_section()),
+        }
         text += &self.host_files_section();
         text + POST_RECOVERY_SECTION
     }
@@ -246,7 +321,7 @@ impl<'a> RunbookFacts<'a> {
     }
 
     fn header(&self, executable: &Executable) -> String {
-        let name = &self.cluster.name;
+        let name = self.cluster.map_or("etcd", |cluster| &cluster.name);
         let now = Timestamp::now().strftime("%Y-%m-%d %H:%M UTC");
         let id = self.id.map_or_else(|| BLANK.to_owned(), |id| format!("{id:x}"));
         let version = self.version.clone().unwrap_or_else(|| BLANK.to_owned());
@@ -277,7 +352,7 @@ impl<'a> RunbookFacts<'a> {
         if self.members.is_empty() {
             (0..3).for_each(|_| _ = writeln!(text, "| {BLANK} | | {BLANK} | {BLANK} |"));
         }
-        if self.data_dir() == DATA_DIR_PLACEHOLDER {
+        if self.procedure.is_none() && self.data_dir() == DATA_DIR_PLACEHOLDER {
             let _ = writeln!(
                 text,
                 "\n{DATA_DIR_PLACEHOLDER} below is etcd's data directory (`--data-dir` or `ETCD_DATA_DIR` of \
@@ -287,9 +362,13 @@ impl<'a> RunbookFacts<'a> {
         text
     }
 
+    fn snapshot_jobs(&self) -> impl Iterator<Item = &rekindle_config::Snapshots> {
+        self.cluster.into_iter().flat_map(|cluster| &cluster.snapshots)
+    }
+
     fn snapshots_section(&self) -> String {
         let (plain, encrypted): (Vec<_>, Vec<_>) =
-            self.cluster.snapshots.iter().partition(|job| job.recipients.is_empty());
+            self.snapshot_jobs().partition(|job| job.recipients.is_empty());
         let mut text = String::new();
         if !plain.is_empty() {
             text += "\n## Plain snapshots\n\nRestore these with `rekindle restore` or `etcdutl \
@@ -319,13 +398,55 @@ impl<'a> RunbookFacts<'a> {
             member.peer_urls.iter().map(move |url| format!("{name}={url}")).collect::<Vec<_>>()
         };
         let all: Vec<_> = self.members.iter().flat_map(of_member).collect();
-        if all.is_empty() { format!("NAME=PEER-URL,...{BLANK}") } else { all.join(",") }
+        if all.is_empty() {
+            format!("NAME=PEER-URL,...{BLANK}")
+        } else {
+            shell_quote(&all.join(","))
+        }
     }
 
+    /// The configuration's description of this host's member.
+    fn member(&self) -> Option<&rekindle_config::LocalMember> {
+        self.cluster?.member.as_ref()
+    }
+
+    fn manifest(&self) -> Option<&Path> {
+        match &self.etcd.as_ref()?.supervisor {
+            Supervisor::StaticPod { manifest } => Some(manifest),
+            _ => None,
+        }
+    }
+
+    /// etcd's unit, if the commands can read the member's settings from it.
+    fn discovered_unit(&self) -> Option<&str> {
+        match &self.etcd.as_ref()?.supervisor {
+            Supervisor::Systemd { unit } if self.member().is_none() => Some(unit),
+            _ => None,
+        }
+    }
+
+    /// The data directory as one shell word, or its placeholder.
     fn data_dir(&self) -> String {
-        let path = self.manifest.as_ref().and_then(|(_, read)| read.path_flag("data-dir"));
-        let path = path.or_else(|| Some(self.cluster.member.as_ref()?.data_dir.clone()));
-        path.map_or_else(|| DATA_DIR_PLACEHOLDER.to_owned(), |path| path.display().to_string())
+        let path = self.member().map(|member| member.data_dir.clone());
+        let path = path.or_else(|| self.etcd.as_ref()?.path_flag("data-dir"));
+        path.map_or_else(|| DATA_DIR_PLACEHOLDER.to_owned(), |path| quote_path(&path))
+    }
+
+    /// The commands that list the restore points, and the choice among them.
+    fn restore_point_choice(&self) -> String {
+        let mut text = String::new();
+        for source in &self.sources {
+            let _ =
+                writeln!(text, "       rekindle archive list {}{}", source.quoted(), source.store);
+        }
+        let _ = match self.point {
+            POINT_PLACEHOLDER => writeln!(
+                text,
+                "\n   {POINT_PLACEHOLDER} below is `latest`, a revision, or a time such as `2026-11-20T10:00:00Z`: {BLANK}"
+            ),
+            point => writeln!(text, "\n   The commands below use the restore point `{point}`."),
+        };
+        text
     }
 
     /// The section on recovering all members. The commands differ only in the member name, so that
@@ -337,17 +458,10 @@ impl<'a> RunbookFacts<'a> {
              backups are kept.\n";
         text += "2. **Choose one restore point and use it on every host.** To list the restore \
              points:\n\n";
-        for source in &self.archives {
-            let (place, store) = (source.location(), source.store_flags());
-            let _ = writeln!(text, "       rekindle archive list {place}{store}");
-        }
-        let _ = writeln!(
-            text,
-            "\n   {POINT_PLACEHOLDER} below is `latest`, a revision, or a time such as `2026-11-20T10:00:00Z`: {BLANK}"
-        );
+        text += &self.restore_point_choice();
         text += "3. On every host, stop etcd and the clients that write to it:\n\n";
-        match &self.manifest {
-            Some((path, _)) => self.write_static_pod_steps(&mut text, path),
+        match self.manifest() {
+            Some(path) => self.write_static_pod_steps(&mut text, path),
             None => self.write_systemd_steps(&mut text),
         }
         text += "\nExisting data is moved aside, not deleted. If a restore is interrupted, see \
@@ -356,9 +470,9 @@ impl<'a> RunbookFacts<'a> {
     }
 
     fn write_static_pod_steps(&self, text: &mut String, path: &Path) {
-        let directory = path.parent().unwrap_or(Path::new("/")).display();
-        let file = path.file_name().unwrap_or_default().to_string_lossy();
-        let path = path.display();
+        let directory = quote_path(path.parent().unwrap_or(Path::new("/")));
+        let file = quote_path(path.file_name().unwrap_or_default().as_ref());
+        let path = quote_path(path);
         let initial = self.initial_cluster();
         let _ = write!(
             text,
@@ -381,10 +495,11 @@ impl<'a> RunbookFacts<'a> {
 
     fn write_systemd_steps(&self, text: &mut String) {
         let (initial, data_dir) = (self.initial_cluster(), self.data_dir());
-        let wal = self.cluster.member.as_ref().and_then(|member| member.wal_dir.as_ref());
-        let wal = wal.map(|path| format!(" --wal-dir={}", path.display())).unwrap_or_default();
+        let wal = self.member().and_then(|member| member.wal_dir.as_ref());
+        let wal = wal.map(|path| format!(" --wal-dir={}", quote_path(path))).unwrap_or_default();
         let (stop, start) = self.stop_start_commands();
         let flags = |name: &str, urls: &str| {
+            let (name, urls) = (shell_quote(name), shell_quote(urls));
             format!(
                 "--name={name} --initial-cluster={initial} --initial-advertise-peer-urls={urls} --data-dir={data_dir}{wal}"
             )
@@ -397,10 +512,12 @@ impl<'a> RunbookFacts<'a> {
         if all.is_empty() {
             all.push(flags("NAME", "PEER-URL"));
         }
-        let _ = write!(
-            text,
-            "       {stop}\n\n4. On each host, run the command with that member's name:\n\n"
-        );
+        let mut step = "On each host, run the command with that member's name";
+        if let Some(unit) = self.discovered_unit() {
+            all = vec![format!("--local-etcd={} --initial-cluster={initial}", shell_quote(unit))];
+            step = "Restore on every host";
+        }
+        let _ = write!(text, "       {stop}\n\n4. {step}:\n\n");
         self.write_restore_commands(text, &all);
         let _ = write!(text, "\n5. Start etcd on every host:\n\n       {start}\n");
     }
@@ -408,18 +525,16 @@ impl<'a> RunbookFacts<'a> {
     /// Writes the restore commands for every archive, because any of them may be the only one left.
     fn write_restore_commands(&self, text: &mut String, flags: &[String]) {
         let mut all: Vec<_> = self
-            .archives
+            .sources
             .iter()
             .map(|source| {
-                let name = format!("archive {}", source.archive.name);
-                let from =
-                    format!("{}@{POINT_PLACEHOLDER}{}", source.location(), source.store_flags());
-                (name, from, source.identity_flag())
+                let from = shell_quote(&format!("{}@{}", source.location, self.point));
+                (format!("archive {}", source.name), from + &source.store, source.identity.clone())
             })
             .collect();
         if all.is_empty() {
             for (name, is_plain) in [("a snapshot", true), ("an encrypted snapshot", false)] {
-                if self.cluster.snapshots.iter().any(|job| job.recipients.is_empty() == is_plain) {
+                if self.snapshot_jobs().any(|job| job.recipients.is_empty() == is_plain) {
                     let identity = if is_plain {
                         String::new()
                     } else {
@@ -440,11 +555,10 @@ impl<'a> RunbookFacts<'a> {
     }
 
     fn host_files_section(&self) -> String {
-        let with_files = self.archives.iter().filter(|source| source.archive.host_files.is_some());
+        let with_files = self.sources.iter().filter(|source| source.has_host_files);
         let lines: String = with_files
             .map(|source| {
-                let (place, store, identity) =
-                    (source.location(), source.store_flags(), source.identity_flag());
+                let (place, store, identity) = (source.quoted(), &source.store, &source.identity);
                 format!("    rekindle restore-files {place}{store} --host=NAME --to=/{identity}\n")
             })
             .collect();

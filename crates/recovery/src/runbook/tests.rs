@@ -1,8 +1,9 @@
 //! Tests of the runbook's text. The cluster is never contacted.
 
-use super::{Executable, RunbookFacts, runbook};
+use super::{Executable, RunbookFacts, RunbookOptions, runbook};
 use rekindle_archive::{Archive, Store};
 use rekindle_client::{MemberInfo, Role};
+use rekindle_ops::options::ConnectOptions;
 use rekindle_ops::recording::{Answer, RecordingUi, UiEvent};
 use rekindle_ops::time::now;
 use rekindle_protocol::exit::Code;
@@ -10,6 +11,14 @@ use std::path::Path;
 
 /// Renders the runbook of a cluster whose archive is `root/archive`, and returns it with the events.
 fn render(root: &Path, members: Vec<MemberInfo>) -> (String, Vec<UiEvent>) {
+    render_with(root, members, &RunbookOptions::default())
+}
+
+fn render_with(
+    root: &Path,
+    members: Vec<MemberInfo>,
+    options: &RunbookOptions,
+) -> (String, Vec<UiEvent>) {
     let config = format!(
         "
 stateDir: {root}/state
@@ -24,7 +33,7 @@ clusters:
     std::fs::write(root.join("config.yaml"), config).unwrap();
     let (ui, context) = RecordingUi::with_context(Answer::No);
     let context = context.with_config(&root.join("config.yaml"), None).unwrap();
-    let facts = RunbookFacts::from_config(&context, context.cluster().unwrap()).unwrap();
+    let facts = RunbookFacts::new(&context, options).unwrap();
     let executable = Executable { path: "/bin/rekindle".to_owned(), digest: "00".to_owned() };
     (RunbookFacts { members, ..facts }.render(&executable), ui.events())
 }
@@ -77,7 +86,35 @@ fn missing_facts_become_placeholders_and_one_warning() {
 }
 
 #[test]
-fn runbook_requires_a_configuration() {
+fn a_distribution_gets_its_own_procedure_with_the_chosen_point() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().display();
+    for (source, want) in [
+        ("@42", format!("{root}/archive@42")),
+        ("42", format!("{root}/archive@42")),
+        ("/srv/other archive@latest", "'/srv/other archive@latest'".to_owned()),
+    ] {
+        let options = RunbookOptions {
+            source: Some(source.to_owned()),
+            distribution: Some("talos".to_owned()),
+            ..RunbookOptions::default()
+        };
+        let (text, _) = render_with(directory.path(), Vec::new(), &options);
+        assert!(text.contains(&format!("rekindle archive export {want} ")), "{text}");
+        assert!(text.contains("bootstrap --recover-from="), "{text}");
+        for unwanted in ["rekindle replace", "rekindle recover", "rekindle restore "] {
+            assert!(!text.contains(unwanted), "{unwanted}\n{text}");
+        }
+    }
+}
+
+#[test]
+fn runbook_requires_a_cluster_or_a_known_distribution() {
     let (_, context) = RecordingUi::with_context(Answer::No);
-    assert_eq!(runbook(&context).unwrap_err().code, Code::Usage);
+    let connect =
+        ConnectOptions { local_etcd: Some("none".to_owned()), ..ConnectOptions::default() };
+    for distribution in [None, Some("k4s".to_owned())] {
+        let options = RunbookOptions { source: None, distribution, connect: connect.clone() };
+        assert_eq!(runbook(&context, &options).unwrap_err().code, Code::Usage);
+    }
 }

@@ -1,0 +1,505 @@
+//! The restore procedures of the distributions that own their etcd, as data.
+//!
+//! Commands contain these placeholders, which [`ProcedureValues`] fills in:
+//!
+//! | Placeholder | Value |
+//! |---|---|
+//! | `{export}` | `rekindle archive export ARCHIVE@POINT` |
+//! | `{restore-files}` | `rekindle restore-files ARCHIVE --host=HOST` |
+//! | `{access}` | The storage and key flags of the archive |
+//! | `{bump}` | The flags that bump the revision |
+//! | `{root}` | The distribution's own data directory |
+//! | `{version}` | etcd's version |
+
+use rekindle_os::exec::shell_quote;
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+
+/// Makes Kubernetes clients list again, instead of trusting caches from after the restore point.
+const BUMP_FLAGS: &str = "--bump-revision=1000000000 --mark-compacted";
+
+/// How a distribution restores its cluster and replaces one member.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Procedure {
+    /// The distribution's name, as its makers write it.
+    pub name: &'static str,
+    /// Default of the distribution's own data directory. Empty if no command needs it.
+    root: &'static str,
+    /// Path of etcd's data directory inside `root`.
+    etcd_dir: &'static str,
+    restore: &'static [Step],
+    replace: &'static [Step],
+}
+
+/// An instruction and its shell commands.
+type Step = (&'static str, &'static [&'static str]);
+
+/// The site's values for a procedure. An unknown value is a word in capitals, such as `ARCHIVE`.
+#[derive(Clone, Debug)]
+pub struct ProcedureValues {
+    /// Path or URL of the archive.
+    pub archive: String,
+    /// The restore point, as written after `@`.
+    pub point: String,
+    /// The archive's storage and key flags, shell-quoted, each after a space.
+    pub access_flags: String,
+    /// The name under which the host files were saved.
+    pub host: String,
+    /// etcd's version.
+    pub version: String,
+    /// etcd's data directory, which shows whether the distribution uses its default directory.
+    pub data_dir: Option<PathBuf>,
+}
+
+/// Every procedure.
+pub static ALL: [&Procedure; 6] = [&K3S, &RKE2, &K0S, &OPENSHIFT, &KOPS, &TALOS];
+
+impl Procedure {
+    /// The procedure of the distribution with this name, in any case.
+    #[must_use]
+    pub fn named(name: &str) -> Option<&'static Self> {
+        ALL.into_iter().find(|procedure| procedure.name.eq_ignore_ascii_case(name))
+    }
+
+    /// The numbered steps that restore the whole cluster, as Markdown.
+    #[must_use]
+    pub fn restore_steps(&self, values: &ProcedureValues) -> String {
+        self.render(self.restore, values)
+    }
+
+    /// The numbered steps that replace one member while the others have a quorum, as Markdown.
+    #[must_use]
+    pub fn replace_steps(&self, values: &ProcedureValues) -> String {
+        self.render(self.replace, values)
+    }
+
+    fn render(&self, steps: &[Step], values: &ProcedureValues) -> String {
+        let ProcedureValues { archive, point, access_flags, host, version, data_dir } = values;
+        let (source, host) = (shell_quote(&format!("{archive}@{point}")), shell_quote(host));
+        let root = self.root_of(data_dir.as_deref());
+        let placeholders = [
+            ("{export}", format!("rekindle archive export {source}")),
+            (
+                "{restore-files}",
+                format!("rekindle restore-files {} --host={host}", shell_quote(archive)),
+            ),
+            ("{access}", access_flags.clone()),
+            ("{bump}", BUMP_FLAGS.to_owned()),
+            ("{root}", shell_quote(&root.to_string_lossy())),
+            ("{version}", shell_quote(version)),
+        ];
+        let mut text = String::new();
+        for (number, (instruction, commands)) in (1..).zip(steps) {
+            let _ = writeln!(text, "{number}. {instruction}\n");
+            for command in *commands {
+                let _ = writeln!(text, "       {}", fill(command, &placeholders));
+            }
+            if !commands.is_empty() {
+                text.push('\n');
+            }
+        }
+        text
+    }
+
+    /// Where a path below the distribution's default directory is if etcd's data is in `data_dir`.
+    #[must_use]
+    pub fn relocate(&self, path: &str, data_dir: Option<&Path>) -> Option<PathBuf> {
+        let inside = Path::new(path).strip_prefix(self.root).ok().filter(|it| it.is_relative())?;
+        Some(self.root_of(data_dir).join(inside))
+    }
+
+    /// The distribution's own data directory, given etcd's.
+    fn root_of<'a>(&self, data_dir: Option<&'a Path>) -> &'a Path {
+        let depth = Path::new(self.etcd_dir).components().count();
+        let inside = data_dir.filter(|path| path.ends_with(self.etcd_dir));
+        inside.and_then(|path| path.ancestors().nth(depth)).unwrap_or(Path::new(self.root))
+    }
+}
+
+/// Replaces the placeholders in one pass, so that a value may itself contain braces.
+fn fill(command: &str, placeholders: &[(&str, String)]) -> String {
+    let mut filled = String::new();
+    for piece in command.split_inclusive('}') {
+        let found =
+            placeholders.iter().find_map(|(name, value)| Some((piece.strip_suffix(name)?, value)));
+        match found {
+            Some((before, value)) => filled.extend([before, value.as_str()]),
+            None => filled.push_str(piece),
+        }
+    }
+    filled
+}
+
+const MAKE_DIRECTORY: &str = "mkdir -p -m 700 rekindle-restore";
+const EXPORT_WITH_BUMP: &str = "{export} rekindle-restore/snapshot.db {bump}{access}";
+const EXTRACT_FILES: &str = "{restore-files} --to=rekindle-restore/files{access}";
+const RESTART_CLIENTS: Step = (
+    "Restart the kubelet of every worker node, and the controllers and operators that run in \
+     pods, because they cache cluster state.",
+    &[],
+);
+
+const RANCHER_EXPORT: Step = (
+    "Choose one server. On that server, as root, export the restore point:",
+    &[MAKE_DIRECTORY, EXPORT_WITH_BUMP],
+);
+const RANCHER_TOKEN: Step = (
+    "Only if that server is new or has lost `server/token`: restore its files. The snapshot is \
+     unusable without the original token, which encrypts the cluster's keys inside it:",
+    &["{restore-files} --to=/ --replace{access}"],
+);
+const RANCHER_MOVE_DATA: &str = "mv {root}/server/db {root}/server/db.before-$(date +%s)";
+const RANCHER_RESET: &str = "On the chosen server, remove `server` from the configuration if it \
+     is set, because a reset refuses it. Reset the cluster to the snapshot, wait for the command \
+     to exit, and start the service:";
+const RANCHER_JOIN_ALL: &str = "On each other server, one at a time, set `server` in the \
+     configuration to the chosen server's URL. Move the old data aside, and join again:";
+const RANCHER_DELETE_NODE: Step = (
+    "On a healthy server, delete the lost server's node. This also removes its etcd member:",
+    &["kubectl delete node NODE"],
+);
+const RANCHER_JOIN_ONE: &str = "On the lost server, set `server` in the configuration to a \
+     healthy server's URL. Without it, the server creates a new, empty cluster. Move the old data \
+     aside, and join again:";
+
+/// k3s, which runs etcd inside `k3s server`.
+pub static K3S: Procedure = Procedure {
+    name: "k3s",
+    root: "/var/lib/rancher/k3s",
+    etcd_dir: "server/db/etcd",
+    restore: &[
+        RANCHER_EXPORT,
+        ("Stop k3s on every server:", &["systemctl stop k3s"]),
+        RANCHER_TOKEN,
+        (
+            RANCHER_RESET,
+            &[
+                "k3s server --cluster-reset \
+                 --cluster-reset-restore-path=\"$PWD/rekindle-restore/snapshot.db\" \
+                 --data-dir={root} --etcd-s3=false",
+                "systemctl start k3s",
+            ],
+        ),
+        (RANCHER_JOIN_ALL, &[RANCHER_MOVE_DATA, "systemctl start k3s"]),
+        RESTART_CLIENTS,
+    ],
+    replace: &[
+        ("Stop k3s on the lost server:", &["systemctl stop k3s"]),
+        RANCHER_DELETE_NODE,
+        (RANCHER_JOIN_ONE, &[RANCHER_MOVE_DATA, "systemctl start k3s"]),
+    ],
+};
+
+/// Stopping the unit alone leaves etcd's container running.
+const RKE2_STOP: &[&str] = &["systemctl stop rke2-server", "rke2-killall.sh"];
+
+/// RKE2, which writes etcd's static pod manifest at each start.
+pub static RKE2: Procedure = Procedure {
+    name: "RKE2",
+    root: "/var/lib/rancher/rke2",
+    etcd_dir: "server/db/etcd",
+    restore: &[
+        RANCHER_EXPORT,
+        ("Stop RKE2 and its containers on every server:", RKE2_STOP),
+        RANCHER_TOKEN,
+        (
+            RANCHER_RESET,
+            &[
+                "rke2 server --cluster-reset \
+                 --cluster-reset-restore-path=\"$PWD/rekindle-restore/snapshot.db\" \
+                 --data-dir={root} --etcd-s3=false",
+                "systemctl start rke2-server",
+            ],
+        ),
+        (RANCHER_JOIN_ALL, &[RANCHER_MOVE_DATA, "systemctl start rke2-server"]),
+        RESTART_CLIENTS,
+    ],
+    replace: &[
+        ("Stop RKE2 and its containers on the lost server:", RKE2_STOP),
+        RANCHER_DELETE_NODE,
+        (RANCHER_JOIN_ONE, &[RANCHER_MOVE_DATA, "systemctl start rke2-server"]),
+    ],
+};
+
+/// The new name is outside the directory that `k0s reset` deletes.
+const K0S_MOVE_DATA: &str = "mv {root}/etcd {root}-etcd.before-$(date +%s)";
+const K0S_TOKEN: Step = (
+    "On a running controller, create a join token, and copy the file to each controller that \
+     will join:",
+    &["(umask 077 && k0s token create --role=controller --expiry=1h > controller.token)"],
+);
+const K0S_JOIN: &[&str] = &[
+    "k0s reset --data-dir={root}",
+    "k0s install controller --data-dir={root} --token-file=\"$PWD/controller.token\"",
+    "k0s start",
+];
+
+/// k0s, whose controller runs etcd as a child process.
+pub static K0S: Procedure = Procedure {
+    name: "k0s",
+    root: "/var/lib/k0s",
+    etcd_dir: "etcd",
+    restore: &[
+        (
+            "Choose one controller. On that controller, as root, export the restore point:",
+            &[MAKE_DIRECTORY, "{export} rekindle-restore/etcd-snapshot.db {bump}{access}"],
+        ),
+        (
+            "Only if that controller is new or has lost its `pki` directory: restore its \
+             certificates and configuration:",
+            &["{restore-files} --to=/ --replace{access}"],
+        ),
+        (
+            "Pack the snapshot and the certificates as a k0s backup:",
+            &["tar -czf rekindle-restore/k0s_backup_rekindle.tar.gz -C rekindle-restore \
+               etcd-snapshot.db -C {root} pki"],
+        ),
+        ("On every controller, stop k0s and move etcd's data aside:", &["k0s stop", K0S_MOVE_DATA]),
+        (
+            "On the chosen controller, restore and start. On a new host, run `k0s install \
+             controller` with the original flags before the start:",
+            &[
+                "k0s restore --data-dir={root} rekindle-restore/k0s_backup_rekindle.tar.gz",
+                "k0s start",
+            ],
+        ),
+        K0S_TOKEN,
+        (
+            "On each other controller, one at a time, delete k0s's state and join again. Add the \
+             flags that the controller was installed with:",
+            K0S_JOIN,
+        ),
+        RESTART_CLIENTS,
+    ],
+    replace: &[
+        (
+            "On the lost controller, stop k0s and move etcd's data aside:",
+            &["k0s stop", K0S_MOVE_DATA],
+        ),
+        (
+            "On a healthy controller, remove the lost member by the IP address in its peer URL:",
+            &["k0s etcd member-list", "k0s etcd leave --peer-address=PEER-ADDRESS"],
+        ),
+        K0S_TOKEN,
+        (
+            "On the lost controller, delete k0s's state and join again. Add the flags that the \
+             controller was installed with:",
+            K0S_JOIN,
+        ),
+    ],
+};
+
+const OPENSHIFT_GUARD_OFF: &str = "oc patch etcd/cluster --type=merge -p \
+     '{\"spec\":{\"unsupportedConfigOverrides\":{\"useUnsupportedUnsafeNonHANonProductionUnstableEtcd\":true}}}'";
+const OPENSHIFT_GUARD_ON: Step = (
+    "Wait for the operator to roll etcd out, then turn the quorum guard on again:",
+    &[
+        "oc adm wait-for-stable-cluster",
+        "oc patch etcd/cluster --type=merge -p '{\"spec\":{\"unsupportedConfigOverrides\":null}}'",
+    ],
+);
+
+/// OpenShift, whose etcd operator owns the membership.
+pub static OPENSHIFT: Procedure = Procedure {
+    name: "OpenShift",
+    root: "",
+    etcd_dir: "",
+    restore: &[
+        (
+            "Choose one control-plane node. On that node, as root, export a restore point from \
+             the OpenShift release that the cluster runs. OpenShift bumps the revision itself:",
+            &[MAKE_DIRECTORY, "{export} rekindle-restore/snapshot_rekindle.db{access}"],
+        ),
+        (
+            "Pack the static pod resources next to the snapshot. For an older restore point, add \
+             `--to-time` with its time to the first command:",
+            &[
+                EXTRACT_FILES,
+                "tar -czf rekindle-restore/static_kuberesources_rekindle.tar.gz \
+                 --no-wildcards-match-slash --exclude='static-pod-resources/*-certs' \
+                 -C rekindle-restore/files/etc/kubernetes static-pod-resources",
+            ],
+        ),
+        (
+            "Open an SSH session to every control-plane node, and stop etcd on each. Older \
+             releases lack this script and need more steps: follow their documentation from here:",
+            &["/usr/local/bin/disable-etcd.sh"],
+        ),
+        (
+            "On the chosen node, restore:",
+            &["/usr/local/bin/cluster-restore.sh \"$PWD/rekindle-restore\""],
+        ),
+        ("When the API server responds, turn off the quorum guard:", &[OPENSHIFT_GUARD_OFF]),
+        OPENSHIFT_GUARD_ON,
+        RESTART_CLIENTS,
+    ],
+    replace: &[
+        (
+            "If the machine itself is lost, replace it as OpenShift's documentation describes \
+             (\"Replacing an unhealthy etcd member\"). Otherwise, stop etcd on its node, and move \
+             its data aside:",
+            &[
+                "/usr/local/bin/disable-etcd.sh",
+                "mv /var/lib/etcd/member /var/lib/etcd-member.before-$(date +%s)",
+            ],
+        ),
+        (
+            "Remove the member through the etcd pod of a healthy node:",
+            &[
+                "oc rsh -n openshift-etcd etcd-HEALTHY-NODE etcdctl member list",
+                "oc rsh -n openshift-etcd etcd-HEALTHY-NODE etcdctl member remove MEMBER-ID",
+            ],
+        ),
+        (
+            "Turn off the quorum guard, delete the member's certificates, and make the operator \
+             deploy etcd again:",
+            &[
+                OPENSHIFT_GUARD_OFF,
+                "oc delete secret -n openshift-etcd etcd-peer-NODE etcd-serving-NODE \
+                 etcd-serving-metrics-NODE",
+                "oc patch etcd/cluster --type=merge -p \
+                 \"{\\\"spec\\\":{\\\"forceRedeploymentReason\\\":\\\"member-$(date +%s)\\\"}}\"",
+            ],
+        ),
+        OPENSHIFT_GUARD_ON,
+    ],
+};
+
+/// kOps, whose etcd-manager restores only from its own backup store.
+pub static KOPS: Procedure = Procedure {
+    name: "kOps",
+    root: "",
+    etcd_dir: "",
+    restore: &[
+        (
+            "Export the restore point in the layout of an etcd-manager backup. A revision bump \
+             would have no effect, because etcd-manager copies the keys into a new cluster:",
+            &[
+                MAKE_DIRECTORY,
+                "{export} rekindle-restore/etcd.backup{access}",
+                "gzip rekindle-restore/etcd.backup",
+                "printf '{\"etcdVersion\":\"%s\"}' {version} > rekindle-restore/_etcd_backup.meta",
+            ],
+        ),
+        (
+            "Upload the backup, with your provider's tool if the store is not S3, and request the \
+             restore. BACKUP-STORE is `STATE-STORE/CLUSTER/backups/etcd/main`. The `events` \
+             cluster has its own store and its own restore:",
+            &[
+                "aws s3 cp --recursive rekindle-restore BACKUP-STORE/rekindle-restore",
+                "etcd-manager-ctl --backup-store=BACKUP-STORE restore-backup rekindle-restore",
+            ],
+        ),
+        (
+            "On every control-plane node, restart etcd-manager, which then restores. Its leader \
+             logs the progress to /var/log/etcd.log:",
+            &["crictl stop $(crictl ps --quiet --name=etcd-manager)"],
+        ),
+        (
+            "Revisions start again, so every client's cache is invalid. Replace all nodes. Then \
+             check that the `kubernetes` endpoints list only current API servers:",
+            &[
+                "kops rolling-update cluster --force --cloudonly --yes",
+                "kubectl get endpoints kubernetes",
+            ],
+        ),
+    ],
+    replace: &[
+        (
+            "If the member's volume is lost, create it again. Without `--yes`, the command only \
+             shows its changes:",
+            &["kops update cluster --yes"],
+        ),
+        (
+            "Replace the instance. etcd-manager attaches the volume to the new instance, and \
+             brings the member back into the cluster:",
+            &["kops delete instance NODE --yes"],
+        ),
+    ],
+};
+
+const TALOS_WIPE: &str =
+    "talosctl --nodes=NODE reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL";
+
+/// Talos, which has no shell: the commands run on a workstation.
+pub static TALOS: Procedure = Procedure {
+    name: "Talos",
+    root: "",
+    etcd_dir: "",
+    restore: &[
+        ("On a host with talosctl, export the restore point:", &[MAKE_DIRECTORY, EXPORT_WITH_BUMP]),
+        (
+            "Wipe the EPHEMERAL partition of every control-plane node. This deletes etcd's data \
+             for good. Create a lost node again from its original machine configuration:",
+            &[TALOS_WIPE],
+        ),
+        (
+            "Wait until etcd is in the state `Preparing` on every control-plane node:",
+            &["talosctl --nodes=NODE service etcd"],
+        ),
+        (
+            "Restore on one node. The others join by themselves:",
+            &["talosctl --nodes=NODE bootstrap --recover-from=rekindle-restore/snapshot.db"],
+        ),
+        RESTART_CLIENTS,
+    ],
+    replace: &[
+        (
+            "Remove the lost member through a healthy node:",
+            &[
+                "talosctl --nodes=HEALTHY-NODE etcd members",
+                "talosctl --nodes=HEALTHY-NODE etcd remove-member MEMBER-ID",
+            ],
+        ),
+        (
+            "Wipe the lost node's EPHEMERAL partition. The node joins after its reboot:",
+            &[TALOS_WIPE],
+        ),
+    ],
+};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    fn values() -> ProcedureValues {
+        ProcedureValues {
+            archive: "/srv/it's {root}".to_owned(),
+            point: "42".to_owned(),
+            access_flags: " --identity=key.txt".to_owned(),
+            host: "node-1".to_owned(),
+            version: "3.5.21".to_owned(),
+            data_dir: None,
+        }
+    }
+
+    #[test]
+    fn every_procedure_exports_the_point_and_is_valid_shell() {
+        for procedure in ALL {
+            let text = procedure.restore_steps(&values()) + &procedure.replace_steps(&values());
+            let commands: Vec<_> = text.lines().filter(|line| line.starts_with(' ')).collect();
+            let export = commands[1].trim();
+            assert!(export.starts_with(r"rekindle archive export '/srv/it'\''s {root}@42' "));
+            assert!(export.ends_with(" --identity=key.txt"), "{export}");
+            let keeps_revision = ["OpenShift", "kOps"].contains(&procedure.name);
+            assert_eq!(export.contains(BUMP_FLAGS), !keeps_revision, "{export}");
+            let parsed = Command::new("sh").arg("-nc").arg(commands.join("\n")).status().unwrap();
+            assert!(parsed.success(), "{text}");
+            assert_eq!(Procedure::named(&procedure.name.to_lowercase()), Some(procedure));
+        }
+    }
+
+    #[test]
+    fn commands_follow_a_moved_data_directory() {
+        for (data_dir, root) in
+            [("/data/k3s/server/db/etcd/", "/data/k3s"), ("/var/lib/etcd", "/var/lib/rancher/k3s")]
+        {
+            let values = ProcedureValues { data_dir: Some(data_dir.into()), ..values() };
+            let text = K3S.restore_steps(&values);
+            assert!(text.contains(&format!("mv {root}/server/db ")), "{text}");
+            let token = K3S.relocate("/var/lib/rancher/k3s/server/token", Some(data_dir.as_ref()));
+            assert_eq!(token, Some(Path::new(root).join("server/token")));
+        }
+    }
+}

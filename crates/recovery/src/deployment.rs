@@ -1,0 +1,184 @@
+//! Relates the cluster that a command inspects to this host's etcd, and adapts advice to the
+//! distribution that owns the cluster.
+
+use crate::health::Finding;
+use rekindle_ops::access::cluster::{DEFAULT_ENDPOINT, env_var, etcdctl_var};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::local_etcd::procedure::Procedure;
+use rekindle_ops::local_etcd::{
+    LOCAL_ETCD_VAR, LocalEtcd, Selector, discover, distributions_on_host, selected,
+};
+use rekindle_ops::options::ConnectOptions;
+use std::net::IpAddr;
+
+/// Advice in place of a repair that would work against the distribution.
+pub(crate) const RUNBOOK_REMEDY: &str = "run `rekindle runbook` for the distribution's own \
+     procedure, because the distribution manages etcd's members";
+/// Phrases of advice that does not apply to a distribution's etcd, each with its replacement. The
+/// first match counts.
+const OWNED_REMEDIES: [(&str, &str); 10] = [
+    (
+        "rekindle recover COPY",
+        "do not start this member. Copy its data directory to a safe location, and add the copy \
+         to the archive with `rekindle archive import`. Then follow `rekindle runbook`",
+    ),
+    (
+        "do not restart etcd",
+        "do not restart etcd. Run `rekindle save FILE` while it still responds, then follow \
+         `rekindle runbook`",
+    ),
+    (
+        "missing mount",
+        "check for a missing mount (`findmnt`, /etc/fstab). If the data is lost, follow the \
+         distribution's own procedure, which `rekindle runbook` prints",
+    ),
+    (
+        "systemctl status etcd",
+        "check the endpoints, and the distribution's service and its log on each member's host. \
+         If a member's data is lost, follow `rekindle runbook`",
+    ),
+    ("kubeadm certs", "renew the certificate with the distribution's own certificate rotation"),
+    (
+        "etcdctl member update",
+        "correct the distribution's configuration, and restart its service to apply the change",
+    ),
+    ("member promote", "wait for the distribution to promote the learner, or check its log"),
+    ("rekindle replace", RUNBOOK_REMEDY),
+    ("rekindle recover", RUNBOOK_REMEDY),
+    ("etcdctl member", RUNBOOK_REMEDY),
+];
+
+/// This host's etcd, if it belongs to the cluster whose members have `peer_urls`.
+///
+/// An etcd that the flags or the configuration name always belongs to it. An etcd that a search
+/// finds may be unrelated to the endpoints that the user gave.
+pub(crate) fn related_etcd<'a>(
+    context: &Context,
+    connect: &ConnectOptions,
+    unit: Option<&str>,
+    peer_urls: impl Iterator<Item = &'a String>,
+) -> Result<Option<LocalEtcd>, Failure> {
+    let selector = Selector { unit, ..connect.selector() };
+    if let Some(etcd) = selected(context, selector)? {
+        return Ok(Some(etcd));
+    }
+    let found = discover(context, selector)?;
+    let Some(endpoints) = named_endpoints(context, connect) else { return Ok(found) };
+    let peer_urls: Vec<_> = peer_urls.map(String::as_str).collect();
+    Ok(found.filter(|etcd| {
+        let urls = |name| etcd.flag(name).into_iter().flat_map(|urls| urls.split(','));
+        let clients = etcd.client().endpoints.iter().map(String::as_str);
+        let clients = clients.chain(urls("advertise-client-urls"));
+        let clients: Vec<_> = clients.chain(urls("listen-client-urls")).collect();
+        let peers: Vec<_> = urls("initial-advertise-peer-urls").collect();
+        is_same_cluster((&endpoints, &peer_urls), (&clients, &peers))
+    }))
+}
+
+/// The endpoints from the flags, the configuration or the environment, separated by commas.
+pub(crate) fn named_endpoints(context: &Context, connect: &ConnectOptions) -> Option<String> {
+    connect.endpoints.clone().or_else(|| match context.cluster() {
+        Some(cluster) => Some(cluster.endpoints.join(",")).filter(|list| !list.is_empty()),
+        None => etcdctl_var(&env_var, "ENDPOINTS"),
+    })
+}
+
+/// Compares a cluster's endpoints and peer URLs with a local etcd's client and peer URLs.
+fn is_same_cluster(
+    (endpoints, peer_urls): (&str, &[&str]),
+    (own_clients, own_peers): (&[&str], &[&str]),
+) -> bool {
+    let endpoints: Vec<_> = endpoints.split(',').map(address).collect();
+    let is_reached = own_clients.iter().any(|url| endpoints.contains(&address(url)));
+    // Unrelated single members on different hosts have the same loopback peer URL.
+    let has_local_endpoint = endpoints.iter().any(|endpoint| is_loopback(endpoint));
+    let is_listed = own_peers.iter().map(|url| address(url)).any(|own| {
+        (has_local_endpoint || !is_loopback(&own))
+            && peer_urls.iter().any(|url| address(url) == own)
+    });
+    is_reached || is_listed
+}
+
+/// The host and port of a URL, with one spelling for `localhost`.
+fn address(url: &str) -> String {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let address = rest.trim().trim_end_matches('/').to_ascii_lowercase();
+    match address.rsplit_once(':') {
+        Some(("localhost" | "0.0.0.0" | "[::]" | "[::1]", port)) => format!("127.0.0.1:{port}"),
+        _ => address,
+    }
+}
+
+fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+/// The procedure of the distribution that owns the cluster, if one does. `etcd` is the result of
+/// [`related_etcd`].
+pub(crate) fn owner(
+    context: &Context,
+    connect: &ConnectOptions,
+    etcd: Option<&LocalEtcd>,
+) -> Option<&'static Procedure> {
+    if let Some(etcd) = etcd {
+        return etcd.distribution.procedure;
+    }
+    // k3s keeps etcd's settings in the data directory, so they are lost with the data.
+    let which = connect.local_etcd.clone().or_else(|| context.cluster()?.local_etcd.clone());
+    let may_search = which.or_else(|| env_var(LOCAL_ETCD_VAR)).is_none();
+    let is_local = named_endpoints(context, connect)
+        .is_none_or(|list| list.split(',').any(|url| address(url) == DEFAULT_ENDPOINT));
+    let found = (may_search && is_local).then(distributions_on_host)?;
+    found.into_iter().find_map(|distribution| distribution.procedure)
+}
+
+/// Replaces the advice that does not apply if a distribution owns etcd.
+pub(crate) fn adapt_remedies(findings: &mut [Finding]) {
+    for finding in findings {
+        let replacement = OWNED_REMEDIES.iter().find(|(phrase, _)| finding.remedy.contains(phrase));
+        if let Some((_, remedy)) = replacement {
+            finding.remedy = remedy;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::doctor::{DataDirFacts, check_data_dir};
+
+    #[test]
+    fn a_local_etcd_belongs_only_to_its_own_cluster() {
+        let (own, default) = ("https://10.0.0.1:2380", "http://localhost:2380");
+        for (endpoints, listed, own_peer, want) in [
+            ("localhost:2379", "", own, true),
+            ("https://10.0.0.2:2379", "https://10.0.0.1:2380/", own, true),
+            ("https://10.9.0.1:2379", "https://10.9.0.1:2380", own, false),
+            ("https://10.9.0.1:2379", default, default, false),
+            ("127.0.0.1:2383", "https://10.0.0.1:2382", own, false),
+        ] {
+            let local = (&["https://127.0.0.1:2379/"][..], &[own_peer][..]);
+            assert_eq!(is_same_cluster((endpoints, &[listed]), local), want, "{endpoints}");
+        }
+    }
+
+    #[test]
+    fn no_remedy_works_against_a_distribution() {
+        let dir = DataDirFacts {
+            is_empty: true,
+            corruption: Some(String::new()),
+            wal_ids: Some((7, 2)),
+            ..DataDirFacts::default()
+        };
+        let mut findings = check_data_dir(&dir, Some((7, &[1])), None);
+        let orphan = DataDirFacts { orphan_pid: Some(1), revision: Some(9), ..dir };
+        findings.extend(check_data_dir(&orphan, Some((7, &[1])), Some(2)));
+        adapt_remedies(&mut findings);
+        for Finding { remedy, .. } in findings {
+            assert!(remedy.contains("rekindle runbook"), "{remedy}");
+            assert!(!remedy.contains("rekindle re"), "{remedy}");
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The archives and the restore point that the runbook's commands name.
+
+use super::{IDENTITY_PLACEHOLDER, POINT_PLACEHOLDER, quote_path};
+use rekindle_archive::Archive;
+use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::host_files::local_hostname;
+use rekindle_ops::local_etcd::procedure::ProcedureValues;
+use rekindle_ops::local_etcd::{LocalEtcd, distributions_on_host};
+use rekindle_ops::source::PointSpec;
+use rekindle_ops::time::now;
+use rekindle_os::exec::shell_quote;
+use std::path::Path;
+
+/// Placeholder for the archive if none is known.
+pub(super) const ARCHIVE_PLACEHOLDER: &str = "ARCHIVE";
+
+/// An archive, as commands name it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ArchiveArgs {
+    /// The archive's name in the text.
+    pub name: String,
+    /// Path or URL, not quoted.
+    pub location: String,
+    /// The storage flags, each after a space.
+    pub store: String,
+    /// The `--identity` flag after a space, unless the archive is known to be unencrypted.
+    pub identity: String,
+    /// Whether the archive may hold host files.
+    pub has_host_files: bool,
+    /// The configured name of this host in the archive.
+    pub host: Option<String>,
+}
+
+impl ArchiveArgs {
+    /// The arguments for a configured archive, given the result of opening it.
+    pub(super) fn configured(
+        archive: &rekindle_config::Archive,
+        opened: &Result<Archive, Failure>,
+    ) -> Self {
+        let flag = |name: &str, value: Option<String>| {
+            value.map(|value| format!(" --{name}={value}")).unwrap_or_default()
+        };
+        let settings = &archive.store;
+        let mut store = flag("endpoint-url", settings.endpoint_url.as_deref().map(shell_quote));
+        store += &flag("region", settings.region.as_deref().map(shell_quote));
+        store += &flag("store-cacert", settings.ca.as_deref().map(quote_path));
+        if settings.virtual_host_style {
+            store += " --virtual-host-style";
+        }
+        let identity = match (opened, archive.identities.first()) {
+            (Ok(opened), _) if !opened.is_encrypted() => None,
+            (_, Some(path)) => Some(quote_path(path)),
+            (_, None) => Some(IDENTITY_PLACEHOLDER.to_owned()),
+        };
+        Self {
+            name: archive.name.clone(),
+            location: archive.place.clone(),
+            store,
+            identity: flag("identity", identity),
+            has_host_files: archive.host_files.is_some(),
+            host: archive.host_files.as_ref().and_then(|files| files.host.clone()),
+        }
+    }
+
+    /// The arguments for an archive of which only the location is known.
+    pub(super) fn at(location: &str) -> Self {
+        let (name, location) = (location.to_owned(), location.to_owned());
+        Self { name, location, has_host_files: true, ..Self::default() }
+    }
+
+    /// The location as one shell word.
+    pub(super) fn quoted(&self) -> String {
+        shell_quote(&self.location)
+    }
+
+    /// The values for a distribution's procedure. `etcd` is this host's etcd, if it is a member.
+    pub(super) fn procedure_values(
+        &self,
+        point: &str,
+        etcd: Option<&LocalEtcd>,
+        version: Option<&str>,
+    ) -> ProcedureValues {
+        let is_node = etcd.is_some() || distributions_on_host().iter().any(|it| it.owns_membership);
+        let own_name = || is_node.then(local_hostname);
+        ProcedureValues {
+            archive: self.location.clone(),
+            point: point.to_owned(),
+            access_flags: format!("{}{}", self.store, self.identity),
+            host: self.host.clone().or_else(own_name).unwrap_or_else(|| "HOST".to_owned()),
+            version: version.unwrap_or("ETCD-VERSION").to_owned(),
+            data_dir: etcd.and_then(|etcd| etcd.path_flag("data-dir")),
+        }
+    }
+}
+
+/// The values for a distribution's procedure, with the first configured archive and a placeholder
+/// for the restore point.
+pub(crate) fn default_procedure_values(
+    context: &Context,
+    etcd: Option<&LocalEtcd>,
+    version: Option<&str>,
+) -> ProcedureValues {
+    let archive = match context.cluster().and_then(|cluster| cluster.archives.first()) {
+        Some(archive) => ArchiveArgs::configured(archive, &open_configured(archive)),
+        None => ArchiveArgs::at(ARCHIVE_PLACEHOLDER),
+    };
+    archive.procedure_values(POINT_PLACEHOLDER, etcd, version)
+}
+
+/// Splits `ARCHIVE`, `ARCHIVE@POINT`, `@POINT` or `POINT`. The archive need not be reachable.
+pub(super) fn split_source(text: &str) -> Result<(Option<&str>, Option<&str>), Failure> {
+    if Path::new(text).exists() {
+        return Ok((Some(text), None));
+    }
+    match text.rsplit_once('@') {
+        Some((archive, point)) => {
+            PointSpec::parse(point, now())?;
+            Ok((Some(archive).filter(|archive| !archive.is_empty()), Some(point)))
+        }
+        None if PointSpec::parse(text, now()).is_ok() && !text.contains('/') => {
+            Ok((None, Some(text)))
+        }
+        None => Ok((Some(text), None)),
+    }
+}
