@@ -123,7 +123,7 @@ impl Validator {
         if check.fails_after == 0 || check.well_after == 0 {
             self.reject(at, "the failure threshold and the success threshold must be at least 1");
         }
-        let has_member = cluster.member.is_some() || cluster.manifest.is_some();
+        let has_member = cluster.member.is_some() || cluster.names_local_etcd();
         if check.repair && !(check.enabled && has_member) {
             let message = "automatic repair requires health checks and a local etcd member: set `member` or \
                  `manifest`, and do not set `healthCheck.enabled` to false";
@@ -203,7 +203,7 @@ impl Validator {
             self.snapshots(&at, job);
             for (number, to) in job.to.iter().enumerate() {
                 let at = format!("{at}.destinations[{number}]");
-                if !files.insert(to) {
+                if !files.insert(canonical_location(to)) {
                     self.reject(&at, format!("snapshot destination {to} is listed twice"));
                 }
                 if places.contains(&canonical_location(to)) {
@@ -226,12 +226,15 @@ impl Validator {
     }
 
     fn connection(&mut self, at: &str, cluster: &Cluster) {
-        if cluster.endpoints.is_empty() && cluster.manifest.is_none() {
+        if cluster.endpoints.is_empty() && !cluster.names_local_etcd() {
             self.reject(
                 at,
                 "no etcd endpoint is configured: set `endpoints`, or set `manifest` to the path \
-                 of etcd's static pod manifest",
+                 of etcd's static pod manifest, or set `localEtcd` to `auto`",
             );
+        }
+        if cluster.manifest.is_some() && cluster.local_etcd.is_some() {
+            self.reject(&format!("{at}.localEtcd"), "cannot be combined with `manifest`");
         }
         for (number, endpoint) in cluster.endpoints.iter().enumerate() {
             let at = format!("{at}.endpoints[{number}]");

@@ -14,6 +14,7 @@ mod fixtures;
 pub mod host_files;
 pub mod import;
 pub mod init;
+pub mod local_etcd;
 pub mod options;
 pub mod outcome;
 pub mod preflight;

@@ -97,6 +97,9 @@ pub struct ConnectOptions {
     pub keepalive_timeout: Option<Duration>,
     /// Static pod manifest that supplies the endpoints and certificates.
     pub from_manifest: Option<PathBuf>,
+    /// The local etcd that supplies the endpoints and certificates: `auto`, `none`, a unit, a file
+    /// or a process ID.
+    pub local_etcd: Option<String>,
     /// Domain for DNS discovery. It is not supported, so any value is refused.
     pub discovery_srv: Option<String>,
 }

@@ -245,7 +245,7 @@ impl OutputArgs {
 #[derive(Clone, Debug, Default, ClapArgs)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct ConnectArgs {
-    /// Comma-separated etcd endpoints [default: from the static pod manifest, else 127.0.0.1:2379]
+    /// Comma-separated etcd endpoints [default: from the etcd on this host, else 127.0.0.1:2379]
     #[arg(long, value_name = "URLS")]
     pub endpoints: Option<String>,
     /// Use all endpoints from the cluster's member list.
@@ -289,8 +289,15 @@ pub(crate) struct ConnectArgs {
     /// Read endpoints and certificates from a static pod manifest. kubeadm's manifest is used
     /// automatically if it exists and no endpoint is given.
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
-          default_missing_value = rekindle_ops::access::manifest::KUBEADM_PATH)]
+          default_missing_value = rekindle_ops::local_etcd::manifest::KUBEADM_PATH)]
     pub from_manifest: Option<PathBuf>,
+    /// Read endpoints and certificates from the etcd on this host. WHICH is auto, a systemd unit,
+    /// the path of a manifest, configuration file or environment file, a process ID, or none. If no
+    /// endpoint is given, the host is searched unless WHICH or REKINDLE_LOCAL_ETCD is none.
+    #[arg(long, value_name = "WHICH", num_args = 0..=1, require_equals = true,
+          default_missing_value = "auto", conflicts_with = "from_manifest",
+          value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub local_etcd: Option<String>,
     /// Ignored; accepted for compatibility with etcdctl. The endpoint's scheme selects TLS.
     #[arg(long, hide = true, num_args = 0..=1, require_equals = true, value_parser = parse_bool)]
     pub insecure_transport: Option<Option<bool>>,
@@ -316,6 +323,7 @@ impl From<&ConnectArgs> for ConnectOptions {
             keepalive_time,
             keepalive_timeout,
             from_manifest,
+            local_etcd,
             insecure_transport: _,
             discovery_srv,
         } = args.clone();
@@ -334,6 +342,7 @@ impl From<&ConnectArgs> for ConnectOptions {
             keepalive_time,
             keepalive_timeout,
             from_manifest,
+            local_etcd,
             discovery_srv,
         }
     }

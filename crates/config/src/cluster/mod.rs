@@ -20,12 +20,16 @@ pub struct Cluster {
     /// hyphens.
     pub name: String,
     /// Client URLs of the cluster, such as `https://10.0.0.1:2379`. Other members are discovered
-    /// automatically. If empty, the endpoints are read from `manifest`.
+    /// automatically. If empty, the endpoints are read from `manifest` or `localEtcd`.
     #[serde(default)]
     pub endpoints: Vec<String>,
     /// Path of the local etcd's static pod manifest. It supplies the endpoints and certificates
     /// that are not set here.
     pub manifest: Option<PathBuf>,
+    /// The etcd on this host: a systemd unit, the path of a manifest, configuration file or
+    /// environment file, `auto` to search for it, or `none`. It supplies the member's settings and,
+    /// if `endpoints` is empty, the endpoints and certificates.
+    pub local_etcd: Option<String>,
     /// CA bundle that verifies etcd's server certificates.
     pub cacert: Option<PathBuf>,
     /// Client certificate file for etcd.
@@ -40,7 +44,7 @@ pub struct Cluster {
     /// dashboard show.
     pub paused: Option<String>,
     /// The etcd member on this host, for commands that stop, replace or recover it. Not needed if
-    /// `manifest` is set.
+    /// `manifest` or `localEtcd` is set.
     pub member: Option<LocalMember>,
     /// Health checks of the cluster's members.
     #[serde(rename = "healthCheck", alias = "check", default)]
@@ -64,6 +68,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// Whether `manifest` or `localEtcd` names an etcd on this host.
+    #[must_use]
+    pub fn names_local_etcd(&self) -> bool {
+        self.manifest.is_some() || self.local_etcd.as_ref().is_some_and(|which| which != "none")
+    }
+
     /// Whether continuous backup runs for this cluster.
     #[must_use]
     pub fn has_capture(&self) -> bool {

@@ -61,7 +61,7 @@ impl Unattended {
     pub(crate) fn validate(&self, cluster: &Cluster) -> Vec<(String, String)> {
         let mut errors = Vec::new();
         let mut reject = |field: &str, message: String| errors.push((field.to_owned(), message));
-        if cluster.member.is_none() && cluster.manifest.is_none() {
+        if cluster.member.is_none() && !cluster.names_local_etcd() {
             reject(
                 "",
                 "automatic recovery requires a local etcd member: set `member` or `manifest`"

@@ -1,12 +1,15 @@
 //! Builds the etcd client. Settings come from options, then the configuration or the environment,
-//! then the manifest, then etcdctl's defaults.
+//! then the local etcd, then etcdctl's defaults.
 
-use super::manifest::{KUBEADM_PATH, Manifest};
 use crate::context::Context;
 use crate::error::Failure;
+use crate::local_etcd::manifest::{KUBEADM_PATH, Manifest};
+use crate::local_etcd::{self, LOCAL_ETCD_VAR, LocalEtcd, NO_SEARCH};
 use crate::options::ConnectOptions;
 use rekindle_client::{Client, Config, Credentials, Timeouts, TlsFiles};
 use rekindle_config::{Cluster, parse_duration};
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -26,16 +29,20 @@ pub struct Connection {
 /// Looks up an environment variable. Tests substitute their own lookup.
 pub type EnvLookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Builds a client from the options, the configuration, the environment and the manifest.
+/// Builds a client from the options, the configuration, the environment and the local etcd.
 pub fn connect(context: &Context, options: &ConnectOptions) -> Result<Connection, Failure> {
     let configured = context.cluster();
     let path = configured.and_then(|cluster| cluster.manifest.as_ref());
-    let manifest = match path.zip(context.state_dir()).filter(|_| options.from_manifest.is_none()) {
-        Some((path, state)) => Some(Manifest::read_or_cached(context, path, &state)?),
-        None => load_manifest(options, &env_var, configured)?,
+    let is_overridden = options.from_manifest.is_some()
+        || options.local_etcd.as_ref().is_some_and(|which| which != NO_SEARCH);
+    let local = match path.zip(context.state_dir()).filter(|_| !is_overridden) {
+        Some((path, state)) => {
+            Some(local_etcd::from_manifest(Manifest::read_or_cached(context, path, &state)?))
+        }
+        None => load_local_etcd(context, options, configured)?,
     };
     let (config, all_members) =
-        build_config(context, options, &env_var, manifest.as_ref(), configured)?;
+        build_config(context, options, &env_var, local.as_ref(), configured)?;
     let client = Client::new(config).map_err(explain)?;
     Ok(Connection { client, all_members })
 }
@@ -44,51 +51,87 @@ pub fn connect(context: &Context, options: &ConnectOptions) -> Result<Connection
 /// each other.
 pub fn check(context: &Context, cluster: &Cluster) -> Result<Client, Failure> {
     let options = ConnectOptions::default();
-    let manifest = load_manifest(&options, &env_var, Some(cluster))?;
-    let (config, _) = build_config(context, &options, &env_var, manifest.as_ref(), Some(cluster))?;
+    let local = load_local_etcd(context, &options, Some(cluster))?;
+    let (config, _) = build_config(context, &options, &env_var, local.as_ref(), Some(cluster))?;
     Client::new(config).map_err(explain)
 }
 
-/// Connection settings from flags, environment and manifest, without a configuration file.
+/// Connection settings from flags, environment and the local etcd, without a configuration file.
 pub struct ResolvedConnection {
     /// The effective settings.
     pub config: Config,
-    /// The manifest that was used, if any.
-    pub manifest_path: Option<PathBuf>,
-    /// The settings that the manifest alone provides.
-    pub from_manifest: Option<Config>,
+    /// The local etcd that was used, if any.
+    pub local: Option<LocalEtcd>,
 }
 
 /// Resolves the connection settings, so that they can be written to a configuration file.
 pub fn resolve(context: &Context, options: &ConnectOptions) -> Result<ResolvedConnection, Failure> {
-    let manifest = load_manifest(options, &env_var, None)?;
-    let alone = |manifest| {
-        build_config(context, &ConnectOptions::default(), &|_| None, Some(manifest), None).ok()
-    };
-    Ok(ResolvedConnection {
-        config: build_config(context, options, &env_var, manifest.as_ref(), None)?.0,
-        from_manifest: manifest.as_ref().and_then(alone).map(|(config, _)| config),
-        manifest_path: manifest.map(|manifest| manifest.path),
-    })
+    let local = load_local_etcd(context, options, None)?;
+    let (config, _) = build_config(context, options, &env_var, local.as_ref(), None)?;
+    Ok(ResolvedConnection { config, local })
 }
 
-/// Reads the requested manifest, or kubeadm's default one if nothing else identifies the cluster.
-fn load_manifest(
+/// Reads the requested local etcd, or searches for one if nothing else identifies the cluster.
+fn load_local_etcd(
+    context: &Context,
     options: &ConnectOptions,
-    env: EnvLookup<'_>,
     configured: Option<&Cluster>,
-) -> Result<Option<Manifest>, Failure> {
-    let configured_path = configured.and_then(|cluster| cluster.manifest.as_ref());
-    if let Some(path) = options.from_manifest.as_ref().or(configured_path) {
-        return Manifest::read(path).map(Some);
+) -> Result<Option<LocalEtcd>, Failure> {
+    let manifest = |path: &Path| Manifest::read(path).map(local_etcd::from_manifest).map(Some);
+    if let Some(path) = &options.from_manifest {
+        return manifest(path);
     }
-    if configured.is_some() {
-        return Ok(None);
+    let which = match (options.local_etcd.clone(), configured) {
+        (Some(which), _) if which != NO_SEARCH => Some(which),
+        (_, Some(Cluster { manifest: Some(path), .. })) => return manifest(path),
+        (_, Some(cluster)) => cluster.local_etcd.clone().filter(|_| cluster.endpoints.is_empty()),
+        (which, None) => which.or_else(|| env_var(LOCAL_ETCD_VAR)),
+    };
+    let has_endpoints = options.endpoints.is_some() || etcdctl_var(&env_var, "ENDPOINTS").is_some();
+    match which.as_deref() {
+        Some(NO_SEARCH) => Ok(None),
+        Some(which) => local_etcd::read_named(context, which).map(Some),
+        None if has_endpoints || configured.is_some() => Ok(None),
+        None => search(context, options),
     }
-    let named = options.endpoints.is_some() || etcdctl_var(env, "ENDPOINTS").is_some();
-    let kubeadm = Path::new(KUBEADM_PATH);
-    let implied = !named && kubeadm.exists();
-    implied.then(|| Manifest::read(kubeadm)).transpose()
+}
+
+/// Searches this host. If that yields no endpoint, etcdctl's default applies as long as it answers.
+fn search(context: &Context, options: &ConnectOptions) -> Result<Option<LocalEtcd>, Failure> {
+    let failure = match local_etcd::search_host(context) {
+        Ok(None) => return Ok(None),
+        Ok(Some(local)) if local.client().endpoints.is_empty() => no_client_url_error(&local),
+        Ok(Some(local)) => {
+            let endpoints = local.client().endpoints.join(",");
+            context.info(format!("Using etcd at {endpoints}, from {}", local.description()));
+            return Ok(Some(local));
+        }
+        Err(failure) => failure,
+    };
+    let uses_tls = options.cacert.is_some()
+        || options.insecure_skip_tls_verify == Some(true)
+        || etcdctl_var(&env_var, "CACERT").is_some();
+    if Path::new(KUBEADM_PATH).exists() || !default_endpoint_answers(uses_tls).unwrap_or(false) {
+        return Err(failure);
+    }
+    context.warn(format!("using {DEFAULT_ENDPOINT}; {}", failure.message));
+    Ok(None)
+}
+
+/// Whether the default endpoint accepts connections and, without TLS, speaks HTTP/2.
+fn default_endpoint_answers(uses_tls: bool) -> std::io::Result<bool> {
+    /// The client preface and an empty SETTINGS frame.
+    const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    const SETTINGS_FRAME: u8 = 4;
+    let mut stream = TcpStream::connect(DEFAULT_ENDPOINT)?;
+    if uses_tls {
+        return Ok(true);
+    }
+    stream.set_read_timeout(Some(Timeouts::default().dial))?;
+    stream.write_all(PREFACE)?;
+    let mut header = [0; 4];
+    stream.read_exact(&mut header)?;
+    Ok(matches!(header, [0, _, _, SETTINGS_FRAME]))
 }
 
 /// Reads an environment variable, treating an empty value as unset.
@@ -114,7 +157,7 @@ fn build_config(
     context: &Context,
     options: &ConnectOptions,
     env: EnvLookup<'_>,
-    manifest: Option<&Manifest>,
+    local: Option<&LocalEtcd>,
     configured: Option<&Cluster>,
 ) -> Result<(Config, bool), Failure> {
     let environment = env;
@@ -128,27 +171,29 @@ fn build_config(
     let configured_endpoints = configured.map(|cluster| cluster.endpoints.join(","));
     let configured_endpoints = configured_endpoints.filter(|endpoints| !endpoints.is_empty());
     let named = options.endpoints.clone().or_else(|| etcdctl_var(env, "ENDPOINTS"));
-    // A manifest names one member, but its certificates work for all. A configuration often lists
+    // A local etcd is one member, but its certificates work for all. A configuration often lists
     // only one member too.
-    let all_members = options.cluster
-        || (named.is_none() && (manifest.is_some() || configured_endpoints.is_some()));
-    let endpoints = match (named.or(configured_endpoints), manifest) {
+    let all_members =
+        options.cluster || (named.is_none() && (local.is_some() || configured_endpoints.is_some()));
+    let endpoints = match (named.or(configured_endpoints), local) {
         (Some(endpoints), _) => endpoints,
-        (None, Some(manifest)) => {
-            manifest_endpoint(manifest).ok_or_else(|| no_client_url_error(manifest))?
+        (None, Some(local)) if local.client().endpoints.is_empty() => {
+            return Err(no_client_url_error(local));
         }
+        (None, Some(local)) => local.client().endpoints.join(","),
         (None, None) => DEFAULT_ENDPOINT.to_owned(),
     };
     let files = configured.and_then(Cluster::tls).unwrap_or_default();
-    let path = |flag: &Option<PathBuf>, file: Option<PathBuf>, name: &str, listed: &str| {
+    let found = local.map(|local| local.client().clone()).unwrap_or_default();
+    let path = |flag: &Option<PathBuf>, file: Option<PathBuf>, name: &str, found| {
         let given = flag.clone().or(file);
         let given = given.or_else(|| etcdctl_var(env, name).map(PathBuf::from));
-        given.or_else(|| manifest?.path_flag(listed))
+        given.or(found)
     };
     let tls = TlsFiles {
-        ca_cert: path(&options.cacert, files.ca_cert, "CACERT", "trusted-ca-file"),
-        cert: path(&options.cert, files.cert, "CERT", "cert-file"),
-        key: path(&options.key, files.key, "KEY", "key-file"),
+        ca_cert: path(&options.cacert, files.ca_cert, "CACERT", found.cacert),
+        cert: path(&options.cert, files.cert, "CERT", found.cert),
+        key: path(&options.key, files.key, "KEY", found.key),
         insecure_skip_verify: options
             .insecure_skip_tls_verify
             .or_else(|| parse_switch(&etcdctl_var(env, "INSECURE_SKIP_TLS_VERIFY")?))
@@ -168,19 +213,12 @@ fn build_config(
     Ok((config, all_members))
 }
 
-/// The member's loopback client URL if it has one, else its first client URL.
-fn manifest_endpoint(manifest: &Manifest) -> Option<String> {
-    let listed = manifest.flag("listen-client-urls").or(manifest.flag("advertise-client-urls"))?;
-    let urls: Vec<_> = listed.split(',').map(str::trim).filter(|url| !url.contains("$(")).collect();
-    let is_local = |url: &&&str| url.contains("//127.") || url.contains("//localhost");
-    urls.iter().find(is_local).or(urls.first()).map(ToString::to_string)
-}
-
-/// The error for a manifest without a usable client URL. The default endpoint is not used instead,
-/// because another etcd may listen there.
-fn no_client_url_error(manifest: &Manifest) -> Failure {
-    let path = manifest.path.display();
-    Failure::refused(format!("cannot determine etcd's client URL from manifest {path}")).remedy(
+/// The error for a local etcd without a usable client URL. The default endpoint is not used
+/// instead, because another etcd may listen there.
+fn no_client_url_error(local: &LocalEtcd) -> Failure {
+    let cause = local.unreadable().map(|it| format!(": {}", it.message)).unwrap_or_default();
+    let source = local.description();
+    Failure::refused(format!("cannot determine etcd's client URL from {source}{cause}")).remedy(
         "set --endpoints, or endpoints in the configuration; if etcd uses TLS, also set --cacert, \
          --cert and --key",
     )
@@ -234,14 +272,14 @@ mod tests {
     fn resolve_with_env(
         options: &ConnectOptions,
         env: &[(&str, &str)],
-        manifest: Option<&Manifest>,
+        local: Option<&LocalEtcd>,
     ) -> Result<(Config, bool), Failure> {
         let env: BTreeMap<_, _> = env.iter().copied().collect();
         build_config(
             &test_context(),
             options,
             &|name| env.get(name).map(ToString::to_string),
-            manifest,
+            local,
             None,
         )
     }
@@ -298,7 +336,7 @@ spec:
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("etcd.yaml");
         std::fs::write(&path, yaml).unwrap();
-        let manifest = Manifest::read(&path).unwrap();
+        let manifest = local_etcd::from_manifest(Manifest::read(&path).unwrap());
         let (config, all) = resolve_with_env(&default_options(), &[], Some(&manifest)).unwrap();
         assert_eq!((config.endpoints, all), (vec!["https://127.0.0.1:2379".to_owned()], true));
         let tls = config.tls.unwrap();
@@ -318,7 +356,7 @@ spec:
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("etcd.yaml");
             std::fs::write(&path, yaml).unwrap();
-            let manifest = Manifest::read(&path).unwrap();
+            let manifest = local_etcd::from_manifest(Manifest::read(&path).unwrap());
             let refused = resolve_with_env(&default_options(), &[], Some(&manifest)).unwrap_err();
             assert_eq!(refused.code, Code::Refused, "{flag}");
             let given = ConnectOptions { endpoints: Some("c:1".to_owned()), ..default_options() };

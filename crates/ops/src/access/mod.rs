@@ -9,6 +9,4 @@ pub mod key_pin;
 pub mod mounts;
 pub mod spool;
 pub mod store;
-
-pub use crate::local_etcd::manifest;
 pub mod topology;

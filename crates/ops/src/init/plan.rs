@@ -8,7 +8,6 @@ use super::{SetupOptions, etcd, storage};
 use crate::access::cluster::env_var;
 use crate::access::key_files::load_identities;
 use crate::access::key_pin::KeyPin;
-use crate::access::manifest::KUBEADM_PATH;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{ReadKeyOptions, StorageOptions};
@@ -61,7 +60,11 @@ impl SetupPlan {
         paths.check(directory_of(&location))?;
         let etcd = etcd::resolve(context, &options.connect, &paths)?;
         let storage = storage::resolve(&options.store, &location, &paths)?;
-        let host_files = etcd.manifest.as_deref() == Some(Path::new(KUBEADM_PATH));
+        let host_files =
+            etcd.local.as_ref().is_some_and(|it| !it.distribution.host_files.is_empty());
+        if let Some(local) = &etcd.local {
+            context.show(&local.summary());
+        }
         let (config_file, config) = plan_config(&ConfigValues {
             name: options.cluster_name.as_deref().unwrap_or("main"),
             listen: &options.listen,

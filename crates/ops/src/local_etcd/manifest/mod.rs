@@ -6,8 +6,11 @@
 //! A command that changes data uses [`Manifest::setting`] and [`Manifest::directory`], which fail
 //! unless the value is exactly what etcd will use. [`Manifest::flag`] is a best effort.
 
-mod pod;
+pub(super) mod pod;
 mod remembered;
+mod stray;
+
+pub use stray::{stray_etcd_manifests, stray_manifests};
 
 use crate::error::Failure;
 use pod::{EtcdContainer, Pod, has_reference};
@@ -31,7 +34,7 @@ pub struct Manifest {
     /// Path of the manifest while its pod runs.
     pub path: PathBuf,
     yaml: String,
-    etcd: EtcdContainer,
+    pub(super) etcd: EtcdContainer,
 }
 
 impl Manifest {

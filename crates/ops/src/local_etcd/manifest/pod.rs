@@ -8,7 +8,7 @@ use std::path::{Component, Path, PathBuf};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Pod {
+pub(in crate::local_etcd) struct Pod {
     #[serde(default)]
     pub kind: String,
     spec: PodSpec,
@@ -72,8 +72,14 @@ struct HostPath {
 
 /// The etcd container, as the kubelet would start it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct EtcdContainer {
+pub(in crate::local_etcd) struct EtcdContainer {
     pub image: Option<String>,
+    /// The expanded command line.
+    pub argv: Vec<String>,
+    /// The expanded environment.
+    pub variables: BTreeMap<String, String>,
+    /// etcd's `--config-file`, as a path in the container.
+    pub config_file: Option<String>,
     /// Flags of the command line and of the environment. A value that only the running pod knows remains as `$(NAME)`.
     pub flags: Flags,
     /// The flags that the environment sets.
@@ -90,7 +96,16 @@ pub(super) struct EtcdContainer {
 impl Pod {
     /// Resolves the etcd container. The error explains why the pod has no single etcd container.
     pub(super) fn resolve_etcd(&self) -> Result<EtcdContainer, &'static str> {
-        let container = self.etcd_container()?;
+        self.etcd_container().map(|container| self.resolve(container))
+    }
+
+    /// Resolves the container with this name.
+    pub(in crate::local_etcd) fn resolve_named(&self, name: &str) -> Option<EtcdContainer> {
+        let container = self.spec.containers.iter().find(|container| container.name == name)?;
+        Some(self.resolve(container))
+    }
+
+    fn resolve(&self, container: &Container) -> EtcdContainer {
         let variables = container.variables();
         let argv: Vec<_> = container.argv().map(|word| expand(word, &variables)).collect();
         // etcd ignores an empty variable.
@@ -99,7 +114,8 @@ impl Pod {
         let mut flags = from_env.clone();
         flags.extend(flags_from_args(argv.iter().map(String::as_str)));
         let mut opaque = container.indirection_reason(&argv);
-        if let Some(file) = flags.get("config-file").filter(|file| !file.is_empty()) {
+        let config_file = flags.get("config-file").filter(|file| !file.is_empty()).cloned();
+        if let Some(file) = &config_file {
             opaque = Some(format!("etcd reads all its settings from --config-file {file}"));
             flags.clear();
         }
@@ -115,15 +131,18 @@ impl Pod {
         let mut mounts: Vec<_> = container.volume_mounts.iter().map(mount).collect();
         mounts.sort_by_key(|(inside, _)| std::cmp::Reverse(inside.components().count()));
         let (image, working_dir) = (container.image.clone(), container.working_dir.clone());
-        Ok(EtcdContainer {
+        EtcdContainer {
             image,
+            argv,
+            variables: variables.into_iter().map(|(name, it)| (name.to_owned(), it)).collect(),
+            config_file,
             flags,
             from_env,
             opaque_reason: opaque,
             incomplete_reason: incomplete,
             working_dir,
             mounts,
-        })
+        }
     }
 
     fn etcd_container(&self) -> Result<&Container, &'static str> {
@@ -206,7 +225,7 @@ impl EtcdContainer {
     }
 
     /// Maps a container path to the host. The error explains why the host path is unknown.
-    pub(super) fn host_path(&self, path: &Path) -> Result<PathBuf, String> {
+    pub(in crate::local_etcd) fn host_path(&self, path: &Path) -> Result<PathBuf, String> {
         let shown = path.display();
         let inside = match &self.working_dir {
             _ if path.is_absolute() => path.to_owned(),

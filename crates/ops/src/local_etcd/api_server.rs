@@ -1,0 +1,70 @@
+//! Reads how the local kube-apiserver connects to etcd.
+
+use super::host::Host;
+use super::manifest::pod::Pod;
+use super::settings::{SettingSource, Settings};
+use super::static_pod::host_path;
+use super::url::Url;
+use crate::error::Failure;
+use rekindle_config::etcd_flags::flags_from_args;
+use std::path::{Path, PathBuf};
+
+/// Paths of the API server's manifest: kubeadm's, kOps's and RKE2's.
+pub(super) const MANIFESTS: [&str; 3] = [
+    "/etc/kubernetes/manifests/kube-apiserver.yaml",
+    "/etc/kubernetes/manifests/kube-apiserver.manifest",
+    "/var/lib/rancher/rke2/agent/pod-manifests/kube-apiserver.yaml",
+];
+
+/// The `--etcd-*` flags of an API server.
+#[derive(Clone, Debug)]
+pub(super) struct ApiServer {
+    pub manifest: PathBuf,
+    pub settings: Settings,
+}
+
+impl ApiServer {
+    /// Reads a manifest. `None` if it is not that of an API server with `--etcd-servers`.
+    pub(super) fn read(host: &Host, path: &Path) -> Result<Option<Self>, Failure> {
+        let pod = serde_saphyr::from_str::<Pod>(&host.read(path)?).ok();
+        let Some(container) = pod.and_then(|pod| pod.resolve_named("kube-apiserver")) else {
+            return Ok(None);
+        };
+        // Older kOps versions pass the whole command line to a shell.
+        let words = container.argv.iter().flat_map(|word| word.split_whitespace());
+        let (source, mut settings) = (SettingSource::Manifest(path.into()), Settings::default());
+        for (name, value) in flags_from_args(words) {
+            let name = match name.as_str() {
+                "etcd-cafile" => "ca-file",
+                "etcd-certfile" => "cert-file",
+                "etcd-keyfile" => "key-file",
+                "etcd-servers" => "servers",
+                "etcd-prefix" => "prefix",
+                _ => continue,
+            };
+            settings.set(name, &value, &source, &|path| host_path(&container, path));
+        }
+        let found = Self { manifest: path.to_owned(), settings };
+        Ok((!found.servers().is_empty()).then_some(found))
+    }
+
+    /// The API server on this host, if its manifest can be read.
+    pub(super) fn find(host: &Host) -> Option<Self> {
+        MANIFESTS.iter().find_map(|path| Self::read(host, Path::new(path)).ok()?)
+    }
+
+    pub(super) fn servers(&self) -> Vec<Url<'_>> {
+        self.settings.urls("servers")
+    }
+
+    /// The key prefix, with a slash at the start and none at the end.
+    pub(super) fn prefix(&self) -> String {
+        format!("/{}", self.settings.value("prefix").unwrap_or("registry").trim_matches('/'))
+    }
+
+    /// Whether the API server connects to the etcd with these settings.
+    pub(super) fn uses(&self, etcd: &Settings) -> bool {
+        let own = [etcd.urls("listen-client-urls"), etcd.urls("advertise-client-urls")].concat();
+        self.servers().iter().any(|server| own.iter().any(|url| url.accepts(server)))
+    }
+}

@@ -1,0 +1,33 @@
+//! Finds the etcd on this host and reads its settings.
+//!
+//! Each source (manifest, systemd unit, environment file, configuration file, process, API server)
+//! has a module that produces a [`LocalEtcd`]. `search` collects and chooses among them, and
+//! `distribution` is the table of what differs between distributions.
+
+mod api_server;
+mod client;
+mod config_file;
+mod distribution;
+mod env_file;
+mod host;
+pub mod manifest;
+mod model;
+pub mod procedure;
+pub mod process;
+mod search;
+mod select;
+mod settings;
+mod shell;
+mod static_pod;
+#[cfg(test)]
+mod tests;
+mod unit;
+mod url;
+
+pub(crate) use distribution::DISTRIBUTIONS;
+pub use distribution::{Distribution, distributions_on_host, ensure_directory_not_owned};
+pub use model::{ClientSettings, LocalEtcd, Supervisor};
+pub use procedure::Procedure;
+pub use select::{LOCAL_ETCD_VAR, Selector, discover, read_unit, selected};
+pub(crate) use select::{NO_SEARCH, from_manifest, read_named, search_host};
+pub use settings::SettingSource;

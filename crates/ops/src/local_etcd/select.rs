@@ -1,0 +1,138 @@
+//! Decides from the flags, the configuration and the environment which etcd is meant.
+
+use super::api_server::ApiServer;
+use super::host::Host;
+use super::manifest::Manifest;
+use super::model::LocalEtcd;
+use super::process::Process;
+use super::search::{self, SearchResult};
+use super::static_pod;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::ConnectOptions;
+use rekindle_protocol::exit::Code;
+use std::path::Path;
+
+/// The variable that stands in for `--local-etcd`.
+pub const LOCAL_ETCD_VAR: &str = "REKINDLE_LOCAL_ETCD";
+/// The value of `--local-etcd` that turns the search off.
+pub(crate) const NO_SEARCH: &str = "none";
+
+/// The flags that name a local etcd, in the order of their precedence.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Selector<'a> {
+    /// `--from-manifest`.
+    pub from_manifest: Option<&'a Path>,
+    /// `--local-etcd`.
+    pub local_etcd: Option<&'a str>,
+    /// `--unit`.
+    pub unit: Option<&'a str>,
+}
+
+impl ConnectOptions {
+    /// The options that name a local etcd.
+    pub fn selector(&self) -> Selector<'_> {
+        Selector {
+            from_manifest: self.from_manifest.as_deref(),
+            local_etcd: self.local_etcd.as_deref(),
+            unit: None,
+        }
+    }
+}
+
+/// The etcd that the flags, the configuration or [`LOCAL_ETCD_VAR`] name. The host is searched only
+/// if they say `auto`.
+pub fn selected(context: &Context, selector: Selector<'_>) -> Result<Option<LocalEtcd>, Failure> {
+    let cluster = context.cluster();
+    let configured = Selector {
+        from_manifest: cluster.and_then(|cluster| cluster.manifest.as_deref()),
+        local_etcd: cluster.and_then(|cluster| cluster.local_etcd.as_deref()),
+        unit: cluster.and_then(|cluster| cluster.member.as_ref()?.unit.as_deref()),
+    };
+    for Selector { from_manifest: manifest, local_etcd, unit } in [selector, configured] {
+        if let Some(path) = manifest {
+            return Ok(Some(from_manifest(Manifest::read(path)?)));
+        }
+        if let Some(which) = local_etcd.filter(|which| *which != NO_SEARCH) {
+            return read_named(context, which).map(Some);
+        }
+        if let Some(unit) = unit {
+            return read_unit(unit).map(Some);
+        }
+    }
+    let which = effective_value(context, selector).filter(|which| which != NO_SEARCH);
+    which.map(|which| read_named(context, &which)).transpose()
+}
+
+/// [`selected`], else the etcd that a search of this host finds.
+///
+/// # Errors
+/// Several deployments are equally likely, or none was found and a source could not be read.
+pub fn discover(context: &Context, selector: Selector<'_>) -> Result<Option<LocalEtcd>, Failure> {
+    match selected(context, selector)? {
+        None if effective_value(context, selector).is_none() => search_host(context),
+        etcd => Ok(etcd),
+    }
+}
+
+/// `--local-etcd`, else the configuration's `localEtcd`, else the environment variable.
+fn effective_value(context: &Context, selector: Selector<'_>) -> Option<String> {
+    let given = selector.local_etcd.or_else(|| context.cluster()?.local_etcd.as_deref());
+    let variable = || std::env::var(LOCAL_ETCD_VAR).ok().filter(|value| !value.is_empty());
+    given.map(str::to_owned).or_else(variable)
+}
+
+/// Reads the settings of the etcd that a systemd unit runs, whether it is running or not.
+pub fn read_unit(unit: &str) -> Result<LocalEtcd, Failure> {
+    let host = Host::local();
+    Ok(search::complete(&host, search::read_unit(&host, unit)?, ApiServer::find(&host)))
+}
+
+/// The etcd of a manifest that is already read.
+pub(crate) fn from_manifest(manifest: Manifest) -> LocalEtcd {
+    let host = Host::local();
+    search::complete(&host, static_pod::read(&host, manifest), ApiServer::find(&host))
+}
+
+/// Searches this host, and warns about the deployments that were not chosen.
+pub(crate) fn search_host(context: &Context) -> Result<Option<LocalEtcd>, Failure> {
+    let Some(SearchResult { chosen, others }) = search::search(&Host::local())? else {
+        return Ok(None);
+    };
+    if !others.is_empty() {
+        let others: Vec<_> = others.iter().map(search::choice).collect();
+        context.warn(format!(
+            "this host has several etcd deployments; using {}. To use another one, pass {}",
+            chosen.description(),
+            others.join(" or ")
+        ));
+    }
+    Ok(Some(chosen))
+}
+
+/// Reads what a value of `--local-etcd` other than `none` names.
+pub(crate) fn read_named(context: &Context, which: &str) -> Result<LocalEtcd, Failure> {
+    if which != "auto" {
+        return read_on(&Host::local(), which);
+    }
+    search_host(context)?.ok_or_else(|| {
+        Failure::new(Code::NotFound, "no etcd found on this host").remedy(
+            "pass etcd's unit, manifest, configuration file or environment file with \
+             --local-etcd=WHICH, or set --endpoints",
+        )
+    })
+}
+
+pub(super) fn read_on(host: &Host, which: &str) -> Result<LocalEtcd, Failure> {
+    let has_file_suffix = [".yaml", ".yml", ".env", ".conf"].iter().any(|it| which.ends_with(it));
+    let etcd = match which.parse() {
+        Ok(pid) => Process::read(host, pid).map(search::from_process).ok_or_else(|| {
+            Failure::new(Code::NotFound, format!("process {pid} is not a running etcd member"))
+        })?,
+        Err(_) if which.contains('/') || has_file_suffix => {
+            search::read_file(host, Path::new(which))?
+        }
+        Err(_) => search::read_unit(host, which)?,
+    };
+    Ok(search::complete(host, etcd, ApiServer::find(host)))
+}

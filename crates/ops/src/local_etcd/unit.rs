@@ -1,0 +1,198 @@
+//! Reads etcd's settings from a systemd unit, as `systemctl show` prints it.
+
+use super::distribution::{self, Distribution};
+use super::host::Host;
+use super::model::{LocalEtcd, Supervisor};
+use super::settings::{HostPath, SettingSource, Variables};
+use super::shell::{Launch, is_command_option, is_proxy, lookup, read_command};
+use super::{config_file, env_file};
+use crate::error::Failure;
+use rekindle_config::etcd_flags::{Flags, flags_from_args};
+use rekindle_protocol::exit::Code;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,MainPID,ExecStart,Environment,\
+                          EnvironmentFiles,UnsetEnvironment,WorkingDirectory,RootDirectory";
+
+/// A unit, which may or may not run etcd.
+pub(super) struct Unit {
+    pub etcd: LocalEtcd,
+    pub program: Program,
+    pub main_pid: Option<u32>,
+    pub is_active: bool,
+}
+
+/// The program that a unit runs.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Program {
+    Etcd,
+    /// `etcd gateway` or `etcd grpc-proxy`.
+    Proxy,
+    /// A distribution's server, which runs etcd itself.
+    Server(&'static Distribution),
+    Other,
+}
+
+/// The names of the units `etcd*.service`, running or not. `None` if systemd does not run.
+pub(super) fn list(host: &Host) -> Option<BTreeSet<String>> {
+    let query = |command| {
+        (host.systemctl)(&[command, "--all", "--full", "--plain", "--no-legend", "etcd*.service"])
+    };
+    // A unit that is stopped and disabled is not loaded, and an instance has no file of its own.
+    let listed = query("list-units").ok()? + "\n" + &query("list-unit-files").unwrap_or_default();
+    let is_unit = |word: &&str| word.ends_with(".service") && !word.ends_with("@.service");
+    let names = listed.lines().filter_map(|line| line.split_whitespace().find(is_unit));
+    Some(names.map(str::to_owned).collect())
+}
+
+/// The output of `systemctl show`.
+struct Properties(String);
+
+impl Properties {
+    fn all(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.0.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
+    }
+
+    fn get(&self, name: &'static str) -> Option<&str> {
+        self.all(name).find(|value| !value.is_empty())
+    }
+
+    /// The words of a list, which systemd quotes as for a shell.
+    fn words(&self, name: &'static str) -> Vec<String> {
+        let mut chars = self.get(name).unwrap_or_default().chars().peekable();
+        read_command(&mut chars, &Variables::new(), &[])
+    }
+}
+
+pub(super) fn read(host: &Host, name: &str) -> Result<Unit, Failure> {
+    let shown = (host.systemctl)(&["show", PROPERTIES, "--", name]).map_err(|reason| {
+        Failure::new(Code::Failed, format!("cannot read unit {name}: {reason}"))
+    })?;
+    let shown = Properties(shown);
+    let Some(command) = shown.all("ExecStart").filter_map(command_line).last() else {
+        let state = shown.get("LoadState").unwrap_or("unknown");
+        return Err(Failure::refused(format!(
+            "cannot read unit {name}: it has no ExecStart (load state: {state})"
+        ))
+        .remedy("list etcd's units: systemctl list-unit-files 'etcd*'"));
+    };
+    let name = shown.get("Id").unwrap_or(name).to_owned();
+    let source = SettingSource::Unit(name.clone());
+    let (variables, files, unreadable) = environment(host, &shown, &source);
+    let words = expand(&command, &variables);
+    let mut launch = Launch::new(host, variables, source.clone());
+    let working_dir = shown.get("WorkingDirectory").unwrap_or("/").trim_start_matches(['!', '-']);
+    launch.working_dir = working_dir.starts_with('/').then(|| working_dir.into());
+    launch.run(&words);
+    let map = |path: &Path| HostPath::resolve(path, launch.working_dir.as_deref());
+    let mut settings = launch.settings(&map);
+    settings.files.extend(files);
+    if let Some(failure) = unreadable {
+        settings.add_unreadable(failure);
+    }
+    if shown.get("RootDirectory").is_some() {
+        settings.doubt_all("the unit sets RootDirectory, so its paths are not the host's");
+    }
+    config_file::follow(host, &mut settings, &map);
+    settings.apply_defaults(&map);
+    let program = match (distribution::of_programs(&launch.programs), &launch.arguments) {
+        (Some(distribution), _) => Program::Server(distribution),
+        (None, Some(arguments)) if is_proxy(arguments) => Program::Proxy,
+        (None, Some(_)) => Program::Etcd,
+        (None, None) => Program::Other,
+    };
+    let mut etcd = LocalEtcd::new(source, Supervisor::Systemd { unit: name }, settings);
+    if let Program::Server(distribution) = program {
+        etcd.distribution = distribution;
+    }
+    Ok(Unit {
+        etcd,
+        program,
+        main_pid: shown.get("MainPID").and_then(|pid| pid.parse().ok()),
+        is_active: !matches!(shown.get("ActiveState"), Some("inactive" | "failed")),
+    })
+}
+
+/// The flags on a unit's command line, whatever program it runs.
+pub(super) fn command_flags(host: &Host, name: &str) -> Flags {
+    let shown = Properties((host.systemctl)(&["show", PROPERTIES, "--", name]).unwrap_or_default());
+    flags_from_args(shown.get("ExecStart").and_then(command_line).unwrap_or_default())
+}
+
+/// The executable and the arguments of one `ExecStart` value.
+fn command_line(shown: &str) -> Option<Vec<&str>> {
+    let path = shown.split_once("path=")?.1.split_once(" ; ")?.0;
+    let argv = shown.split_once("argv[]=")?.1.rsplit_once(" ; ignore_errors=")?.0;
+    Some([path].into_iter().chain(argv.split(' ').skip(1)).collect())
+}
+
+/// The unit's variables, the files that they were read from, and the first read error.
+fn environment(
+    host: &Host,
+    shown: &Properties,
+    source: &SettingSource,
+) -> (Variables, Vec<PathBuf>, Option<Failure>) {
+    let (mut variables, mut files, mut unreadable) = (Variables::new(), Vec::new(), None);
+    for word in shown.words("Environment") {
+        if let Some((name, value)) = word.split_once('=') {
+            variables.insert(name.to_owned(), (value.to_owned(), source.clone()));
+        }
+    }
+    for (pattern, options) in shown.all("EnvironmentFiles").filter_map(|it| it.rsplit_once(" (")) {
+        for path in host.expand_wildcard(pattern).into_iter().map(|(path, _)| path) {
+            match env_file::systemd_variables(host, &path) {
+                Ok(found) => {
+                    variables.extend(found);
+                    files.push(path);
+                }
+                Err(failure) if failure.code == Code::NotFound && options.contains("=yes") => {}
+                Err(failure) => unreadable = unreadable.or(Some(failure)),
+            }
+        }
+    }
+    for word in shown.words("UnsetEnvironment") {
+        variables.retain(|name, (value, _)| *name != word && format!("{name}={value}") != word);
+    }
+    (variables, files, unreadable)
+}
+
+/// Substitutes variables as systemd does: the word `$NAME` becomes any number of words, and
+/// `${NAME}` becomes part of one. `systemctl show` prints no quotes, so all that follows a shell's
+/// `-c` is taken as its script.
+fn expand(command: &[&str], variables: &Variables) -> Vec<String> {
+    let mut words: Vec<String> = Vec::new();
+    for (index, word) in command.iter().enumerate() {
+        match word.strip_prefix('$').filter(|name| env_file::is_name(name)) {
+            Some(name) => {
+                let value = lookup(variables, name).replace('$', "\\$").replace('\n', " ");
+                words.extend(read_command(&mut value.chars().peekable(), variables, &[]));
+            }
+            None => words.push(expand_word(word, variables)),
+        }
+        if command[..index].iter().any(|program| is_command_option(program, word)) {
+            words.push(expand_word(&command[index + 1..].join(" "), variables));
+            break;
+        }
+    }
+    words
+}
+
+fn expand_word(word: &str, variables: &Variables) -> String {
+    let (mut expanded, mut rest) = (String::new(), word);
+    while let Some((before, after)) = rest.split_once('$') {
+        expanded += before;
+        let reference = after.strip_prefix('{').and_then(|after| after.split_once('}'));
+        rest = match reference.filter(|(name, _)| env_file::is_name(name)) {
+            Some((name, after)) => {
+                expanded += &lookup(variables, name);
+                after
+            }
+            None => {
+                expanded.push('$');
+                after.strip_prefix('$').unwrap_or(after)
+            }
+        };
+    }
+    expanded + rest
+}
