@@ -24,7 +24,14 @@ impl Desk {
     fn rekindle(&self, args: &[&str], env: &[(&str, &str)]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
         let envs = env.iter().copied();
-        command.current_dir(self.0.path()).env_clear().envs(envs).args(args).output().unwrap()
+        command
+            .current_dir(self.0.path())
+            .env_clear()
+            .env("REKINDLE_LOCAL_ETCD", "none")
+            .envs(envs)
+            .args(args)
+            .output()
+            .unwrap()
     }
 
     /// Runs `rekindle`, asserts the exit code, and returns its stdout and stderr.

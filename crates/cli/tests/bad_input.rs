@@ -62,7 +62,11 @@ impl Scene {
     fn run(&self, args: &[&str], bytes: &[u8]) -> Output {
         fs::write(self.file(), bytes).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-        command.env_clear().current_dir(self.dir.path()).stdin(Stdio::null());
+        command
+            .env_clear()
+            .env("REKINDLE_LOCAL_ETCD", "none")
+            .current_dir(self.dir.path())
+            .stdin(Stdio::null());
         command.args(args).output().unwrap()
     }
 
@@ -329,7 +333,7 @@ fn rejects_invalid_capture_flags() {
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
         command.args(["capture", "--archive", &archive, flag, value]);
-        let output = command.env_clear().output().unwrap();
+        let output = command.env_clear().env("REKINDLE_LOCAL_ETCD", "none").output().unwrap();
         let told = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{told}");
         assert!(told.contains(flag) && told.contains(want), "{told}");
@@ -344,7 +348,7 @@ fn a_spool_within_the_archive_is_refused() {
     fs::write(archive.path().join("archive.json"), "{}").unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
     command.args(["capture", "--archive", ".", "--spool", "spool"]).current_dir(&archive);
-    let output = command.env_clear().output().unwrap();
+    let output = command.env_clear().env("REKINDLE_LOCAL_ETCD", "none").output().unwrap();
     let told = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(2) && told.contains("unencrypted journal"), "{told}");
 }
@@ -359,7 +363,7 @@ fn rejects_spool_symlinked_into_archive() {
     for (archive, spool) in [("archive", "link/spool"), ("link", "archive/spool")] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
         command.args(["capture", "--archive", archive, "--spool", spool]).current_dir(&folder);
-        let output = command.env_clear().output().unwrap();
+        let output = command.env_clear().env("REKINDLE_LOCAL_ETCD", "none").output().unwrap();
         let told = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(2) && told.contains("unencrypted journal"), "{told}");
     }
@@ -372,7 +376,11 @@ fn invalid_archive_names_get_distinct_errors() {
     let directory = tempfile::tempdir().unwrap();
     let run = |args: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-        command.env_clear().current_dir(directory.path()).stdin(Stdio::null());
+        command
+            .env_clear()
+            .env("REKINDLE_LOCAL_ETCD", "none")
+            .current_dir(directory.path())
+            .stdin(Stdio::null());
         let output = command.args(args).output().unwrap();
         (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
     };
@@ -402,7 +410,14 @@ fn closed_output_pipe_does_not_abort_command() {
     let out = || Stdio::from(std::os::fd::OwnedFd::from(out.try_clone().unwrap()));
     for words in [&["status", "/nowhere"][..], &["no-such-command"], &["--help"]] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-        let status = command.env_clear().args(words).stdout(out()).stderr(out()).status().unwrap();
+        let status = command
+            .env_clear()
+            .env("REKINDLE_LOCAL_ETCD", "none")
+            .args(words)
+            .stdout(out())
+            .stderr(out())
+            .status()
+            .unwrap();
         assert_ne!(status.code(), Some(101), "{words:?} panics");
     }
 }

@@ -106,7 +106,12 @@ impl Host {
     #[track_caller]
     fn run(&self, code: i32, args: &[&str]) -> String {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-        command.env_clear().current_dir(self.0.path()).stdin(Stdio::null()).args(args);
+        command
+            .env_clear()
+            .env("REKINDLE_LOCAL_ETCD", "none")
+            .current_dir(self.0.path())
+            .stdin(Stdio::null())
+            .args(args);
         let output = command.output().unwrap();
         let told = [output.stdout, output.stderr].concat();
         let told = String::from_utf8(told).unwrap();

@@ -14,7 +14,11 @@ const RED: &str = "\x1b[1m\x1b[31m";
 fn on_terminal(command: &str) -> Child {
     let mut script = Command::new("script");
     script.args(["--quiet", "--command", command, "/dev/null"]);
-    script.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).env("TERM", "xterm");
+    script
+        .env_clear()
+        .env("REKINDLE_LOCAL_ETCD", "none")
+        .env("PATH", std::env::var_os("PATH").unwrap())
+        .env("TERM", "xterm");
     script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap()
 }
 

@@ -68,7 +68,12 @@ impl Scratch {
     /// `rekindle` in this directory, with an empty environment.
     pub fn rekindle(&self, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-        command.env_clear().current_dir(self.root()).args(args).stdin(Stdio::null());
+        command
+            .env_clear()
+            .env("REKINDLE_LOCAL_ETCD", "none")
+            .current_dir(self.root())
+            .args(args)
+            .stdin(Stdio::null());
         command
     }
 

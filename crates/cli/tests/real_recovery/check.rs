@@ -13,7 +13,13 @@ const DEADLINE: Duration = Duration::from_secs(90);
 
 fn rekindle(args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-    command.env_clear().args(args).stdin(Stdio::null()).output().unwrap()
+    command
+        .env_clear()
+        .env("REKINDLE_LOCAL_ETCD", "none")
+        .args(args)
+        .stdin(Stdio::null())
+        .output()
+        .unwrap()
 }
 
 fn told(output: &Output) -> String {

@@ -7,7 +7,10 @@ use std::process::{Command, Output, Stdio};
 
 pub fn rekindle<A: AsRef<std::ffi::OsStr>>(words: impl IntoIterator<Item = A>) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-    command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    command
+        .env_clear()
+        .env("REKINDLE_LOCAL_ETCD", "none")
+        .env("PATH", std::env::var_os("PATH").unwrap_or_default());
     command.args(words).stdin(Stdio::null());
     command
 }

@@ -38,7 +38,12 @@ fn shell(line: &str, directory: &Path) -> Command {
     let line = format!("exec {line}{}", if has_spool { " --spool spool" } else { "" });
     let binary = Path::new(env!("CARGO_BIN_EXE_rekindle")).parent().unwrap();
     let mut shell = Command::new("/bin/sh");
-    shell.args(["-ec", &line]).current_dir(directory).env_clear().stdin(Stdio::null());
+    shell
+        .args(["-ec", &line])
+        .current_dir(directory)
+        .env_clear()
+        .env("REKINDLE_LOCAL_ETCD", "none")
+        .stdin(Stdio::null());
     shell.env("PATH", format!("{}:/usr/bin:/bin", binary.display()));
     shell
 }

@@ -9,7 +9,12 @@ use tempfile::TempDir;
 /// Builds a `rekindle` command with an empty environment and no terminal.
 pub fn rekindle() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-    command.env_clear().stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .env_clear()
+        .env("REKINDLE_LOCAL_ETCD", "none")
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     command
 }
 

@@ -24,7 +24,11 @@ pub fn rekindle(bucket: &Bucket) -> Command {
 /// A `rekindle` command with a minimal environment and the most verbose logging.
 pub fn bare() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-    command.env_clear().env("RUST_LOG", "trace").env("HOME", "/nonexistent");
+    command
+        .env_clear()
+        .env("REKINDLE_LOCAL_ETCD", "none")
+        .env("RUST_LOG", "trace")
+        .env("HOME", "/nonexistent");
     // Requests to local servers must not go through a proxy.
     command.env("NO_PROXY", "*");
     command
