@@ -51,7 +51,7 @@ pub(crate) struct RestoreArgs {
     pub members: Option<PathBuf>,
     /// Read the member's name, URLs and directories from a static pod manifest.
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
-          default_missing_value = rekindle_ops::access::manifest::KUBEADM_PATH)]
+          default_missing_value = rekindle_ops::local_etcd::manifest::KUBEADM_PATH)]
     pub from_manifest: Option<PathBuf>,
     /// Read the member's name, URLs, directories and quota from the etcd on this host. WHICH is auto
     /// (search), a unit name, a manifest, a configuration or environment file, a process ID, or none.

@@ -2,9 +2,9 @@
 
 use super::options::RestoreOptions;
 use super::target::{RestoreSettings, TargetDirectories, is_same_path};
-use crate::access::manifest::{KUBEADM_PATH, stray_manifests};
 use crate::context::Context;
 use crate::error::Failure;
+use crate::local_etcd::manifest::{KUBEADM_PATH, stray_manifests};
 use crate::local_etcd::{LocalEtcd, Selector, Supervisor};
 use crate::local_etcd::{discover, distributions_on_host, selected};
 use rekindle_config::static_pod::current_manifest_path;

@@ -3,11 +3,11 @@
 use super::history::KeepHistory;
 use super::options::RestoreOptions;
 use super::separate_hosts::is_placeholder;
-use crate::access::manifest::Manifest;
 use crate::access::mounts::mount_points;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::local_etcd::LocalEtcd;
+use crate::local_etcd::manifest::Manifest;
 use rekindle_client::TlsFiles;
 use rekindle_config::etcd_flags::forces_new_cluster;
 use rekindle_datadir::Place;

@@ -2,8 +2,8 @@
 
 use super::LocalMember;
 use crate::host::{KubeletState, ServiceManager, StartSettings, kubelet_state};
-use rekindle_ops::access::manifest::{stray_etcd_manifests, stray_manifests};
 use rekindle_ops::error::Failure;
+use rekindle_ops::local_etcd::manifest::{stray_etcd_manifests, stray_manifests};
 use rekindle_os::exec::shell_quote;
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
