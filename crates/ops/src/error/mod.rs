@@ -230,7 +230,7 @@ impl From<rekindle_datadir::Error> for Failure {
             ),
             rekindle_datadir::Error::NotADataDir { .. } => Self::refused(message).remedy(
                 "specify etcd's data directory (its --data-dir), an empty directory, or a new \
-                 path; a restore would move aside everything in the given directory",
+                 path; if etcd does use this directory, create an empty member directory in it",
             ),
             rekindle_datadir::Error::LogElsewhere { .. } => Self::refused(message).remedy(
                 "pass etcd's WAL directory as --wal-dir, because the data and the WAL must be \

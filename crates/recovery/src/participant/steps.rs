@@ -158,7 +158,7 @@ impl Participant<'_> {
         let Some((id, _)) = self.current_fence()? else {
             return Ok((paths.data_dir.clone(), data_dir::wal_directory(paths)));
         };
-        let fence = Fence::new(paths, &id)?;
+        let fence = Fence::locate(&RealDisk, paths, &id)?;
         let staged = fence.staged_data_dir();
         if read_mark(&staged).is_some() {
             let wal_dir = fence.staged_wal_dir().unwrap_or_else(|| staged.join("member/wal"));
@@ -258,7 +258,8 @@ impl Participant<'_> {
 
     fn vote(&mut self, epoch: Epoch) -> Result<String, Failure> {
         let fence = self.fence_id(epoch);
-        let (data, wal) = steps::data_paths(&self.local, &Fence::new(&self.local.paths, &fence)?)?;
+        let (data, wal) =
+            steps::data_paths(&self.local, &Fence::locate(&RealDisk, &self.local.paths, &fence)?)?;
         // etcd may have started on an empty directory just before it was fenced.
         let wal_dir = wal.clone().unwrap_or_else(|| data.join("member/wal"));
         self.update_emptied_state(&data, data_dir::wal_metadata(&wal_dir).is_some())?;
@@ -420,7 +421,7 @@ impl Participant<'_> {
         let revision_bump = contents.revision_bump(epoch, &point);
         let restored = self.stage(epoch, &point, revision_bump, &initial_cluster, false)?;
         let fence = self.fence_id(epoch);
-        let fence = Fence::new(&self.local.paths, &fence)?;
+        let fence = Fence::locate(&RealDisk, &self.local.paths, &fence)?;
         let wal_dir =
             fence.staged_wal_dir().unwrap_or_else(|| fence.staged_data_dir().join("member/wal"));
         let found = data_dir::wal_metadata(&wal_dir)
@@ -487,7 +488,9 @@ impl Participant<'_> {
             ));
         }
         let fence = self.fence_id(epoch);
-        empty_start::write_marker(&Fence::new(&self.local.paths, &fence)?.staged_data_dir())?;
+        empty_start::write_marker(
+            &Fence::locate(&RealDisk, &self.local.paths, &fence)?.staged_data_dir(),
+        )?;
         Ok(format!("restored revision {} into a staging directory", restored.revision))
     }
 }

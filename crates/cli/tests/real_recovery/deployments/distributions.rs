@@ -89,6 +89,24 @@ fn k3s() {
 }
 
 #[test]
+fn k3s_without_etcd_and_its_data() {
+    const SERVER: &str = "/var/lib/rancher/k3s/server";
+    let host = Host::new(Version::V3_5);
+    install_rancher_server(&host, "k3s");
+    std::fs::remove_dir_all(host.path(&format!("{SERVER}/db"))).unwrap();
+    for (code, args) in [(10, ["doctor", "--timeout=1s"]), (0, ["runbook", "/srv/archive@42"])] {
+        let text = told(&host.rekindle(code, &args));
+        assert!(text.contains("k3s server --cluster-reset"), "{text}");
+        assert!(!text.contains("rekindle replace") && !text.contains("rekindle recover"), "{text}");
+    }
+    let keys = ["--generate-keys=/etc/one.txt", "--generate-keys=/etc/two.txt"];
+    host.rekindle(0, &[&["archive", "init", ARCHIVE][..], &keys].concat());
+    host.rekindle(0, &["save-files", ARCHIVE]);
+    std::fs::remove_file(host.path(&format!("{SERVER}/token"))).unwrap();
+    assert!(told(&host.rekindle(6, &["save-files", ARCHIVE])).contains("server/token"));
+}
+
+#[test]
 fn rke2() {
     const SERVER: &str = "/var/lib/rancher/rke2/server";
     let mut host = Host::new(Version::V3_6);

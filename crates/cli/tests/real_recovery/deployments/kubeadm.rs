@@ -95,7 +95,7 @@ fn replace_finds_the_other_members_on_kubeadm() {
     host.etcdctl(LOCAL, &["put", "/key", "value"]);
     let before = host.etcdctl(LOCAL, &["member", "list"]);
     while_stopped(&host, || {
-        fs::write(host.path("/var/lib/etcd/member/snap/db"), "corrupt").unwrap()
+        fs::write(host.path("/var/lib/etcd/member/snap/db"), "corrupt").unwrap();
     });
     write_manifest(&host, PKI, 1);
 
