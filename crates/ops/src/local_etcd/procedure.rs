@@ -23,6 +23,8 @@ const BUMP_FLAGS: &str = "--bump-revision=1000000000 --mark-compacted";
 pub struct Procedure {
     /// The distribution's name, as its makers write it.
     pub name: &'static str,
+    /// When the steps apply, and where the distribution documents them.
+    preface: &'static str,
     /// Default of the distribution's own data directory. Empty if no command needs it.
     root: &'static str,
     /// Path of etcd's data directory inside `root`.
@@ -88,7 +90,7 @@ impl Procedure {
             ("{root}", shell_quote(&root.to_string_lossy())),
             ("{version}", shell_quote(version)),
         ];
-        let mut text = String::new();
+        let mut text = format!("{}\n\n", self.preface);
         for (number, (instruction, commands)) in (1..).zip(steps) {
             let _ = writeln!(text, "{number}. {instruction}\n");
             for command in *commands {
@@ -145,7 +147,8 @@ const RANCHER_EXPORT: Step = (
 );
 const RANCHER_TOKEN: Step = (
     "Only if that server is new or has lost `server/token`: restore its files. The snapshot is \
-     unusable without the original token, which encrypts the cluster's keys inside it:",
+     unusable without the original token, which encrypts the cluster's keys inside it. If the \
+     configuration sets `token`, it must be the same one:",
     &["{restore-files} --to=/ --replace{access}"],
 );
 const RANCHER_MOVE_DATA: &str = "mv {root}/server/db {root}/server/db.before-$(date +%s)";
@@ -153,18 +156,22 @@ const RANCHER_RESET: &str = "On the chosen server, remove `server` from the conf
      is set, because a reset refuses it. Reset the cluster to the snapshot, wait for the command \
      to exit, and start the service:";
 const RANCHER_JOIN_ALL: &str = "On each other server, one at a time, set `server` in the \
-     configuration to the chosen server's URL. Move the old data aside, and join again:";
+     configuration to the chosen server's URL, and `token` to the content of its `server/token`. \
+     Move the old data aside, and join again:";
 const RANCHER_DELETE_NODE: Step = (
     "On a healthy server, delete the lost server's node. This also removes its etcd member:",
     &["kubectl delete node NODE"],
 );
 const RANCHER_JOIN_ONE: &str = "On the lost server, set `server` in the configuration to a \
-     healthy server's URL. Without it, the server creates a new, empty cluster. Move the old data \
-     aside, and join again:";
+     healthy server's URL, and `token` to the content of its `server/token`. Without `server`, it \
+     creates a new, empty cluster. Move the old data aside, and join again:";
 
 /// k3s, which runs etcd inside `k3s server`.
 pub static K3S: Procedure = Procedure {
     name: "k3s",
+    preface: "These steps apply only to embedded etcd, whose data is in `server/db/etcd`. They do \
+              not apply to SQLite (`server/db/state.db`) or to a `datastore-endpoint`. Compare \
+              them with the documentation of your release: https://docs.k3s.io",
     root: "/var/lib/rancher/k3s",
     etcd_dir: "server/db/etcd",
     restore: &[
@@ -196,6 +203,8 @@ const RKE2_STOP: &[&str] = &["systemctl stop rke2-server", "rke2-killall.sh"];
 /// RKE2, which writes etcd's static pod manifest at each start.
 pub static RKE2: Procedure = Procedure {
     name: "RKE2",
+    preface: "These steps apply only to embedded etcd, not to a `datastore-endpoint`. Compare them \
+              with the documentation of your release: https://docs.rke2.io",
     root: "/var/lib/rancher/rke2",
     etcd_dir: "server/db/etcd",
     restore: &[
@@ -230,6 +239,7 @@ const K0S_TOKEN: Step = (
 );
 const K0S_JOIN: &[&str] = &[
     "k0s reset --data-dir={root}",
+    "# k0s recommends a reboot here. Afterwards, continue in the same directory.",
     "k0s install controller --data-dir={root} --token-file=\"$PWD/controller.token\"",
     "k0s start",
 ];
@@ -237,6 +247,9 @@ const K0S_JOIN: &[&str] = &[
 /// k0s, whose controller runs etcd as a child process.
 pub static K0S: Procedure = Procedure {
     name: "k0s",
+    preface: "These steps apply only to the etcd that k0s runs, not to kine or an external \
+              cluster. k0s documents restores only from its own backups, so compare the steps \
+              with the documentation of your release: https://docs.k0sproject.io",
     root: "/var/lib/k0s",
     etcd_dir: "etcd",
     restore: &[
@@ -250,9 +263,15 @@ pub static K0S: Procedure = Procedure {
             &["{restore-files} --to=/ --replace{access}"],
         ),
         (
-            "Pack the snapshot and the certificates as a k0s backup:",
-            &["tar -czf rekindle-restore/k0s_backup_rekindle.tar.gz -C rekindle-restore \
-               etcd-snapshot.db -C {root} pki"],
+            "Pack the snapshot, the configuration and the certificates as a k0s backup. The \
+             restore takes etcd's peer address from this configuration, so copy the file that \
+             the controller uses if it has another path:",
+            &[
+                "cp /etc/k0s/k0s.yaml rekindle-restore/ || k0s config create > \
+                 rekindle-restore/k0s.yaml",
+                "tar -czf rekindle-restore/k0s_backup_rekindle.tar.gz -C rekindle-restore \
+                 etcd-snapshot.db k0s.yaml -C {root} pki",
+            ],
         ),
         ("On every controller, stop k0s and move etcd's data aside:", &["k0s stop", K0S_MOVE_DATA]),
         (
@@ -302,12 +321,15 @@ const OPENSHIFT_GUARD_ON: Step = (
 /// OpenShift, whose etcd operator owns the membership.
 pub static OPENSHIFT: Procedure = Procedure {
     name: "OpenShift",
+    preface: "The steps differ between releases. Compare them with \"Control plane backup and \
+              restore\" in the documentation of your release: https://docs.redhat.com",
     root: "",
     etcd_dir: "",
     restore: &[
         (
             "Choose one control-plane node. On that node, as root, export a restore point from \
-             the OpenShift release that the cluster runs. OpenShift bumps the revision itself:",
+             the OpenShift release that the cluster runs. Current releases bump the revision \
+             themselves:",
             &[MAKE_DIRECTORY, "{export} rekindle-restore/snapshot_rekindle.db{access}"],
         ),
         (
@@ -337,7 +359,7 @@ pub static OPENSHIFT: Procedure = Procedure {
         (
             "If the machine itself is lost, replace it as OpenShift's documentation describes \
              (\"Replacing an unhealthy etcd member\"). Otherwise, stop etcd on its node, and move \
-             its data aside:",
+             its data aside. Older releases lack the script: follow that page instead:",
             &[
                 "/usr/local/bin/disable-etcd.sh",
                 "mv /var/lib/etcd/member /var/lib/etcd-member.before-$(date +%s)",
@@ -368,6 +390,8 @@ pub static OPENSHIFT: Procedure = Procedure {
 /// kOps, whose etcd-manager restores only from its own backup store.
 pub static KOPS: Procedure = Procedure {
     name: "kOps",
+    preface: "kOps documents restores only from etcd-manager's own backups. Compare these steps \
+              with the documentation of your release: https://kops.sigs.k8s.io",
     root: "",
     etcd_dir: "",
     restore: &[
@@ -386,8 +410,9 @@ pub static KOPS: Procedure = Procedure {
              restore. BACKUP-STORE is `STATE-STORE/CLUSTER/backups/etcd/main`. The `events` \
              cluster has its own store and its own restore:",
             &[
-                "aws s3 cp --recursive rekindle-restore BACKUP-STORE/rekindle-restore",
-                "etcd-manager-ctl --backup-store=BACKUP-STORE restore-backup rekindle-restore",
+                "backup=$(date -u +%Y-%m-%dT%H:%M:%SZ)-000001",
+                "aws s3 cp --recursive rekindle-restore \"BACKUP-STORE/$backup\"",
+                "etcd-manager-ctl --backup-store=BACKUP-STORE restore-backup \"$backup\"",
             ],
         ),
         (
@@ -396,23 +421,25 @@ pub static KOPS: Procedure = Procedure {
             &["crictl stop $(crictl ps --quiet --name=etcd-manager)"],
         ),
         (
-            "Revisions start again, so every client's cache is invalid. Replace all nodes. Then \
-             check that the `kubernetes` endpoints list only current API servers:",
+            "Check that the `kubernetes` endpoints list only current API servers. If not, delete \
+             the old addresses under `/registry/masterleases/` in etcd. Then replace all nodes, \
+             because revisions start again and every client's cache is invalid:",
             &[
-                "kops rolling-update cluster --force --cloudonly --yes",
-                "kubectl get endpoints kubernetes",
+                "kubectl get endpoints kubernetes -o yaml",
+                "kops rolling-update cluster --force --yes",
             ],
         ),
     ],
     replace: &[
         (
-            "If the member's volume is lost, create it again. Without `--yes`, the command only \
-             shows its changes:",
-            &["kops update cluster --yes"],
+            "If the member's volume is lost or its data is damaged, follow the documentation of \
+             kOps and etcd-manager instead of the next step.",
+            &[],
         ),
         (
             "Replace the instance. etcd-manager attaches the volume to the new instance, and \
-             brings the member back into the cluster:",
+             brings the member back into the cluster. If the node is down, add `--cloudonly` and \
+             give the instance's ID:",
             &["kops delete instance NODE --yes"],
         ),
     ],
@@ -424,6 +451,8 @@ const TALOS_WIPE: &str =
 /// Talos, which has no shell: the commands run on a workstation.
 pub static TALOS: Procedure = Procedure {
     name: "Talos",
+    preface: "Compare these steps with \"Disaster Recovery\" in the documentation of your release: \
+              https://docs.siderolabs.com",
     root: "",
     etcd_dir: "",
     restore: &[
@@ -487,6 +516,13 @@ mod tests {
             let parsed = Command::new("sh").arg("-nc").arg(commands.join("\n")).status().unwrap();
             assert!(parsed.success(), "{text}");
             assert_eq!(Procedure::named(&procedure.name.to_lowercase()), Some(procedure));
+        }
+    }
+
+    #[test]
+    fn k3s_steps_say_that_they_need_embedded_etcd() {
+        for text in [K3S.restore_steps(&values()), K3S.replace_steps(&values())] {
+            assert!(text.starts_with("These steps apply only to embedded etcd"), "{text}");
         }
     }
 
