@@ -1,15 +1,15 @@
-//! Reads etcdbrctl's settings from its flags or from an etcd-druid `Etcd` resource.
+//! Reads etcdbrctl's settings from its flags, its configuration file or an etcd-druid `Etcd` resource.
 
 use super::document::Document;
 use super::flags::Flags;
-use super::shell::{Command, Shell};
+use super::shell::{Command, Shell, UNRESOLVED};
 use super::{
     Bucket, Cluster, ConvertError, Job, Note, S3_CREDENTIAL_VARS, Settings, UNKNOWN_BUCKET,
     container, join_location,
 };
 use jiff::SignedDuration;
 
-/// The settings that the flags and the resource have in common.
+/// The settings that the flags, the file and the resource have in common.
 #[derive(Default)]
 struct BrctlSettings {
     schedule: Option<String>,
@@ -81,6 +81,44 @@ pub(super) fn from_druid(document: &Document) -> Result<Settings, ConvertError> 
         notes.push(Note::Agent(DEFRAGMENT_NOTE.to_owned()));
     }
     Ok(to_settings(tool, parsed, cluster, notes))
+}
+
+/// Whether `document` is a file for etcdbrctl's `--config-file`.
+pub(super) fn is_config(document: &Document) -> bool {
+    document.peek("/snapstoreConfig").is_object()
+}
+
+/// Reads etcdbrctl's configuration file.
+pub(super) fn from_config(document: &Document) -> Settings {
+    let snapshotter = |name: &str| document.text(&format!("/snapshotterConfig/{name}"));
+    let store = |name: &str| document.text(&format!("/snapstoreConfig/{name}"));
+    let is_limited = snapshotter("garbageCollectionPolicy").as_deref() == Some("LimitBased");
+    let parsed = BrctlSettings {
+        schedule: snapshotter("schedule"),
+        delta_period: snapshotter("deltaSnapshotPeriod"),
+        provider: store("provider"),
+        container: store("container"),
+        prefix: store("prefix"),
+        endpoint: store("endpointOverride"),
+        region: None,
+        max_backups: is_limited
+            .then(|| snapshotter("maxBackups").unwrap_or_else(|| DEFAULT_MAX_BACKUPS.to_owned())),
+    };
+    let listed = document.elements("/etcdConnectionConfig/endpoints");
+    let mut endpoints: Vec<_> = listed.iter().filter_map(|at| document.text(at)).collect();
+    if endpoints.is_empty() {
+        endpoints.push("127.0.0.1:2379".to_owned());
+    }
+    let [cacert, cert, key] = ["caFile", "certFile", "keyFile"].map(|name| {
+        let path = document.text(&format!("/etcdConnectionConfig/{name}"))?;
+        Some(if path.starts_with('/') { path } else { format!("/{UNRESOLVED}PWD/{path}") })
+    });
+    let cluster = Cluster { endpoints, cacert, cert, key, manifest: None };
+    let mut notes = Vec::new();
+    if !document.peek("/defragmentationSchedule").is_null() {
+        notes.push(Note::Agent(DEFRAGMENT_NOTE.to_owned()));
+    }
+    to_settings("an etcdbrctl configuration", parsed, cluster, notes)
 }
 
 /// Reads the etcdbrctl container of a pod, of a workload such as a StatefulSet, or of an excerpt.

@@ -3,7 +3,7 @@
 use super::document::Document;
 use super::flags::Flags;
 use super::shell::{Command, Shell, SyntaxError, Word, is_name};
-use super::{ConvertError, Job, Note, Settings, container, list_note};
+use super::{ConvertError, Job, Note, Settings, container, list_note, resources};
 
 type Converted = Vec<Result<Settings, ConvertError>>;
 
@@ -134,6 +134,9 @@ pub(super) fn from_cron_job(document: &Document) -> Converted {
         for settings in jobs.iter_mut().flatten() {
             container::mark_command(document, at);
             container::use_host_paths(document, pod, at, settings);
+        }
+        if jobs.is_empty() {
+            jobs.extend(resources::from_cluster_backup(document, at).map(Ok));
         }
         found.extend(jobs);
     }

@@ -35,9 +35,10 @@ pub enum OutputForm {
 pub enum ConvertError {
     /// The input matches no supported tool.
     #[error(
-        "unrecognized input: expected an etcd-druid Etcd resource, etcdbrctl flags, a k3s or \
-             rke2 configuration, an OpenShift Backup resource, an Alauda EtcdBackupConfiguration, \
-             or a CronJob, crontab or script that runs etcdctl snapshot save"
+        "unrecognized input: expected an etcd-druid Etcd resource, etcdbrctl flags or \
+             configuration, a k3s or rke2 configuration, an OpenShift Backup resource or CronJob, \
+             an Alauda EtcdBackupConfiguration, or a CronJob, crontab or script that runs etcdctl \
+             snapshot save"
     )]
     Unknown,
     /// The input was recognised, but configures no usable backup.
@@ -236,6 +237,7 @@ fn from_document(document: &Document, path: &str) -> Vec<Result<Settings, Conver
         Some("Backup") if !is_velero => vec![resources::from_openshift(document)],
         Some("EtcdBackupConfiguration") => vec![resources::from_alauda(document)],
         Some("CronJob") => cron::from_cron_job(document),
+        None if brctl::is_config(document) => vec![Ok(brctl::from_config(document))],
         None if rancher::is_rancher_config(document) => vec![rancher::from_config(document, path)],
         _ => brctl::from_workload(document).map(Ok).into_iter().collect(),
     }

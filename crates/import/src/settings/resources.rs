@@ -7,17 +7,20 @@ use super::{
 };
 use jiff::SignedDuration;
 
+/// The number of backups that OpenShift keeps by default.
+const OPENSHIFT_DEFAULT_BACKUPS: u64 = 15;
+const OPENSHIFT_DIRECTORY: &str = "/var/lib/etcd-backup";
+const OPENSHIFT_FILE: &str = "snapshot-%Y%m%dT%H%M%SZ.db";
+const NODE_NOTE: &str = "Replace NODE with the name of this control-plane node. Each node needs \
+     its own configuration file.";
+
 /// Reads a `Backup` resource (API group `config.openshift.io`).
 pub(super) fn from_openshift(document: &Document) -> Result<Settings, ConvertError> {
     let tool = "an OpenShift Backup resource";
     let Some(schedule) = document.text("/spec/etcd/schedule") else {
         return Err(ConvertError::Empty { tool, what: "spec.etcd.schedule is missing" });
     };
-    let mut notes = vec![Note::Agent(
-        "Replace NODE with the name of this control-plane node. Each node needs its own \
-         configuration file."
-            .to_owned(),
-    )];
+    let mut notes = vec![Note::Agent(NODE_NOTE.to_owned())];
     if let Some(claim) = document.text("/spec/etcd/pvcName") {
         let what = format!(
             "The PersistentVolumeClaim {claim} is not mounted. Set a directory or a bucket as the \
@@ -34,20 +37,51 @@ pub(super) fn from_openshift(document: &Document) -> Result<Settings, ConvertErr
         );
     } else {
         let number = document.number(&format!("{policy}/retentionNumber/maxNumberOfBackups"));
-        keep.extend(number.map(|number| ("last", number.to_string())));
+        keep.push(("last", number.unwrap_or(OPENSHIFT_DEFAULT_BACKUPS).to_string()));
     }
+    let to = vec![join_location(OPENSHIFT_DIRECTORY, &[OPENSHIFT_FILE])];
+    let time_zone = document.text("/spec/etcd/timeZone");
+    let job = Job { schedule, time_zone, destinations: to, retention: keep, ..Job::default() };
+    Ok(Settings { tool, cluster: openshift_cluster(), paused: None, job, notes })
+}
+
+/// Reads a container that runs OpenShift's `cluster-backup.sh`. The caller adds the schedule.
+///
+/// The script runs on a node, usually through `oc debug` and `chroot`, so only its argument is read.
+pub(super) fn from_cluster_backup(document: &Document, container: &str) -> Option<Settings> {
+    let lists = ["command", "args"].map(|it| document.elements(&format!("{container}/{it}")));
+    let words: Vec<_> =
+        lists.iter().flatten().filter_map(|at| document.peek(at).as_str()).collect();
+    let script = words.join(" ");
+    let (_, arguments) = script.split_once("cluster-backup.sh")?;
+    let argument = arguments.split_whitespace().find(|word| !word.starts_with('-'));
+    let is_plain = |path: &&str| path.starts_with('/') && !path.contains(['$', '`']);
+    let directory = argument.map(|word| word.trim_matches(['"', '\'', ';'])).filter(is_plain);
+    let directory = literal(directory.unwrap_or(OPENSHIFT_DIRECTORY));
+    let notes = vec![
+        Note::Agent(NODE_NOTE.to_owned()),
+        "The commands around cluster-backup.sh were not converted. Check the destination, and set \
+         `retention` to delete old snapshots."
+            .into(),
+        "cluster-backup.sh also saves the static pod resources, which a restore needs. A snapshot \
+         does not contain them: see docs/host-files.md."
+            .into(),
+    ];
+    let destinations = vec![join_location(&directory, &["rekindle", OPENSHIFT_FILE])];
+    let job = Job { destinations, ..Job::default() };
+    let tool = "an OpenShift backup CronJob";
+    Some(Settings { tool, cluster: openshift_cluster(), paused: None, job, notes })
+}
+
+fn openshift_cluster() -> Cluster {
     let certs = "/etc/kubernetes/static-pod-resources/etcd-certs";
-    let cluster = Cluster {
+    Cluster {
         endpoints: vec!["https://localhost:2379".to_owned()],
         cacert: Some(format!("{certs}/configmaps/etcd-all-bundles/server-ca-bundle.crt")),
         cert: Some(format!("{certs}/secrets/etcd-all-certs/etcd-peer-NODE.crt")),
         key: Some(format!("{certs}/secrets/etcd-all-certs/etcd-peer-NODE.key")),
         manifest: None,
-    };
-    let to = vec!["/var/lib/etcd-backup/snapshot-%Y%m%dT%H%M%SZ.db".to_owned()];
-    let time_zone = document.text("/spec/etcd/timeZone");
-    let job = Job { schedule, time_zone, destinations: to, retention: keep, ..Job::default() };
-    Ok(Settings { tool, cluster, paused: None, job, notes })
+    }
 }
 
 /// Reads an `EtcdBackupConfiguration` resource (API group `enhancement.cluster.alauda.io`).

@@ -27,7 +27,7 @@ fn samples_match_expected_output() {
         }
         count += 1;
     }
-    assert_eq!(count, 9);
+    assert_eq!(count, 11);
 }
 
 #[test]
@@ -123,6 +123,7 @@ fn carries_over_or_lists_nested_settings() {
     let openshift = "kind: Backup\nspec: {etcd: {schedule: '@daily', retentionPolicy: \
                      {retentionType: RetentionSize, retentionSize: {maxSizeOfBackupsGb: 5}}}}";
     check(openshift, OutputForm::Agent, &["retentionPolicy.retentionSize.maxSizeOfBackupsGb"]);
+    check("kind: Backup\nspec: {etcd: {schedule: '@daily'}}", OutputForm::Agent, &["last: 15\n"]);
     let brctl = "- --storage-provider=S3\n- --store-container=b\n- --schedule=0 3 * * *\n\
                  - --etcd-password=canary";
     check(brctl, OutputForm::Agent, &["\"0 3 * * *\"", "converted: --etcd-password"]);
