@@ -125,6 +125,13 @@ impl<'a> Entry<'a> {
         Ok(entry)
     }
 
+    /// The member that this entry adds, updates, promotes or removes, if it is a membership change.
+    #[must_use]
+    pub fn changed_member(&self) -> Option<Member> {
+        let data = (self.kind == EntryKind::ConfChange).then_some(self.data)?;
+        Some(ConfChange::parse(data)?.member)
+    }
+
     pub(crate) fn to_bytes(self) -> Vec<u8> {
         let kind = match self.kind {
             EntryKind::Normal => 0,

@@ -1,9 +1,10 @@
-//! Recognises keys of the v2 API, which exist only in a member's WAL and raft snapshots.
+//! Reads the v2 store, whose keys exist only in a member's WAL and raft snapshots.
 //!
 //! The v2 store keeps the membership below `/0` and users' keys below `/1`. Source: etcd 3.5
 //! `server/etcdserver/{server,v2_server}.go`, `api/etcdserverpb/etcdserver.proto` (Request).
 
 use crate::wire::Fields;
+use serde_json::Value;
 
 /// How the JSON form of the v2 store introduces a node below `/1`. Quotes in values are escaped, so
 /// a value cannot contain this.
@@ -13,6 +14,26 @@ const KEY_NODE: &[u8] = b"\"Path\":\"/1/";
 #[must_use]
 pub fn store_has_keys(store: &[u8]) -> bool {
     store.windows(KEY_NODE.len()).any(|window| window == KEY_NODE)
+}
+
+/// The peer URLs of the members in the data of a raft snapshot. Invalid data has none.
+#[must_use]
+pub fn peer_urls(store: &[u8]) -> Vec<String> {
+    let store: Value = serde_json::from_slice(store).unwrap_or_default();
+    let members = store["Root"]["Children"]["0"]["Children"]["members"]["Children"].as_object();
+    let urls = |member: &Value| -> Option<Vec<String>> {
+        let attributes = member["Children"]["raftAttributes"]["Value"].as_str()?;
+        let attributes: Value = serde_json::from_str(attributes).ok()?;
+        Some(
+            attributes["peerURLs"]
+                .as_array()?
+                .iter()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+                .collect(),
+        )
+    };
+    members.into_iter().flat_map(|members| members.values()).filter_map(urls).flatten().collect()
 }
 
 /// Whether the data of a raft entry is a v2 request that writes a user's key.
@@ -27,7 +48,7 @@ pub(crate) fn is_key_write(entry: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{snap, wire};
+    use crate::{Member, MemberId, snap, wire};
 
     #[test]
     fn only_writes_of_user_keys_count() {
@@ -45,6 +66,14 @@ mod tests {
             assert_eq!(is_key_write(&entry), want, "{method} {path}");
         }
         assert!(!is_key_write(&[0xff; 9]));
+    }
+
+    #[test]
+    fn reads_the_peer_urls_of_a_store() {
+        let urls = vec!["https://10.0.0.1:2380".to_owned(), "https://m1:2380".to_owned()];
+        let member = Member { peer_urls: urls.clone(), ..Member::with_id(MemberId(7)) };
+        assert_eq!(peer_urls(snap::v2_store(&[member]).as_bytes()), urls);
+        assert!(peer_urls(b"{\"Root\":[").is_empty());
     }
 
     #[test]

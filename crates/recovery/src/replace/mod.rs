@@ -2,6 +2,7 @@
 
 mod peers;
 mod promote;
+mod recorded_peers;
 #[cfg(test)]
 mod tests;
 

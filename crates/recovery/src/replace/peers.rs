@@ -4,6 +4,7 @@
 //! cluster ID is the one in this member's data. Only the resumption of a replacement that has no old
 //! data lacks both, and accepts a list with a peer URL from etcd's own settings.
 
+use super::recorded_peers;
 use crate::host::{ServiceManager, current_manifest_path};
 use crate::member::{LocalMember, data_dir};
 use rekindle_client::{Client, Endpoint, MemberList, Timeouts, members_at_peer_url};
@@ -42,12 +43,9 @@ pub(super) async fn with_other_members(
     };
     let mut found = search.run(configured_peers(local), apiserver_endpoints(context, local)).await;
     for (data, wal) in &directories {
-        // Reading the database takes longer, so it comes last.
-        if found.is_empty()
-            && let Ok((data, _)) = data_dir::facts(data, Some(wal), None)
-        {
-            let peers = data.members.into_iter().flat_map(|voter| voter.peer_urls);
-            found = search.run(peers.collect(), Vec::new()).await;
+        // Reading the data takes longer, so it comes last.
+        if found.is_empty() {
+            found = search.run(recorded_peers::read(data, wal), Vec::new()).await;
         }
     }
     let Some((_, list)) = found.first() else {
