@@ -101,6 +101,11 @@ impl Leaf {
         Self { not_before: now + Duration::days(1), not_after: now + Duration::days(2), ..self }
     }
 
+    /// Makes the certificate valid for long enough that no health check warns about it.
+    pub fn valid_for_a_year(self) -> Self {
+        Self { not_after: OffsetDateTime::now_utc() + Duration::days(365), ..self }
+    }
+
     fn params(&self) -> CertificateParams {
         let mut params = CertificateParams::new(self.names.clone()).expect("names are ASCII");
         params.distinguished_name.push(DnType::CommonName, &self.common_name);

@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 
 /// Convert another backup tool's settings to an agent or operator configuration
 ///
-/// Supported inputs: an etcd-druid Etcd resource, etcdbrctl flags, a k3s or rke2 configuration, an
-/// OpenShift Backup, an Alauda EtcdBackupConfiguration, and CronJobs or a crontab that run `etcdctl
-/// snapshot save`. If the file contains several of these, all are converted. Comments in the output
+/// Supported inputs: an etcd-druid Etcd resource, etcdbrctl's flags or configuration file, a k3s or
+/// rke2 configuration, an OpenShift Backup, an Alauda EtcdBackupConfiguration, and CronJobs, a
+/// crontab or a script that run `etcdctl snapshot save` or OpenShift's cluster-backup.sh. If the
+/// file contains several of these, all are converted. Nothing is executed. Comments in the output
 /// list the settings that were not converted. Secrets are never copied.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ConvertArgs {

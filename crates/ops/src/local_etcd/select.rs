@@ -64,13 +64,16 @@ pub fn selected(context: &Context, selector: Selector<'_>) -> Result<Option<Loca
     which.map(|which| read_named(context, &which)).transpose()
 }
 
-/// [`selected`], else the etcd that a search of this host finds.
+/// [`selected`], else the etcd that a search of this host finds. The search prints nothing, because
+/// the connection has already named the other deployments.
 ///
 /// # Errors
 /// Several deployments are equally likely, or none was found and a source could not be read.
 pub fn discover(context: &Context, selector: Selector<'_>) -> Result<Option<LocalEtcd>, Failure> {
     match selected(context, selector)? {
-        None if effective_value(context, selector).is_none() => search_host(context),
+        None if effective_value(context, selector).is_none() => {
+            Ok(search::search(&Host::local())?.map(|found| found.chosen))
+        }
         etcd => Ok(etcd),
     }
 }

@@ -86,7 +86,7 @@ impl Host {
     }
 
     fn install(&self, stem: &str, leaf: &Leaf) {
-        let files = self.ca.issue("issued", leaf);
+        let files = self.ca.issue("issued", &leaf.clone().valid_for_a_year());
         for (from, extension) in [(files.cert, "crt"), (files.key, "key")] {
             self.write(&format!("{stem}.{extension}"), &fs::read_to_string(from).unwrap());
         }
