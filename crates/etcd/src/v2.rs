@@ -20,12 +20,14 @@ pub fn store_has_keys(store: &[u8]) -> bool {
 #[must_use]
 pub fn peer_urls(store: &[u8]) -> Vec<String> {
     let store: Value = serde_json::from_slice(store).unwrap_or_default();
-    let members = store["Root"]["Children"]["0"]["Children"]["members"]["Children"].as_object();
+    let members =
+        store.pointer("/Root/Children/0/Children/members/Children").and_then(Value::as_object);
     let urls = |member: &Value| -> Option<Vec<String>> {
-        let attributes = member["Children"]["raftAttributes"]["Value"].as_str()?;
+        let attributes = member.pointer("/Children/raftAttributes/Value")?.as_str()?;
         let attributes: Value = serde_json::from_str(attributes).ok()?;
         Some(
-            attributes["peerURLs"]
+            attributes
+                .get("peerURLs")?
                 .as_array()?
                 .iter()
                 .filter_map(Value::as_str)

@@ -5,8 +5,9 @@
 //! last environment file, which overrides the unit's other variables.
 
 use super::setting_text::{replace_flag, replace_variable, set_config_keys};
-use super::unit::{INCLUDES, ISOLATORS, Unit, file_name, words};
+use super::unit::{INCLUDES, Unit, is_isolator, words};
 use super::{StartSettings, env_var_name};
+use rekindle_ops::local_etcd::programs::file_name;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -165,7 +166,7 @@ fn add_variable(
         text.is_edited = true;
         return Ok("the container's environment file".to_owned());
     }
-    let isolator = words.iter().map(|word| file_name(word)).find(|word| ISOLATORS.contains(word));
+    let isolator = words.iter().map(|word| file_name(word)).find(|word| is_isolator(word));
     let isolator = isolator.or(after("env").filter(|word| *word == "-i").map(|_| "env -i"));
     if let Some(program) = isolator.filter(|_| !words.contains(&variable)) {
         return Err(format!("{program} does not pass {variable} to etcd"));

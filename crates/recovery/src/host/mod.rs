@@ -15,8 +15,10 @@ pub use rekindle_config::etcd_flags::{
 };
 pub use rekindle_config::static_pod::{current_manifest_path, patch};
 pub(crate) use static_pod::{KubeletState, held_manifests, kubelet_state};
+pub(crate) use unit::is_missing;
 
 use rekindle_config::static_pod::held_path;
+use rekindle_os::exec::shell_quote;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -91,14 +93,39 @@ impl ServiceManager {
         Self::Systemd { unit: systemd::full_name(unit) }
     }
 
-    /// Checks that a unit can start etcd.
+    /// Checks that a unit can start etcd once `data_dir` exists.
     ///
     /// # Errors
     /// [`HostError::CannotStart`] if it cannot.
-    pub(crate) fn ensure_startable(&self) -> Result<(), HostError> {
+    pub(crate) fn ensure_startable(&self, data_dir: &Path) -> Result<(), HostError> {
         match self {
-            Self::Systemd { unit } => systemd::ensure_startable(unit),
+            Self::Systemd { unit } => systemd::ensure_startable(unit, data_dir),
             Self::Command { .. } | Self::StaticPod { .. } => Ok(()),
+        }
+    }
+
+    /// Whether the unit or the start command may provide a file that the host lacks now.
+    pub(crate) fn may_supply(&self, path: &Path) -> bool {
+        match self {
+            Self::Command { .. } => true,
+            Self::Systemd { unit } => systemd::may_supply(unit, path),
+            Self::StaticPod { .. } => false,
+        }
+    }
+
+    /// A sentence with the state and the result of the unit, if there is one.
+    pub(crate) fn unit_state(&self) -> Option<String> {
+        match self {
+            Self::Systemd { unit } => systemd::describe_state(unit),
+            Self::Command { .. } | Self::StaticPod { .. } => None,
+        }
+    }
+
+    /// Adds the unit's state and the command that shows its log to the message of a timeout.
+    pub(crate) fn with_unit_state(&self, message: String) -> String {
+        match self {
+            Self::Systemd { unit } => format!("{message}\n{}", log_advice(unit, self.unit_state())),
+            Self::Command { .. } | Self::StaticPod { .. } => message,
         }
     }
 
@@ -265,6 +292,12 @@ impl ServiceManager {
             }
         }
     }
+}
+
+/// A unit's state, if it is known, and the command that shows its log.
+pub(crate) fn log_advice(unit: &str, state: Option<String>) -> String {
+    let state = state.map(|state| state + "; ").unwrap_or_default();
+    format!("{state}for etcd's log, run `journalctl -u {}`", shell_quote(unit))
 }
 
 fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> HostError {

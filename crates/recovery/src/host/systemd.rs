@@ -4,6 +4,7 @@
 use super::join::{JoinPlan, is_plain_value};
 use super::unit::{PROPERTIES, Unit};
 use super::{HostError, START_STOP_TIMEOUT, StartSettings, command, edited_files, io_error};
+use rekindle_ops::local_etcd::properties::Properties;
 use rekindle_ops::local_etcd::read_unit;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -107,8 +108,26 @@ fn read_text(path: &Path) -> Option<String> {
     std::fs::read_to_string(path).ok()
 }
 
-pub(super) fn ensure_startable(unit: &str) -> Result<(), HostError> {
-    load(unit)?.check().map_err(|why| HostError::CannotStart { unit: unit.to_owned(), why })
+pub(super) fn ensure_startable(unit: &str, data_dir: &Path) -> Result<(), HostError> {
+    load(unit)?.check(data_dir).map_err(|why| HostError::CannotStart { unit: unit.to_owned(), why })
+}
+
+pub(super) fn may_supply(unit: &str, path: &Path) -> bool {
+    load(unit).ok().is_none_or(|unit| unit.may_supply(path))
+}
+
+/// A sentence with the unit's state and the result of its last run.
+pub(super) fn describe_state(unit: &str) -> Option<String> {
+    let shown = systemctl(&["show", "--property=ActiveState,SubState,Result", unit]).ok()?;
+    format_state(unit, &Properties(shown))
+}
+
+fn format_state(unit: &str, shown: &Properties) -> Option<String> {
+    let state = shown.get("ActiveState")?;
+    let detail = shown.get("SubState").filter(|detail| *detail != state);
+    let detail = detail.map(|detail| format!(" ({detail})")).unwrap_or_default();
+    let result = shown.get("Result").unwrap_or("unknown");
+    Some(format!("unit {unit} has state {state}{detail} and result {result}"))
 }
 
 /// Plans the changes that pass `settings` to the unit's etcd.
@@ -279,6 +298,24 @@ mod tests {
             remove_if_exists(&before).unwrap();
             restore_original(&settings, &before).unwrap();
             assert_eq!(std::fs::read_to_string(&settings).ok().as_deref(), was);
+        }
+    }
+
+    #[test]
+    fn state_includes_the_result() {
+        for (shown, want) in [
+            (
+                "Result=resources\nActiveState=failed\nSubState=failed",
+                Some("failed and result resources"),
+            ),
+            (
+                "Result=exit-code\nActiveState=activating\nSubState=auto-restart",
+                Some("activating (auto-restart) and result exit-code"),
+            ),
+            ("", None),
+        ] {
+            let want = want.map(|want| format!("unit a.service has state {want}"));
+            assert_eq!(format_state("a.service", &Properties(shown.to_owned())), want);
         }
     }
 

@@ -1,6 +1,11 @@
 //! A systemd unit as it is written, and the checks that it can start etcd.
 
 use super::{HostError, START_STOP_TIMEOUT, command, is_etcd};
+use rekindle_ops::local_etcd::programs::{
+    HARMLESS, LAUNCHERS, PROXY_COMMANDS, RUNTIMES, SHELLS, file_name,
+};
+use rekindle_ops::local_etcd::properties::{ExecCommand, Properties};
+use rekindle_ops::restore::real_path;
 use rekindle_os::exec::is_executable;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,14 +14,21 @@ use std::process::Command;
 /// The properties that [`Unit::parse`] reads.
 pub(super) const PROPERTIES: &str = "LoadState,ExecStart,EnvironmentFiles,FragmentPath,DropInPaths,\
     User,DynamicUser,RootDirectory,RootImage,RefuseManualStart,RefuseManualStop,\
-    UnsetEnvironment,ExecStartPre";
-/// Programs that run a script.
-const SHELLS: [&str; 5] = ["ash", "bash", "dash", "sh", "zsh"];
-/// Programs that execute the rest of their command line with the same environment.
-const LAUNCHERS: [&str; 8] =
-    ["chrt", "env", "ionice", "nice", "numactl", "prlimit", "setpriv", "taskset"];
-/// Programs that do not pass their environment on.
-pub(super) const ISOLATORS: [&str; 6] = ["ctr", "docker", "nerdctl", "podman", "rkt", "sudo"];
+    UnsetEnvironment,ExecStartPre,ExecStartPost,WorkingDirectory,StateDirectory,RuntimeDirectory,\
+    CacheDirectory,LogsDirectory,ConfigurationDirectory,BindPaths,BindReadOnlyPaths";
+/// The properties that name directories which systemd creates, each with their parent.
+const CREATED_DIRECTORIES: [(&str, &str); 5] = [
+    ("StateDirectory", "/var/lib"),
+    ("RuntimeDirectory", "/run"),
+    ("CacheDirectory", "/var/cache"),
+    ("LogsDirectory", "/var/log"),
+    ("ConfigurationDirectory", "/etc"),
+];
+/// The directories in which systemd looks for an executable without a path.
+const SEARCH_PATH: [&str; 6] =
+    ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+/// The directory in which systemd provides the credentials of a unit while it runs.
+const CREDENTIALS_DIR: &str = "/run/credentials";
 /// Words that are followed by a file with shell code or variables.
 pub(super) const INCLUDES: [&str; 4] = [".", "source", "--env-file", "cat"];
 /// Maximum number of scripts and included files that are read.
@@ -25,23 +37,17 @@ const SCRIPTS_MAX: usize = 32;
 /// The definition of etcd's unit, without Rekindle's own drop-ins.
 #[derive(Debug, Default)]
 pub(super) struct Unit {
-    properties: BTreeMap<String, String>,
+    properties: Properties,
     /// The executable of `ExecStart`.
     program: String,
-    /// The number of `ExecStart` commands.
-    commands: usize,
     /// The command line as `systemctl show` prints it: specifiers resolved, and without quotes.
     pub argv: String,
     /// The command line as it is written in the unit's files, if they are readable.
     pub exec_start: Option<String>,
-    /// The `ExecStartPre` commands, as `systemctl show` prints them.
-    preparations: String,
     /// The values of `Environment=`, as they are written.
     pub environment: Vec<String>,
     /// The text of each readable `EnvironmentFile=`.
     pub environment_files: BTreeMap<PathBuf, String>,
-    /// The mandatory environment files that are missing.
-    missing_files: Vec<String>,
     /// The text of the scripts that the command runs, and of the files that they include.
     pub scripts: BTreeMap<PathBuf, String>,
     /// The file name of the last drop-in that sets the command or an environment file.
@@ -51,26 +57,14 @@ pub(super) struct Unit {
 impl Unit {
     /// Parses the output of `systemctl show` for [`PROPERTIES`]. `read` returns the text of a file.
     pub(super) fn parse(shown: &str, read: impl Fn(&Path) -> Option<String>) -> Self {
-        let mut unit = Self::default();
-        for (name, value) in shown.lines().filter_map(|line| line.split_once('=')) {
-            let field = |name, end| Some(value.split_once(name)?.1.split_once(end)?.0.to_owned());
-            match (name, value.rsplit_once(" (")) {
-                ("ExecStart", _) => {
-                    unit.commands += value.matches("argv[]=").count();
-                    unit.program = field("path=", " ; ").unwrap_or_default();
-                    unit.argv = field("argv[]=", " ; ignore_errors=").unwrap_or_default();
-                }
-                ("ExecStartPre", _) => unit.preparations += value,
-                ("EnvironmentFiles", Some((path, options))) => match read(Path::new(path)) {
-                    Some(text) => _ = unit.environment_files.insert(path.into(), text),
-                    None if options.contains("=no") && !path.contains(['*', '?', '[']) => {
-                        unit.missing_files.push(path.to_owned());
-                    }
-                    None => {}
-                },
-                _ => _ = unit.properties.insert(name.to_owned(), value.to_owned()),
-            }
+        let (mut unit, properties) = (Self::default(), Properties(shown.to_owned()));
+        if let Some(command) = properties.commands("ExecStart").last() {
+            (unit.program, unit.argv) = (command.path.to_owned(), command.argv.to_owned());
         }
+        for (path, _) in properties.environment_files() {
+            unit.environment_files.extend(read(Path::new(path)).map(|text| (path.into(), text)));
+        }
+        unit.properties = properties;
         let files = format!("{} {}", unit.property("FragmentPath"), unit.property("DropInPaths"));
         for path in files.split_whitespace() {
             unit.read_directives(path, &read(Path::new(path)).unwrap_or_default());
@@ -117,32 +111,57 @@ impl Unit {
     }
 
     /// The value of a property; empty if it is not set.
-    pub(super) fn property(&self, name: &str) -> &str {
-        self.properties.get(name).map_or("", String::as_str)
+    pub(super) fn property(&self, name: &'static str) -> &str {
+        self.properties.get(name).unwrap_or_default()
     }
 
     /// The words of the command line and of its scripts.
     pub(super) fn words(&self) -> Vec<&str> {
-        std::iter::once(&self.argv).chain(self.scripts.values()).flat_map(|it| words(it)).collect()
+        self.texts().flat_map(words).collect()
+    }
+
+    fn texts(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&self.argv).chain(self.scripts.values()).map(String::as_str)
     }
 
     /// Whether one of the unit's commands or scripts redirects its output to `path`.
     pub(super) fn generates(&self, path: &Path) -> bool {
         let forms = [">", "> ", "> \"", "tee "].map(|form| format!("{form}{}", path.display()));
-        let mut texts = [&self.argv, &self.preparations].into_iter().chain(self.scripts.values());
+        let preparations = self.properties.commands("ExecStartPre").map(|command| command.argv);
+        let mut texts = self.texts().chain(preparations);
         texts.any(|text| forms.iter().any(|form| text.contains(form)))
     }
 
+    /// Whether etcd may find a file at `path` although the host has none there now.
+    pub(super) fn may_supply(&self, path: &Path) -> bool {
+        self.has_own_mounts()
+            || path.starts_with(CREDENTIALS_DIR)
+            || self.generates(path)
+            || self.properties.commands("ExecStartPre").any(may_create_files)
+            || self.words().iter().any(|word| RUNTIMES.contains(&file_name(word)))
+    }
+
+    fn has_own_root(&self) -> bool {
+        ["RootDirectory", "RootImage"].iter().any(|name| !self.property(name).is_empty())
+    }
+
+    fn has_own_mounts(&self) -> bool {
+        self.has_own_root()
+            || ["BindPaths", "BindReadOnlyPaths"].iter().any(|name| !self.property(name).is_empty())
+    }
+
     /// Fails with the reason if the unit cannot be stopped and started, or does not run a member.
-    pub(super) fn check(&self) -> Result<(), String> {
+    /// `data_dir` and its parents are created before the start.
+    pub(super) fn check(&self, data_dir: &Path) -> Result<(), String> {
         match self.property("LoadState") {
             "" | "loaded" => {}
             "not-found" => return Err("the unit does not exist".to_owned()),
             "masked" => return Err("the unit is masked".to_owned()),
             state => return Err(format!("systemd cannot load the unit ({state})")),
         }
-        if self.commands != 1 {
-            return Err(format!("the unit has {} ExecStart commands instead of 1", self.commands));
+        let commands = self.properties.commands("ExecStart").count();
+        if commands != 1 {
+            return Err(format!("the unit has {commands} ExecStart commands instead of 1"));
         }
         let mut refusals = ["RefuseManualStart", "RefuseManualStop"].into_iter();
         if let Some(name) = refusals.find(|name| self.property(name) == "yes") {
@@ -150,6 +169,10 @@ impl Unit {
         }
         self.check_program()?;
         self.check_files()?;
+        if !self.has_own_mounts() {
+            self.check_working_directory(data_dir)?;
+            self.check_other_commands()?;
+        }
         let user = self.property("User");
         let is_name = user.parse::<u32>().is_err() && self.property("DynamicUser") != "yes";
         match !user.is_empty() && is_name && is_unknown_user(user) {
@@ -160,12 +183,12 @@ impl Unit {
 
     fn check_program(&self) -> Result<(), String> {
         let (program, words) = (file_name(&self.program), self.words());
-        let is_proxy =
-            |pair: &&[&str]| is_etcd(pair[0]) && ["gateway", "grpc-proxy"].contains(&pair[1]);
+        let is_proxy = |pair: &&[&str]| is_etcd(pair[0]) && PROXY_COMMANDS.contains(&pair[1]);
         if let Some(pair) = words.windows(2).find(is_proxy) {
             return Err(format!("the unit runs `etcd {}`, which is not a cluster member", pair[1]));
         }
-        let is_wrapper = [&SHELLS[..], &LAUNCHERS, &ISOLATORS].concat().contains(&program)
+        let is_wrapper = [&SHELLS[..], &LAUNCHERS, &["env"]].concat().contains(&program)
+            || is_isolator(program)
             || self.scripts.contains_key(Path::new(&self.program));
         let names_etcd = |word: &&str| match is_wrapper {
             true => !word.starts_with('-') && word.to_lowercase().contains("etcd"),
@@ -178,14 +201,19 @@ impl Unit {
     }
 
     fn check_files(&self) -> Result<(), String> {
-        if let Some(path) = self.missing_files.iter().find(|path| is_missing(path)) {
+        let is_fatal = |(path, is_optional): &(&str, bool)| {
+            !is_optional
+                && !self.environment_files.contains_key(Path::new(path))
+                && matches_no_file(path)
+        };
+        if let Some((path, _)) = self.properties.environment_files().find(is_fatal) {
             return Err(format!("environment file {path} does not exist"));
         }
-        if ["RootDirectory", "RootImage"].iter().any(|name| !self.property(name).is_empty()) {
+        if self.has_own_root() {
             return Ok(());
         }
         let words = self.words();
-        let is_on_host = !words.iter().any(|word| ISOLATORS.contains(&file_name(word)));
+        let is_on_host = !words.iter().any(|word| is_isolator(file_name(word)));
         let is_binary = |word: &&str| is_on_host && is_etcd(word) && word.contains("bin/");
         let wrapped: Vec<_> = words.into_iter().filter(is_binary).collect();
         let is_broken = |path: &&str| path.starts_with('/') && !is_executable(Path::new(path));
@@ -196,6 +224,54 @@ impl Unit {
         }
         Ok(())
     }
+
+    /// An `ExecStartPre` command cannot create the directory, because it runs there too.
+    fn check_working_directory(&self, data_dir: &Path) -> Result<(), String> {
+        // An optional directory is shown with a prefix, so it is not absolute.
+        let directory = Path::new(self.property("WorkingDirectory"));
+        let is_created = |(property, parent): (&'static str, &str)| {
+            let mut names = self.property(property).split([' ', ':']);
+            names.any(|name| Path::new(parent).join(name).starts_with(directory))
+        };
+        let is_fatal = is_missing(directory)
+            && !data_dir.starts_with(real_path(directory).as_deref().unwrap_or(directory))
+            && !CREATED_DIRECTORIES.into_iter().any(is_created);
+        match is_fatal {
+            true => Err(format!("working directory {} does not exist", directory.display())),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks the commands around `ExecStart`, up to the first that may install a later one.
+    fn check_other_commands(&self) -> Result<(), String> {
+        for name in ["ExecStartPre", "ExecStartPost"] {
+            for command in self.properties.commands(name) {
+                let path = command.path;
+                // Joining an absolute path replaces the directory.
+                let exists = SEARCH_PATH.iter().any(|it| is_executable(&Path::new(it).join(path)));
+                if !exists && !command.is_optional {
+                    return Err(format!(
+                        "{name} command {path} does not exist or is not executable"
+                    ));
+                }
+                if exists && may_create_files(command) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a command may create a certificate or an executable.
+fn may_create_files(command: ExecCommand<'_>) -> bool {
+    let program = file_name(command.path);
+    !HARMLESS.contains(&program) && !["rekindle", "rm", "test"].contains(&program)
+}
+
+/// Whether a program does not pass its environment on.
+pub(super) fn is_isolator(program: &str) -> bool {
+    RUNTIMES.contains(&program) || ["rkt", "sudo"].contains(&program)
 }
 
 /// The words of shell code outside comment lines, without quotes and operators.
@@ -205,12 +281,27 @@ pub(super) fn words(text: &str) -> impl Iterator<Item = &str> {
     lines.flat_map(move |line| line.split(is_separator)).filter(|word| !word.is_empty())
 }
 
-pub(super) fn file_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
+/// Whether a path is absolute and certainly does not exist.
+pub(crate) fn is_missing(path: &Path) -> bool {
+    path.is_absolute() && path.try_exists().is_ok_and(|exists| !exists)
 }
 
-fn is_missing(path: &str) -> bool {
-    Path::new(path).try_exists().is_ok_and(|exists| !exists)
+/// Whether a path, which may have wildcards in its file name, certainly matches no file.
+fn matches_no_file(pattern: &str) -> bool {
+    const WILDCARDS: [char; 4] = ['*', '?', '[', ']'];
+    let Some((start, _)) = pattern.split_once(WILDCARDS) else {
+        return is_missing(Path::new(pattern));
+    };
+    let Some((directory, _)) = pattern.rsplit_once('/').filter(|it| !it.0.contains(WILDCARDS))
+    else {
+        return false;
+    };
+    let end = pattern.rsplit(WILDCARDS).next().unwrap_or_default();
+    let may_match = |name: &str| name.starts_with(file_name(start)) && name.ends_with(end);
+    match std::fs::read_dir(format!("{directory}/")) {
+        Ok(files) => !files.flatten().any(|file| may_match(&file.file_name().to_string_lossy())),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
 }
 
 /// Whether the system's user database certainly lacks this user.
@@ -239,6 +330,33 @@ pub(super) mod tests {
         })
     }
 
+    /// An `ExecStartPre` property. The command may have the prefix `-`.
+    fn before(command: &str) -> String {
+        let (argv, ignores) = command.strip_prefix('-').map_or((command, "no"), |it| (it, "yes"));
+        let path = argv.split(' ').next().unwrap();
+        format!(
+            "ExecStartPre={{ path={path} ; argv[]={argv} ; ignore_errors={ignores} ; pid=0 }}\n"
+        )
+    }
+
+    #[test]
+    fn only_some_units_may_supply_a_missing_file() {
+        for (command, more, path, want) in [
+            ("/bin/etcd", "", "/a.crt", false),
+            ("/bin/sh -c \"A=$(nproc) etcd\"", "", "/a.crt", false),
+            ("/bin/etcd", &before("/bin/mkdir /data"), "/a.crt", false),
+            ("/bin/etcd", &before("/usr/bin/rekindle reconfigure"), "/a.crt", false),
+            ("/bin/etcd", &before("/bin/fetch-certificates"), "/a.crt", true),
+            ("/bin/sh -c \"echo $A > /a.crt; etcd\"", "", "/a.crt", true),
+            ("/bin/docker run etcd", "", "/a.crt", true),
+            ("/bin/etcd", "BindReadOnlyPaths=/b.crt:/a.crt:rbind", "/a.crt", true),
+            ("/bin/etcd", "", "/run/credentials/etcd.service/a.crt", true),
+        ] {
+            let found = unit(command, more, &[]).may_supply(Path::new(path));
+            assert_eq!(found, want, "{command} {more}");
+        }
+    }
+
     #[test]
     fn a_unit_that_cannot_start_etcd_is_refused() {
         let shell = "/bin/sh -c \"GOMAXPROCS=$(nproc) etcd\"";
@@ -247,6 +365,22 @@ pub(super) mod tests {
             (shell, "User=no-such-user\nDynamicUser=yes", ""),
             (shell, "EnvironmentFiles=/none (ignore_errors=yes)", ""),
             (shell, "EnvironmentFiles=/none (ignore_errors=no)", "/none does not exist"),
+            (shell, "EnvironmentFiles=/etc/*.none (ignore_errors=no)", "*.none does not exist"),
+            (shell, "EnvironmentFiles=/etc/pass* (ignore_errors=no)", ""),
+            (shell, "WorkingDirectory=/none", "working directory /none"),
+            (shell, "WorkingDirectory=!/none", ""),
+            (shell, "WorkingDirectory=~", ""),
+            (shell, "WorkingDirectory=/absent/data/", ""),
+            (shell, "WorkingDirectory=/absent", ""),
+            (shell, "WorkingDirectory=/var/lib/none\nStateDirectory=a none/b", ""),
+            (shell, "WorkingDirectory=/var/lib/none\nStateDirectory=a", "working directory"),
+            (shell, "WorkingDirectory=/none\nRootDirectory=/srv", ""),
+            (shell, &before("/none/prepare"), "ExecStartPre command /none/prepare"),
+            (shell, &before("no-such-program"), "ExecStartPre command no-such-program"),
+            (shell, &before("-/none/prepare"), ""),
+            (shell, &(before("mkdir /a") + &before("/none/prepare")), "/none/prepare"),
+            (shell, &(before("/bin/sh /install") + &before("/none/prepare")), ""),
+            (shell, &before("/none/notify").replace("Pre", "Post"), "ExecStartPost command"),
             (shell, "LoadState=masked", "masked"),
             (shell, "LoadState=not-found", "does not exist"),
             (shell, "User=no-such-user", "user no-such-user"),
@@ -257,7 +391,8 @@ pub(super) mod tests {
             ("/usr/local/bin/k3s server --etcd-snapshot-dir /backup/etcd", "", "is not etcd"),
             ("/bin/sh -c \"k3s server --etcd-expose-metrics\"", "", "is not etcd"),
         ] {
-            let why = unit(command, more, &[]).check().err().unwrap_or_default();
+            let why =
+                unit(command, more, &[]).check(Path::new("/absent/data")).err().unwrap_or_default();
             assert!(
                 why.contains(want) && why.is_empty() == want.is_empty(),
                 "{command} {more}: {why}"

@@ -1,23 +1,29 @@
 //! Finds conditions on this host that would keep etcd from being stopped and started again.
 
 use super::LocalMember;
-use crate::host::{KubeletState, ServiceManager, StartSettings, kubelet_state};
+use crate::host::{KubeletState, ServiceManager, StartSettings, is_missing, kubelet_state};
 use rekindle_ops::error::Failure;
-use rekindle_ops::local_etcd::manifest::{stray_etcd_manifests, stray_manifests};
+use rekindle_ops::local_etcd::LocalEtcd;
+use rekindle_ops::local_etcd::manifest::{Manifest, stray_etcd_manifests, stray_manifests};
 use rekindle_os::exec::shell_quote;
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
 /// The settings that name a file without which etcd does not start.
-const REQUIRED_FILES: [&str; 6] = [
+const REQUIRED_FILES: [&str; 8] = [
     "cert-file",
     "key-file",
     "trusted-ca-file",
     "peer-cert-file",
     "peer-key-file",
     "peer-trusted-ca-file",
+    "peer-client-cert-file",
+    "peer-client-key-file",
 ];
+/// The settings with the URLs at which etcd uses `--cert-file`.
+const CLIENT_LISTENERS: [&str; 3] =
+    ["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"];
 
 /// A condition on a host that a plan warns about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,12 +67,17 @@ impl LocalMember {
                 add(message, "run this command as root, with that file system writable", true);
             }
         }
-        let etcd = self.etcd.as_ref();
-        let files = REQUIRED_FILES.into_iter().filter_map(|it| Some((it, etcd?.path_flag(it)?)));
-        for (flag, path) in files.filter(|(_, path)| is_missing(path)) {
-            // A container or an `ExecStartPre` command may still provide the file.
-            let message = format!("etcd's --{flag} {} does not exist", path.display());
-            add(message, "restore that file if etcd needs it from this host", false);
+        if let Some(etcd) = &self.etcd {
+            let files = REQUIRED_FILES.into_iter().filter_map(|it| Some((it, etcd.path_flag(it)?)));
+            for (flag, path) in files.filter(|(_, path)| is_missing(path)) {
+                let message = format!("etcd's --{flag} {} does not exist", path.display());
+                let is_blocking = self.needs_from_host(etcd, flag, &path);
+                let remedy = match is_blocking {
+                    true => "restore that file; etcd cannot start without it",
+                    false => "restore that file if etcd needs it from this host",
+                };
+                add(message, remedy, is_blocking);
+            }
         }
         if let ServiceManager::StaticPod { manifest } = &self.host {
             let of_etcd = stray_etcd_manifests(manifest);
@@ -84,8 +95,60 @@ impl LocalMember {
         }
         found
     }
+
+    /// Whether etcd certainly reads the file of `flag` from `path`, and nothing creates it first.
+    fn needs_from_host(&self, etcd: &LocalEtcd, flag: &str, path: &Path) -> bool {
+        let has_tls = |name: &&str| {
+            etcd.flag(name).is_some_and(|urls| urls.contains("https://") || urls.contains("unixs:"))
+        };
+        // etcd loads the peer files even if no peer URL uses TLS.
+        let is_used = flag.starts_with("peer-") || CLIENT_LISTENERS.iter().any(has_tls);
+        // The path is not exact behind a wrapper that runs other commands, or outside a hostPath volume.
+        is_used
+            && etcd.directory(flag).is_ok_and(|exact| exact.is_some())
+            && !etcd.manifest().is_some_and(Manifest::has_init_containers)
+            && !self.host.may_supply(path)
+    }
 }
 
-fn is_missing(path: &Path) -> bool {
-    path.is_absolute() && path.try_exists().is_ok_and(|exists| !exists)
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::member::MemberOptions;
+    use crate::test_host::TestHost;
+    use rekindle_ops::options::ConnectOptions;
+    use rekindle_ops::recording::{Answer, RecordingUi};
+
+    #[test]
+    fn a_missing_certificate_blocks_if_etcd_needs_it_from_the_host() {
+        let init = "initContainers: [{name: fetch}]";
+        for (flags, more, want) in [
+            ("--cert-file=/pki/a, '--listen-client-urls=https://127.0.0.1:1'", "", true),
+            ("--trusted-ca-file=/pki/a, '--listen-metrics-urls=https://127.0.0.1:1'", "", true),
+            ("--cert-file=/pki/a, '--listen-client-urls=http://127.0.0.1:1'", "", false),
+            ("--peer-key-file=/pki/a", "", true),
+            ("--peer-key-file=/pki/a", init, false),
+            ("--peer-key-file=/in-image/a", "", false),
+        ] {
+            let host = TestHost::new();
+            let (manifest, pki) = (host.path("etcd.yaml"), host.path("pki"));
+            let yaml = format!(
+                "kind: Pod\nspec:\n  {more}\n  containers:\n  - name: etcd\n    \
+                 command: [etcd, {flags}]\n    volumeMounts: [{{name: pki, mountPath: /pki}}]\n  \
+                 volumes: [{{name: pki, hostPath: {{path: '{}'}}}}]\n",
+                pki.display()
+            );
+            std::fs::write(&manifest, yaml).unwrap();
+            let (_, context) = RecordingUi::with_context(Answer::No);
+            let connect = ConnectOptions { from_manifest: Some(manifest), ..host.connect() };
+            let pod = MemberOptions { start_command: None, ..host.member() };
+            // A start command may create any file.
+            for (member, want) in [(pod, want), (host.member(), false)] {
+                let local = member.resolve(&context, &connect, "replace").unwrap();
+                let found = local.obstacles(&StartSettings::new());
+                let missing = found.iter().find(|it| it.message.ends_with("does not exist"));
+                assert_eq!(missing.map(|it| it.is_blocking), Some(want), "{flags} {more}");
+            }
+        }
+    }
 }

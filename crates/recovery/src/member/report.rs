@@ -76,6 +76,16 @@ pub struct HostReport {
     /// Conditions that may keep etcd from starting again. The first release reports none.
     #[serde(default)]
     pub obstacles: Vec<Obstacle>,
+    /// A sentence with the state of etcd's unit. The first release reports none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unit_state: Option<String>,
+}
+
+impl HostReport {
+    /// etcd's systemd unit. It is taken from the start action, which every release reports.
+    pub(crate) fn unit(&self) -> Option<&str> {
+        self.starts.strip_prefix("systemctl start ").filter(|unit| !unit.contains(' '))
+    }
 }
 
 /// Options for inspecting a host.
@@ -111,7 +121,8 @@ pub(super) fn inspect_host(
         Ok((data, fault)) => (Some(data), fault),
         Err(fault) => (None, Some(fault)),
     };
-    let unstartable = local.host.ensure_startable().map_err(Failure::from).err();
+    let unstartable =
+        local.host.ensure_startable(&local.paths.data_dir).map_err(Failure::from).err();
     let unstartable = unstartable.map(|failure| Obstacle {
         message: format!("{}: {}", local.name, failure.message),
         remedy: failure.remedy.unwrap_or_default(),
@@ -135,6 +146,7 @@ pub(super) fn inspect_host(
         etcd: find_in_path(Path::new("etcd")),
         fault,
         compacts: true,
+        unit_state: local.host.unit_state(),
         obstacles: unstartable.into_iter().chain(local.obstacles(&StartSettings::new())).collect(),
     })
 }

@@ -64,7 +64,7 @@ impl LocalMember {
         &self,
         settings: &StartSettings,
     ) -> Result<Vec<String>, Failure> {
-        self.host.ensure_startable()?;
+        self.host.ensure_startable(&self.paths.data_dir)?;
         let has_several =
             |members: &String| InitialCluster::parse(members).is_ok_and(|it| it.iter().count() > 1);
         if let Some(configured) = self.configured_flags()

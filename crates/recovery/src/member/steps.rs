@@ -321,6 +321,7 @@ fn start(local: &LocalMember, settings: &StartSettings, timeout: Duration) -> Re
         return Ok(());
     }
     let message = format!("{}: etcd did not start within {timeout:?}", local.name);
+    let message = local.host.with_unit_state(message);
     Err(local.stop_if_unidentified(
         Failure::new(Code::Failed, message).remedy("check etcd's log on that host"),
     ))

@@ -17,6 +17,7 @@ mod verify;
 mod wal_only;
 
 use crate::health::{Health, ObservedCluster, evaluate, observe};
+use crate::host::log_advice;
 use crate::member::{
     HostReport, HostStep, MemberDataReport, MemberIdentity, Obstacle, StagedSummary, StateAfterUndo,
 };
@@ -509,10 +510,31 @@ impl Recovery<'_> {
             self.record_started(
                 data.map(|it| MemberIdentity { cluster: it.cluster, member: it.member }),
             );
-            self.context.info(format!("{}: {}", host.name(), then.as_str()));
+            // The start is asynchronous, and may still fail.
+            let done =
+                if then == StateAfterUndo::Started { "starting etcd" } else { then.as_str() };
+            self.context.info(format!("{}: {done}", host.name()));
             Ok(())
         })
         .map(drop)
+    }
+
+    /// For each unit that was started, a new line with its current state and its log command.
+    fn unit_states(
+        &self,
+        from: RecoverySource,
+        reports: &[HostReport],
+    ) -> Result<Vec<String>, Failure> {
+        let startable = startable_hosts(&host_facts(reports));
+        let step = HostStep::Look { id: self.id.clone(), since: None, allow_running: false };
+        self.run_on_all(|at, host| {
+            let was_started = from != RecoverySource::Restart || startable.contains(&at);
+            let Some(unit) = reports[at].unit().filter(|_| was_started) else {
+                return Ok(String::new());
+            };
+            let state = host.run_json::<HostReport>(&step).ok().and_then(|now| now.unit_state);
+            Ok(format!("\n{}: {}", host.name(), log_advice(unit, state)))
+        })
     }
 
     fn wait_until_serving(
@@ -540,10 +562,11 @@ impl Recovery<'_> {
                 let worst = worst.unwrap_or_default();
                 let message = format!(
                     "timed out waiting for the cluster: {} of {} members are healthy after {} s: \
-                     {worst}",
+                     {worst}{}",
                     health.serving,
                     reports.len(),
-                    self.options.ready_timeout.as_secs()
+                    self.options.ready_timeout.as_secs(),
+                    self.unit_states(from, reports)?.concat()
                 );
                 return Err(Failure::new(Code::Failed, message).remedy(
                     "check etcd's log on the unhealthy members, and run `rekindle check` for \

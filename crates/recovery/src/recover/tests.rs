@@ -73,6 +73,27 @@ fn failed_restore_is_rolled_back() {
     assert_eq!(steps(&host), "look compare fence send fence receive stage undo");
 }
 
+#[test]
+fn timeout_reports_the_unit_and_its_log() {
+    for state in [None, Some("unit etcd.service has state failed and result exit-code")] {
+        let host = TestHost::new();
+        let options = RecoverOptions {
+            from: Some("start".to_owned()),
+            ready_timeout: std::time::Duration::ZERO,
+            ..remote_options(&host)
+        };
+        let report = fs::read(host.path("report.json")).unwrap();
+        let mut report: serde_json::Value = serde_json::from_slice(&report).unwrap();
+        report["starts"] = "systemctl start etcd.service".into();
+        report["unitState"] = state.into();
+        fs::write(host.path("report.json"), report.to_string()).unwrap();
+        let (_, context) = RecordingUi::with_context(Answer::Yes);
+        let message = recover(&context, &options).unwrap_err().message;
+        assert!(message.contains("`journalctl -u etcd.service`"), "{message}");
+        assert!(message.contains(state.unwrap_or_default()), "{message}");
+    }
+}
+
 fn offline_options(host: &TestHost, other: &TestHost) -> RecoverOptions {
     fs::copy(released("data/snapshot.db"), host.path("snapshot.db")).unwrap();
     RecoverOptions {

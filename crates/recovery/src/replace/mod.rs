@@ -391,7 +391,7 @@ impl Replacement<'_> {
                     self.local.name,
                     timeout.as_secs()
                 );
-                return Err(Failure::new(Code::Failed, message)
+                return Err(Failure::new(Code::Failed, self.local.host.with_unit_state(message))
                     .remedy("check etcd's log, then run the same command again to resume"));
             }
             self.sleep()?;

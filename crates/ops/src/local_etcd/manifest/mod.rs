@@ -71,6 +71,11 @@ impl Manifest {
         self.etcd.image.as_deref()
     }
 
+    /// Whether the pod has init containers, which may create files for etcd.
+    pub fn has_init_containers(&self) -> bool {
+        self.etcd.has_init_containers
+    }
+
     /// The value of one of etcd's flags, such as `name`, as far as the manifest shows it.
     pub fn flag(&self, name: &str) -> Option<&str> {
         self.etcd.flags.get(name).map(String::as_str)

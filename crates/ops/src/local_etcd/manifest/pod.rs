@@ -18,6 +18,7 @@ pub(in crate::local_etcd) struct Pod {
 #[serde(rename_all = "camelCase")]
 struct PodSpec {
     containers: Vec<Container>,
+    init_containers: Option<Vec<IgnoredAny>>,
     #[serde(default)]
     volumes: Vec<Volume>,
 }
@@ -88,6 +89,8 @@ pub(in crate::local_etcd) struct EtcdContainer {
     pub opaque_reason: Option<String>,
     /// The reason why a flag missing from `flags` may still be set at run time, if any.
     pub incomplete_reason: Option<&'static str>,
+    /// Whether other containers of the pod run before this one.
+    pub has_init_containers: bool,
     working_dir: Option<PathBuf>,
     /// Volume mounts as (container path, host path if known), deepest container path first.
     mounts: Vec<(PathBuf, Option<PathBuf>)>,
@@ -132,6 +135,7 @@ impl Pod {
         mounts.sort_by_key(|(inside, _)| std::cmp::Reverse(inside.components().count()));
         let (image, working_dir) = (container.image.clone(), container.working_dir.clone());
         EtcdContainer {
+            has_init_containers: self.spec.init_containers.iter().flatten().next().is_some(),
             image,
             argv,
             variables: variables.into_iter().map(|(name, it)| (name.to_owned(), it)).collect(),
