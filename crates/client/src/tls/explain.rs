@@ -122,7 +122,9 @@ fn describe(reason: &CertificateError) -> String {
             "its signature algorithm is not supported (RSA-PSS needs a salt as long as the hash)"
         }
         (_, Some(Path::CaUsedAsEndEntity)) => {
-            "it has CA:TRUE, so the CA file must contain this certificate or its direct issuer"
+            "it has CA:TRUE, so the CA file must contain this certificate or its direct issuer, \
+             and that issuer must be within its validity period, allow serverAuth, and have no name \
+             constraints or unknown critical extensions"
         }
         (_, Some(Path::EndEntityUsedAsCa)) => "its issuer is not a CA",
         (_, Some(Path::NameConstraintViolation)) => {

@@ -179,6 +179,45 @@ fn only_a_ca_issues_certificates() {
 }
 
 #[test]
+fn a_root_is_checked_in_full_where_webpki_is_bypassed() {
+    let pki = Openssl::default();
+    let read = |path: &Path| certificates(FileRole::Cert, path).unwrap();
+    let name = ServerName::try_from(HOST).unwrap();
+    let in_36_hours = std::time::Duration::from_secs(UnixTime::now().as_secs() + 36 * 3600);
+    let now = UnixTime::since_unix_epoch(in_36_hours);
+    // The results are for an ordinary server certificate, and for those that webpki refuses.
+    for (signer, root, ordinary, bypassing) in [
+        ("ca", CA, true, true),
+        ("ca", "", true, true),
+        ("ca", "basicConstraints=CA:TRUE,pathlen:0", true, true),
+        ("ca", "basicConstraints=CA:TRUE extendedKeyUsage=serverAuth", true, true),
+        ("ca -days 1", CA, true, false),
+        ("ca -days 1", "", true, false),
+        ("ca", "basicConstraints=CA:TRUE extendedKeyUsage=clientAuth", true, false),
+        ("ca", "basicConstraints=CA:TRUE 1.2.3.4=critical,DER:0500", true, false),
+        (
+            "ca",
+            "basicConstraints=CA:TRUE nameConstraints=excluded;IP:127.0.0.0/255.0.0.0",
+            false,
+            false,
+        ),
+        ("ca", "basicConstraints=CA:TRUE keyUsage=digitalSignature", false, false),
+        ("ca", "basicConstraints=CA:FALSE", false, false),
+    ] {
+        let trust = Trust::new(read(&pki.issue("ca", "P-256", signer, root).cert)).unwrap();
+        for (extension, want) in [
+            ("basicConstraints=CA:FALSE", ordinary),
+            ("basicConstraints=CA:TRUE", bypassing),
+            ("extendedKeyUsage=anyExtendedKeyUsage", bypassing),
+        ] {
+            let server = pki.issue("server", "P-256", "ca", &format!("{SERVER} {extension}"));
+            let result = trust.verify(&read(&server.cert)[0], &[], &name, now);
+            assert_eq!(result.is_ok(), want, "{signer}, {root}, {extension}: {result:?}");
+        }
+    }
+}
+
+#[test]
 fn unsupported_algorithms_are_named() {
     let pki = Openssl::default();
     for (key, signer, want) in [

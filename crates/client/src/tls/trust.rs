@@ -1,4 +1,10 @@
-//! Decides whether a server's certificate is trusted, by the rules of Go's `crypto/x509`.
+//! Decides whether a server's certificate is trusted.
+//!
+//! webpki validates the path. Unlike Go's `crypto/x509`, it ignores a root's validity period, path
+//! length, extended key usage and unknown critical extensions, and an intermediate's key usage.
+//! Such chains stay accepted, so that an upgrade does not stop backups. Two cases that Go accepts
+//! and webpki refuses bypass it, and are checked as strictly as in Go: a certificate that is itself
+//! trusted, and [`Trust::needs_no_path`].
 
 use std::sync::Arc;
 
@@ -44,7 +50,7 @@ impl Trust {
         self.parsed().map(name).collect()
     }
 
-    /// Checks the issuer, the validity period, the extended key usage and the name.
+    /// Checks a server certificate's issuer, validity period, extended key usage and name.
     pub(super) fn verify(
         &self,
         der: &CertificateDer<'_>,
@@ -59,7 +65,7 @@ impl Trust {
         }
         // Refuses unknown critical extensions.
         let parsed = ParsedCertificate::try_from(der)?;
-        if self.certificates.contains(der) || self.needs_no_path(&leaf) {
+        if self.certificates.contains(der) || self.needs_no_path(&leaf, now) {
             check_validity_and_usage(&leaf, now)?;
         } else {
             let (roots, algorithms) = (&self.roots, ALGORITHMS.all);
@@ -76,13 +82,11 @@ impl Trust {
     }
 
     /// webpki refuses a server certificate with `CA:TRUE` or `anyExtendedKeyUsage`, and Go does not.
-    /// If a root without name constraints has signed it, there is no path left to validate.
-    fn needs_no_path(&self, leaf: &X509Certificate<'_>) -> bool {
+    /// If a valid and unrestricted root has signed it, there is no path left to validate.
+    fn needs_no_path(&self, leaf: &X509Certificate<'_>, now: UnixTime) -> bool {
         let any_usage = matches!(leaf.extended_key_usage(), Ok(Some(usage)) if usage.value.any);
         (leaf.is_ca() || any_usage)
-            && self.parsed().any(|root| {
-                matches!(root.name_constraints(), Ok(None)) && is_issued_by(leaf, &root)
-            })
+            && self.parsed().any(|root| is_issued_by(leaf, &root) && is_unrestricted(&root, now))
     }
 
     /// Replaces an error of path validation by its cause, where that is more useful.
@@ -122,18 +126,28 @@ pub(super) fn unsupported(algorithm: UnsupportedAlgorithm) -> Error {
     CertificateError::Other(OtherError(Arc::new(algorithm))).into()
 }
 
+/// Whether nothing in `root` limits the server certificates that it signs directly. Its path length
+/// cannot, because that counts only intermediates.
+fn is_unrestricted(root: &X509Certificate<'_>, now: UnixTime) -> bool {
+    // webpki refuses unknown critical extensions, but also version 1, which has no extensions.
+    let der = CertificateDer::from(root.as_raw());
+    (root.extensions().is_empty() || ParsedCertificate::try_from(&der).is_ok())
+        && matches!(root.name_constraints(), Ok(None))
+        && check_validity_and_usage(root, now).is_ok()
+}
+
 fn check_validity_and_usage(
-    leaf: &X509Certificate<'_>,
+    certificate: &X509Certificate<'_>,
     now: UnixTime,
 ) -> Result<(), CertificateError> {
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    if now < leaf.validity().not_before.timestamp() {
+    if now < certificate.validity().not_before.timestamp() {
         return Err(CertificateError::NotValidYet);
     }
-    if now > leaf.validity().not_after.timestamp() {
+    if now > certificate.validity().not_after.timestamp() {
         return Err(CertificateError::Expired);
     }
-    match leaf.extended_key_usage() {
+    match certificate.extended_key_usage() {
         Ok(None) => Ok(()),
         Ok(Some(usage)) if usage.value.server_auth || usage.value.any => Ok(()),
         _ => Err(CertificateError::InvalidPurpose),

@@ -25,7 +25,7 @@ pub(crate) struct KeyPair {
 }
 
 /// Checks the key's permissions, and the certificate's validity period, names, key usage and
-/// issuer.
+/// issuers.
 #[must_use]
 pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -59,10 +59,17 @@ pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
         let message = format!("Rekindle cannot verify certificate {path}: {algorithm}");
         let kind = ("UnsupportedAlgorithm", Severity::Warning);
         found.push(finding(kind, message, algorithm.remedy()));
-    } else if let Some((authorities, _)) = &pair.ca_bundle
-        && !is_trusted(&presented, &trusted)
-    {
-        found.push(unknown_authority(path, &certificate, authorities));
+    } else if let Some((authorities, _)) = &pair.ca_bundle {
+        let is_current = |ca: &X509Certificate<'_>| check_ca_validity(path, ca, now).is_none();
+        // A bundle may hold a renewed CA next to the expired one.
+        let issuers = find_issuers(&presented, &trusted, is_current)
+            .or_else(|| find_issuers(&presented, &trusted, |_| true));
+        match issuers {
+            Some(issuers) => {
+                found.extend(issuers.iter().filter_map(|ca| check_ca_validity(path, ca, now)));
+            }
+            None => found.push(unknown_authority(path, &certificate, authorities)),
+        }
     }
     found
 }
@@ -83,20 +90,18 @@ fn check_validity(
 ) -> Option<Finding> {
     let validity = certificate.validity();
     let (from, to) = (validity.not_before.timestamp(), validity.not_after.timestamp());
-    let shown =
-        |second| Timestamp::from_second(second).map(|it| it.to_string()).unwrap_or_default();
     if now.as_second() > to {
         let message = format!(
             "certificate {path} expired at {}, so all connections fail (x509: certificate has \
              expired)",
-            shown(to)
+            format_second(to)
         );
         let remedy = "renew the certificate with `kubeadm certs renew all` or from its issuer. etcd \
              reloads it from disk";
         return Some(finding(("Expired", Severity::Urgent), message, remedy));
     }
     (now.as_second() < from).then(|| {
-        let message = format!("certificate {path} is not valid until {}", shown(from));
+        let message = format!("certificate {path} is not valid until {}", format_second(from));
         finding(
             ("NotYetValid", Severity::Urgent),
             message,
@@ -104,6 +109,33 @@ fn check_validity(
              issuer",
         )
     })
+}
+
+/// Checks a CA in the chain of the certificate at `path`. etcd refuses a root outside its validity
+/// period, although Rekindle's own connections succeed.
+fn check_ca_validity(path: &str, ca: &X509Certificate<'_>, now: Timestamp) -> Option<Finding> {
+    let (from, to) = (ca.validity().not_before.timestamp(), ca.validity().not_after.timestamp());
+    let (name, state, remedy) = if now.as_second() > to {
+        let remedy = "renew the CA certificate, replace it on all members and clients, and restart \
+             etcd. `kubeadm certs renew` does not renew a CA";
+        ("AuthorityExpired", format!("expired at {}", format_second(to)), remedy)
+    } else if now.as_second() < from {
+        let remedy =
+            "check the clock of this host (`timedatectl`) and of the host that created the CA";
+        ("AuthorityNotYetValid", format!("is not valid until {}", format_second(from)), remedy)
+    } else {
+        return None;
+    };
+    let message = format!(
+        "CA {} of certificate {path} {state}, so etcd and etcdctl refuse the certificate (x509: \
+         certificate has expired or is not yet valid)",
+        ca.subject()
+    );
+    Some(finding((name, Severity::Urgent), message, remedy))
+}
+
+fn format_second(second: i64) -> String {
+    Timestamp::from_second(second).map(|it| it.to_string()).unwrap_or_default()
 }
 
 /// Reports the hosts that are missing from the certificate's subject alternative names.
@@ -185,20 +217,28 @@ fn check_key_usage(
     ))
 }
 
-/// Whether the first of `presented` is in `trusted`, or leads there through the others.
-fn is_trusted(presented: &[X509Certificate<'_>], trusted: &[X509Certificate<'_>]) -> bool {
-    let mut unused: Vec<_> = presented.iter().skip(1).collect();
-    let mut reached: Vec<_> = presented.iter().take(1).collect();
-    while let Some(certificate) = reached.pop() {
-        let is_anchor = |anchor: &X509Certificate<'_>| {
-            anchor.as_raw() == certificate.as_raw() || is_issued_by(certificate, anchor)
-        };
-        if trusted.iter().any(is_anchor) {
-            return true;
+/// The usable CAs that lead from the first of `presented`, through the others, into `trusted`.
+/// The list is empty if that certificate is itself trusted.
+fn find_issuers<'a, 'der>(
+    presented: &'a [X509Certificate<'der>],
+    trusted: &'a [X509Certificate<'der>],
+    is_usable: impl Fn(&X509Certificate<'_>) -> bool,
+) -> Option<Vec<&'a X509Certificate<'der>>> {
+    let mut unused: Vec<_> = presented.iter().skip(1).filter(|ca| is_usable(ca)).collect();
+    let mut reached = vec![(presented.first()?, Vec::new())];
+    while let Some((certificate, issuers)) = reached.pop() {
+        if trusted.iter().any(|anchor| anchor.as_raw() == certificate.as_raw()) {
+            return Some(issuers);
         }
-        reached.extend(unused.extract_if(.., |issuer| is_issued_by(certificate, issuer)));
+        let through = |ca| issuers.iter().copied().chain([ca]).collect::<Vec<_>>();
+        if let Some(root) = trusted.iter().find(|ca| is_usable(ca) && is_issued_by(certificate, ca))
+        {
+            return Some(through(root));
+        }
+        let next = unused.extract_if(.., |ca| is_issued_by(certificate, ca));
+        reached.extend(next.map(|ca| (ca, through(ca))));
     }
-    false
+    None
 }
 
 fn unknown_authority(path: &str, certificate: &X509Certificate<'_>, authorities: &str) -> Finding {
@@ -238,6 +278,33 @@ mod tests {
             let pair = KeyPair { cert: file(cert), ca_bundle, ..KeyPair::default() };
             let found = check_key_pair(&pair, Timestamp::now());
             assert_eq!(found.first().map(|finding| finding.name), want, "{cert} with {bundle}");
+        }
+    }
+
+    #[test]
+    fn a_ca_outside_its_validity_period_is_reported() {
+        let pki = Openssl::default();
+        pki.issue("root", "P-256", "root -days 1", Openssl::CA);
+        pki.run("x509 -in root.crt -signkey root.key -days 3 -out renewed.crt");
+        pki.issue("middle", "P-256", "root -days 1", Openssl::CA);
+        pki.issue("server", "P-256", "root", Openssl::SERVER);
+        pki.issue("child", "P-256", "middle", Openssl::SERVER);
+        pki.join("chain.crt", &["child.crt", "middle.crt"]);
+        pki.join("both.crt", &["root.crt", "renewed.crt"]);
+        let file = |name: &str| (name.to_owned(), std::fs::read(pki.path(name)).unwrap());
+        for (cert, bundle, hours, want) in [
+            ("server.crt", "root.crt", 1, ""),
+            ("server.crt", "root.crt", 36, "AuthorityExpired"),
+            ("server.crt", "root.crt", -1, "NotYetValid AuthorityNotYetValid"),
+            ("server.crt", "both.crt", 36, ""),
+            ("chain.crt", "renewed.crt", 36, "AuthorityExpired"),
+            ("server.crt", "server.crt", 60, "Expired"),
+        ] {
+            let ca_bundle = Some(file(bundle));
+            let pair = KeyPair { cert: file(cert), ca_bundle, ..KeyPair::default() };
+            let now = Timestamp::now() + jiff::SignedDuration::from_hours(hours);
+            let names: Vec<_> = check_key_pair(&pair, now).iter().map(|it| it.name).collect();
+            assert_eq!(names.join(" "), want, "{cert} with {bundle} in {hours} hours");
         }
     }
 }
