@@ -4,6 +4,7 @@ use super::Storage;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
+use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::Location;
 use rekindle_archive::format::header::Moment;
 use rekindle_config::{fill_pattern, parse_date_from_name};
@@ -11,6 +12,10 @@ use std::path::{Path, PathBuf};
 
 /// Maximum number of objects in a bounded listing.
 const MAX_LISTED_OBJECTS: usize = 20_000;
+/// No snapshot is older than 2013, when etcd appeared.
+const EARLIEST: Timestamp = Timestamp::constant(1_356_998_400, 0);
+/// How far ahead of this host's clock a snapshot can be dated.
+const MAX_TIME_AHEAD: SignedDuration = SignedDuration::from_hours(366 * 24);
 
 /// A snapshot with a date in its name.
 pub(crate) struct DatedSnapshot {
@@ -109,7 +114,7 @@ fn walk(folder: &Path, pattern: &str, series: &mut Series) -> Result<(), Failure
         path.components().filter(|it| !matches!(it, std::path::Component::CurDir)).count()
     };
     // A field such as %D expands to several directories.
-    let sample = fill_pattern(pattern, jiff::Timestamp::UNIX_EPOCH).unwrap_or_default();
+    let sample = fill_pattern(pattern, Timestamp::UNIX_EPOCH).unwrap_or_default();
     for entry in entries {
         let entry = entry.map_err(failure)?;
         let (path, kind) = (entry.path(), entry.file_type().map_err(failure)?);
@@ -132,9 +137,12 @@ fn walk(folder: &Path, pattern: &str, series: &mut Series) -> Result<(), Failure
     Ok(())
 }
 
-/// Parses the date in a name that matches the pattern.
+/// Parses the date in a name that matches the pattern. A name with an implausible date belongs to
+/// another series: `%s` reads the month 202612 as a time in 1970, and the hour 2026122612 as 2034.
 fn date_of(pattern: &str, name: &str) -> Option<Moment> {
-    parse_date_from_name(pattern, name).map(|at| Moment(at.as_millisecond()))
+    let at = parse_date_from_name(pattern, name)?;
+    let is_plausible = at >= EARLIEST && at.duration_since(Timestamp::now()) <= MAX_TIME_AHEAD;
+    is_plausible.then(|| Moment(at.as_millisecond()))
 }
 
 #[cfg(test)]
@@ -159,8 +167,28 @@ mod tests {
         let daily = date("/b/%Y/%m/%d.db", "/b/2026/11/20.db");
         assert_eq!(daily.as_deref(), Some("2026-11-20T00:00:00.000Z"));
         assert_eq!(date("/b/%Y-%j.db", "/b/2026-999.db"), None);
-        assert_eq!(date("/b/%s.db", "/b/60.db").as_deref(), Some("1970-01-01T00:01:00.000Z"));
+        let seconds = date("/b/%s.db", "/b/1700000000.db");
+        assert_eq!(seconds.as_deref(), Some("2023-11-14T22:13:20.000Z"));
         assert_eq!(date("/b/%H.db", "/b/09.db"), None);
+    }
+
+    #[test]
+    fn a_name_with_an_implausible_date_is_not_in_the_series() {
+        let in_days = |days: i64| (Timestamp::now().as_second() + days * 86_400).to_string();
+        for (pattern, name, matches) in [
+            ("%s", "202612", false),
+            ("%s", "20261226", false),
+            ("%s", "1356998399", false),
+            ("%s", "1356998400", true),
+            ("%s", in_days(1).as_str(), true),
+            ("%s", in_days(400).as_str(), false),
+            ("%s%3N", "1798300000", false),
+            ("%Y%m%d", "01021203", false),
+            ("%Y%m%d", "99991201", false),
+            ("%y%m%d", "991201", false),
+        ] {
+            assert_eq!(date_of(pattern, name).is_some(), matches, "{pattern} {name}");
+        }
     }
 
     #[test]
