@@ -65,6 +65,9 @@ impl ApiServer {
     /// Whether the API server connects to the etcd with these settings.
     pub(super) fn uses(&self, etcd: &Settings) -> bool {
         let own = [etcd.urls("listen-client-urls"), etcd.urls("advertise-client-urls")].concat();
-        self.servers().iter().any(|server| own.iter().any(|url| url.accepts(server)))
+        let serves = |server: &Url<'_>| {
+            own.iter().any(|url| url.scheme == server.scheme && url.accepts(server))
+        };
+        self.servers().iter().any(serves)
     }
 }

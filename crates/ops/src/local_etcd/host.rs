@@ -82,7 +82,8 @@ impl Host {
             let failure = Failure::io("reading etcd's settings from", path, &error);
             match error.kind() {
                 io::ErrorKind::PermissionDenied => failure.remedy(
-                    "run the command as root, or set --endpoints, --cacert, --cert and --key",
+                    "run the command as root. To only connect to etcd, you can instead set \
+                     --endpoints, --cacert, --cert and --key",
                 ),
                 _ => failure,
             }

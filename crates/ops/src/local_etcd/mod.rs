@@ -1,10 +1,11 @@
 //! Finds the etcd on this host and reads its settings.
 //!
 //! Each source (manifest, systemd unit, environment file, configuration file, process, API server)
-//! has a module that produces a [`LocalEtcd`]. `search` collects and chooses among them, and
+//! has a module that produces a [`LocalEtcd`]. `search` collects them, `choice` picks one, and
 //! `distribution` is the table of what differs between distributions.
 
 mod api_server;
+mod choice;
 mod client;
 mod config_file;
 mod distribution;
@@ -12,8 +13,11 @@ mod env_file;
 mod host;
 pub mod manifest;
 mod model;
+mod mounts;
 pub mod procedure;
 pub mod process;
+pub mod programs;
+pub mod properties;
 mod search;
 mod select;
 mod settings;
@@ -24,10 +28,11 @@ mod tests;
 mod unit;
 mod url;
 
+pub use choice::Purpose;
 pub(crate) use distribution::DISTRIBUTIONS;
 pub use distribution::{Distribution, distributions_on_host, ensure_directory_not_owned};
 pub use model::{ClientSettings, LocalEtcd, Supervisor};
 pub use procedure::Procedure;
 pub use select::{LOCAL_ETCD_VAR, Selector, discover, read_unit, selected};
 pub(crate) use select::{NO_SEARCH, from_manifest, read_named, search_host};
-pub use settings::SettingSource;
+pub use settings::{Mismatch, SettingSource};

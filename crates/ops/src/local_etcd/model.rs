@@ -3,7 +3,7 @@
 use super::api_server::ApiServer;
 use super::distribution::{Distribution, GENERIC};
 use super::manifest::Manifest;
-use super::settings::{Setting, SettingSource, Settings, is_unknown};
+use super::settings::{Mismatch, Setting, SettingSource, Settings, is_unknown};
 use crate::error::Failure;
 use rekindle_config::etcd_flags::Flags;
 use std::path::{Path, PathBuf};
@@ -175,6 +175,15 @@ impl LocalEtcd {
         self.origin.to_string()
     }
 
+    /// Where the initial members are listed, as the subject of a sentence.
+    pub(crate) fn member_list_source(&self) -> String {
+        let source = self.source_of("initial-cluster").unwrap_or(&self.origin);
+        match source {
+            SettingSource::Manifest(_) => "the manifest".to_owned(),
+            source => source.to_string(),
+        }
+    }
+
     /// The value of `--local-etcd` that selects this etcd, if there is one.
     pub fn selector_value(&self) -> Option<String> {
         match &self.origin {
@@ -281,6 +290,21 @@ impl LocalEtcd {
         add("Key prefix", Some(self.key_prefixes().join(", ")), Some(&prefix_source));
         add("Not read", self.unreadable().map(|failure| failure.message.clone()), None);
         text
+    }
+
+    /// The member's settings that were changed after the running etcd had started.
+    pub fn mismatches(&self) -> &[Mismatch] {
+        &self.settings.mismatches
+    }
+
+    /// Refuses if the running etcd has another identity or other directories than its settings.
+    pub fn ensure_matches_process(&self) -> Result<(), Failure> {
+        self.mismatches().first().map_or(Ok(()), |mismatch| {
+            Err(Failure::refused(mismatch.message.clone()).remedy(
+                "change the setting back to the value that etcd runs with or, if the change is \
+                 intended, stop etcd first",
+            ))
+        })
     }
 
     /// Refuses `command`, such as `replace`, if the distribution owns the membership.

@@ -77,6 +77,13 @@ impl Process {
         settings.add_flags(&flags_from_args(arguments.iter().map(String::as_str)), &source, &map);
         config_file::follow(host, &mut settings, &map);
         settings.apply_defaults(&map);
+        // The configuration file may have been edited since etcd read it.
+        if settings.config_file.is_some()
+            && let Some(configured) = settings.value("data-dir")
+            && let Some(open) = other_open_data_dir(host, pid, Path::new(configured))
+        {
+            settings.set("data-dir", &open, &source, &map);
+        }
         Some(Self { pid, settings })
     }
 
@@ -109,6 +116,17 @@ impl Process {
         let unit = parts.find(|part| part.ends_with(".service"))?;
         (!unit.starts_with("user@")).then(|| unit.to_owned())
     }
+}
+
+/// The data directory whose database the process has open, unless that is `configured`.
+fn other_open_data_dir(host: &Host, pid: u32, configured: &Path) -> Option<String> {
+    let directory = format!("/proc/{pid}/fd");
+    let open = host.list(&directory).into_iter().find_map(|fd| {
+        let file = host.link_target(format!("{directory}/{fd}"))?;
+        Some(file.to_str()?.strip_suffix("/member/snap/db")?.to_owned())
+    })?;
+    let database = |path: &Path| host.file_id(through_proc(pid, &path.join("member/snap")));
+    (Some(database(Path::new(&open))?) != database(configured)).then_some(open)
 }
 
 /// The path that reaches a process's file in any mount namespace.

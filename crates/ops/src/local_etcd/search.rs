@@ -1,6 +1,7 @@
 //! Collects the etcd deployments on a host, and chooses one.
 
 use super::api_server::{self, ApiServer};
+use super::choice::{self, Purpose};
 use super::distribution::{self, DISTRIBUTIONS, Distribution, RootSetting};
 use super::host::Host;
 use super::manifest::{KUBEADM_PATH, Manifest};
@@ -8,7 +9,6 @@ use super::model::{LocalEtcd, Supervisor};
 use super::process::Process;
 use super::settings::{HostPath, SettingSource, Settings};
 use super::unit::{self, Program, Unit};
-use super::url::Url;
 use super::{client, config_file, env_file, static_pod};
 use crate::error::Failure;
 use rekindle_config::static_pod::current_manifest_path;
@@ -18,8 +18,8 @@ use std::path::Path;
 
 /// Environment files that are read if systemd does not run.
 const ENV_FILES: [&str; 3] = ["/etc/etcd.env", "/etc/etcd-events.env", "/etc/default/etcd"];
-/// The URL that etcdctl connects to by default.
-const DEFAULT_URL: Url<'static> = Url { scheme: "http", host: "127.0.0.1", port: 2379 };
+/// The directory in or below which administrators keep etcd's manifest while etcd is stopped.
+const KUBERNETES_DIR: &str = "/etc/kubernetes";
 
 /// The result of a search.
 #[derive(Debug)]
@@ -28,9 +28,9 @@ pub(super) struct SearchResult {
     pub others: Vec<LocalEtcd>,
 }
 
-/// Searches a host. Fails if several deployments are equally likely, or if none was found and a
+/// Searches a host. Fails if several deployments may be meant, or if none was found and a
 /// source could not be read.
-pub(super) fn search(host: &Host) -> Result<Option<SearchResult>, Failure> {
+pub(super) fn search(host: &Host, purpose: Purpose) -> Result<Option<SearchResult>, Failure> {
     let mut problems = Vec::new();
     let mut found = Vec::new();
     for distribution in &DISTRIBUTIONS {
@@ -43,6 +43,7 @@ pub(super) fn search(host: &Host) -> Result<Option<SearchResult>, Failure> {
         }
     }
     add_units_and_processes(host, &mut found);
+    let moved = add_moved_manifests(host, &mut found, purpose);
     let api_server = ApiServer::find(host);
     match &api_server {
         Some(api_server) if !found.iter().any(|etcd| api_server.uses(&etcd.settings)) => {
@@ -63,45 +64,53 @@ pub(super) fn search(host: &Host) -> Result<Option<SearchResult>, Failure> {
     }
     let mut found: Vec<_> =
         found.into_iter().map(|etcd| complete(host, etcd, api_server.clone())).collect();
-    let chosen = found.remove(choose(host, &found)?);
+    let index = match moved.first() {
+        Some(_) if found.len() > 1 => None,
+        Some(path) if purpose == Purpose::Manage => return Err(moved_manifest_error(path)),
+        _ => choice::choose(host, &found, purpose),
+    };
+    let index = index.ok_or_else(|| choice::several_error(&found, purpose))?;
+    let chosen = found.remove(index);
     Ok(Some(SearchResult { chosen, others: found }))
 }
 
-fn choose(host: &Host, found: &[LocalEtcd]) -> Result<usize, Failure> {
+/// Adds kubeadm's manifests that were moved out of the kubelet's directory to stop etcd. Returns
+/// their paths.
+fn add_moved_manifests(host: &Host, found: &mut Vec<LocalEtcd>, purpose: Purpose) -> Vec<String> {
     let kubeadm = SettingSource::Manifest(host.locate(KUBEADM_PATH));
-    let is_default = |etcd: &LocalEtcd| {
-        let urls = etcd.settings.urls("listen-client-urls");
-        urls.iter().any(|url| url.scheme == "http" && url.accepts(&DEFAULT_URL))
-    };
-    let is_used = |etcd: &LocalEtcd| etcd.own_api_server().is_some();
-    let rules: [&dyn Fn(&LocalEtcd) -> bool; 7] = [
-        &|_| true,
-        &|etcd| etcd.origin == kubeadm,
-        &|etcd| is_used(etcd) && etcd.pid.is_some(),
-        &|etcd| is_used(etcd) && etcd.supervisor != Supervisor::External,
-        &|etcd| is_default(etcd) && etcd.pid.is_some(),
-        &is_used,
-        &is_default,
-    ];
-    let only_match = |rule: &&dyn Fn(&LocalEtcd) -> bool| {
-        let mut matching = (0..found.len()).filter(|index| rule(&found[*index]));
-        matching.next().filter(|_| matching.next().is_none())
-    };
-    rules.iter().find_map(only_match).ok_or_else(|| {
-        let lines: String = found.iter().map(|etcd| format!("\n  {}", choice(etcd))).collect();
-        Failure::refused(format!("several etcd deployments found on this host:{lines}"))
-            .remedy("add one of these flags, or set --endpoints")
-    })
+    if purpose == Purpose::Connect || found.iter().any(|etcd| etcd.origin == kubeadm) {
+        return Vec::new();
+    }
+    let below = host.list(KUBERNETES_DIR).into_iter().map(|it| format!("{KUBERNETES_DIR}/{it}"));
+    let mut moved = Vec::new();
+    for directory in std::iter::once(KUBERNETES_DIR.to_owned()).chain(below) {
+        let path = format!("{directory}/etcd.yaml");
+        let Ok(manifest) = Manifest::read(&host.locate(&path)) else { continue };
+        let mut etcd = static_pod::read(host, manifest);
+        // kubeadm's patches have the same file name, but are not complete manifests.
+        if etcd.flag("data-dir").is_none() {
+            continue;
+        }
+        let is_own = |other: &LocalEtcd| {
+            matches!(other.origin, SettingSource::Process(_))
+                && is_same(&other.settings, &etcd.settings)
+        };
+        match found.iter().position(is_own) {
+            Some(_) if purpose == Purpose::Manage => continue,
+            Some(own) => etcd.settings.confirm_with(found.remove(own).settings),
+            None => {}
+        }
+        found.push(etcd);
+        moved.push(path);
+    }
+    moved
 }
 
-/// The flag that selects an etcd, and what distinguishes it.
-pub(super) fn choice(etcd: &LocalEtcd) -> String {
-    let details = [etcd.description()].into_iter().chain(etcd.client.endpoints.clone());
-    let details = details.collect::<Vec<_>>().join(", ");
-    match etcd.selector_value() {
-        Some(value) => format!("--local-etcd={} ({details})", shell_quote(&value)),
-        None => details,
-    }
+fn moved_manifest_error(path: &str) -> Failure {
+    Failure::refused(format!(
+        "etcd's manifest was moved to {path}, so the kubelet cannot start etcd"
+    ))
+    .remedy(format!("move it back: mv {} {KUBEADM_PATH}", shell_quote(path)))
 }
 
 /// Reads the first of a distribution's manifests and configuration files that exists.
@@ -225,7 +234,7 @@ fn add_units_and_processes(host: &Host, found: &mut Vec<LocalEtcd>) {
             Program::Server(_) => own.is_some(),
             // Any service can have etcd as a descendant: sshd, cron, a container runtime.
             Program::Other => match own {
-                Some(own) => name.starts_with("etcd") || unit.main_pid == Some(processes[own].pid),
+                Some(own) => name.contains("etcd") || unit.main_pid == Some(processes[own].pid),
                 None => name == "etcd.service",
             },
         };

@@ -1,6 +1,7 @@
 //! Decides from the flags, the configuration and the environment which etcd is meant.
 
 use super::api_server::ApiServer;
+use super::choice::{self, Purpose};
 use super::host::Host;
 use super::manifest::Manifest;
 use super::model::LocalEtcd;
@@ -27,6 +28,8 @@ pub struct Selector<'a> {
     pub local_etcd: Option<&'a str>,
     /// `--unit`.
     pub unit: Option<&'a str>,
+    /// What the command does with the etcd that a search finds.
+    pub purpose: Purpose,
 }
 
 impl ConnectOptions {
@@ -35,7 +38,7 @@ impl ConnectOptions {
         Selector {
             from_manifest: self.from_manifest.as_deref(),
             local_etcd: self.local_etcd.as_deref(),
-            unit: None,
+            ..Selector::default()
         }
     }
 }
@@ -48,31 +51,32 @@ pub fn selected(context: &Context, selector: Selector<'_>) -> Result<Option<Loca
         from_manifest: cluster.and_then(|cluster| cluster.manifest.as_deref()),
         local_etcd: cluster.and_then(|cluster| cluster.local_etcd.as_deref()),
         unit: cluster.and_then(|cluster| cluster.member.as_ref()?.unit.as_deref()),
+        ..selector
     };
-    for Selector { from_manifest: manifest, local_etcd, unit } in [selector, configured] {
+    for Selector { from_manifest: manifest, local_etcd, unit, purpose } in [selector, configured] {
         if let Some(path) = manifest {
             return Ok(Some(from_manifest(Manifest::read(path)?)));
         }
         if let Some(which) = local_etcd.filter(|which| *which != NO_SEARCH) {
-            return read_named(context, which).map(Some);
+            return read_for(context, which, purpose).map(Some);
         }
         if let Some(unit) = unit {
             return read_unit(unit).map(Some);
         }
     }
     let which = effective_value(context, selector).filter(|which| which != NO_SEARCH);
-    which.map(|which| read_named(context, &which)).transpose()
+    which.map(|which| read_for(context, &which, selector.purpose)).transpose()
 }
 
 /// [`selected`], else the etcd that a search of this host finds. The search prints nothing, because
 /// the connection has already named the other deployments.
 ///
 /// # Errors
-/// Several deployments are equally likely, or none was found and a source could not be read.
+/// Several deployments may be meant, or none was found and a source could not be read.
 pub fn discover(context: &Context, selector: Selector<'_>) -> Result<Option<LocalEtcd>, Failure> {
     match selected(context, selector)? {
         None if effective_value(context, selector).is_none() => {
-            Ok(search::search(&Host::local())?.map(|found| found.chosen))
+            Ok(search::search(&Host::local(), selector.purpose)?.map(|found| found.chosen))
         }
         etcd => Ok(etcd),
     }
@@ -99,11 +103,15 @@ pub(crate) fn from_manifest(manifest: Manifest) -> LocalEtcd {
 
 /// Searches this host, and warns about the deployments that were not chosen.
 pub(crate) fn search_host(context: &Context) -> Result<Option<LocalEtcd>, Failure> {
-    let Some(SearchResult { chosen, others }) = search::search(&Host::local())? else {
+    search_for(context, Purpose::Connect)
+}
+
+fn search_for(context: &Context, purpose: Purpose) -> Result<Option<LocalEtcd>, Failure> {
+    let Some(SearchResult { chosen, others }) = search::search(&Host::local(), purpose)? else {
         return Ok(None);
     };
     if !others.is_empty() {
-        let others: Vec<_> = others.iter().map(search::choice).collect();
+        let others: Vec<_> = others.iter().map(choice::describe).collect();
         context.warn(format!(
             "this host has several etcd deployments; using {}. To use another one, pass {}",
             chosen.description(),
@@ -115,14 +123,18 @@ pub(crate) fn search_host(context: &Context) -> Result<Option<LocalEtcd>, Failur
 
 /// Reads what a value of `--local-etcd` other than `none` names.
 pub(crate) fn read_named(context: &Context, which: &str) -> Result<LocalEtcd, Failure> {
+    read_for(context, which, Purpose::Connect)
+}
+
+fn read_for(context: &Context, which: &str, purpose: Purpose) -> Result<LocalEtcd, Failure> {
     if which != "auto" {
         return read_on(&Host::local(), which);
     }
-    search_host(context)?.ok_or_else(|| {
-        Failure::new(Code::NotFound, "no etcd found on this host").remedy(
+    search_for(context, purpose)?.ok_or_else(|| {
+        Failure::new(Code::NotFound, "no etcd found on this host").remedy(purpose.remedy(
             "pass etcd's unit, manifest, configuration file or environment file with \
-             --local-etcd=WHICH, or set --endpoints",
-        )
+             --local-etcd=WHICH",
+        ))
     })
 }
 

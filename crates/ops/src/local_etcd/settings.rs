@@ -3,7 +3,7 @@
 use super::url::Url;
 use crate::error::Failure;
 use rekindle_config::etcd_flags::{Flags, flags_from_env};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -80,6 +80,18 @@ pub(super) struct Setting {
     pub on_host: Option<HostPath>,
 }
 
+/// A flag that the running etcd has with another value than its next start will.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mismatch {
+    /// The flag's name, without dashes.
+    pub flag: &'static str,
+    /// Both values and their sources.
+    pub message: String,
+}
+
+/// The flags that decide which member etcd is, and where its data is.
+const MEMBER_FLAGS: [&str; 4] = ["data-dir", "wal-dir", "name", "initial-advertise-peer-urls"];
+
 /// All that one or more sources say about an etcd.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Settings {
@@ -95,6 +107,8 @@ pub(super) struct Settings {
     pub config_file: Option<PathBuf>,
     /// The files that were read.
     pub files: Vec<PathBuf>,
+    /// The differences from the running process.
+    pub mismatches: Vec<Mismatch>,
 }
 
 /// Whether a value has a part that is known only at run time. Such a part is kept as `$(…)`.
@@ -108,6 +122,19 @@ impl Setting {
             .then(|| format!("the value \"{value}\" is computed when etcd starts"));
         let on_host = map.map(|map| map(Path::new(value)));
         Self { value: value.to_owned(), source: source.clone(), doubt, on_host }
+    }
+
+    /// Whether two values differ only in their spelling.
+    fn is_equivalent(&self, other: &Self) -> bool {
+        if let (Some(one), Some(two)) = (&self.on_host, &other.on_host) {
+            let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+            return Path::new(&self.value) == Path::new(&other.value)
+                || real(&one.path) == real(&two.path);
+        }
+        let items = |list: &str| -> BTreeSet<String> {
+            list.split(',').map(|item| item.trim().trim_end_matches('/').to_owned()).collect()
+        };
+        items(&self.value) == items(&other.value)
     }
 }
 
@@ -215,9 +242,35 @@ impl Settings {
         }
     }
 
+    /// Compares a flag with that of the running process, if both values are certain.
+    fn mismatch(&self, running: &Self, flag: &'static str) -> Option<Mismatch> {
+        let is_certain = |settings: &Self| match settings.values.get(flag) {
+            Some(setting) => setting.doubt.is_none(),
+            None => flag == "wal-dir" && settings.incomplete.is_none(),
+        };
+        let (own, theirs) = (self.values.get(flag), running.values.get(flag));
+        let is_equal = match (own, theirs) {
+            (Some(own), Some(theirs)) => own.is_equivalent(theirs),
+            (own, theirs) => own.is_none() && theirs.is_none(),
+        };
+        if is_equal || !is_certain(self) || !is_certain(running) {
+            return None;
+        }
+        let [own, theirs] = [own, theirs].map(|setting| match setting {
+            Some(Setting { value, source, .. }) => format!("{value} (from {source})"),
+            None => SettingSource::Default.to_string(),
+        });
+        let message = format!(
+            "--{flag} mismatch: etcd runs with {theirs}, but its next start will use {own}"
+        );
+        Some(Mismatch { flag, message })
+    }
+
     /// Resolves what is uncertain with the settings of the running process. Exact values stay,
-    /// because they apply to the next start.
+    /// because they apply to the next start, and differences are recorded.
     pub(super) fn confirm_with(&mut self, running: Self) {
+        self.mismatches =
+            MEMBER_FLAGS.iter().filter_map(|flag| self.mismatch(&running, flag)).collect();
         let is_complete = running.incomplete.is_none();
         if is_complete {
             self.values

@@ -1,26 +1,19 @@
 //! Follows a command line through launchers, `sh -c` and wrapper scripts to etcd. Nothing is run.
 //!
-//! Only a straight sequence of simple commands is understood. Anything else leaves a doubt, and
-//! the result is then a best effort.
+//! Only a straight sequence of simple commands is understood, and a file that is sourced if it
+//! exists. Anything else leaves a doubt, and the result is then a best effort.
 
 use super::env_file::{is_name, shell_variables};
 use super::host::Host;
+use super::programs::{HARMLESS, LAUNCHERS, PROXY_COMMANDS, RUNTIMES, SHELLS, file_name};
 use super::settings::{PathMapper, SettingSource, Settings, Variables, is_unknown};
 use rekindle_config::etcd_flags::{flags_from_args, is_etcd};
+use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::path::{Path, PathBuf};
 use std::str::Chars;
 
-const SHELLS: [&str; 5] = ["ash", "bash", "dash", "sh", "zsh"];
-/// Programs that execute the rest of their command line unchanged.
-const LAUNCHERS: [&str; 8] =
-    ["chrt", "ionice", "nice", "nohup", "numactl", "prlimit", "setpriv", "taskset"];
-/// Programs that start etcd in a container, which has its own paths and variables.
-const RUNTIMES: [&str; 4] = ["ctr", "docker", "nerdctl", "podman"];
-/// Commands that do not affect etcd's settings.
-const HARMLESS: [&str; 10] =
-    [":", "chmod", "chown", "echo", "logger", "mkdir", "sleep", "true", "ulimit", "umask"];
 /// Variables that systemd or the shell sets, in addition to systemd's `*_DIRECTORY`.
 const PROVIDED: [&str; 7] = ["HOME", "HOSTNAME", "LOGNAME", "PATH", "PWD", "RANDOM", "USER"];
 /// Limit on the number of scripts that are read, which also ends a script that calls itself.
@@ -44,16 +37,15 @@ pub(super) struct Launch<'a> {
     pub programs: Vec<String>,
     pub working_dir: Option<PathBuf>,
     doubt: Option<String>,
+    /// Whether etcd uses the flags of `arguments` in spite of `doubt`: they are literal, the command
+    /// is unconditional, and no configuration file can override them.
+    has_certain_flags: bool,
     files: Vec<PathBuf>,
 }
 
 /// Whether etcd's arguments start a proxy instead of a member.
 pub(super) fn is_proxy(arguments: &[String]) -> bool {
-    arguments.first().is_some_and(|word| ["gateway", "grpc-proxy"].contains(&word.as_str()))
-}
-
-fn file_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
+    arguments.first().is_some_and(|word| PROXY_COMMANDS.contains(&word.as_str()))
 }
 
 /// Whether a word is the `-c` of a shell, possibly combined with other options.
@@ -88,6 +80,7 @@ impl<'a> Launch<'a> {
             programs: Vec::new(),
             working_dir: None,
             doubt: None,
+            has_certain_flags: true,
             files: Vec::new(),
         }
     }
@@ -99,11 +92,8 @@ impl<'a> Launch<'a> {
         exported.retain(|name, _| !self.unexported.contains(name));
         settings.add_variables(&exported, map);
         let arguments = self.arguments.as_deref().unwrap_or_default();
-        settings.add_flags(
-            &flags_from_args(arguments.iter().map(String::as_str)),
-            &self.source,
-            map,
-        );
+        let mut flags = flags_from_args(arguments.iter().map(String::as_str));
+        settings.add_flags(&flags, &self.source, map);
         match &self.doubt {
             Some(doubt) => settings.doubt_all(doubt),
             None if self.arguments.is_none() => settings.doubt_all("it does not run etcd directly"),
@@ -111,12 +101,23 @@ impl<'a> Launch<'a> {
                 .doubt_all("cannot parse etcd's command line: an argument is not a single flag"),
             None => {}
         }
+        if self.has_certain_flags && !has_stray_word(arguments) && self.doubt.is_some() {
+            // The working directory is still uncertain.
+            flags.retain(|name, value| !name.ends_with("-dir") || value.starts_with('/'));
+            settings.add_flags(&flags, &self.source, map);
+        }
         settings
     }
 
     fn add_doubt(&mut self, program: &str) {
         let doubt = format!("{} runs `{program}`, which may change etcd's settings", self.source);
         self.doubt.get_or_insert(doubt);
+    }
+
+    /// Records a command that may run unknown code in the shell, or replace it.
+    fn add_opaque(&mut self, program: &str) {
+        self.has_certain_flags = false;
+        self.add_doubt(program);
     }
 
     fn assign(&mut self, word: &str, is_exported: bool) {
@@ -183,8 +184,9 @@ impl<'a> Launch<'a> {
             }
             ("." | "source", [path]) => match self.read_absolute(path) {
                 Some(text) => self.run_file(path, &text, &[]),
-                None => self.add_doubt(program),
+                None => self.add_opaque(program),
             },
+            ("." | "source" | "eval", _) => self.add_opaque(program),
             _ if HARMLESS.contains(&name) => {}
             _ if RUNTIMES.contains(&name) => self.run_container(program, arguments),
             _ if SHELLS.contains(&name) => {
@@ -206,6 +208,7 @@ impl<'a> Launch<'a> {
                     self.run_file(program, &text, arguments);
                 }
                 None if is_etcd(program) => self.arguments = Some(arguments.to_vec()),
+                _ if arguments.iter().any(|word| is_etcd(word)) => self.add_opaque(name),
                 _ => self.add_doubt(name),
             },
         }
@@ -216,7 +219,7 @@ impl<'a> Launch<'a> {
     }
 
     fn run_container(&mut self, program: &str, arguments: &[String]) {
-        self.add_doubt(program);
+        self.add_opaque(program);
         let is_image = |word: &str| file_name(word).split([':', '@']).next() == Some("etcd");
         let is_start = |word: &String| {
             !word.starts_with(['-', '/']) && word.contains(['/', ':']) && is_image(word)
@@ -244,17 +247,117 @@ impl<'a> Launch<'a> {
     fn run_script(&mut self, text: &str, arguments: &[String]) {
         self.scripts_read += 1;
         if self.scripts_read > MAX_SCRIPTS {
-            return self.add_doubt("sh");
+            return self.add_opaque("sh");
         }
         let mut chars = text.chars().peekable();
+        let (mut depth, mut is_chained) = (0, false);
+        self.has_certain_flags &=
+            !["CONFIG_FILE", "config-file", "<<"].iter().any(|word| text.contains(word));
         while chars.peek().is_some() && self.arguments.is_none() {
-            let mut words = read_command(&mut chars, &self.variables, arguments);
+            if self.run_guarded_source(&mut chars, arguments, is_chained || depth > 0) {
+                continue;
+            }
+            let start = chars.clone();
+            let (mut words, end) = read_to_separator(&mut chars, &self.variables, arguments);
             if words.first().is_some_and(|word| ["then", "else", "do"].contains(&word.as_str())) {
                 words.remove(0);
             }
+            depth += nesting(&words);
             self.run(&words);
+            if self.arguments.is_some() {
+                let length = start.clone().count() - chars.clone().count();
+                let is_literal = !start.take(length).any(|c| "$`".contains(c));
+                self.has_certain_flags &= is_literal && depth == 0 && !is_chained;
+            } else if words.len() > 1 && words.iter().any(|word| word == "exec") {
+                self.has_certain_flags = false;
+            }
+            is_chained = matches!(end, Some('&' | '|')) || is_chained && words.is_empty();
         }
     }
+
+    /// Follows `[ -f FILE ] && . FILE` or its `if` form. Returns false for any other command.
+    fn run_guarded_source(
+        &mut self,
+        chars: &mut Peekable<Chars<'_>>,
+        arguments: &[String],
+        is_conditional: bool,
+    ) -> bool {
+        let mut ahead = chars.clone();
+        let guarded = read_guarded_source(&mut ahead, &self.variables, arguments);
+        let Some((path, body)) = guarded.filter(|_| !is_conditional) else { return false };
+        if self.host.read(&path).is_err_and(|failure| failure.code == Code::NotFound) {
+            // A file in /run may be created only when the unit starts.
+            if path.starts_with("/run/") || path.starts_with("/var/run/") {
+                self.add_opaque(".");
+            }
+        } else {
+            for words in &body {
+                self.run(words);
+            }
+        }
+        *chars = ahead;
+        true
+    }
+}
+
+/// By how much a command changes the depth of conditions, loops and functions.
+fn nesting(words: &[String]) -> i32 {
+    match words.first().map_or("", String::as_str) {
+        "if" | "case" | "for" | "while" | "until" => 1,
+        "fi" | "esac" | "done" | "}" => -1,
+        first => i32::from(first.starts_with('(') || words.iter().any(|word| word.ends_with('{'))),
+    }
+}
+
+/// Reads a test for a file and the commands that depend on it, if they only source that file.
+fn read_guarded_source(
+    chars: &mut Peekable<Chars<'_>>,
+    variables: &Variables,
+    arguments: &[String],
+) -> Option<(String, Vec<Vec<String>>)> {
+    let (test, end) = read_to_separator(chars, variables, arguments);
+    let test: Vec<_> = test.iter().map(String::as_str).collect();
+    let is_block = test.first() == Some(&"if");
+    let path = match test[usize::from(is_block)..] {
+        ["[" | "[[", "-e" | "-f" | "-r" | "-s", path, "]" | "]]"]
+        | ["test", "-e" | "-f" | "-r" | "-s", path] => path,
+        _ => return None,
+    };
+    let is_chained = |end: Option<char>| matches!(end, Some('&' | '|'));
+    let is_guard = match is_block {
+        true => !is_chained(end),
+        false => end == Some('&') && chars.next_if_eq(&'&').is_some(),
+    };
+    if !is_guard || !path.starts_with('/') || is_unknown(path) {
+        return None;
+    }
+    let mut body = Vec::new();
+    while chars.peek().is_some() {
+        let (mut words, end) = read_to_separator(chars, variables, arguments);
+        if words.first().is_some_and(|word| word == "then") {
+            words.remove(0);
+        }
+        // `|| true` keeps `set -e` from ending the script.
+        if is_chained(end) {
+            chars.next_if_eq(&'|')?;
+            let (fallback, end) = read_to_separator(chars, variables, arguments);
+            if is_chained(end) || fallback != ["true"] && fallback != [":"] {
+                return None;
+            }
+        }
+        match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            [] => continue,
+            ["fi"] if is_block => return Some((path.to_owned(), body)),
+            ["." | "source", file] if file == path => {}
+            ["set", ..] if is_block => {}
+            _ => return None,
+        }
+        body.push(words);
+        if !is_block {
+            return Some((path.to_owned(), body));
+        }
+    }
+    None
 }
 
 /// Whether a word is neither a flag nor the value of one, or may expand to further flags.
@@ -273,8 +376,17 @@ pub(super) fn read_command(
     variables: &Variables,
     arguments: &[String],
 ) -> Vec<String> {
+    read_to_separator(chars, variables, arguments).0
+}
+
+/// Like [`read_command`], but also returns the character that ended the command.
+fn read_to_separator(
+    chars: &mut Peekable<Chars<'_>>,
+    variables: &Variables,
+    arguments: &[String],
+) -> (Vec<String>, Option<char>) {
     let (mut words, mut word) = (Vec::new(), None::<String>);
-    let (mut is_quoted, mut redirection) = (false, None);
+    let (mut is_quoted, mut redirection, mut end) = (false, None, None);
     while let Some(c) = chars.next() {
         match c {
             '"' => {
@@ -316,14 +428,17 @@ pub(super) fn read_command(
                 redirection.get_or_insert(words.len());
                 chars.next_if_eq(&'&');
             }
-            '\n' | ';' | '&' | '|' => break,
+            '\n' | ';' | '&' | '|' => {
+                end = Some(c);
+                break;
+            }
             _ if c.is_whitespace() => words.extend(word.take()),
             _ => word.get_or_insert_default().push(c),
         }
     }
     words.extend(word);
     words.truncate(redirection.unwrap_or(usize::MAX));
-    words
+    (words, end)
 }
 
 /// Reads what follows a `$`, and returns its value. `None` stands for the script's arguments.

@@ -3,7 +3,7 @@
 use super::host::Host;
 use super::search::search;
 use super::select::read_on;
-use super::{LocalEtcd, Supervisor};
+use super::{LocalEtcd, Purpose, Supervisor};
 use crate::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::os::unix::fs::symlink;
@@ -72,7 +72,7 @@ impl Layout {
                 Ok(unit.map_or("LoadState=not-found\n".to_owned(), |unit| unit.1.clone()))
             }
             _ => {
-                let listed = units.iter().filter(|unit| unit.0.starts_with("etcd"));
+                let listed = units.iter().filter(|unit| unit.0.contains("etcd"));
                 let lines = listed.map(|unit| format!("{} loaded failed failed etcd", unit.0));
                 Ok(lines.collect::<Vec<_>>().join("\n"))
             }
@@ -81,7 +81,7 @@ impl Layout {
     }
 
     fn search(&self) -> Result<Option<(LocalEtcd, usize)>, Failure> {
-        Ok(search(&self.host())?.map(|found| (found.chosen, found.others.len())))
+        Ok(search(&self.host(), Purpose::Connect)?.map(|found| (found.chosen, found.others.len())))
     }
 
     /// The one etcd on this host.
@@ -148,8 +148,21 @@ fn a_setting_behind_a_wrapper_is_exact_or_refused() {
         ("/run.sh", "if [ -e /x ]; then export ETCD_NAME=a; fi\netcd", None),
         ("/run.sh", "docker run --env-file=/e quay.io/coreos/etcd:v3.5.16 /bin/etcd", None),
         ("/run.sh", "/run.sh\n/run.sh", None),
+        ("/run.sh", "[ -f /conf ] && . /conf\nexec etcd --name $N", Some("conf")),
+        ("/run.sh", "[ -r /none ] && . /none || true\nexec etcd", Some("env")),
+        ("/run.sh", "if [ -e /conf ]; then . /conf; fi\nexec etcd --name $N", Some("conf")),
+        ("/run.sh", "if test -f /none\nthen\n  source /none\nfi\nexec etcd", Some("env")),
+        ("/run.sh", "[ -f /var ] && . /var\nexec etcd --name a", None),
+        ("/run.sh", "[ -f /run/e ] && . /run/e\nexec etcd --name a", None),
+        ("/run.sh", "if ready; then prepare; fi\nexec etcd --name a", Some("a")),
+        ("/run.sh", "ready && N=a\nexec etcd --name $N", None),
+        ("/run.sh", "ready && exec etcd --name a\nexec etcd --name b", None),
+        ("/run.sh", "if ready; then exec etcd --name a; fi", None),
+        ("/run.sh", "ready && export ETCD_CONFIG_FILE=/c\nexec etcd --name a", None),
     ] {
         let mut layout = Layout::new();
+        layout.file("/conf", "N=conf\n");
+        layout.file("/var/is-a-directory", "");
         layout.file("/run.sh", &format!("#!/bin/sh\n{script}\n"));
         layout.unit("etcd.service", argv, "Environment=ETCD_NAME=env");
         assert_eq!(layout.only().setting("name").ok().flatten(), want, "{argv} {script}");
@@ -367,4 +380,132 @@ fn an_unreadable_source_is_reported_and_gets_no_defaults() {
     let etcd = layout.only();
     assert!(etcd.unreadable().is_some() && etcd.client().endpoints.is_empty());
     assert!(etcd.setting("name").is_err());
+}
+
+#[test]
+fn paths_are_mapped_through_the_mounts_of_a_unit() {
+    for (properties, want) in [
+        ("BindPaths=/ssd/etcd:/var/lib/etcd:rbind", Some("/ssd/etcd")),
+        ("BindPaths=/b:/var/lib:rbind /a:/var:rbind", Some("/b/etcd")),
+        ("BindReadOnlyPaths=/a:/var/lib/etcd:rbind", Some("/a")),
+        ("BindPaths=-/missing:/var/lib/etcd:rbind /a:/var/lib/e:rbind", Some("/var/lib/etcd")),
+        ("TemporaryFileSystem=/var:ro\nBindPaths=/a:/var/lib/etcd:rbind", Some("/a")),
+        ("DynamicUser=no\nPrivateTmp=yes", Some("/var/lib/etcd")),
+        ("BindPaths=/a:/var/lib/etcd/member:rbind", None),
+        ("TemporaryFileSystem=/var:ro", None),
+        ("RootImage=/etcd.raw", None),
+        ("RootDirectory=/jail", None),
+        ("DynamicUser=yes", None),
+    ] {
+        for flag in ["--data-dir /var/lib/etcd", "--config-file /c.yml"] {
+            let mut layout = Layout::new();
+            layout.file("/c.yml", "data-dir: /var/lib/etcd");
+            layout.unit("etcd.service", &format!("/usr/bin/etcd {flag}"), properties);
+            let found = layout.only().directory("data-dir").ok().flatten();
+            assert_eq!(found.as_deref(), want.map(Path::new), "{properties} {flag}");
+        }
+    }
+}
+
+/// The `--local-etcd` value of the chosen etcd, or an empty text for a refusal.
+fn chosen(layout: &Layout, purpose: Purpose) -> String {
+    match search(&layout.host(), purpose) {
+        Ok(found) => found.unwrap().chosen.selector_value().unwrap(),
+        Err(failure) => {
+            assert_eq!(failure.code, Code::Refused);
+            assert_eq!(
+                failure.remedy.unwrap().contains("--endpoints"),
+                purpose == Purpose::Connect
+            );
+            String::new()
+        }
+    }
+}
+
+#[test]
+fn connecting_takes_the_likely_etcd_and_writing_only_a_certain_one() {
+    // Each unit has a name, a port and whether it runs.
+    let (leftover, prod) = (("etcd", 2379, false), ("etcd-prod", 3379, true));
+    let (main, events) = (("k8s-etcd", 4379, false), ("etcd-events", 2383, true));
+    for (units, api_port, connects, writes) in [
+        (vec![leftover, prod], None, "etcd-prod", ""),
+        (vec![leftover, prod], Some(3379), "etcd-prod", "etcd-prod"),
+        (vec![main, prod], Some(4379), "k8s-etcd", "k8s-etcd"),
+        (vec![leftover, prod, ("etcd-test", 5379, true)], None, "", ""),
+        (vec![main, events], None, "", ""),
+        (vec![main, ("etcd-events", 2379, true)], None, "", ""),
+        (vec![leftover, events], None, "etcd", ""),
+        (vec![events], None, "etcd-events", "etcd-events"),
+    ] {
+        let mut layout = Layout::new();
+        for (name, port, is_running) in &units {
+            let argv = format!(
+                "/bin/etcd --data-dir /{port} --listen-client-urls http://127.0.0.1:{port}"
+            );
+            layout.unit(&format!("{name}.service"), &argv, "");
+            if *is_running {
+                layout.process(*port, &argv, &format!("{name}.service"), 1);
+            }
+        }
+        if let Some(port) = api_port {
+            layout.api_server(
+                "kube-apiserver.yaml",
+                &format!("--etcd-servers=http://127.0.0.1:{port}"),
+            );
+        }
+        let found = [Purpose::Connect, Purpose::Manage, Purpose::Restore]
+            .map(|purpose| chosen(&layout, purpose).replace(".service", ""));
+        assert_eq!(found, [connects, writes, writes], "{units:?}");
+    }
+}
+
+#[test]
+fn a_manifest_that_was_moved_aside_counts_for_writing() {
+    let pod = "kind: Pod\nspec: {containers: [{name: etcd, command: [etcd, --data-dir=/d]}]}";
+    for path in ["/etc/kubernetes/etcd.yaml", "/etc/kubernetes/stopped/etcd.yaml"] {
+        let mut layout = Layout::new();
+        layout.file(path, pod);
+        assert!(layout.search().unwrap().is_none());
+        assert!(chosen(&layout, Purpose::Restore).ends_with(path));
+        assert_eq!(chosen(&layout, Purpose::Manage), "");
+        layout.unit("etcd.service", "/usr/bin/etcd", "");
+        assert_eq!(layout.only().description(), "unit etcd.service");
+        let message = search(&layout.host(), Purpose::Restore).unwrap_err().message;
+        assert!(message.contains(path) && message.contains("=etcd.service"), "{message}");
+        layout.file("/etc/kubernetes/manifests/etcd.yaml", pod);
+        assert!(chosen(&layout, Purpose::Restore).ends_with("/manifests/etcd.yaml"));
+    }
+}
+
+#[test]
+fn a_setting_that_was_changed_while_etcd_runs_is_a_mismatch() {
+    for (variables, want) in [
+        ("ETCD_DATA_DIR=/d/", None),
+        ("ETCD_DATA_DIR=/new", Some("data-dir")),
+        ("ETCD_DATA_DIR=/d ETCD_WAL_DIR=/w", Some("wal-dir")),
+        ("ETCD_DATA_DIR=/d ETCD_NAME=new", Some("name")),
+    ] {
+        let mut layout = Layout::new();
+        layout.unit("etcd.service", "/usr/bin/etcd", &format!("Environment={variables}"));
+        layout.process(7, "etcd --data-dir /d", "etcd.service", 1);
+        let etcd = layout.only();
+        assert_eq!(etcd.mismatches().first().map(|it| it.flag), want, "{variables}");
+        assert_eq!(etcd.ensure_matches_process().is_err(), want.is_some());
+    }
+    for (open, count) in [("/data", 0), ("/old", 1)] {
+        let (mut layout, argv) = (Layout::new(), "/usr/bin/etcd --config-file /c.yml");
+        layout.file("/c.yml", CONFIG_FILE);
+        layout.unit("etcd.service", argv, "");
+        layout.process(7, argv, "etcd.service", 1);
+        layout.file(&format!("{open}/member/snap/db"), "");
+        layout.link("/proc/7/fd/9", format!("{open}/member/snap/db"));
+        assert_eq!(layout.only().mismatches().len(), count, "{open}");
+    }
+}
+
+#[test]
+fn the_member_list_is_attributed_to_its_source() {
+    let mut layout = Layout::new();
+    layout.unit("etcd.service", "/usr/bin/etcd --initial-cluster a=http://a:2380", "");
+    assert_eq!(layout.only().member_list_source(), "unit etcd.service");
 }

@@ -3,6 +3,8 @@
 use super::distribution::{self, Distribution};
 use super::host::Host;
 use super::model::{LocalEtcd, Supervisor};
+use super::mounts::Mounts;
+use super::properties::{ExecCommand, Properties};
 use super::settings::{HostPath, SettingSource, Variables};
 use super::shell::{Launch, is_command_option, is_proxy, lookup, read_command};
 use super::{config_file, env_file};
@@ -13,7 +15,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 const PROPERTIES: &str = "--property=Id,LoadState,ActiveState,MainPID,ExecStart,Environment,\
-                          EnvironmentFiles,UnsetEnvironment,WorkingDirectory,RootDirectory";
+                          EnvironmentFiles,UnsetEnvironment,WorkingDirectory,RootDirectory,\
+                          RootImage,BindPaths,BindReadOnlyPaths,TemporaryFileSystem,MountImages,\
+                          PrivateTmp,DynamicUser";
 
 /// A unit, which may or may not run etcd.
 pub(super) struct Unit {
@@ -34,10 +38,10 @@ pub(super) enum Program {
     Other,
 }
 
-/// The names of the units `etcd*.service`, running or not. `None` if systemd does not run.
+/// The names of the units `*etcd*.service`, running or not. `None` if systemd does not run.
 pub(super) fn list(host: &Host) -> Option<BTreeSet<String>> {
     let query = |command| {
-        (host.systemctl)(&[command, "--all", "--full", "--plain", "--no-legend", "etcd*.service"])
+        (host.systemctl)(&[command, "--all", "--full", "--plain", "--no-legend", "*etcd*.service"])
     };
     // A unit that is stopped and disabled is not loaded, and an instance has no file of its own.
     let listed = query("list-units").ok()? + "\n" + &query("list-unit-files").unwrap_or_default();
@@ -46,18 +50,7 @@ pub(super) fn list(host: &Host) -> Option<BTreeSet<String>> {
     Some(names.map(str::to_owned).collect())
 }
 
-/// The output of `systemctl show`.
-struct Properties(String);
-
 impl Properties {
-    fn all(&self, name: &'static str) -> impl Iterator<Item = &str> {
-        self.0.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
-    }
-
-    fn get(&self, name: &'static str) -> Option<&str> {
-        self.all(name).find(|value| !value.is_empty())
-    }
-
     /// The words of a list, which systemd quotes as for a shell.
     fn words(&self, name: &'static str) -> Vec<String> {
         let mut chars = self.get(name).unwrap_or_default().chars().peekable();
@@ -70,12 +63,12 @@ pub(super) fn read(host: &Host, name: &str) -> Result<Unit, Failure> {
         Failure::new(Code::Failed, format!("cannot read unit {name}: {reason}"))
     })?;
     let shown = Properties(shown);
-    let Some(command) = shown.all("ExecStart").filter_map(command_line).last() else {
+    let Some(command) = shown.commands("ExecStart").last().map(ExecCommand::words) else {
         let state = shown.get("LoadState").unwrap_or("unknown");
         return Err(Failure::refused(format!(
             "cannot read unit {name}: it has no ExecStart (load state: {state})"
         ))
-        .remedy("list etcd's units: systemctl list-unit-files 'etcd*'"));
+        .remedy("list etcd's units: systemctl list-unit-files '*etcd*'"));
     };
     let name = shown.get("Id").unwrap_or(name).to_owned();
     let source = SettingSource::Unit(name.clone());
@@ -85,16 +78,17 @@ pub(super) fn read(host: &Host, name: &str) -> Result<Unit, Failure> {
     let working_dir = shown.get("WorkingDirectory").unwrap_or("/").trim_start_matches(['!', '-']);
     launch.working_dir = working_dir.starts_with('/').then(|| working_dir.into());
     launch.run(&words);
-    let map = |path: &Path| HostPath::resolve(path, launch.working_dir.as_deref());
+    let mounts = Mounts::new(host, |name| shown.all(name).collect::<Vec<_>>().join(" "));
+    let map = |path: &Path| mounts.map(HostPath::resolve(path, launch.working_dir.as_deref()));
     let mut settings = launch.settings(&map);
     settings.files.extend(files);
     if let Some(failure) = unreadable {
         settings.add_unreadable(failure);
     }
-    if shown.get("RootDirectory").is_some() {
-        settings.doubt_all("the unit sets RootDirectory, so its paths are not the host's");
-    }
     config_file::follow(host, &mut settings, &map);
+    if let Some(root) = ["RootDirectory", "RootImage"].iter().find(|it| shown.get(it).is_some()) {
+        settings.doubt_all(&format!("the unit sets {root}, so its paths are not the host's"));
+    }
     settings.apply_defaults(&map);
     let program = match (distribution::of_programs(&launch.programs), &launch.arguments) {
         (Some(distribution), _) => Program::Server(distribution),
@@ -117,14 +111,7 @@ pub(super) fn read(host: &Host, name: &str) -> Result<Unit, Failure> {
 /// The flags on a unit's command line, whatever program it runs.
 pub(super) fn command_flags(host: &Host, name: &str) -> Flags {
     let shown = Properties((host.systemctl)(&["show", PROPERTIES, "--", name]).unwrap_or_default());
-    flags_from_args(shown.get("ExecStart").and_then(command_line).unwrap_or_default())
-}
-
-/// The executable and the arguments of one `ExecStart` value.
-fn command_line(shown: &str) -> Option<Vec<&str>> {
-    let path = shown.split_once("path=")?.1.split_once(" ; ")?.0;
-    let argv = shown.split_once("argv[]=")?.1.rsplit_once(" ; ignore_errors=")?.0;
-    Some([path].into_iter().chain(argv.split(' ').skip(1)).collect())
+    flags_from_args(shown.commands("ExecStart").next().map(ExecCommand::words).unwrap_or_default())
 }
 
 /// The unit's variables, the files that they were read from, and the first read error.
@@ -139,14 +126,14 @@ fn environment(
             variables.insert(name.to_owned(), (value.to_owned(), source.clone()));
         }
     }
-    for (pattern, options) in shown.all("EnvironmentFiles").filter_map(|it| it.rsplit_once(" (")) {
+    for (pattern, is_optional) in shown.environment_files() {
         for path in host.expand_wildcard(pattern).into_iter().map(|(path, _)| path) {
             match env_file::systemd_variables(host, &path) {
                 Ok(found) => {
                     variables.extend(found);
                     files.push(path);
                 }
-                Err(failure) if failure.code == Code::NotFound && options.contains("=yes") => {}
+                Err(failure) if failure.code == Code::NotFound && is_optional => {}
                 Err(failure) => unreadable = unreadable.or(Some(failure)),
             }
         }

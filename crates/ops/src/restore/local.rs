@@ -5,7 +5,7 @@ use super::target::{RestoreSettings, TargetDirectories, is_same_path};
 use crate::context::Context;
 use crate::error::Failure;
 use crate::local_etcd::manifest::{KUBEADM_PATH, stray_manifests};
-use crate::local_etcd::{LocalEtcd, Selector, Supervisor};
+use crate::local_etcd::{LocalEtcd, Purpose, Selector, Supervisor};
 use crate::local_etcd::{discover, distributions_on_host, selected};
 use rekindle_config::static_pod::current_manifest_path;
 use rekindle_datadir::Place;
@@ -28,7 +28,10 @@ pub(super) fn select(
     let lacks_kubeadm = from_manifest.is_some_and(|path| {
         path == Path::new(KUBEADM_PATH) && !current_manifest_path(path).exists()
     });
-    let found = selected(context, Selector { from_manifest, local_etcd, unit: None });
+    let found = selected(
+        context,
+        Selector { from_manifest, local_etcd, unit: None, purpose: Purpose::Restore },
+    );
     let found = found.map_err(|failure| match lacks_kubeadm {
         true => failure.remedy(
             "use --local-etcd instead of --from-manifest to search this host for etcd's settings, \
@@ -44,6 +47,7 @@ pub(super) fn select(
     }
     if local_etcd.is_some() && options.data_dir.is_none() && options.members.is_none() {
         local.ensure_not_owned("restore")?;
+        local.ensure_matches_process()?;
     }
     Ok(Some(local))
 }

@@ -117,7 +117,7 @@ fn restore_from(
     local: Option<&LocalEtcd>,
 ) -> Result<(), Failure> {
     let now = time::filename_timestamp();
-    separate_hosts::check(options, source, settings)?;
+    separate_hosts::check(options, source, settings, local)?;
     let prepared = PreparedRestore::new(context, options, source, settings)?;
     let changed = match &source.kind {
         SourceKind::Base(base) => base.changed_since().map_err(|error| error.to_string()),

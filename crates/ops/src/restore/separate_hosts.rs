@@ -5,6 +5,7 @@ use super::options::RestoreOptions;
 use super::rosters::{distinct_voters, rosters};
 use super::target::{RestoreSettings, TargetDirectories};
 use crate::error::Failure;
+use crate::local_etcd::LocalEtcd;
 use crate::source::point::PointSpec;
 use crate::source::{Source, SourceKind};
 use rekindle_archive::format::header::Moment;
@@ -28,9 +29,12 @@ pub(super) fn check(
     options: &RestoreOptions,
     source: &Source,
     settings: &RestoreSettings,
+    local: Option<&LocalEtcd>,
 ) -> Result<(), Failure> {
-    if settings.has_local_etcd && options.initial_cluster.is_none() {
-        ensure_lists_all_members(source, &settings.initial_cluster)?;
+    if let Some(local) = local
+        && options.initial_cluster.is_none()
+    {
+        ensure_lists_all_members(source, &settings.initial_cluster, local)?;
     }
     let is_one_of_several = matches!(settings.directories, TargetDirectories::One { .. })
         && settings.initial_cluster.iter().count() > 1;
@@ -53,10 +57,14 @@ pub(super) fn check(
     }
 }
 
-/// Refuses a manifest whose member list differs from the backup's. kubeadm lists only the members
-/// that existed when the node joined, and only the node itself after an upgrade. A manifest that
+/// Refuses a local etcd whose member list differs from the backup's. kubeadm lists only the members
+/// that existed when the node joined, and only the node itself after an upgrade. A list that
 /// shares no peer URL with the backup describes a new cluster, so only its size is compared.
-fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<(), Failure> {
+fn ensure_lists_all_members(
+    source: &Source,
+    listed: &InitialCluster,
+    local: &LocalEtcd,
+) -> Result<(), Failure> {
     let rosters = rosters(source)?;
     let candidates = rosters
         .iter()
@@ -77,8 +85,9 @@ fn ensure_lists_all_members(source: &Source, listed: &InitialCluster) -> Result<
     }
     members.sort();
     let mut failure = Failure::refused(format!(
-        "the manifest lists {shared} of the backup's {} voting members{}, so the hosts would \
+        "{} lists {shared} of the backup's {} voting members{}, so the hosts would \
          restore different clusters",
+        local.member_list_source(),
         voters.len(),
         if count > shared {
             format!(" and {} members that are not in the backup", count - shared)

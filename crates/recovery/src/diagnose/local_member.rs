@@ -4,15 +4,15 @@ use crate::doctor::{
     DataDirFacts, FlagSource, KeyPair, MUST_MATCH_FLAGS, check_data_dir, check_disk_latency,
     check_flag_sources,
 };
-use crate::health::{Finding, ObservedCluster};
+use crate::health::{Finding, ObservedCluster, Severity};
 use crate::host::{ServiceManager, held_manifests};
 use crate::member::{LocalMember, data_dir};
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_etcd::{Boots, Version};
 use rekindle_ops::error::Failure;
-use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::local_etcd::manifest::Manifest;
 use rekindle_ops::local_etcd::process::{EtcdProcess, etcd_processes};
+use rekindle_ops::local_etcd::{LocalEtcd, Mismatch};
 use rekindle_ops::restore::real_path;
 use rekindle_ops::source::Source;
 use rekindle_os::exec::find_in_path;
@@ -33,6 +33,11 @@ pub(super) fn check_host(
     observed: &ObservedCluster,
     etcd: Option<&LocalEtcd>,
 ) -> Result<Vec<Finding>, Failure> {
+    // The configured directories say nothing about an etcd that runs on other ones.
+    let changed = check_changed_directories(etcd.map_or(&[], LocalEtcd::mismatches));
+    if !changed.is_empty() {
+        return Ok(changed);
+    }
     let ids: Vec<_> = observed.members.iter().filter_map(|member| member.id).collect();
     let listed = observed.cluster.map(|cluster| (cluster, ids.as_slice()));
     let dir = inspect_data_dir(local, etcd)?;
@@ -43,6 +48,19 @@ pub(super) fn check_host(
         findings.extend(check_disk_latency(&local.paths.data_dir.display().to_string(), durations));
     }
     Ok(findings)
+}
+
+/// Reports the directories that were changed in etcd's settings after it had started.
+fn check_changed_directories(mismatches: &[Mismatch]) -> Vec<Finding> {
+    let report = |mismatch: &Mismatch| Finding {
+        name: "Flags",
+        severity: Severity::Urgent,
+        member: None,
+        what: mismatch.message.clone(),
+        remedy: "change the setting back before etcd restarts or, if the change is intended, stop \
+                 etcd and move its files to the new directory",
+    };
+    mismatches.iter().filter(|mismatch| mismatch.flag.ends_with("-dir")).map(report).collect()
 }
 
 /// A directory on the data directory's file system: its parent, or the data directory itself if
@@ -268,4 +286,17 @@ fn measure_fsyncs(directory: &Path) -> std::io::Result<Vec<Duration>> {
         durations.push(started.elapsed());
     }
     Ok(durations)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_changed_directory_replaces_the_checks_of_the_data() {
+        for (flag, count) in [("data-dir", 1), ("wal-dir", 1), ("name", 0)] {
+            let mismatch = Mismatch { flag, message: String::new() };
+            assert_eq!(check_changed_directories(&[mismatch]).len(), count, "{flag}");
+        }
+    }
 }

@@ -5,7 +5,7 @@ use super::{LocalMember, MemberOptions};
 use crate::host::ServiceManager;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::local_etcd::{self, LocalEtcd, Selector, Supervisor};
+use rekindle_ops::local_etcd::{self, LocalEtcd, Purpose, Selector, Supervisor};
 use rekindle_ops::options::ConnectOptions;
 use rekindle_ops::restore::{real_path, resolve_directories};
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ impl MemberOptions {
     ) -> Result<LocalMember, Failure> {
         let given = self.with_configuration(context);
         let is_complete = given.has_identity() && given.service_manager(None).is_some();
-        let etcd = self.find_etcd(context, connect, is_complete);
+        let etcd = self.find_etcd(context, connect, is_complete, Purpose::Manage);
         given.ensure_not_owned(etcd.as_ref().ok().and_then(Option::as_ref), command)?;
         let etcd = etcd?;
         if etcd.as_ref().is_some_and(is_external) && !is_complete {
@@ -40,6 +40,7 @@ impl MemberOptions {
                  `rekindle recover --host HOST`",
             ));
         }
+        etcd.as_ref().map_or(Ok(()), LocalEtcd::ensure_matches_process)?;
         let host = given.service_manager(etcd.as_ref());
         given.into_member(etcd, host)
     }
@@ -52,12 +53,13 @@ impl MemberOptions {
         connect: &ConnectOptions,
     ) -> Result<LocalMember, Failure> {
         let given = self.with_configuration(context);
-        let etcd = self.find_etcd(context, connect, given.has_identity())?;
+        let etcd = self.find_etcd(context, connect, given.has_identity(), Purpose::Connect)?;
         let host = given.service_manager(etcd.as_ref());
         given.into_member(etcd, host.or_else(|| Some(ServiceManager::systemd(DEFAULT_UNIT))))
     }
 
-    /// Like [`Self::resolve_paths`], but refuses `command` if a distribution owns the member.
+    /// Like [`Self::resolve_paths`], but refuses `command` if a distribution owns the member, or
+    /// if it is uncertain which etcd is meant.
     pub(crate) fn resolve_unowned_paths(
         &self,
         context: &Context,
@@ -65,8 +67,9 @@ impl MemberOptions {
         command: &str,
     ) -> Result<LocalMember, Failure> {
         let given = self.with_configuration(context);
-        let etcd = self.find_etcd(context, connect, given.has_identity());
-        given.ensure_not_owned(etcd.ok().flatten().as_ref(), command)?;
+        let etcd = self.find_etcd(context, connect, given.has_identity(), Purpose::Manage);
+        given.ensure_not_owned(etcd.as_ref().ok().and_then(Option::as_ref), command)?;
+        etcd?;
         self.resolve_paths(context, connect)
     }
 
@@ -98,8 +101,9 @@ impl MemberOptions {
         context: &Context,
         connect: &ConnectOptions,
         is_complete: bool,
+        purpose: Purpose,
     ) -> Result<Option<LocalEtcd>, Failure> {
-        let selector = Selector { unit: self.unit.as_deref(), ..connect.selector() };
+        let selector = Selector { unit: self.unit.as_deref(), purpose, ..connect.selector() };
         if !is_complete {
             return local_etcd::discover(context, selector);
         }
