@@ -97,8 +97,13 @@ impl Place {
         }
         let journal = current.journal();
         let is_interrupted = disk.stat(&journal).at("inspecting", &journal)?.is_some();
-        let time = |place: &Self| Ok::<_, Error>(place.newest_before(disk)?.map(|(_, time)| time));
-        Ok(if is_interrupted || time(&current)? >= time(self)? { current } else { self.clone() })
+        let inside = current.newest_before(disk)?.map(|(_, time)| time);
+        let is_whole = match self.newest_before(disk)? {
+            // An interrupted rollback can leave the directory from which it took `member`.
+            Some((path, time)) => Some(time) > inside && !is_empty_directory(disk, &path)?,
+            None => false,
+        };
+        Ok(if is_whole && !is_interrupted { self.clone() } else { current })
     }
 
     /// The place for the fence `id`. A fence that began on the whole data directory stays there,
@@ -203,15 +208,8 @@ impl Place {
         let prefix = file_name(&self.before("")).into_string().unwrap_or_default();
         let names = disk.list(&parent).at("listing", &parent)?;
         let times = names.iter().filter_map(|name| name.strip_prefix(&prefix));
-        let mut found = Vec::new();
-        for time in times.filter(|time| is_time(time)) {
-            let path = self.before(time);
-            // An interrupted rollback can leave the directory from which it took `member`.
-            if !is_empty_directory(disk, &path)? {
-                found.push((path, time.to_owned()));
-            }
-        }
-        Ok(found)
+        let times = times.filter(|time| is_time(time));
+        Ok(times.map(|time| (self.before(time), time.to_owned())).collect())
     }
 }
 

@@ -345,7 +345,9 @@ fn reports_a_copy_of_the_manifest() {
 fn every_finding_has_a_test() {
     // A slow disk or a day-old backup cannot be produced here, so unit tests cover them.
     // `KnowsMore` has a unit test, and `reconfigure.rs` has such a cluster.
-    const ELSEWHERE: [&str; 4] = ["SlowDisk", "Stale", "Owner", "KnowsMore"];
+    // `UnsupportedAlgorithm` has a unit test with certificates from openssl.
+    const ELSEWHERE: [&str; 5] =
+        ["SlowDisk", "Stale", "Owner", "KnowsMore", "UnsupportedAlgorithm"];
     // These are transient or need a fake clock, so the unit tests in `judge.rs` cover them.
     const PASSING: [&str; 9] = [
         "Unlisted", "Leaders", "Unasked", "Slow", "Lags", "Learner", "Clock", "Behind", "Unhashed",

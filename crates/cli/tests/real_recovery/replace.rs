@@ -92,7 +92,7 @@ fn the_other_members_are_found_and_the_leader_promotes() {
         let pod = format!("kind: Pod\nspec: {{containers: [{{command: [etcd, {flags}]}}]}}");
         std::fs::write(&manifest, pod).unwrap();
         let mut command = rekindle(["replace", "--yes", "--user=root:right", "--catch-up=30s"]);
-        command.arg("--from-manifest").arg(&manifest);
+        command.arg(format!("--from-manifest={}", manifest.display()));
         command.args(member(&hosts, host).iter().filter(|flag| !flag.starts_with("--endpoints")));
         command
     };
