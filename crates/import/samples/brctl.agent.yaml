@@ -1,4 +1,6 @@
 # Converted from etcdbrctl flags. Review this file, then run: rekindle agent --config FILE --check
+# - Settings that were not converted: --delta-snapshot-memory-limit, --garbage-collection-period, --compress-snapshots, --compression-policy, --defragmentation-schedule, --data-dir, --etcd-connection-timeout, --insecure-transport, --etcd-username, --etcd-password
+# - The defragmentation schedule was not converted. Set `defragment` on the cluster to defragment members when they need it.
 # - Set the storage endpoint to the value of ECS_ENDPOINT or OCS_ENDPOINT.
 # - To import the existing backups, run: rekindle archive import OLD-LOCATION NEW-ARCHIVE
 clusters:

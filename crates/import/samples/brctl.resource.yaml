@@ -1,4 +1,5 @@
 # Converted from etcdbrctl flags. Review this file, then run: kubectl apply --dry-run=server -f FILE
+# - Settings that were not converted: --delta-snapshot-memory-limit, --garbage-collection-period, --compress-snapshots, --compression-policy, --defragmentation-schedule, --data-dir, --etcd-connection-timeout, --insecure-transport, --etcd-username, --etcd-password
 # - Set the storage endpoint to the value of ECS_ENDPOINT or OCS_ENDPOINT.
 # - To import the existing backups, run: rekindle archive import OLD-LOCATION NEW-ARCHIVE
 apiVersion: rekindle.dev/v1alpha1

@@ -1,6 +1,8 @@
 # Converted from a CronJob. Review this file, then run: kubectl apply --dry-run=server -f FILE
-# - Commands that run after the snapshot were not converted. Use `destinations` for uploads (operator: remoteStorage) and `retention` to delete old snapshots.
-# - The paths refer to the CronJob's container. Replace them with paths on the host.
+# - Dates in file names are in UTC.
+# - Variables that were not converted: ETCDCTL_DIAL_TIMEOUT
+# - Commands that were not converted (use `destinations` for uploads, or remoteStorage with the operator, and `retention` to delete old snapshots): find
+# - Settings that were not converted: spec.concurrencyPolicy, spec.successfulJobsHistoryLimit, spec.jobTemplate.spec.template.spec.hostNetwork, spec.jobTemplate.spec.template.spec.restartPolicy, spec.jobTemplate.spec.template.spec.nodeSelector.node-role.kubernetes.io/control-plane, spec.jobTemplate.spec.template.spec.tolerations[0].operator, spec.jobTemplate.spec.template.spec.containers[0].image
 apiVersion: rekindle.dev/v1alpha1
 kind: EtcdBackupConfiguration
 metadata:
@@ -11,4 +13,4 @@ spec:
   schedule: "0 */6 * * *"
   timeZone: "Europe/Berlin"
   localStorage:
-    path: "/backup"
+    path: "/srv/etcd"

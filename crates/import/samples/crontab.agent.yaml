@@ -1,7 +1,9 @@
 # Converted from a crontab line. Review this file, then run: rekindle agent --config FILE --check
-# - The etcd user and password were not converted. Set `user` and `password` on the cluster (operator: etcd.userSecretRef).
-# - cron uses the host's time zone, but this schedule uses UTC. Set timeZone to keep the same times.
 # - Dates in file names are in UTC.
+# - The etcd user and password were not converted. Set `user` and `password` on the cluster (operator: etcd.userSecretRef).
+# - Settings that were not converted: --user
+# - Variables that were not converted: MAILTO
+# - cron uses the host's time zone, but this schedule uses UTC. Set timeZone to keep the same times.
 clusters:
   - name: main
     endpoints:

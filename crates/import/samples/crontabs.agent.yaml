@@ -1,7 +1,8 @@
 # Converted from a crontab line. Review this file, then run: rekindle agent --config FILE --check
-# - Settings that were not converted: --command-timeout
 # - Dates in file names are in UTC.
+# - Settings that were not converted: --command-timeout
 # - The etcd user and password were not converted. Set `user` and `password` on the cluster (operator: etcd.userSecretRef).
+# - Settings that were not converted: --user
 clusters:
   - name: main
     endpoints:

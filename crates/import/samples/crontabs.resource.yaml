@@ -1,7 +1,8 @@
 # Converted from a crontab line. Review this file, then run: kubectl apply --dry-run=server -f FILE
-# - Settings that were not converted: --command-timeout
 # - Dates in file names are in UTC.
+# - Settings that were not converted: --command-timeout
 # - The etcd user and password were not converted. Set `user` and `password` on the cluster (operator: etcd.userSecretRef).
+# - Settings that were not converted: --user
 apiVersion: rekindle.dev/v1alpha1
 kind: EtcdBackupConfiguration
 metadata:

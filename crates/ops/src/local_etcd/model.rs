@@ -131,6 +131,11 @@ impl LocalEtcd {
         }
     }
 
+    /// Whether a unit passes the flag as an argument. etcd exits if its variable is set as well.
+    pub fn has_argument(&self, name: &str) -> bool {
+        self.settings.command_line.iter().any(|flag| flag == name)
+    }
+
     /// Whether a source sets the flag, even if its value is uncertain.
     pub fn mentions_flag(&self, name: &str) -> bool {
         self.source_of(name).is_some_and(|source| *source != SettingSource::Default)

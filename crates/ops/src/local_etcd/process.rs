@@ -110,11 +110,21 @@ impl Process {
 
     /// The system service whose control group contains the process.
     pub(super) fn unit(&self, host: &Host) -> Option<String> {
-        let groups = host.read(format!("/proc/{}/cgroup", self.pid)).ok()?;
-        let is_systemd = |line: &&str| line.starts_with("0::") || line.contains(":name=systemd:");
-        let mut parts = groups.lines().filter(is_systemd).flat_map(|line| line.split('/'));
-        let unit = parts.find(|part| part.ends_with(".service"))?;
-        (!unit.starts_with("user@")).then(|| unit.to_owned())
+        let groups = |pid: u32| -> Vec<String> {
+            let text = host.read(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+            let lines = text.lines().filter_map(|line| {
+                line.strip_prefix("0::").or_else(|| Some(line.split_once(":name=systemd:")?.1))
+            });
+            lines.map(str::to_owned).collect()
+        };
+        let init = groups(1);
+        let root = init.iter().find_map(|path| path.strip_suffix("/init.scope")).unwrap_or("");
+        groups(self.pid).iter().find_map(|path| {
+            // Below anything but slices, a service belongs to another systemd, as in a container.
+            let mut parts = path.strip_prefix(root)?.split('/').skip(1);
+            let unit = parts.find(|part| !part.ends_with(".slice"))?;
+            (unit.ends_with(".service") && !unit.starts_with("user@")).then(|| unit.to_owned())
+        })
     }
 }
 

@@ -99,6 +99,8 @@ pub(super) struct Settings {
     pub values: BTreeMap<String, Setting>,
     /// The `ETCDCTL_*` variables beside them, in lower case and without the prefix.
     pub etcdctl: BTreeMap<String, Setting>,
+    /// The names of the flags on a unit's command line, also behind a wrapper.
+    pub command_line: Vec<String>,
     /// The reason why a flag that is missing from `values` may still be set, if any.
     pub incomplete: Option<String>,
     /// The error of a source that could not be read.

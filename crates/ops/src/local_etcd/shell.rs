@@ -94,6 +94,7 @@ impl<'a> Launch<'a> {
         let arguments = self.arguments.as_deref().unwrap_or_default();
         let mut flags = flags_from_args(arguments.iter().map(String::as_str));
         settings.add_flags(&flags, &self.source, map);
+        settings.command_line = flags.keys().cloned().collect();
         match &self.doubt {
             Some(doubt) => settings.doubt_all(doubt),
             None if self.arguments.is_none() => settings.doubt_all("it does not run etcd directly"),

@@ -181,6 +181,16 @@ fn the_running_process_confirms_what_a_wrapper_hides() {
 }
 
 #[test]
+fn a_unit_of_the_same_name_in_a_container_is_another_etcd() {
+    let mut layout = Layout::new();
+    layout.unit("etcd.service", "/usr/bin/etcd --data-dir /d", "");
+    layout.process(7, "etcd --data-dir /other", "docker-1.scope/system.slice/etcd.service", 2);
+    let etcd = read_on(&layout.host(), "etcd").unwrap();
+    assert_eq!(etcd.mismatches(), []);
+    assert!(etcd.has_argument("data-dir") && !etcd.has_argument("name"));
+}
+
+#[test]
 fn a_configuration_file_overrides_flags_and_variables() {
     let mut layout = Layout::new();
     layout.file("/etc/etcd/etcd.yml", CONFIG_FILE);

@@ -143,7 +143,7 @@ pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<()
         StartDecision::Restore => {
             participant::ensure_no_auto_recovery(context, &local)?;
             restore_member(context, options, &local, &archives.rendezvous, point.as_ref())?;
-            ("restore", options.bootstrap_settings("existing"))
+            ("restore", restored_settings(options, &local))
         }
         StartDecision::Wait(why) => {
             let message = format!("{}: {why}", local.name);
@@ -160,6 +160,17 @@ pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<()
         write_environment(context, path, &settings)?;
     }
     context.print(&format!("{}: {outcome}\n", local.name))
+}
+
+/// The settings of a restored member. It needs none, so those that would conflict with etcd's
+/// arguments are left out.
+fn restored_settings(
+    options: &ReconfigureOptions,
+    local: &LocalMember,
+) -> Vec<(&'static str, String)> {
+    let mut settings = options.bootstrap_settings("existing");
+    settings.retain(|(name, _)| !local.etcd.as_ref().is_some_and(|etcd| etcd.has_argument(name)));
+    settings
 }
 
 /// `member`, with the unit whose `ExecStartPre` runs this command if nothing else names one.

@@ -1,0 +1,26 @@
+# Converted from an etcdbrctl configuration. Review this file, then run: rekindle agent --config FILE --check
+# - The defragmentation schedule was not converted. Set `defragment` on the cluster to defragment members when they need it.
+# - To import the existing backups, run: rekindle archive import OLD-LOCATION NEW-ARCHIVE
+# - Settings that were not converted: etcdConnectionConfig.username, etcdConnectionConfig.password, etcdConnectionConfig.connectionTimeout, etcdConnectionConfig.insecureTransport, snapstoreConfig.maxParallelChunkUploads, snapstoreConfig.tempDir, snapshotterConfig.deltaSnapshotMemoryLimit, snapshotterConfig.garbageCollectionPeriod, defragmentationSchedule, serverConfig.port, restorationConfig.name, restorationConfig.restoreDataDir, restorationConfig.maxFetchers
+clusters:
+  - name: main
+    endpoints:
+      - "https://10.0.0.1:2379"
+      - "https://10.0.0.2:2379"
+    cacert: "/etc/etcd/ca.crt"
+    cert: "/etc/etcd/client.crt"
+    key: "/etc/etcd/client.key"
+    archives:
+      # Create the archive first: rekindle archive init --generate-keys one.txt --generate-keys other.txt s3://backups/one/rekindle
+      - url: "s3://backups/one/rekindle"
+        storage:
+          # ${NAME} is read from the agent's environment. Use file:PATH to read a value from a file.
+          env:
+            AWS_ACCESS_KEY_ID: "${AWS_ACCESS_KEY_ID}"
+            AWS_SECRET_ACCESS_KEY: "${AWS_SECRET_ACCESS_KEY}"
+        prune:
+          retention:
+            last: 12
+    capture:
+      flushInterval: "45s"
+      baseBackupSchedule: "15 */2 * * *"
