@@ -1,12 +1,14 @@
 //! A restore reproduces the captured changes.
 
 use crate::harness::{
-    KvHash, Place, Terminal, archived_hash, done, hash, put, revision_of, transaction,
+    DEADLINE, KvHash, Place, Terminal, archived_hash, done, hash, put, revision_of, transaction,
 };
+use rekindle_archive::{Archive, Store};
 use rekindle_etcd::ClusterId;
-use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::{Version, poll_again};
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 /// Makes changes of every kind, and records the member hash of each resulting revision in `known`.
 pub fn work(cluster: &Cluster, round: i64, known: &mut BTreeMap<i64, KvHash>) {
@@ -63,34 +65,38 @@ fn killed_capture_resumes() {
 /// after a compaction.
 #[test]
 fn member_hashes_are_recorded_as_witnesses() {
-    // Run the versions in parallel, because each mostly waits for the next hash check.
     std::thread::scope(|threads| {
         for version in Version::ALL {
-            threads.spawn(move || hear_witnesses(version));
+            threads.spawn(move || check_witnesses(version));
         }
     });
 }
 
-fn hear_witnesses(version: Version) {
+/// After a check, capture pauses for a multiple of the scan time, which is minutes on a busy machine.
+/// Each check is therefore the first of its process.
+fn check_witnesses(version: Version) {
     let cluster = Cluster::start(version, Members(3));
     let place = Place::new();
-    let mut capturing = place.capture(&cluster, "host", &["--hash-check-interval=1s"]);
-    capturing.wait_for("writing to archive");
+    let archive = Archive::open(Store::directory(&place.archive()).unwrap()).unwrap();
     let mut known = BTreeMap::new();
-    work(&cluster, 0, &mut known);
-    capturing.wait_for("members reported the same HashKV");
-    let last = *known.last_key_value().unwrap().0;
-    cluster.etcdctl(["compact", "--physical", &last.to_string()]);
-    work(&cluster, 1, &mut known);
-    for _ in 0..2 {
+    for round in 0..2 {
+        work(&cluster, round, &mut known);
+        let last = *known.last_key_value().unwrap().0;
+        let before = archive.witnesses().unwrap().len();
+        let mut capturing = place.capture(&cluster, "host", &["--hash-check-interval=1s"]);
         capturing.wait_for("(members checked: 3)");
+        let deadline = Instant::now() + DEADLINE;
+        while archive.witnesses().unwrap().len() < before + 3 {
+            assert!(poll_again(deadline), "{version}: the member hashes were not stored");
+        }
+        capturing.stop();
+        cluster.etcdctl(["compact", "--physical", &last.to_string()]);
     }
-    capturing.stop();
-    let archive = place.archive();
-    let told = done(["archive", "verify", "--level=proven", "-w=json", archive.to_str().unwrap()]);
-    let told: serde_json::Value = serde_json::from_str(&told).unwrap();
-    assert!(told["witnesses"].as_u64().unwrap() >= 3, "{version}: {told}");
-    assert_eq!(told["verdict"], "OK", "{version}: {told}");
+    let location = place.archive().display().to_string();
+    let report = done(["archive", "verify", "--level=proven", "-w=json", &location]);
+    let report: serde_json::Value = serde_json::from_str(&report).unwrap();
+    assert!(report["witnesses"].as_u64().unwrap() >= 3, "{version}: {report}");
+    assert_eq!(report["verdict"], "OK", "{version}: {report}");
 }
 
 /// etcd 3.4 drops the deletes of the revision at which it is compacted. A watch that starts there
