@@ -68,10 +68,10 @@ impl Trial {
             Ok(self.ask("/", Some(&token)).ok().filter(|page| page.contains("/clusters/etcd")))
         })?;
         ensure!(overview.contains("can be restored"), "{overview}");
-        let nobody = self.ask("/", None)?;
+        let anonymous = self.ask("/", None)?;
         ensure!(
-            !nobody.contains("/clusters/etcd"),
-            "the dashboard is visible without a token: {nobody}"
+            !anonymous.contains("/clusters/etcd"),
+            "the dashboard is visible without a token: {anonymous}"
         );
         let points = self.ask("/clusters/etcd/points", Some(&token))?;
         ensure!(points.contains("All clusters") && points.contains("Restore points"), "{points}");

@@ -286,8 +286,8 @@ pub(crate) struct ConnectArgs {
     /// Timeout for the reply to a keepalive ping [default: 6s]
     #[arg(long, value_name = "DURATION", value_parser = rekindle_config::parse_duration)]
     pub keepalive_timeout: Option<Duration>,
-    /// Read endpoints and certificates from a static pod manifest. kubeadm's manifest is used
-    /// automatically if it exists and no endpoint is given.
+    /// Read endpoints and certificates from a static pod manifest, by default kubeadm's. If no
+    /// endpoint is given, the etcd on this host is found automatically.
     #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
           default_missing_value = rekindle_ops::local_etcd::manifest::KUBEADM_PATH)]
     pub from_manifest: Option<PathBuf>,

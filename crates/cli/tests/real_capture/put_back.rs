@@ -297,7 +297,7 @@ fn reports_resources_no_longer_served() {
     );
 }
 
-/// The user is told if a namespace is restored without its secrets.
+/// The command reports that a namespace was restored without its secrets.
 #[test]
 fn unreadable_object_fails_the_command() {
     let scene = Scene::new(|cluster| {

@@ -438,7 +438,7 @@ pub static KOPS: Procedure = Procedure {
         ),
         (
             "Replace the instance. etcd-manager attaches the volume to the new instance, and \
-             brings the member back into the cluster. If the node is down, add `--cloudonly` and \
+             rejoins the member to the cluster. If the node is down, add `--cloudonly` and \
              give the instance's ID:",
             &["kops delete instance NODE --yes"],
         ),
