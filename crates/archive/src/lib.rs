@@ -17,6 +17,7 @@ mod copy;
 mod error;
 mod forget;
 pub mod format;
+mod history;
 mod json;
 mod keys;
 mod log;
@@ -40,12 +41,13 @@ pub use copy::{SkippedObject, Transfer, TransferItem, TransferSummary};
 pub use error::{Contradiction, ContradictionKind, Error, KeyUnavailableReason, RekeyError};
 pub use forget::{ForgetPlan, ForgetPoint, ForgetRequest, ForgetSummary, KeySelector, plan_forget};
 pub use format::segment::{RevisionAtTime, last_monotonic_index};
+pub use history::{Histories, TimelineLink};
 pub use keys::{
     EncryptedHeader, EncryptionMode, Identity, KeyError, Protection, Recipient, RekeyPlan,
     RekeyRequest, Signer, SigningKey, SnapshotEncryptor, decrypt_stream, verify_statement,
 };
 pub use log::{
-    Change, Claim, Journal, JournalEntry, JournalView, LivenessWriter, LogEnd, LogWriter, MergeJob,
+    Change, Claim, IDLE_HEARTBEAT_INTERVAL, Journal, JournalEntry, JournalView, LivenessWriter, LogEnd, LogWriter, MergeJob,
     MergeScheduler, Merger, PendingSegment, SegmentBuilder, SourceMember, WriterActivity,
     WrittenSegment,
 };
@@ -58,6 +60,7 @@ pub use read::auth::{UsersDrift, UsersSource};
 pub use read::log_tail::{LogAfterBase, LogRange, Tail};
 pub use read::lookup::{FoundRecord, KeyVersions, WriteTime};
 pub use read::past_revision::TruncatedBase;
+pub use read::survey::{LogCursor, Survey};
 pub use read::{BaseRecords, objects_to_read, read_base};
 pub use stats::{AgeUsage, KindUsage, Stats, dead, stats};
 pub use store::RangedObject;

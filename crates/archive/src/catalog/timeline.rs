@@ -11,6 +11,14 @@ use rekindle_etcd::{ClusterId, Revision};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
+/// The `reason` of a timeline that started only for lack of evidence that it continues its parent.
+/// The text is part of the format.
+pub(crate) const UNCONFIRMED_REASON: &str =
+    "cannot confirm that the cluster's history continues from the change log in the archive";
+/// The text that the first release wrote instead of [`UNCONFIRMED_REASON`], also after a rollback.
+const FIRST_UNCONFIRMED_REASON: &str =
+    "nothing shows that the cluster has what was followed before";
+
 /// The contents of `timeline.json`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TimelineFile {
@@ -31,6 +39,12 @@ impl TimelineFile {
     /// The parent timeline and the last revision shared with it. See [`Archive::parent_of`].
     pub(crate) fn parent(&self) -> Option<(TimelineId, Revision)> {
         TimelineId::parse(self.parent.as_ref()?).zip(Revision::new(self.fork))
+    }
+
+    /// The parent timeline, if this timeline may continue it.
+    pub(crate) fn unconfirmed_parent(&self) -> Option<TimelineId> {
+        let may_continue = [UNCONFIRMED_REASON, FIRST_UNCONFIRMED_REASON].contains(&&*self.reason);
+        self.parent().filter(|_| may_continue).map(|(parent, _)| parent)
     }
 }
 

@@ -4,7 +4,7 @@ use crate::catalog::index::RevisionSpan;
 use crate::error::Error;
 use crate::format::FormatError;
 use crate::read::{BaseRecords, from_records_error};
-use rekindle_etcd::{RecordKey, Records, Revision};
+use rekindle_etcd::{KeyValue, RecordKey, Records, Revision};
 
 /// The records that a base backup or the change log holds in a range of revisions.
 pub(super) struct RecordCursor {
@@ -50,6 +50,21 @@ impl RecordCursor {
                 self.value.extend_from_slice(pair.value);
                 break;
             }
+        }
+        Ok(())
+    }
+
+    /// Passes each remaining record to `visit`.
+    pub(super) fn for_each(
+        mut self,
+        mut visit: impl FnMut(RecordKey, &KeyValue<'_>),
+    ) -> Result<(), Error> {
+        while let Some(key) = self.key {
+            let kv = KeyValue::parse(&self.value).map_err(|_| {
+                Error::corrupt(&self.name, FormatError::Invalid { what: "a key version" })
+            })?;
+            visit(key, &kv);
+            self.advance()?;
         }
         Ok(())
     }

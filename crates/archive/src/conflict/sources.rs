@@ -119,7 +119,7 @@ impl Comparator<'_> {
         records::compare(base, other, check.stop_at, self.check_stop)
     }
 
-    fn base_cursor(
+    pub(super) fn base_cursor(
         &self,
         entry: &BaseEntry,
         parts: &[Part],
@@ -136,7 +136,11 @@ impl Comparator<'_> {
     }
 
     /// Reads the log, preferring what `capture` wrote to what base backups wrote.
-    fn log_cursor(&self, entry: &BaseEntry, range: RevisionSpan) -> Result<RecordCursor, Error> {
+    pub(super) fn log_cursor(
+        &self,
+        entry: &BaseEntry,
+        range: RevisionSpan,
+    ) -> Result<RecordCursor, Error> {
         let captured: Vec<_> = self.log.iter().filter(|it| is_captured(it)).cloned().collect();
         let mut ranges = intersection(&contiguous_ranges(&captured).collect::<Vec<_>>(), range);
         ranges.extend(subtract_ranges(&[range], &ranges));

@@ -78,6 +78,9 @@ pub enum RetentionReason {
     /// Kept: the newest backup of a timeline that the cluster left within the last week. The
     /// resulting data loss may not have been noticed yet.
     RecentlyAbandoned,
+    /// Kept: the newest backup of a timeline that ended within the last week, if compaction has
+    /// removed the evidence that the next timeline continues it.
+    UnconfirmedRestart,
     /// The snapshot is kept because no later one can be read.
     NewestReadable,
     /// Kept: the backup is within the limits, and no rule is set.
@@ -151,6 +154,10 @@ impl fmt::Display for RetentionReason {
             Self::RecentlyAbandoned => f.write_str(
                 "last backup before the cluster was restored or rolled back (kept for a week)",
             ),
+            Self::UnconfirmedRestart => f.write_str(
+                "last backup before an interruption in which a rollback cannot be ruled out (kept \
+                 for a week)",
+            ),
             Self::NewestReadable => f.write_str("newest readable backup"),
             Self::NoRule => f.write_str("within the retention limits"),
             Self::Last => f.write_str("among the most recent backups"),
@@ -178,6 +185,8 @@ pub(crate) struct RetentionContext {
     pub anchors: LogAnchors,
     /// The current timeline of each cluster.
     pub current: BTreeSet<TimelineId>,
+    /// The timelines that a later one continues, each with whether that is confirmed.
+    pub continued: BTreeMap<TimelineId, bool>,
     /// The last restorable revision of each timeline.
     pub last_restorable: BTreeMap<TimelineId, Revision>,
     /// The name of each cluster's newest complete base backup.
@@ -251,7 +260,11 @@ pub(crate) fn retain(
                 && *reason == RetentionReason::NotRetained
                 && now.0.saturating_sub(state.0).saturating_abs() < WEEK_MS
             {
-                *reason = RetentionReason::RecentlyAbandoned;
+                *reason = match known.continued.get(timeline) {
+                    None => RetentionReason::RecentlyAbandoned,
+                    Some(false) => RetentionReason::UnconfirmedRestart,
+                    Some(true) => RetentionReason::NotRetained,
+                };
             }
             let reached = known.last_restorable.get(timeline).copied().unwrap_or(*last);
             if reached > top && !reason.is_kept() {

@@ -111,6 +111,7 @@ impl PruneState {
         let known = RetentionContext {
             anchors: standing,
             current,
+            continued: BTreeMap::new(),
             last_restorable: reached,
             newest_complete: whole,
             verified: [proven, read],

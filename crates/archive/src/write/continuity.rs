@@ -6,7 +6,7 @@
 //! 1. The log's records equal the snapshot's. They are read from the journal in this host's spool, or from the archive.
 //! 2. The records cannot be compared, but there was no election since the newest base backup, and the newest segments have the
 //!    sizes that the snapshot gives them. An etcd that restarts from an older disk holds an election.
-//! 3. A running `capture` extends the log after the snapshot was taken.
+//! 3. A running `capture` extends the log after the snapshot was taken. It does so promptly only if the cluster has changes to write.
 
 use super::BaseRequest;
 use super::digest_table::DigestTable;
@@ -58,12 +58,16 @@ pub enum ContinuityNotice {
     Waiting(Duration),
     /// Nothing shows that the cluster continues this timeline, so the base backup starts a new one.
     Unconfirmed(TimelineId),
+    /// The snapshot differs from this timeline's newest base backup, so it starts a new timeline.
+    Diverged(TimelineId),
 }
 
 /// The result of the check that a snapshot continues a timeline.
 pub(super) enum ContinuityDecision {
     Continues,
     Unconfirmed,
+    /// The snapshot differs from the newest base backup at an unknown revision.
+    Diverged,
     /// The snapshot differs from the archive.
     Differs {
         contradiction: Contradiction,
@@ -86,8 +90,11 @@ pub(super) struct ContinuityCheck<'a, S> {
 impl<S: ReadAt> ContinuityCheck<'_, S> {
     pub(super) fn run(&self) -> Result<ContinuityDecision, Error> {
         let decision = self.decide()?;
-        if matches!(decision, ContinuityDecision::Unconfirmed) {
-            (self.continuity.notify)(ContinuityNotice::Unconfirmed(self.timeline));
+        let notify = self.continuity.notify;
+        match decision {
+            ContinuityDecision::Unconfirmed => notify(ContinuityNotice::Unconfirmed(self.timeline)),
+            ContinuityDecision::Diverged => notify(ContinuityNotice::Diverged(self.timeline)),
+            ContinuityDecision::Continues | ContinuityDecision::Differs { .. } => {}
         }
         Ok(decision)
     }
@@ -100,7 +107,7 @@ impl<S: ReadAt> ContinuityCheck<'_, S> {
         if self.table_revision < Some(base.last)
             && !log_reuse::continues_base(self.continuity.reader, newest, self.backend)?
         {
-            return Ok(ContinuityDecision::Unconfirmed);
+            return Ok(ContinuityDecision::Diverged);
         }
         let log = self.captured_log()?;
         let Some((first, last)) = contiguous_ranges(&log).last() else {
@@ -214,7 +221,18 @@ impl<S: ReadAt> ContinuityCheck<'_, S> {
 
     /// Waits for a new segment or heartbeat from after the snapshot. Either shows that the cluster
     /// was not rolled back, because `capture` leaves the timeline after a rollback.
+    ///
+    /// Gives up once the log ends at the snapshot's revision: `capture` then has nothing to write
+    /// until its next heartbeat, which is minutes away.
     fn wait_for_capture(&self, log: &[SegmentEntry]) -> Result<bool, Error> {
+        let revision = self.backend.facts()?.revision();
+        let is_idle = |log: &[SegmentEntry]| log.iter().map(|it| it.last).max() == Some(revision);
+        if self.is_extended_since_snapshot(log)? {
+            return Ok(true);
+        }
+        if is_idle(log) {
+            return Ok(false);
+        }
         let wait = self.flush_interval(log)?.saturating_mul(3).min(MAX_CAPTURE_WAIT);
         let wait = wait.max(self.continuity.wait);
         (self.continuity.notify)(ContinuityNotice::Waiting(wait));
@@ -222,19 +240,33 @@ impl<S: ReadAt> ContinuityCheck<'_, S> {
         let started = Instant::now();
         loop {
             let mut new = self.captured_log()?;
+            let has_caught_up = is_idle(&new);
             new.retain(|segment| seen.insert(segment.name.clone()));
-            let facts = read_facts(self.request.archive, &new)?;
-            if facts.values().any(|facts| facts.state_at >= self.request.origin.state_at) {
+            if self.has_state_after_snapshot(&new)? {
                 return Ok(true);
             }
             if self.request.progress.stop.load(Ordering::Relaxed) {
                 return Err(Error::Interrupted);
             }
-            if started.elapsed() >= wait {
+            if has_caught_up || started.elapsed() >= wait {
                 return Ok(false);
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+    }
+
+    /// Whether `capture` extended the log while the snapshot was being received. An earlier segment
+    /// is no evidence, whatever its time: a rollback can also set the clock back.
+    fn is_extended_since_snapshot(&self, log: &[SegmentEntry]) -> Result<bool, Error> {
+        let prior = self.request.prior_log.iter().filter(|range| range.timeline == self.timeline);
+        let Some(prior) = prior.map(|range| range.last).max() else { return Ok(false) };
+        let new: Vec<_> = log.iter().filter(|segment| segment.last > prior).cloned().collect();
+        self.has_state_after_snapshot(&new)
+    }
+
+    fn has_state_after_snapshot(&self, segments: &[SegmentEntry]) -> Result<bool, Error> {
+        let facts = read_facts(self.request.archive, segments)?;
+        Ok(facts.values().any(|facts| facts.state_at >= self.request.origin.state_at))
     }
 
     /// The headers of the newest segments that hold records and are not merged.

@@ -40,7 +40,7 @@ pub(super) fn inspect_tail(
     followed: bool,
     (from, to): (Revision, Revision),
 ) -> Result<(TailState, bool, bool), Error> {
-    if request.abandoned == Some(timeline) || is_rolled_back(request, timeline, to) {
+    if has_left(request, timeline, to) {
         return Ok((TailState::Empty, false, true));
     }
     let archive = request.archive;
@@ -60,6 +60,11 @@ pub(super) fn inspect_tail(
         Some(range) => (TailState::Readable(range), followed || end <= to, stays),
         None => unknown,
     })
+}
+
+/// Whether a cluster at revision `to` is known to have left a timeline.
+pub(super) fn has_left(request: &BaseRequest<'_>, timeline: TimelineId, to: Revision) -> bool {
+    request.abandoned == Some(timeline) || is_rolled_back(request, timeline, to)
 }
 
 /// Whether the cluster was rolled back: the snapshot is up to date, but its revision `to` is lower

@@ -198,6 +198,9 @@ pub struct PublishedBase {
     pub objects: usize,
     /// The result of the comparison with the previous base backup.
     pub comparison: BaseComparison,
+    /// Whether the backup started a timeline only for lack of evidence that it continues the
+    /// previous one. Nothing indicates a rollback.
+    pub is_unconfirmed: bool,
 }
 
 /// A base backup whose data is written but that is not published yet. Dropping it unpublished
@@ -212,6 +215,7 @@ pub struct PreparedBase<'a> {
     comparison: BaseComparison,
     table: Option<TableWriter>,
     unreadable: Vec<Error>,
+    is_unconfirmed: bool,
     is_published: bool,
 }
 
@@ -239,9 +243,7 @@ pub fn prepare_base<'a, S: ReadAt>(
         let of = (timeline, &listing, from);
         match relate_to_timeline(request, backend, of, followed, &mut unreadable)? {
             TimelineRelation::Continues(found) => tail = found,
-            TimelineRelation::Unconfirmed(found) => {
-                (tail, choice) = (found, TimelineChoice::abandon(timeline));
-            }
+            TimelineRelation::Leaves(found, new) => (tail, choice) = (found, new),
             TimelineRelation::Contradicts(older, contradiction, fork) if request.allows_fork => {
                 (last, choice) = (None, fork);
                 comparison = Some(BaseComparison::Contradicted { older, contradiction });
@@ -269,7 +271,7 @@ pub fn prepare_base<'a, S: ReadAt>(
                     Err(reason) => comparison = Some(BaseComparison::Unknown { reason }),
                 }
                 if !followed && matches!(choice, TimelineChoice::Continue(_)) {
-                    choice = TimelineChoice::abandon(timeline);
+                    choice = TimelineChoice::unconfirmed(timeline);
                 }
             }
             (Err(Error::Contradiction(contradiction)), Some((older, timeline)))
@@ -284,7 +286,8 @@ pub fn prepare_base<'a, S: ReadAt>(
                 let agreed = |(older, _)| BaseComparison::Agreed { older, counts, skips_log };
                 let comparison = comparison.or(older.map(agreed)).unwrap_or(BaseComparison::First);
                 let mut prepared = made.prepare(*request, backend, facts, began, comparison)?;
-                prepared.unreadable = unreadable;
+                (prepared.unreadable, prepared.is_unconfirmed) =
+                    (unreadable, choice.is_unconfirmed());
                 return Ok(prepared);
             }
         }
@@ -323,8 +326,9 @@ fn superseded_error(archive: &Archive, timeline: TimelineId) -> Result<Error, Er
 /// The relation of a snapshot to a timeline, judging by the log after the last base backup.
 enum TimelineRelation {
     Continues(TailState),
-    /// There is no evidence that the snapshot belongs to the timeline.
-    Unconfirmed(TailState),
+    /// The snapshot does not belong to the timeline, or there is no evidence that it does. It starts
+    /// the given timeline.
+    Leaves(TailState, TimelineChoice),
     /// The snapshot contradicts the log after the base backup of this revision, and starts the
     /// given timeline.
     Contradicts(Revision, Contradiction, TimelineChoice),
@@ -344,6 +348,7 @@ fn relate_to_timeline<S: ReadAt>(
     let range = (begin, backend.facts()?.revision());
     let (mut tail, mut goes_on, may_name) =
         log_reuse::inspect_tail(request, timeline, followed, range)?;
+    let mut has_diverged = log_reuse::has_left(request, timeline, range.1);
     if from.is_none() || !may_name {
         // Without a digest table, or if the new backup will not refer to the log, the join does not
         // compare the log, so do it here.
@@ -357,14 +362,12 @@ fn relate_to_timeline<S: ReadAt>(
                     let fork = TimelineChoice::fork(request, (begin, timeline), found);
                     return Ok(TimelineRelation::Contradicts(begin, found, fork));
                 }
-                LogComparison::Differs(_)
-                | LogComparison::Compacted { .. }
-                | LogComparison::Unreadable => {
-                    goes_on &= followed;
-                }
+                LogComparison::Differs(_) => has_diverged = true,
+                LogComparison::Compacted { .. } | LogComparison::Unreadable => goes_on &= followed,
             }
         }
     }
+    goes_on &= !has_diverged;
     if goes_on
         && from.is_none()
         && let Some(found) = continuity::compare_unused_table(request, backend, listing, timeline)?
@@ -383,6 +386,7 @@ fn relate_to_timeline<S: ReadAt>(
         match check.run()? {
             ContinuityDecision::Continues => {}
             ContinuityDecision::Unconfirmed => goes_on = false,
+            ContinuityDecision::Diverged => has_diverged = true,
             ContinuityDecision::Differs { contradiction, is_fork_known } => {
                 let fork = match is_fork_known {
                     true => TimelineChoice::fork(request, (begin, timeline), contradiction),
@@ -392,12 +396,12 @@ fn relate_to_timeline<S: ReadAt>(
             }
         }
     } else if let Some(newest) = newest.filter(|_| from.is_none()) {
-        goes_on &= log_reuse::continues_base(request.archive, newest, backend)?;
+        has_diverged |= !log_reuse::continues_base(request.archive, newest, backend)?;
     }
-    Ok(if goes_on {
-        TimelineRelation::Continues(tail)
-    } else {
-        TimelineRelation::Unconfirmed(tail)
+    Ok(match (has_diverged, goes_on) {
+        (true, _) => TimelineRelation::Leaves(tail, TimelineChoice::abandon(timeline)),
+        (_, false) => TimelineRelation::Leaves(tail, TimelineChoice::unconfirmed(timeline)),
+        (_, true) => TimelineRelation::Continues(tail),
     })
 }
 
@@ -604,6 +608,7 @@ impl WrittenRecords {
             comparison,
             table,
             unreadable,
+            is_unconfirmed: false,
             is_published: published,
         };
         if prepared.base.live_records() != Some(records) {
@@ -671,6 +676,7 @@ impl PreparedBase<'_> {
             facts: self.facts.clone(),
             objects: self.written.len(),
             comparison: self.comparison.clone(),
+            is_unconfirmed: self.is_unconfirmed,
         })
     }
 

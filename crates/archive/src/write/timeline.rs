@@ -2,7 +2,7 @@
 
 use super::{BaseRequest, SnapshotOrigin};
 use crate::catalog::dispute::DISPUTE_REASON;
-use crate::catalog::timeline::TimelineOrigin;
+use crate::catalog::timeline::{TimelineOrigin, UNCONFIRMED_REASON};
 use crate::catalog::{Archive, Listing};
 use crate::error::{Contradiction, ContradictionKind, Error};
 use crate::format::header::Moment;
@@ -40,12 +40,27 @@ impl TimelineChoice {
 
     /// A new timeline that leaves its parent at an unknown revision.
     pub(super) fn abandon(parent: TimelineId) -> Self {
+        let reason = "the cluster was restored: its data differs from the archive";
         Self::Start(TimelineOrigin {
             parent: Some(parent),
             fork_revision: Revision::default(),
-            reason: "cannot confirm that the cluster's history continues from the change log in \
-                     the archive",
+            reason,
         })
+    }
+
+    /// A new timeline that may continue its parent. Only a reader with the private key can tell.
+    pub(super) fn unconfirmed(parent: TimelineId) -> Self {
+        let reason = UNCONFIRMED_REASON;
+        Self::Start(TimelineOrigin {
+            parent: Some(parent),
+            fork_revision: Revision::default(),
+            reason,
+        })
+    }
+
+    /// Whether the choice was made by [`Self::unconfirmed`].
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        matches!(self, Self::Start(origin) if origin.reason == UNCONFIRMED_REASON)
     }
 
     /// Returns the timeline's ID, and creates the timeline if necessary.

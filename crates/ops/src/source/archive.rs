@@ -7,6 +7,7 @@ use super::conflicts::check_one_history;
 use super::disputes::{check_auth_changes_in_log, ensure_undisputed};
 use super::lineage::{ClusterSpan, predecessor_of, successors_of};
 use super::point::{PointSpec, ResolvedPoint};
+use super::restarts::histories_among;
 use super::staleness::{
     check_no_longer_timeline, ensure_no_later_data_missing, point_argument,
     remedy_before_corruption,
@@ -56,6 +57,8 @@ pub struct ArchivePoint {
     pub unknown_leases_from: Option<Revision>,
     /// The cluster's newest base backup, on any timeline.
     newest: BaseEntry,
+    /// Whether `newest` belongs to this restore point's history.
+    is_newest_history: bool,
     /// The clusters that succeeded this one in the archive.
     successors: Vec<ClusterSpan>,
     /// The time of the restored users, roles and passwords, if they may differ from those at the
@@ -71,6 +74,19 @@ fn newest_base<'a>(listing: &'a Listing, base: &'a BaseEntry) -> &'a BaseEntry {
     // The listing is already in chronological order, and that order does not depend on a clock that
     // was once wrong.
     listing.bases.iter().rfind(same).unwrap_or(base)
+}
+
+/// Whether nothing shows a restore or a rollback between two base backups. Only messages depend on
+/// the result, so unreadable later data does not block an earlier restore point.
+fn is_one_history(
+    archive: &Archive,
+    listing: &Listing,
+    one: &BaseEntry,
+    other: &BaseEntry,
+) -> bool {
+    let [one, other] = [one, other].map(|base| base.header.facts.timeline);
+    let histories = histories_among(archive, listing, &[one, other]).unwrap_or_default();
+    histories.newest_of(one) == histories.newest_of(other)
 }
 
 /// If `failure` concerns a corrupt change log segment, adds a remedy that names the last restore
@@ -303,6 +319,7 @@ impl ArchivePoint {
             ensure_undisputed(context, &archive, &listing, tail, point, policy)?;
         }
         let newest = newest_base(&listing, &entry).clone();
+        let is_newest_history = is_one_history(&archive, &listing, &entry, &newest);
         let successors = successors_of(&listing, entry.header.facts.cluster);
         let newer = newer_bases(&listing, &entry, base_revision.is_some(), &successors);
         let (base, later_auth_time) = apply_policy(context, &archive, base, &entry, newer, policy)?;
@@ -317,6 +334,7 @@ impl ArchivePoint {
             is_before_base_time: adjusted.is_before_base_time,
             unknown_leases_from: adjusted.unknown_leases_from,
             newest,
+            is_newest_history,
             successors,
             auth_time: later_auth_time.or(adjusted.auth_time),
             pinned_spec,
@@ -389,7 +407,7 @@ impl ArchivePoint {
         let newest_in_log = self.archive.log_after(&self.newest).and_then(|log| log.newest());
         let newest_in_log = newest_in_log.ok().flatten().map(|it| (it.revision, it.at));
         let (revision, at) = newest_in_log.unwrap_or((facts.last, facts.state_at));
-        if facts.timeline != self.entry.header.facts.timeline {
+        if !self.is_newest_history {
             return Some(format!(
                 "all changes on the cluster's newer timeline {}, which diverged from this \
                  timeline and reaches revision {revision} ({})",
@@ -495,8 +513,17 @@ impl ArchivePoint {
             return Ok(None);
         }
         let timeline = self.entry.header.facts.timeline;
+        // After a restart of `capture`, the next base backup starts another timeline.
+        let resumed = listing.bases.iter().find(|base| base.header.facts.state_at > requested);
+        let resumed = resumed
+            .filter(|base| is_one_history(&self.archive, listing, &self.entry, base))
+            .map(|base| &base.header.facts);
+        if resumed.is_some_and(|facts| facts.last == revision) {
+            return Ok(None);
+        }
         let bases = listing.bases.iter().map(|base| &base.header.facts);
-        let later = bases.filter(|facts| facts.timeline == timeline && facts.last > revision);
+        let own = bases.filter(|facts| facts.timeline == timeline);
+        let later = own.chain(resumed).filter(|facts| facts.last > revision);
         let next = later.map(|facts| facts.last).chain(in_log).min();
         Ok(Some(match next {
             // The next known revision follows directly, so this one was current until then.

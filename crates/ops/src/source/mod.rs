@@ -44,6 +44,7 @@ mod length;
 mod lineage;
 pub mod point;
 mod resolve;
+mod restarts;
 mod staleness;
 mod wal;
 

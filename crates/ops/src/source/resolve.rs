@@ -2,6 +2,7 @@
 
 use super::lineage::infer_cluster;
 use super::point::PointSpec;
+use super::restarts::HistorySearch;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::time::{format_time, now};
@@ -38,7 +39,9 @@ impl PointSpec {
     ) -> Result<ResolvedPoint, Failure> {
         self.check_cluster(listing)?;
         let scoped = infer_cluster(context, archive, listing, self).map_err(Failure::from);
-        let resolved = scoped.and_then(|point| point.resolve_in_cluster(context, archive, listing));
+        let resolve = &|point: &Self| point.resolve_in_cluster(context, archive, listing);
+        let resolved =
+            scoped.and_then(|point| HistorySearch { archive, listing, point: &point, resolve }.run());
         resolved.map_err(|failure| self.explain_time(failure))
     }
 
@@ -69,7 +72,7 @@ impl PointSpec {
     }
 
     /// Whether a base backup belongs to the selected cluster and timeline.
-    fn is_in_scope(&self, base: &BaseEntry) -> bool {
+    pub(super) fn is_in_scope(&self, base: &BaseEntry) -> bool {
         let facts = &base.header.facts;
         match self {
             Self::InCluster(cluster, point) => facts.cluster == *cluster && point.is_in_scope(base),

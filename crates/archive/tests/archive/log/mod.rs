@@ -11,6 +11,7 @@ mod journal;
 mod large;
 mod lost;
 mod merging;
+mod restarts;
 mod rollback;
 mod turns;
 mod unnoticed;
