@@ -22,6 +22,14 @@ const METRICS_BYTES_MAX: usize = 8 << 20;
 /// Number of bytes of a v2 directory listing that show whether it has entries.
 const V2_LISTING_BYTES: usize = 256;
 
+/// The long operations that are running on a member's database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Activity {
+    /// Whether a snapshot is being sent to a client or to another member.
+    pub is_sending_snapshot: bool,
+    pub is_defragmenting: bool,
+}
+
 impl Member {
     /// Whether the endpoint is `etcd grpc-proxy`. A proxy lists itself instead of the members, unless
     /// its `--advertise-client-url` is empty. `false` if there is no answer `within` the timeout.
@@ -44,8 +52,17 @@ impl Member {
     /// The backend quota in bytes from `/metrics`, or 0 if the quota is disabled. `None` if the
     /// metrics are unavailable, or are not those of `member_id`, as can happen behind a load balancer.
     pub async fn quota_from_metrics(&self, member_id: u64) -> Option<u64> {
+        parse_quota(&self.metrics().await?, member_id)
+    }
+
+    /// What the member is doing, from `/metrics`. `None` as for [`Member::quota_from_metrics`].
+    pub(crate) async fn activity(&self, member_id: u64) -> Option<Activity> {
+        parse_activity(&self.metrics().await?, member_id)
+    }
+
+    async fn metrics(&self) -> Option<String> {
         let response = self.get_optional("/metrics", METRICS_BYTES_MAX).await?;
-        parse_quota(&String::from_utf8_lossy(response.body()), member_id)
+        Some(String::from_utf8_lossy(response.body()).into_owned())
     }
 
     /// Whether the member, whose status is `status`, serves the v2 API and has keys in the v2 store.
@@ -98,9 +115,31 @@ pub(crate) fn is_proxy_response(response: &Response<Vec<u8>>) -> bool {
     response.status() == StatusCode::NOT_FOUND
 }
 
+fn is_of_member(metrics: &str, member_id: u64) -> bool {
+    metrics.contains(&format!("etcd_server_id{{server_id=\"{member_id:x}\"}}"))
+}
+
+fn parse_activity(metrics: &str, member_id: u64) -> Option<Activity> {
+    let sum = |name: &str, label: &str| -> f64 {
+        let series = metrics.lines().filter(|line| line.starts_with(name) && line.contains(label));
+        series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+    };
+    let is_running = |method: &str| {
+        let label = format!("grpc_method=\"{method}\"");
+        sum("grpc_server_started_total{", &label) > sum("grpc_server_handled_total{", &label)
+    };
+    is_of_member(metrics, member_id).then(|| Activity {
+        is_sending_snapshot: is_running("Snapshot")
+            || sum("etcd_network_snapshot_send_inflights_total{", "") > 0.0,
+        is_defragmenting: is_running("Defragment"),
+    })
+}
+
 fn parse_quota(metrics: &str, member_id: u64) -> Option<u64> {
+    if !is_of_member(metrics, member_id) {
+        return None;
+    }
     let value = |name: &str| metrics.lines().find_map(|line| line.strip_prefix(name));
-    value(&format!("etcd_server_id{{server_id=\"{member_id:x}\"}}"))?;
     // Prometheus prints a float, such as 2.147483648e+09.
     let bytes: f64 = value("etcd_server_quota_backend_bytes ")?.trim().parse().ok()?;
     if bytes < 0.0 {
@@ -112,6 +151,35 @@ fn parse_quota(metrics: &str, member_id: u64) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn finds_running_snapshots_and_defragmentations() {
+        let started = |method: &str, count: u32| {
+            format!("grpc_server_started_total{{grpc_method=\"{method}\"}} {count}\n")
+        };
+        let handled = |method: &str, code: &str| {
+            format!(
+                "grpc_server_handled_total{{grpc_code=\"{code}\",grpc_method=\"{method}\"}} 1\n"
+            )
+        };
+        let to_peer = |count: u32| {
+            format!("etcd_network_snapshot_send_inflights_total{{To=\"c\"}} {count}\n")
+        };
+        let ended = [handled("Snapshot", "OK"), handled("Snapshot", "Unknown")].concat();
+        for (series, is_sending_snapshot, is_defragmenting) in [
+            (vec![], false, false),
+            (vec![started("Snapshot", 2), ended.clone(), started("Watch", 5)], false, false),
+            (vec![started("Snapshot", 3), ended, handled("Range", "OK")], true, false),
+            (vec![started("Defragment", 2), handled("Defragment", "OK")], false, true),
+            (vec![to_peer(1)], true, false),
+            (vec![to_peer(0)], false, false),
+        ] {
+            let metrics = format!("etcd_server_id{{server_id=\"ab\"}} 1\n{}", series.concat());
+            let want = Activity { is_sending_snapshot, is_defragmenting };
+            assert_eq!(parse_activity(&metrics, 0xab), Some(want), "{metrics}");
+            assert_eq!(parse_activity(&metrics, 0xa), None, "{metrics}");
+        }
+    }
 
     #[test]
     fn reads_the_quota_of_the_expected_member() {

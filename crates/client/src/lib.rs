@@ -17,6 +17,7 @@ mod connect;
 mod discovery;
 mod endpoint;
 mod error;
+mod exclusion;
 mod health;
 mod http_api;
 mod kv;
@@ -45,6 +46,7 @@ pub use error::{
     CertificateSummary, Code, DialFault, Error, EtcdFault, FileFault, FileRole, Retry, TlsFault,
     UnsupportedAlgorithm,
 };
+pub use exclusion::DefragmentPermit;
 pub use health::Introduction;
 pub use kv::{Compaction, Deleted, Header, Keys, Put, Range, RangeResult};
 pub use lease::{Lease, LeaseKeys};

@@ -171,6 +171,7 @@ impl Member {
     }
 
     /// Rewrites the member's database without free pages. The member blocks all requests meanwhile.
+    /// Get a permit from [`Member::try_defragment_permit`] first.
     ///
     /// # Errors
     /// [`EtcdFault::PermissionDenied`](crate::EtcdFault::PermissionDenied) without the root role.

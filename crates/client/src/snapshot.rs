@@ -7,6 +7,7 @@ use tokio::time::timeout;
 use tonic::Streaming;
 
 use crate::error::Error;
+use crate::exclusion::StreamGuard;
 use crate::member::Member;
 use crate::method::Method;
 use crate::proto::etcdserverpb as pb;
@@ -32,6 +33,7 @@ pub struct SnapshotStream {
     stream: Streaming<pb::SnapshotResponse>,
     stall: Duration,
     received: u64,
+    guard: Option<StreamGuard>,
 }
 
 /// A piece of a [`SnapshotStream`].
@@ -48,6 +50,7 @@ pub struct SnapshotChunk {
 
 impl Member {
     /// Asks for its database. That is the member's own state: it may be behind the cluster's.
+    /// Backups use [`Member::guarded_snapshot`].
     ///
     /// # Errors
     /// [`EtcdFault::PermissionDenied`](crate::EtcdFault::PermissionDenied) without the root role,
@@ -55,17 +58,24 @@ impl Member {
     pub async fn snapshot(&self) -> Result<SnapshotStream, Error> {
         let stall = self.timeouts().stall;
         let stream = self.call_streaming(stall, &SNAPSHOT, pb::SnapshotRequest {}).await?;
-        Ok(SnapshotStream { member: self.clone(), stream, stall, received: 0 })
+        Ok(SnapshotStream { member: self.clone(), stream, stall, received: 0, guard: None })
     }
 }
 
 impl SnapshotStream {
+    pub(crate) fn with_guard(self, guard: StreamGuard) -> Self {
+        Self { guard: Some(guard), ..self }
+    }
+
     /// The next piece; none when the server has ended the stream properly.
     ///
     /// # Errors
     /// [`Error::Stalled`] when nothing came for the time of a stall, counted from this call: a slow
     /// stream never fails. [`Error::Lost`] when the connection ended before the stream did.
     pub async fn next(&mut self) -> Result<Option<SnapshotChunk>, Error> {
+        if let Some(guard) = &mut self.guard {
+            guard.check(&self.member).await?;
+        }
         let message = match timeout(self.stall, self.stream.message()).await {
             Ok(Ok(message)) => message,
             Ok(Err(status)) => return Err(self.member.explain(&SNAPSHOT, &status).await),

@@ -7,6 +7,7 @@ use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members};
 use sha2::{Digest, Sha256};
+use tokio::time::timeout;
 
 const DIGEST_BYTES: usize = 32;
 
@@ -115,4 +116,38 @@ async fn a_killed_member_ends_it_with_an_error() {
     };
     assert!(matches!(error, Error::Lost { call: "Snapshot", .. }), "{error}");
     assert!(error.is_transient());
+}
+
+/// An unguarded stream stands for one of another host, which only the member's metrics show.
+#[tokio::test]
+async fn streams_and_defragmentation_exclude_each_other() {
+    let cluster = Cluster::start(Version::LATEST, Members(1));
+    let client = Client::new(Config::new(cluster.client_urls())).expect("valid endpoints");
+    fill(&client, 8).await;
+    let member = &client.members()[0];
+    let identity = member.status().await.expect("a status").header.into();
+    let deadline = Instant::now() + Duration::from_secs(60);
+
+    let mut remote = member.snapshot().await.expect("a snapshot");
+    assert!(member.try_defragment_permit(identity).await.is_none());
+    drain(&mut remote).await.expect("all of it");
+    let permit = loop {
+        if let Some(permit) = member.try_defragment_permit(identity).await {
+            break permit;
+        }
+        assert!(Instant::now() < deadline, "the stream has ended");
+    };
+
+    let mut opening = Box::pin(member.guarded_snapshot(identity));
+    assert!(timeout(Duration::from_millis(200), &mut opening).await.is_err());
+    drop(permit);
+    let mut stream = opening.await.expect("a snapshot");
+
+    // Another host checked just before the stream opened. Its request now waits for the stream.
+    let mut defragmenting = Box::pin(member.defragment());
+    assert!(timeout(Duration::from_millis(1100), &mut defragmenting).await.is_err());
+    let error = drain(&mut stream).await.expect_err("the stream gives way");
+    assert!(matches!(error, Error::Defragmenting { .. }), "{error}");
+    drop(stream);
+    defragmenting.await.expect("a defragmentation");
 }

@@ -1,9 +1,10 @@
 //! Operating system helpers that several crates share: child processes, thread priority, panics,
-//! shell quoting, PATH lookup, atomic file writes and backoff.
+//! shell quoting, PATH lookup, atomic file writes, a host-wide lock and backoff.
 
 pub mod backoff;
 pub mod child;
 pub mod exec;
 pub mod fs;
+pub mod host_lock;
 pub mod panics;
 pub mod priority;

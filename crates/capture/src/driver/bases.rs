@@ -1,6 +1,7 @@
 //! Takes snapshots and writes base backups from them.
 
 use super::members::MemberTracker;
+use super::memory;
 use super::shared::{ReportSender, WorkerReport};
 use crate::machine::events::Event;
 use crate::snapshot::{
@@ -10,8 +11,8 @@ use crate::status::CaptureEvent;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, BaseComparison, BaseRequest, Error, JournalView, PublishedBase, SnapshotOrigin,
-    WriteProgress, prepare_base,
+    Archive, BaseComparison, BaseRequest, ClaimHandle, Error, JournalView, PublishedBase,
+    SnapshotOrigin, WriteProgress, prepare_base,
 };
 use rekindle_client::{Member, Status};
 use rekindle_datadir::{FileSource, NewSnapshot, RealDisk, free_space};
@@ -179,7 +180,7 @@ impl SnapshotWorker {
         // Do this before the space check, because it removes the file of a killed run.
         let mut snapshot = NewSnapshot::passing(&RealDisk, &path).map_err(|it| it.to_string())?;
         self.check_space(status.db_size)?;
-        let mut stream = self.block_on(member.snapshot())?;
+        let mut stream = self.block_on(member.guarded_snapshot(status.header.into()))?;
         let sinks = Sinks { snapshot: &mut snapshot, upload: None };
         let next = move || self.block_on(next_batch(&mut stream));
         let received = receive(next, self.now, sinks, &AtomicU64::new(0));
@@ -251,6 +252,8 @@ pub(super) struct PriorArchiveState {
     pub is_same_timeline: bool,
     /// Whether this is the archive's first base backup.
     pub is_first_base: bool,
+    /// This host's claim on the archive's change log.
+    pub claim: Option<ClaimHandle>,
 }
 
 /// Shared context for writing base backups.
@@ -282,7 +285,10 @@ impl BaseSpawner {
             };
             let (archive, snapshot, members, spool) = (&archive, &*snapshot, &*members, &*spool);
             let base = BaseTask { archive, snapshot, members, spool, prior: before, now };
-            let made = || base.write(unreadable);
+            let made = || {
+                let _turn = memory::base_turn();
+                base.write(unreadable)
+            };
             let result = rekindle_os::panics::catch(made).unwrap_or(Err(Error::Panicked));
             let result = result.map(Box::new);
             let _ = reports.send(WorkerReport::Base { archive: number, result });
@@ -313,7 +319,14 @@ impl BaseTask<'_> {
             left_timeline: leaves,
             is_same_timeline: followed,
             is_first_base: first,
+            claim,
         } = &self.prior;
+        // An idle writer may not have noticed yet that it was replaced.
+        if let Some(Err(error @ Error::WriterSuperseded { .. })) =
+            claim.as_ref().map(ClaimHandle::check)
+        {
+            return Err(error);
+        }
         let request = BaseRequest {
             table_dir: Some(self.spool),
             journal: log.as_ref(),
@@ -357,7 +370,7 @@ impl BaseTask<'_> {
         let cause = format!(
             "the snapshot of member {member} conflicts with the changes that were backed up: \
              {contradiction}. The next snapshot will show which data is correct; it is taken from \
-             another member if possible. Run `rekindle check --deep` to compare the members"
+             another member if possible. Run `rekindle check --deep --force-hash-scan` to compare the members"
         );
         Error::Spool { path: self.snapshot.path.display().to_string(), cause }
     }

@@ -117,6 +117,12 @@ pub enum Error {
         /// Bytes of content received until then.
         received: u64,
     },
+    /// A snapshot stream was ended, because it would block the member's defragmentation.
+    #[error("snapshot cancelled: {endpoint} started a defragmentation")]
+    Defragmenting {
+        /// The member's endpoint.
+        endpoint: Endpoint,
+    },
     /// etcd refused, for a reason that we know.
     #[error("{endpoint} rejected the {call} request: {fault}")]
     Etcd {
@@ -298,6 +304,7 @@ impl Error {
             | Self::Lost { .. }
             | Self::Deadline { .. }
             | Self::WrongMember { .. }
+            | Self::Defragmenting { .. }
             | Self::Stalled { .. } => Retry::Elsewhere,
             Self::Etcd { fault, .. } => fault.retry(),
             Self::Rpc { code: Code::Unavailable | Code::DeadlineExceeded, .. } => Retry::Elsewhere,

@@ -1,6 +1,9 @@
 //! Defragments the members that have much free space, one at a time.
 
+mod permit;
 mod plan;
+
+pub use permit::wait_for_permit;
 
 use crate::access::cluster::connect;
 use crate::access::discovery::single_cluster_client;
@@ -61,11 +64,13 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
     }
     let mut done = Vec::new();
     for number in plan.order {
-        let Some(member) = client.members().get(number) else { continue };
-        if !done.is_empty() {
-            // The cluster's health may have changed since the plan was made.
-            ensure_healthy(&query_members(&calls, &client)?).map_err(refusal)?;
-        }
+        let Some((member, status)) = client.members().get(number).zip(statuses.get(number)) else {
+            continue;
+        };
+        // The cluster's health may have changed since the plan was made.
+        let is_healthy =
+            || ensure_healthy(&query_members(&calls, &client)?).map(drop).map_err(refusal);
+        let permit = wait_for_permit(context, &calls, member, status.header.into(), is_healthy)?;
         context.info(format!("defragmenting {}", member.endpoint()));
         let started = Instant::now();
         calls.wait(member.defragment()).map_err(|failure| match failure.code {
@@ -81,6 +86,7 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
             }
             _ => failure,
         })?;
+        drop(permit);
         let took = started.elapsed();
         let status = wait_until_healthy(&calls, &client, member)?;
         context.info(format!(

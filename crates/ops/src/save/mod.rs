@@ -42,7 +42,7 @@ use report::SavedSnapshot;
 use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The inputs of [`save`].
@@ -88,6 +88,7 @@ pub fn save(context: &Context, options: &SaveOptions) -> Result<Outcome, Failure
     let timeout = options.connect.command_timeout.unwrap_or(Duration::from_secs(5));
     let mut candidates =
         calls.wait(select_members(context, &client, options.without_quorum, timeout))?;
+    let mut is_requeued = false;
     loop {
         let member = candidates.members.remove(0);
         let attempt = SaveAttempt {
@@ -97,8 +98,15 @@ pub fn save(context: &Context, options: &SaveOptions) -> Result<Outcome, Failure
             previous: previous.as_ref(),
             min_revision: candidates.min_revision,
             calls: &calls,
+            met_defragmentation: AtomicBool::new(false),
         };
-        match attempt.save(member) {
+        let result = attempt.save(member.clone());
+        if attempt.met_defragmentation.into_inner() && !is_requeued {
+            // The member serves the next request as soon as it is defragmented.
+            candidates.members.push(member);
+            is_requeued = true;
+        }
+        match result {
             // Another member may be reachable, or have intact data.
             Err(failure)
                 if matches!(failure.code, Code::Transient | Code::BadData)
@@ -432,6 +440,8 @@ struct SaveAttempt<'a> {
     previous: Option<&'a PreviousSnapshot>,
     min_revision: i64,
     calls: &'a CallRunner,
+    /// Set if the stream was cancelled because the member started a defragmentation.
+    met_defragmentation: AtomicBool,
 }
 
 impl SaveAttempt<'_> {
@@ -466,7 +476,7 @@ impl SaveAttempt<'_> {
         let received = AtomicU64::new(0);
         let sinks = Sinks { snapshot: &mut snapshot, upload: upload.as_mut() };
         let ReceivedSnapshot { digest, crc, state_time } =
-            match self.receive(&member, sinks, &received)? {
+            match self.receive(&member, &member_status, sinks, &received)? {
                 Ok(received) => received,
                 Err(failure) => return Ok(Err(failure)),
             };
@@ -504,12 +514,18 @@ impl SaveAttempt<'_> {
     fn receive(
         &self,
         member: &Member,
+        status: &MemberStatus,
         sinks: Sinks<'_, '_>,
         received: &AtomicU64,
     ) -> Result<Result<ReceivedSnapshot, Failure>, Failure> {
         let work = || {
-            let mut stream = self.calls.wait(member.snapshot())?;
-            let next = move || self.calls.wait(next_batch(&mut stream));
+            let mut stream = self.calls.wait(member.guarded_snapshot(status.header.into()))?;
+            let note = |error: &Error| {
+                let is_defragmenting = matches!(error, Error::Defragmenting { .. });
+                self.met_defragmentation.store(is_defragmenting, Ordering::Relaxed);
+            };
+            let next =
+                move || self.calls.wait(async { next_batch(&mut stream).await.inspect_err(note) });
             match receive(next, now, sinks, received) {
                 // Another member would not help with a storage failure.
                 Err(ReceiveError::Store(error)) => Ok(Err(error.into())),

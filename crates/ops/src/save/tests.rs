@@ -28,6 +28,7 @@ fn save_bytes(
         previous: previous.as_ref(),
         min_revision,
         calls: &context.calls()?,
+        met_defragmentation: false.into(),
     };
     let mut snapshot = attempt.create_file()?;
     snapshot.write(&[bytes::Bytes::copy_from_slice(bytes)])?;

@@ -4,8 +4,10 @@ use super::targets::{query_all, resolve_targets};
 use crate::args::{ConnectArgs, ENVIRONMENT_HELP};
 use crate::output::print;
 use clap::Args as ClapArgs;
+use rekindle_client::Identity;
 use rekindle_ops::access::cluster::explain;
 use rekindle_ops::context::Context;
+use rekindle_ops::defragment::wait_for_permit;
 use rekindle_ops::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::path::PathBuf;
@@ -15,7 +17,8 @@ use std::time::Instant;
 ///
 /// A member serves no requests while it is defragmented. Members are defragmented one at a time,
 /// the leader last. Nothing starts unless every endpoint answers, and the first failure stops the
-/// run. `rekindle defragment` selects the members that need it and waits for each to catch up.
+/// run. A member that is sending a snapshot is waited for. `rekindle defragment` selects the members
+/// that need it and waits for each to catch up.
 #[derive(Debug, ClapArgs)]
 #[command(after_help = ENVIRONMENT_HELP)]
 pub(crate) struct DefragArgs {
@@ -43,17 +46,18 @@ pub(crate) fn defrag(context: &Context, args: &DefragArgs) -> Result<(), Failure
     let mut plan = Vec::new();
     for (target, status) in targets.iter().zip(statuses) {
         let status = status.map_err(|error| explain(error).append("no member was defragmented"))?;
-        let id = (status.header.cluster_id, status.header.member_id);
+        let id = Identity::from(status.header);
         if plan.iter().all(|(_, planned, _)| *planned != id) {
             plan.push((status.leader == status.header.member_id, id, target));
         }
     }
     plan.sort_by_key(|(is_leader, ..)| *is_leader);
-    for (.., target) in plan {
+    for (_, id, target) in plan {
         if args.dry_run {
             print(&format!("Will defragment etcd member[{}].\n", target.name))?;
             continue;
         }
+        let _permit = wait_for_permit(context, &calls, &target.member, id, || Ok(()))?;
         let began = Instant::now();
         calls.wait(target.member.defragment()).map_err(|mut failure| {
             if failure.code == Code::Interrupted {
