@@ -31,3 +31,5 @@ pub mod storage_check;
 pub mod text;
 pub mod time;
 pub mod ui;
+
+pub use rekindle_capture::hashes as member_hashes;

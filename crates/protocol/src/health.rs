@@ -29,12 +29,27 @@ pub struct HealthReport {
     pub members: Vec<MemberHealth>,
     /// Problems that the check found.
     pub findings: Vec<Finding>,
+    /// The data that the members' hashes cover. Absent unless a deep check obtained a hash.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hashed: Option<HashCoverage>,
     /// The recommended action. Absent without a history of checks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<Next>,
     /// Status of automatic recovery, if this host's agent has published one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unattended: Option<Standing>,
+}
+
+/// The data that the hashes of a deep check cover.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HashCoverage {
+    /// Origin of the hashes: `compaction` (the data as it was at that compaction) or `scan`.
+    pub source: String,
+    /// Revision up to which the data was hashed.
+    pub revision: i64,
+    /// Number of members that reported a hash.
+    pub members: usize,
 }
 
 /// Health of one etcd member.

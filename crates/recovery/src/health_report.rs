@@ -1,8 +1,8 @@
 //! Formats the result of a health check.
 
 use crate::health::{
-    DebouncedState, Finding, Health, HealthHistory, ObservedCluster, ObservedMember, Severity,
-    Verdict,
+    DebouncedState, Finding, HashSource, Health, HealthHistory, ObservedCluster, ObservedMember,
+    Severity, Verdict,
 };
 use rekindle_ops::report::{Output, Tone};
 use rekindle_ops::text;
@@ -91,6 +91,7 @@ pub(crate) fn health_report(
                 .map_or("", String::as_str)
         );
     }
+    out.text += &coverage_text(observed).unwrap_or_default();
     let unchecked =
         observed.members.iter().filter(|member| member.is_unchecked && member.is_voter).count();
     out.text += &match health.verdict {
@@ -107,6 +108,31 @@ pub(crate) fn health_report(
         ),
     };
     out
+}
+
+fn hash_coverage(observed: &ObservedCluster) -> Option<json::HashCoverage> {
+    let source = match observed.hash_source? {
+        HashSource::Compaction => "compaction",
+        HashSource::Scan => "scan",
+    };
+    let hashes =
+        observed.members.iter().filter_map(|member| member.best_probe()?.hash.clone()?.ok());
+    let revision = hashes.clone().next()?.revision;
+    Some(json::HashCoverage { source: source.to_owned(), revision, members: hashes.count() })
+}
+
+/// States which revision a deep check hashed, and what that leaves out.
+fn coverage_text(observed: &ObservedCluster) -> Option<String> {
+    let json::HashCoverage { revision, members, .. } = hash_coverage(observed)?;
+    let scope = match observed.hash_source? {
+        HashSource::Compaction => {
+            "as remembered from that compaction. Later writes and later corruption are not \
+             covered; to check them, add --force-hash-scan, which blocks writes"
+        }
+        HashSource::Scan => "from a scan of all keys",
+    };
+    let total = observed.members.len();
+    Some(format!("HashKV: {members} of {total} members hashed at revision {revision}, {scope}\n"))
 }
 
 fn member_row(
@@ -166,6 +192,7 @@ pub(crate) fn health_json(
         leader: health.leader.map(|id| format!("{id:x}")),
         members: observed.members.iter().map(|member| member_json(member, history)).collect(),
         findings: health.findings.iter().map(finding_json).collect(),
+        hashed: hash_coverage(observed),
         next: None,
         unattended: None,
     }

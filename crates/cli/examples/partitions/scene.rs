@@ -366,7 +366,7 @@ impl Scene {
     /// Succeeds if all members are available and have the same data. The error is the output of
     /// `check`.
     pub fn is_one(&self) -> Result<(), String> {
-        let deep = told(&self.here(&["check", "--deep"]));
+        let deep = told(&self.here(&["check", "--force-hash-scan"]));
         let all = format!("{0} of {0} voting members are available (quorum", self.members);
         if deep.contains(&all) && !deep.contains("different") { Ok(()) } else { Err(deep) }
     }

@@ -8,7 +8,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::report::Output;
 use rekindle_recovery::check::{self, CheckOptions};
-use rekindle_recovery::health::Thresholds;
+use rekindle_recovery::health::{ScanPolicy, Thresholds};
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,9 +23,14 @@ use std::time::Duration;
 /// was reachable in an earlier check gives 11 instead of 12.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct CheckArgs {
-    /// Also compare the HashKV of all members. Each member blocks writes while it computes its hash
+    /// Also compare the HashKV of all members. Uses the hashes that etcd remembers from a recent
+    /// compaction, or else scans the databases if that is expected to take under 50 ms
     #[arg(long)]
     pub deep: bool,
+    /// Compare the HashKV of all members at the current revision, whatever the database size. Each
+    /// member blocks writes while it scans its database. Implies --deep
+    #[arg(long, conflicts_with = "watch")]
+    pub force_hash_scan: bool,
     /// Repeat the check at this interval, and print only changes [default interval: 5s]
     #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "5s",
           value_parser = parse_duration, conflicts_with = "deep")]
@@ -58,6 +63,7 @@ impl From<&CheckArgs> for CheckOptions {
     fn from(args: &CheckArgs) -> Self {
         let CheckArgs {
             deep,
+            force_hash_scan,
             watch: _,
             witnesses,
             timeout,
@@ -68,7 +74,9 @@ impl From<&CheckArgs> for CheckOptions {
             output: _,
         } = args;
         Self {
-            deep: *deep,
+            deep: force_hash_scan
+                .then_some(ScanPolicy::Forced)
+                .or(deep.then_some(ScanPolicy::IfShort)),
             witnesses: *witnesses,
             timeout: *timeout,
             state: state.clone(),

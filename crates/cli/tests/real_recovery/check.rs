@@ -113,7 +113,8 @@ fn reports_members_restored_from_different_backups() {
         let cluster = ["--initial-advertise-peer-urls", &own, "--initial-cluster", &all];
         etcdutl(Version::LATEST, words.into_iter().chain(cluster));
     }
-    let cluster = Cluster::with(Version::LATEST).members(Members(3)).on(sites).start();
+    let cluster =
+        Cluster::with(Version::LATEST).members(Members(3)).flag(LOG_HASHES).on(sites).start();
     let first = cluster.member(0).client_url();
     until(first, 0);
     let (code, deep) = check(first, &["--deep"]);
@@ -123,6 +124,57 @@ fn reports_members_restored_from_different_backups() {
     cluster.etcdctl(["put", "b", "1"]);
     let (code, deep) = check(first, &["--deep"]);
     assert_eq!((code, names(&deep)), (10, vec!["Hashes"]), "{deep:#}");
+    // A write on the older member alone aligns the revisions. The remembered hashes still differ.
+    etcdctl_with_input(&cluster, &["txn"], "value(\"a\") = \"older.db\"\n\nput d 1\n\n\n");
+    let compacted = write_and_compact(&cluster);
+    write_and_compact(&cluster);
+    let (code, deep) = check(first, &["--deep"]);
+    assert_eq!((code, names(&deep)), (10, vec!["Hashes"]), "{deep:#}");
+    assert_eq!(deep["hashed"]["revision"], compacted, "{deep:#}");
+}
+
+fn etcdctl_with_input(cluster: &Cluster, args: &[&str], input: &str) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, input).unwrap();
+    let output =
+        cluster.etcdctl_command().args(args).stdin(file.reopen().unwrap()).output().unwrap();
+    assert!(output.status.success(), "{}", told(&output));
+}
+
+/// Makes etcd log each hash that it remembers.
+const LOG_HASHES: &str = "--log-level=info";
+
+/// Compacts at a new revision, and returns it once every member has finished. Needs [`LOG_HASHES`].
+fn write_and_compact(cluster: &Cluster) -> i64 {
+    let revision = cluster.etcdctl_json(["put", "c", "1"])["header"]["revision"].as_i64().unwrap();
+    cluster.etcdctl(["compact", &revision.to_string()]);
+    for member in cluster.members() {
+        member.wait_for_log(&format!("\"revision\":{revision},\"compact-revision\""));
+    }
+    revision
+}
+
+#[test]
+fn deep_check_scans_large_databases_only_if_forced() {
+    let cluster = Cluster::with(Version::LATEST).members(Members(2)).flag(LOG_HASHES).start();
+    let first = cluster.member(0).client_url();
+    for number in 0..14 {
+        etcdctl_with_input(&cluster, &["put", &format!("k{number}")], &"v".repeat(1 << 20));
+    }
+    // A request for the only compaction could cause a scan.
+    let compacted = write_and_compact(&cluster);
+    let (code, deep) = check(first, &["--deep"]);
+    assert_eq!((code, names(&deep)), (10, vec!["Unhashed"; 2]), "{deep:#}");
+    assert!(deep["hashed"].is_null(), "{deep:#}");
+
+    let newest = write_and_compact(&cluster);
+    for (flag, source, revision) in
+        [("--deep", "compaction", compacted), ("--force-hash-scan", "scan", newest)]
+    {
+        let (code, deep) = check(first, &[flag]);
+        let want = serde_json::json!({"source": source, "revision": revision, "members": 2});
+        assert_eq!((code, &deep["hashed"]), (0, &want), "{deep:#}");
+    }
 }
 
 /// The timeouts of hanging members run in parallel.

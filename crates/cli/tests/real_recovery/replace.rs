@@ -22,9 +22,10 @@ fn check_whole(hosts: &Hosts, keys: usize) {
     hosts.wait_until_they_serve();
     assert_eq!(hosts.voters(), hosts.iter().map(|host| host.name.clone()).collect::<Vec<_>>());
     for host in hosts.iter() {
-        let hash = rekindle(["check", "--deep", "-w=json", "--endpoints", &host.client_url])
-            .output()
-            .unwrap();
+        let hash =
+            rekindle(["check", "--force-hash-scan", "-w=json", "--endpoints", &host.client_url])
+                .output()
+                .unwrap();
         assert!(hash.status.success(), "{}", told(&hash));
     }
     let found = hosts.etcdctl_json(&["get", "--prefix", "/"]);

@@ -138,7 +138,7 @@ impl Scene {
         self.hosts.wait_until_they_serve();
         let found = self.hosts.etcdctl_json(&["get", "--prefix", "/"]);
         assert_eq!(found["count"], keys);
-        let deep = rekindle(["check", "--deep"]).args(self.reaching()).output().unwrap();
+        let deep = rekindle(["check", "--force-hash-scan"]).args(self.reaching()).output().unwrap();
         // Test certificates expire within a day, which `check` reports as critical.
         let is_well = deep.status.success() || self.certificates.is_some();
         assert!(is_well, "{}", told(&deep));

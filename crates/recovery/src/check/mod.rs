@@ -3,8 +3,8 @@
 mod recorded_hashes;
 
 use crate::health::{
-    Finding, Health, HealthHistory, Membership, ObservedCluster, Thresholds, Verdict, evaluate,
-    observe_with,
+    Finding, Health, HealthHistory, Membership, ObservedCluster, ScanPolicy, Thresholds, Verdict,
+    evaluate, observe_with,
 };
 use crate::health_report::{health_json, health_report, member_prefix};
 use crate::{deployment, next_action, participant};
@@ -28,7 +28,7 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct CheckOptions {
     /// Also compare the HashKV of all members.
-    pub deep: bool,
+    pub deep: Option<ScanPolicy>,
     /// Also report the member hashes that the first archive has recorded. [`watch`] ignores it.
     pub witnesses: bool,
     /// Timeout for the responses of all members.

@@ -80,7 +80,7 @@ pub fn diagnose(
     let (observed, mut findings) = match connect(context, &options.connect) {
         Ok(connection) => {
             let cached = cached_members(context);
-            let observation = observe_with(&connection.client, &cached, options.timeout, false);
+            let observation = observe_with(&connection.client, &cached, options.timeout, None);
             let mut observed = calls.wait(async { Ok::<_, Failure>(observation.await) })?;
             observed.add_local_quota(context, &options.connect);
             let findings = evaluate(&observed).findings;
@@ -96,9 +96,8 @@ pub fn diagnose(
     let mut diagnosis = Diagnosis { findings, ..Diagnosis::default() };
     diagnosis.check_this_host(context, options, &observed, now)?;
     let findings = &mut diagnosis.findings;
-    let statuses = observed.members.iter().filter_map(|member| member.status());
-    let revision = statuses.map(|status| status.header.revision).max();
-    findings.extend(backups::check_backups(context, revision, now, &options.keys, last_verified));
+    let live = backups::live_cluster(&observed, now);
+    findings.extend(backups::check_backups(context, live, now, &options.keys, last_verified));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     diagnosis.defer_to_distribution(context, &options.connect, &observed);
     Ok(diagnosis)

@@ -3,6 +3,7 @@
 use super::finding;
 use crate::health::{Finding, Severity};
 use jiff::{SignedDuration, Timestamp};
+use rekindle_etcd::ClusterId;
 
 /// The facts about one archive.
 #[derive(Clone, Debug, Default)]
@@ -16,8 +17,12 @@ pub(crate) struct ArchiveFacts {
     pub decrypt_error: Option<String>,
     /// Revision and time of the newest restore point.
     pub newest: Option<(i64, Timestamp)>,
-    /// The highest revision in any timeline of the archive.
-    pub highest_revision: Option<i64>,
+    /// The revision that the running cluster must have reached according to the archive.
+    pub expected_revision: Option<i64>,
+    /// Why a restore of `latest` would be refused, with the candidates.
+    pub ambiguity: Option<String>,
+    /// The running cluster if it has no backup in the archive, and the cluster that `newest` is of.
+    pub other_cluster: Option<(ClusterId, ClusterId)>,
     /// Time of the last successful full verification, according to the job history.
     pub verified_at: Option<Timestamp>,
     /// Two members that reported different hashes, and the revision concerned.
@@ -59,7 +64,7 @@ pub(crate) fn check_archive(
              backups does not need the key",
         );
     }
-    let Some((newest, time)) = archive.newest else {
+    let Some((_, time)) = archive.newest else {
         let message = format!("archive {place} has no restore point");
         add(
             ("NoBackup", Severity::Urgent),
@@ -93,11 +98,11 @@ pub(crate) fn check_archive(
              `verify` is configured",
         );
     }
-    found.extend(inconsistencies(archive, newest, revision));
+    found.extend(inconsistencies(archive, revision));
     found
 }
 
-fn inconsistencies(archive: &ArchiveFacts, newest: i64, revision: Option<i64>) -> Vec<Finding> {
+fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding> {
     let mut found = Vec::new();
     let place = &archive.location;
     let mut add = |kind, message: String, remedy| found.push(finding(kind, message, remedy));
@@ -106,13 +111,14 @@ fn inconsistencies(archive: &ArchiveFacts, newest: i64, revision: Option<i64>) -
             "HashKV mismatch: members {one} and {other} reported different hashes for revision \
              {revision}, as recorded in {place}"
         );
-        let remedy = "run `rekindle check --deep` to see whether the members still differ. Find the member \
+        let remedy = "run `rekindle check --deep --force-hash-scan` to see whether the members still differ. Find the member \
              that differs from the archive with `rekindle archive verify ARCHIVE --level proven`, \
              and run `rekindle replace` on its host";
         add(("WitnessesDiffer", Severity::Urgent), message, remedy);
     }
-    let farthest = archive.highest_revision.unwrap_or(newest).max(newest);
-    if let Some(revision) = revision.filter(|revision| *revision < farthest) {
+    if let Some((revision, farthest)) = revision.zip(archive.expected_revision)
+        && revision < farthest
+    {
         let message = format!(
             "the cluster's revision went backwards: it is at {revision}, but {place} has \
              revisions up to {farthest}"
@@ -121,6 +127,21 @@ fn inconsistencies(archive: &ArchiveFacts, newest: i64, revision: Option<i64>) -
              empty or restored from older data, so watchers may have seen revisions that no \
              longer exist";
         add(("WentBack", Severity::Urgent), message, remedy);
+    }
+    if let Some(((live, archived), (newest, _))) = archive.other_cluster.zip(archive.newest) {
+        let message = format!(
+            "cluster {live} has no backup in {place} yet. The newest restore point there is \
+             revision {newest} of cluster {archived}"
+        );
+        let remedy = "if the cluster has the data that you expect, for example after a restore, run \
+             `rekindle save ARCHIVE` or start the agent";
+        add(("NewCluster", Severity::Warning), message, remedy);
+    }
+    if let Some(why) = &archive.ambiguity {
+        let message = format!("a restore from {place} requires a choice: {why}");
+        let remedy = "give one of these restore points to `rekindle restore` or `rekindle recover`. \
+             Use a separate archive for each cluster that runs at the same time";
+        add(("AmbiguousLatest", Severity::Warning), message, remedy);
     }
     found
 }
@@ -136,6 +157,7 @@ mod tests {
         let good = ArchiveFacts {
             location: "/a".to_owned(),
             newest: Some((50, ago(1))),
+            expected_revision: Some(50),
             verified_at: Some(ago(24)),
             ..ArchiveFacts::default()
         };
@@ -146,9 +168,14 @@ mod tests {
         assert_eq!(names(&good, Some(49)), ["WentBack"]);
         // The cluster was started empty, and that state was then backed up.
         assert_eq!(
-            names(&ArchiveFacts { highest_revision: Some(90), ..good.clone() }, Some(60)),
+            names(&ArchiveFacts { expected_revision: Some(90), ..good.clone() }, Some(60)),
             ["WentBack"]
         );
+        let other_cluster = Some((ClusterId(2), ClusterId(1)));
+        let restored = ArchiveFacts { other_cluster, expected_revision: None, ..good.clone() };
+        assert_eq!(names(&restored, Some(20)), ["NewCluster"]);
+        let ambiguous = ArchiveFacts { ambiguity: Some(String::new()), ..good.clone() };
+        assert_eq!(names(&ambiguous, None), ["AmbiguousLatest"]);
         let differ = Some(("m1".to_owned(), "m2".to_owned(), 40));
         assert_eq!(
             names(&ArchiveFacts { hash_mismatch: differ, ..good.clone() }, None),

@@ -444,6 +444,16 @@ impl Evaluator {
                     let why = format!("its HashKV request failed: {why}");
                     self.add_unhashed(member, Severity::Warning, &why, "run the check again");
                 }
+                Some(Err(HashError::NeedsScan)) => {
+                    let why = "no hash of a recent compaction is available, and a scan could \
+                               block writes for 50 ms or more";
+                    let remedy = "add --force-hash-scan to scan anyway, or rely on continuous \
+                                  backup, which compares each base backup with the change log";
+                    // A single member has nothing to be compared with.
+                    let is_alone = observed.members.len() == 1;
+                    let severity = if is_alone { Severity::Warning } else { Severity::Urgent };
+                    self.add_unhashed(member, severity, why, remedy);
+                }
                 Some(Err(HashError::Learner)) => {
                     let why = "a learner does not serve HashKV";
                     let remedy = "run the check again after the learner is promoted";
@@ -524,7 +534,13 @@ mod tests {
             ..ObservedMember::default()
         };
         let members = (1..=count).map(member).collect();
-        ObservedCluster { cluster: Some(7), members, list_error: None, at: at(0) }
+        ObservedCluster {
+            cluster: Some(7),
+            members,
+            list_error: None,
+            at: at(0),
+            hash_source: None,
+        }
     }
 
     fn take_down(member: &mut ObservedMember) {
@@ -707,5 +723,7 @@ mod tests {
             it.hash = Some(Err(HashError::Failed("no answer".to_owned())));
         };
         check(change_probe(failed), Healthy, &["Unhashed"]);
+        let unscanned = |it: &mut EndpointProbe| it.hash = Some(Err(HashError::NeedsScan));
+        check(change_probe(unscanned), Degraded, &["Unhashed"]);
     }
 }

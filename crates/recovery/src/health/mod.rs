@@ -2,12 +2,15 @@
 //! over time.
 
 mod attribute;
+mod hashes;
 mod history;
 mod judge;
 mod membership;
 pub mod observe;
 mod quota;
 
+pub(crate) use hashes::HashSource;
+pub use hashes::ScanPolicy;
 pub use history::Thresholds;
 pub(crate) use history::{DebouncedState, HealthHistory};
 pub(crate) use judge::evaluate;

@@ -1,24 +1,15 @@
 //! Queries all members of a cluster in parallel.
 
 use super::attribute::{Probe, attribute_probes};
+use super::hashes::{HashSource, ScanPolicy, hash_all};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::Membership;
-use rekindle_client::{
-    Client, EtcdFault, HashKv, Identity, Introduction, Member, MemberList, Status,
-};
+use rekindle_client::{Client, HashKv, Identity, Introduction, Member, MemberList, Status};
 use rekindle_etcd::Version;
-use std::collections::BTreeSet;
 use std::future::Future;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
-
-/// Interval between HashKV requests to a member that has not reached the revision yet. `CATCH_UP_TIMEOUT`
-/// limits the total wait.
-const HASH_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of attempts to get comparable hashes if a compaction happens between the requests.
-const HASH_ATTEMPTS: usize = 3;
 
 /// One observation of a cluster.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +22,8 @@ pub(crate) struct ObservedCluster {
     pub list_error: Option<String>,
     /// Time of the observation.
     pub at: Timestamp,
+    /// The origin of the members' hashes, if they were requested.
+    pub hash_source: Option<HashSource>,
 }
 
 /// One member in an observation.
@@ -88,6 +81,8 @@ pub(crate) struct EndpointProbe {
 pub(crate) enum HashError {
     /// The member has not reached this revision, which another member has.
     MissingRevision(i64),
+    /// The member remembers no suitable compaction hash, and was not scanned.
+    NeedsScan,
     /// A learner does not serve HashKV.
     Learner,
     /// A proxy would return the hash of an arbitrary member.
@@ -214,22 +209,21 @@ impl ObservedMember {
     }
 }
 
-/// Queries all members, with `within` as the overall timeout. With `deep`, it also requests each
-/// member's HashKV, which blocks that member's writes while it runs.
+/// Queries all members, with `within` as the overall timeout.
 ///
 /// An answer from an advertised URL counts only if it has the expected cluster ID and member ID.
-pub(crate) async fn observe(client: &Client, within: Duration, deep: bool) -> ObservedCluster {
-    observe_with(client, &Membership::default(), within, deep).await
+pub(crate) async fn observe(client: &Client, within: Duration) -> ObservedCluster {
+    observe_with(client, &Membership::default(), within, None).await
 }
 
 /// Like [`observe`], but queries the remembered members if no given endpoint answers. A given
 /// endpoint that answers always decides which cluster is meant, because a restore changes the
-/// cluster ID.
+/// cluster ID. With `deep`, it also requests each member's HashKV.
 pub(crate) async fn observe_with(
     client: &Client,
     membership: &Membership,
     within: Duration,
-    deep: bool,
+    deep: Option<ScanPolicy>,
 ) -> ObservedCluster {
     let at = Timestamp::now();
     let deadline = Instant::now() + within;
@@ -261,9 +255,10 @@ pub(crate) async fn observe_with(
     for (member, probe) in all.iter().zip(&mut seen).filter(|_| is_proxied) {
         probe.is_proxy |= member.expected().is_none();
     }
-    if deep {
-        hash_all(&all, &mut seen, within).await;
-    }
+    let hash_source = match deep {
+        Some(policy) => hash_all(&all, &mut seen, within, policy).await,
+        None => None,
+    };
     let probe = |(member, seen): (&Member, EndpointProbe)| Probe {
         result: seen,
         advertised_by: member.expected().map(|identity| identity.member),
@@ -282,7 +277,7 @@ pub(crate) async fn observe_with(
     }
     let answered = list.as_ref().map(|list| membership.last_responders(list.header.cluster_id));
     let members = attribute_probes(list.as_ref(), probes, &answered.unwrap_or_default());
-    ObservedCluster { cluster, members, list_error: unlisted, at }
+    ObservedCluster { cluster, members, list_error: unlisted, at, hash_source }
 }
 
 /// The current member list: from the given endpoints, or else from a remembered member that proves its identity.
@@ -426,60 +421,13 @@ async fn status_and_identity(
     (status, identity)
 }
 
-async fn with_timeout<T, E: std::fmt::Display>(
+pub(super) async fn with_timeout<T, E: std::fmt::Display>(
     within: Duration,
     asked: impl Future<Output = Result<T, E>>,
 ) -> Result<T, String> {
     match timeout(within, asked).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
         Err(_) => Err(format!("the request timed out after {:.1} s", within.as_secs_f64())),
-    }
-}
-
-/// Requests each member's hash in turn, at the highest revision that any member has. At an older
-/// revision, a member that lacks the latest writes would still match.
-async fn hash_all(members: &[Member], seen: &mut [EndpointProbe], within: Duration) {
-    let within = within.max(Duration::from_secs(60));
-    let revisions = seen.iter().filter_map(|seen| Some(seen.status.as_ref().ok()?.header.revision));
-    let Some(revision) = revisions.max() else { return };
-    for _ in 0..HASH_ATTEMPTS {
-        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        for (member, seen) in members.iter().zip(&mut *seen).filter(|(_, it)| it.status.is_ok()) {
-            seen.hash = Some(match &seen.status {
-                _ if seen.is_proxy => Err(HashError::Proxy),
-                Ok(status) if status.is_learner => Err(HashError::Learner),
-                _ => fetch_hash(member, revision, within, deadline).await,
-            });
-        }
-        // Hashes are comparable only at the same compact revision.
-        let hashes = seen.iter().filter_map(|seen| seen.hash.as_ref()?.as_ref().ok());
-        let compacted: BTreeSet<_> = hashes.map(|hash| hash.compact_revision).collect();
-        if compacted.len() < 2 {
-            return;
-        }
-    }
-}
-
-async fn fetch_hash(
-    member: &Member,
-    revision: i64,
-    within: Duration,
-    deadline: Instant,
-) -> Result<HashKv, HashError> {
-    loop {
-        let Ok(answer) = timeout(within, member.hash_kv(revision)).await else {
-            let why = format!("the request timed out after {} s", within.as_secs());
-            return Err(HashError::Failed(why));
-        };
-        match answer {
-            Err(error) if error.etcd_fault() == Some(EtcdFault::FutureRevision) => {
-                if Instant::now() >= deadline {
-                    return Err(HashError::MissingRevision(revision));
-                }
-                tokio::time::sleep(HASH_RETRY_INTERVAL).await;
-            }
-            answer => return answer.map_err(|error| HashError::Failed(error.to_string())),
-        }
     }
 }
 

@@ -162,7 +162,7 @@ pub(super) fn query_availability(
         Err(failure) => return Ok(Availability::Barred(failure.message)),
     };
     let calls = context.calls()?;
-    let observed = observe(&client, QUERY_TIMEOUT, false);
+    let observed = observe(&client, QUERY_TIMEOUT);
     let observed = calls.wait(async { Ok::<_, Failure>(observed.await) })?;
     let serving = observed.members.iter().filter(|member| member.is_serving());
     if let Some(revision) = serving.filter_map(|it| Some(it.status()?.header.revision)).max() {

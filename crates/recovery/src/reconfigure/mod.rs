@@ -223,7 +223,7 @@ fn query_cluster(
     let calls = context.calls()?;
     let client = connect(context, &options.connect)?.client;
     let query = || {
-        let observed = observe(&client, options.answer_within, false);
+        let observed = observe(&client, options.answer_within);
         calls.wait(async { Ok::<_, Failure>(observed.await) })
     };
     let serves = |it: &ObservedCluster| it.members.iter().any(ObservedMember::is_serving);

@@ -235,7 +235,7 @@ impl Recovery<'_> {
     }
 
     fn observe(&self) -> Result<(ObservedCluster, Health), Failure> {
-        let observed = observe(&self.client, OBSERVE_TIMEOUT, false);
+        let observed = observe(&self.client, OBSERVE_TIMEOUT);
         let observed = self.calls.wait(async { Ok::<_, Failure>(observed.await) })?;
         let health = evaluate(&observed);
         Ok((observed, health))

@@ -131,7 +131,7 @@ fn instructions(
         "6. Check that all members are healthy and have the same hash. Only then start the rest \
          of Kubernetes.",
         &[
-            "rekindle check --deep --endpoints ...".to_owned(),
+            "rekindle check --deep --force-hash-scan --endpoints ...".to_owned(),
             format!("mv /etc/kubernetes/stopped/*.yaml {manifests}/"),
         ],
     );

@@ -170,7 +170,7 @@ impl Replacement<'_> {
     }
 
     fn observe(&self, timeout: Duration) -> Result<ObservedCluster, Failure> {
-        let observed = observe(&self.client, timeout, false);
+        let observed = observe(&self.client, timeout);
         self.calls.wait(async { Ok::<_, Failure>(observed.await) })
     }
 
