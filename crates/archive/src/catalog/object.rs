@@ -10,12 +10,16 @@ use crate::format::{DIGEST_LEN, DigestDomain, FormatError, ObjectId, ObjectKind}
 use crate::keys::{self, DecryptFailure};
 use bytes::Bytes;
 use rekindle_etcd::{RecordKey, Revision};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::iter;
 use std::ops::Range;
 
 /// Encryption adds at most one byte per this many bytes, plus `ENCRYPTION_HEADER_BYTES`.
 const ENCRYPTION_OVERHEAD_DIVISOR: usize = 1024;
 const ENCRYPTION_HEADER_BYTES: usize = 1024;
+/// Size of the buffer for copying an object between files, in bytes.
+const COPY_BUFFER_BYTES: usize = 64 << 10;
 
 /// An encoded object that is ready to be stored.
 pub(crate) struct EncodedObject {
@@ -57,6 +61,36 @@ pub(crate) fn build_in_place(
     finish(archive, facts, content)
 }
 
+/// Like [`build`], but streams the object into an empty file. Returns the size of the object. The
+/// caller must have checked that the archive is writable.
+pub(crate) fn build_in_file(
+    archive: &Archive,
+    facts: &ObjectFacts,
+    content: impl Read,
+    file: &mut File,
+) -> io::Result<u64> {
+    let (flags, generation) = archive.keys().flags_and_generation();
+    let (digest, body_start) = (facts.digest(flags, generation), header::size(flags) as u64);
+    let mut body = BufReader::with_capacity(COPY_BUFFER_BYTES, digest.as_slice().chain(content));
+    file.seek(SeekFrom::Start(body_start))?;
+    match &archive.keys().newest().recipient {
+        Some(recipient) => keys::encrypt_stream(recipient, &mut body, file)?,
+        None => _ = io::copy(&mut body, file)?,
+    }
+    let end = file.stream_position()?;
+    file.seek(SeekFrom::Start(body_start))?;
+    let mut written = BufReader::with_capacity(COPY_BUFFER_BYTES, &*file);
+    let mut hasher = DigestDomain::Body.hasher();
+    while let bytes @ [_, ..] = written.fill_buf()? {
+        hasher.update(bytes);
+        let len = bytes.len();
+        written.consume(len);
+    }
+    file.rewind()?;
+    file.write_all(&signed_header(archive, facts, end - body_start, &hasher.finalize()))?;
+    Ok(end)
+}
+
 /// A placeholder for the header, followed by the digest that starts the body.
 fn object_prefix(archive: &Archive, facts: &ObjectFacts) -> Vec<u8> {
     let (flags, generation) = archive.keys().flags_and_generation();
@@ -71,7 +105,7 @@ fn finish(
 ) -> Result<EncodedObject, Error> {
     archive.check_writable()?;
     let keys = archive.keys();
-    let (flags, generation) = keys.flags_and_generation();
+    let (flags, _) = keys.flags_and_generation();
     let size = header::size(flags);
     if let Some(recipient) = &keys.newest().recipient {
         keys::encrypt_in_place(std::slice::from_ref(recipient), &mut bytes, size)
@@ -79,13 +113,26 @@ fn finish(
     }
     let body = bytes.get(size..).unwrap_or_default();
     let (body_bytes, body_digest) = (body.len() as u64, DigestDomain::Body.digest(&[body]));
-    let mut head = header::encode(facts, flags, generation, body_bytes, &body_digest);
+    let head = signed_header(archive, facts, body_bytes, &body_digest);
+    bytes.iter_mut().zip(head).for_each(|(byte, of_head)| *byte = of_head);
+    Ok(EncodedObject { bytes, body_digest })
+}
+
+/// Encodes an object's header, followed by its signature if the archive has signers.
+fn signed_header(
+    archive: &Archive,
+    facts: &ObjectFacts,
+    body_bytes: u64,
+    body_digest: &[u8; DIGEST_LEN],
+) -> Vec<u8> {
+    let keys = archive.keys();
+    let (flags, generation) = keys.flags_and_generation();
+    let mut head = header::encode(facts, flags, generation, body_bytes, body_digest);
     if let (FLAG_SIGNED, Some(key)) = (flags & FLAG_SIGNED, &keys.signing) {
         let signature = key.sign(&head);
         head.extend_from_slice(&signature);
     }
-    bytes.iter_mut().zip(head).for_each(|(byte, of_head)| *byte = of_head);
-    Ok(EncodedObject { bytes, body_digest })
+    head
 }
 
 /// Verifies and decrypts an object, which must have the kind `want` and belong to this archive.

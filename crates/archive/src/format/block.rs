@@ -192,8 +192,15 @@ impl RawBlock {
     ///
     /// # Errors
     /// [`FormatError::Compression`] if zstd runs out of memory.
-    pub fn compress(self, packing: BlockSettings) -> Result<(Vec<u8>, BlockEntry), FormatError> {
-        BlockCompressor::new(packing)?.compress(&self)
+    pub fn compress(
+        mut self,
+        packing: BlockSettings,
+    ) -> Result<(Vec<u8>, BlockEntry), FormatError> {
+        let mut compressor = BlockCompressor::new(packing)?;
+        compressor.load(&self);
+        // Free the values before zstd allocates its tables and its output.
+        self.values = Vec::new();
+        compressor.compress_loaded(&self)
     }
 }
 
@@ -233,12 +240,22 @@ impl BlockCompressor {
         &mut self,
         block: &RawBlock,
     ) -> Result<(Vec<u8>, BlockEntry), FormatError> {
+        self.load(block);
+        self.compress_loaded(block)
+    }
+
+    /// Encodes a block into the buffer.
+    fn load(&mut self, block: &RawBlock) {
         let raw = &mut self.raw;
         raw.clear();
         raw.reserve(block.entries.len() + block.values.len() + MAX_ENTRY_BYTES);
         raw.put_varint(block.records.len() as u64);
         raw.put_length_prefixed(&block.entries);
         raw.extend_from_slice(&block.values);
+    }
+
+    /// Compresses the buffer, into which `block` was loaded.
+    fn compress_loaded(&mut self, block: &RawBlock) -> Result<(Vec<u8>, BlockEntry), FormatError> {
         let stored =
             self.compress_buffer().map_err(|_| FormatError::Compression { what: ERROR_SUBJECT })?;
         let raw = &self.raw;

@@ -51,7 +51,13 @@ impl Builder {
         self.index.push(entry);
     }
 
-    /// Total size of the blocks added so far, in bytes.
+    /// Removes the blocks added so far, but keeps their index entries. The run consists of these
+    /// bytes, followed by the result of [`Self::finish`].
+    pub(crate) fn take_blocks(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.content)
+    }
+
+    /// Total size of the blocks that the builder holds, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.content.len()

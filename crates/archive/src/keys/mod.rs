@@ -24,7 +24,9 @@ use crate::format::{Generation, Header};
 pub(crate) use public::{ArchiveKeys, GenerationKeys, load_later_generations};
 pub use rekey::{RekeyPlan, RekeyRequest};
 pub(crate) use rekey::{execute, plan};
-pub(crate) use seal::{DecryptFailure, RangeDecryptor, decrypt_body, encrypt_in_place};
+pub(crate) use seal::{
+    DecryptFailure, RangeDecryptor, decrypt_body, encrypt_in_place, encrypt_stream,
+};
 pub use seal::{Identity, KeyError, Recipient, decrypt_stream};
 pub(crate) use secrets::{Secret, Secrets, check_key_file, create_key_file};
 pub use sign::{Signer, SigningKey};

@@ -14,7 +14,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use std::cell::RefCell;
 use std::collections::HashSet;
 use std::fmt;
-use std::io::{BufRead, Read};
+use std::io::{self, BufRead, Read, Write};
 use std::iter;
 use std::ops::Range;
 use std::str::FromStr;
@@ -289,6 +289,20 @@ pub(crate) fn encrypt_in_place(
     let key = joint.payload_key(head.last_chunk());
     let ciphertext = key.ok_or(CorruptPayload).and_then(|key| key.encrypt(&head, bytes, start));
     ciphertext.map_err(|CorruptPayload| "encryption failed in the cipher library".to_owned())
+}
+
+/// Encrypts `plaintext` to `out`, one chunk at a time.
+pub(crate) fn encrypt_stream(
+    recipient: &Recipient,
+    plaintext: &mut impl Read,
+    out: &mut impl Write,
+) -> io::Result<()> {
+    let encryptor =
+        age::Encryptor::with_recipients(iter::once(&recipient.0 as &dyn age::Recipient));
+    let encryptor = encryptor.map_err(|error| io::Error::other(error.to_string()))?;
+    let mut ciphertext = encryptor.wrap_output(out)?;
+    io::copy(plaintext, &mut ciphertext)?;
+    ciphertext.finish().map(drop)
 }
 
 /// Decrypts an entire age file into a buffer that is wiped on drop.

@@ -55,7 +55,8 @@ pub struct JournalEntry {
     pub state_at: Moment,
     /// The member that reported the revisions.
     pub source: SourceMember,
-    logical_bytes: u64,
+    /// The uncompressed size of the entry's blocks in bytes.
+    pub(super) logical_bytes: u64,
     leases: u64,
     /// The size of the entry's content in bytes.
     pub bytes: u64,

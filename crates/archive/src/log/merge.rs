@@ -9,21 +9,20 @@
 
 use super::journal::JournalView;
 use super::journal_entry::JournalEntry;
-use super::segment_builder::{PendingSegment, SegmentBuilder, SourceMember};
+use super::merged_segment::MergedSegment;
+use super::segment_builder::SourceMember;
 use super::writer::{WriterTenure, WrittenSegment};
-use crate::catalog::index::is_large;
 use crate::error::Error;
 use crate::format::header::{Moment, ObjectFacts};
 use crate::names::Epoch;
 use crate::plan::cover::{SegmentEntry, cover, superseded};
 use crate::plan::merge;
 use rekindle_etcd::Revision;
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-/// Extra bytes reserved for a merged segment, so that its buffer does not grow during encryption.
-const BUFFER_MARGIN_BYTES: usize = 1 << 20;
-/// Delay before retrying a merge after a storage failure, in milliseconds.
+/// The uncompressed size of its inputs above which a merge counts as large, in bytes.
+const LARGE_MERGE_BYTES: u64 = 2 << 20;
+/// Delay before retrying a merge after a storage or spool failure, in milliseconds.
 const RETRY_DELAY_MS: i64 = 60_000;
 
 /// Tracks the segments written from a journal and their merge levels.
@@ -66,8 +65,6 @@ pub struct MergeJob {
     level: u8,
     first: Revision,
     last: Revision,
-    /// The total size of the input segments in bytes.
-    bytes: u64,
     /// The journal entries of each input segment.
     parts: Vec<Vec<JournalEntry>>,
     /// The object names of the input segments.
@@ -75,10 +72,11 @@ pub struct MergeJob {
 }
 
 impl MergeJob {
-    /// Whether the merge needs tens of megabytes of memory.
+    /// Whether the merge may need tens of megabytes of memory.
     #[must_use]
     pub fn is_large(&self) -> bool {
-        is_large(self.bytes)
+        let entries = self.parts.iter().flatten();
+        entries.map(|entry| entry.logical_bytes).sum::<u64>() > LARGE_MERGE_BYTES
     }
 
     /// Creates the job that merges `group`. Returns `None` for fewer than two segments.
@@ -93,19 +91,9 @@ impl MergeJob {
             level: first.level + 1,
             first: first.first,
             last: last.last,
-            bytes: group.iter().map(|stretch| stretch.segment.bytes).sum(),
             parts: group.iter().map(|stretch| stretch.entries.clone()).collect(),
             names: group.iter().map(|stretch| stretch.segment.name.clone()).collect(),
         })
-    }
-
-    /// Builds the merged segment from the journal.
-    fn build_segment(&self) -> Result<PendingSegment, Error> {
-        let room = usize::try_from(self.bytes).unwrap_or_default() + BUFFER_MARGIN_BYTES;
-        let mut builder = SegmentBuilder::for_merge(self.first, room);
-        self.parts.iter().flatten().try_for_each(|kept| builder.add_segment(&kept.read()?))?;
-        let last = self.parts.iter().flatten().next_back().ok_or(Error::Panicked)?;
-        builder.take_segment(last.source, last.state_at)
     }
 }
 
@@ -158,8 +146,8 @@ impl MergeScheduler {
         }
     }
 
-    /// Records the result of a merge. A storage failure is retried later. After any other failure,
-    /// such as missing entries or an erasure, the segments stay unmerged.
+    /// Records the result of a merge. A storage or spool failure is retried later. After any other
+    /// failure, such as missing entries or an erasure, the segments stay unmerged.
     pub fn record_result(
         &mut self,
         merge: &MergeJob,
@@ -168,7 +156,7 @@ impl MergeScheduler {
     ) {
         let is_of = |stretch: &MergeCandidate| merge.names.contains(&stretch.segment.name);
         let Some(at) = self.candidates.iter().position(is_of) else { return };
-        if let Err(Error::Store(_)) = result {
+        if let Err(Error::Store(_) | Error::Spool { .. }) = result {
             self.not_before = Some(Moment(now.0.saturating_add(RETRY_DELAY_MS)));
             return;
         }
@@ -192,13 +180,13 @@ impl Merger {
         Self { tenure: turn }
     }
 
-    /// Builds and writes a merged segment. Needs memory for one copy of the result and a few
-    /// blocks.
+    /// Builds and writes a merged segment. Needs memory for a few blocks, and space for two copies
+    /// of the result in the journal's directory.
     ///
     /// # Errors
     /// [`Error::Journal`] if the journal lacks the entries or has different ones;
     /// [`Error::Vanished`] if an input was erased concurrently; [`Error::WriterSuperseded`];
-    /// [`Error::Store`].
+    /// [`Error::Spool`]; [`Error::Store`].
     pub fn merge(
         &self,
         merge: &MergeJob,
@@ -212,8 +200,13 @@ impl Merger {
         if let Some(object) = self.tenure.first_marked(&merge.names)? {
             return Err(Error::Vanished { object });
         }
-        let pending = Cow::Owned(merge.build_segment()?);
-        let merged = self.tenure.create((merge.level, merge.epoch), pending, now())?;
+        let segment = MergedSegment::build(&merge.parts.iter().flatten().collect::<Vec<_>>())?;
+        let merged = self.tenure.create_with(
+            (merge.level, merge.epoch),
+            &segment.pending,
+            now(),
+            |archive, facts, name| segment.store(archive, facts, name),
+        )?;
         // An erasure searches again after writing its mark, so either it finds the merged segment
         // or this check finds the mark.
         if let Some(object) = self.tenure.first_missing(&merge.names)? {

@@ -224,6 +224,8 @@ impl LogRows {
                     return Ok(true);
                 }
             }
+            // Free the previous source before the next one is read.
+            self.opened = None;
             let Some(source) = self.sources.next() else { return Ok(false) };
             self.opened = Some(source.open()?);
         }

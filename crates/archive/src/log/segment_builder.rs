@@ -7,6 +7,7 @@ use crate::format::segment::{self, AuthState, Compaction, LeaseGrant, RevisionTi
 use crate::format::{FormatError, run};
 use rekindle_etcd::{ClusterId, KeyValue, MemberId, RaftTerm, RecordKey, Revision};
 use std::collections::BTreeSet;
+use std::io::{self, Write};
 
 /// Revisions received within this many milliseconds share one timestamp. Merged segments use the
 /// larger `MERGED_MARK_INTERVAL_MS`.
@@ -109,11 +110,9 @@ impl SegmentBuilder {
         }
     }
 
-    /// Creates a builder for merging pending segments, with `bytes` of preallocated memory.
-    pub(super) fn for_merge(next: Revision, bytes: usize) -> Self {
-        let run = run::Builder::with_buffer(Vec::with_capacity(bytes));
+    /// Creates a builder for merging pending segments.
+    pub(super) fn for_merge(next: Revision) -> Self {
         Self {
-            run,
             mark_interval_ms: MERGED_MARK_INTERVAL_MS,
             block_settings: BlockSettings::DENSE,
             ..Self::new(next)
@@ -213,6 +212,12 @@ impl SegmentBuilder {
             true => Ok(()),
             false => Err(failed(FormatError::Truncated { what: "a batch of changes" })),
         }
+    }
+
+    /// Writes the finished blocks to `out` and frees them. The content of the next segment lacks
+    /// these blocks: they belong directly after its sections.
+    pub(super) fn move_blocks_to(&mut self, out: &mut impl Write) -> io::Result<()> {
+        out.write_all(&self.run.take_blocks())
     }
 
     /// Adds the records of one revision, after checking that it is the next revision.
@@ -425,7 +430,7 @@ mod tests {
     #[test]
     fn merging_shifts_times_by_at_most_the_mark_interval() {
         let came = [0, 37, 66, 90, 20_000, 20_050, 20_120, 20_500].map(|at| Moment(1_000 + at));
-        let mut merging = SegmentBuilder::for_merge(revision(7), 0);
+        let mut merging = SegmentBuilder::for_merge(revision(7));
         for (at, number) in came.iter().zip(7..) {
             let mut builder = SegmentBuilder::new(revision(number));
             builder.add(&[put(b"a")], *at).unwrap();
@@ -489,7 +494,7 @@ mod tests {
                     .push(builder.take_segment(SourceMember::default(), Moment(number)).unwrap());
             }
         }
-        let mut merged = SegmentBuilder::for_merge(revision(7), 0);
+        let mut merged = SegmentBuilder::for_merge(revision(7));
         segments.iter().for_each(|pending| merged.add_segment(pending).unwrap());
         let merged = merged.take_segment(SourceMember::default(), Moment(0)).unwrap();
         let meta = segment::parse(&merged.content).unwrap().0;

@@ -1,12 +1,14 @@
 //! Streaming uploads. An object is sent in parts while it is produced, and becomes visible only
 //! when it is complete.
 
-use super::{Store, StoreError, StoreErrorKind, StoreInner};
+use super::{Store, StoreError, StoreErrorKind, StoreInner, WRITE_CHUNK_BYTES};
 use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStoreExt, PutPayload};
 use std::collections::VecDeque;
 use std::fmt;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
@@ -14,6 +16,8 @@ use tokio::task::JoinHandle;
 /// Size of an upload part, in bytes. Stores allow a few thousand parts of at least 5 MiB each. Some
 /// require all parts except the last to have the same size.
 const PART_BYTES: usize = 16 << 20;
+/// The smallest part size that S3 accepts, in bytes.
+const MIN_PART_BYTES: usize = 5 << 20;
 /// Maximum number of multipart upload parts that are uploaded concurrently.
 const MAX_CONCURRENT_PARTS: usize = 2;
 
@@ -23,6 +27,7 @@ pub struct Upload {
     objects: StoreInner,
     runtime: Arc<Runtime>,
     name: String,
+    part_bytes: usize,
     buffered: VecDeque<Bytes>,
     buffered_bytes: usize,
     bytes: u64,
@@ -45,6 +50,7 @@ impl Store {
             objects: self.inner.clone(),
             runtime: Arc::clone(&self.runtime),
             name: name.to_owned(),
+            part_bytes: PART_BYTES,
             buffered: VecDeque::new(),
             buffered_bytes: 0,
             bytes: 0,
@@ -62,6 +68,45 @@ impl Store {
         upload.write(bytes)?;
         upload.complete()
     }
+
+    /// Creates an object from the first `len` bytes of a file. A large object is sent in parts, so
+    /// that it is never in memory at once. Such an upload is not conditional, so `name` must be
+    /// unique.
+    pub(crate) fn create_from_file(
+        &self,
+        name: &str,
+        file: &File,
+        len: u64,
+    ) -> Result<(), StoreError> {
+        use StoreErrorKind as K;
+        let read = |offset: u64, max_bytes: usize| {
+            let left = usize::try_from(len - offset).unwrap_or(usize::MAX);
+            let mut bytes = vec![0; left.min(max_bytes)];
+            file.read_exact_at(&mut bytes, offset).map(|()| bytes).map_err(|error| StoreError {
+                doing: "uploading",
+                object: self.full_name(name),
+                kind: K::Other,
+                cause: format!("cannot read the temporary file: {error}"),
+            })
+        };
+        let upload_parts = || -> Result<(), StoreError> {
+            let mut upload = self.upload(name);
+            upload.part_bytes = MIN_PART_BYTES;
+            for offset in (0..len).step_by(WRITE_CHUNK_BYTES) {
+                upload.write(read(offset, WRITE_CHUNK_BYTES)?.into())?;
+            }
+            upload.complete()
+        };
+        if len > PART_BYTES as u64 {
+            match upload_parts() {
+                // An archive's storage does not have to support or permit multipart uploads.
+                Err(error)
+                    if !matches!(error.kind, K::Unavailable | K::Throttled | K::Unreachable) => {}
+                uploaded => return uploaded,
+            }
+        }
+        self.create(name, read(0, usize::MAX)?)
+    }
 }
 
 impl Upload {
@@ -73,8 +118,8 @@ impl Upload {
         self.buffered_bytes += bytes.len();
         self.bytes = self.bytes.saturating_add(bytes.len() as u64);
         self.buffered.push_back(bytes);
-        while self.buffered_bytes >= PART_BYTES {
-            let part = self.take_part(PART_BYTES);
+        while self.buffered_bytes >= self.part_bytes {
+            let part = self.take_part(self.part_bytes);
             self.send(part)?;
         }
         Ok(())
@@ -248,6 +293,24 @@ mod tests {
             let given_up = ended.iter().any(|(op, _)| *op == Op::Abort);
             assert_eq!(given_up, begun && number < 5, "{number}: {ended:?}");
         }
+    }
+
+    #[test]
+    fn large_file_is_sent_in_small_parts_if_the_store_accepts_them() {
+        let check = |len: usize, fault: Option<Fault>, parts: usize| {
+            let (objects, store) = faulty_store();
+            if let Some(fault) = fault {
+                objects.fail(fault, When::Once(1));
+            }
+            let (file, content) = (tempfile::tempfile().unwrap(), bytes(len));
+            file.write_all_at(&content, 0).unwrap();
+            store.create_from_file("object", &file, len as u64).unwrap();
+            assert_eq!(objects.log().iter().filter(|(op, _)| *op == Op::Part).count(), parts);
+            assert!(store.read("object", u64::MAX).unwrap() == content, "{len}");
+        };
+        check(10, None, 0);
+        check(PART_BYTES + 1, None, 4);
+        check(PART_BYTES + 1, Some(Fault::Denied), 0);
     }
 
     #[test]

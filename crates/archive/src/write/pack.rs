@@ -26,7 +26,7 @@ use std::sync::mpsc::{Receiver, SyncSender};
 /// large enough that a restore needs few requests.
 pub(crate) const PACK_TARGET_BYTES: usize = 8 << 20;
 /// The buffer size for building the blocks of a pack or segment, in bytes. Includes room for the
-/// block that exceeds the target size.
+/// block that exceeds the target size, and for encryption.
 const RUN_BUFFER_BYTES: usize = PACK_TARGET_BYTES + 2 * BlockSettings::FAST.bytes;
 /// The maximum number of concurrent uploads.
 const MAX_CONCURRENT_UPLOADS: usize = 2;
@@ -140,12 +140,12 @@ impl<'a> Packer<'a> {
         table: Option<TableWriter>,
     ) -> Self {
         Self {
+            run: empty_run(shared.archive),
             context: shared,
             join,
             table,
             reused: older,
             reused_index: 0,
-            run: run::Builder::with_buffer(Vec::with_capacity(RUN_BUFFER_BYTES)),
             route: None,
             record_count: 0,
             dead: RoaringBitmap::new(),
@@ -317,8 +317,7 @@ impl<'a> Packer<'a> {
 
     /// Uploads the blocks collected so far as a pack or segment.
     fn upload_run(&mut self) -> Result<(), Error> {
-        let run = std::mem::take(&mut self.run);
-        let Some(span) = RunSummary::from_entries(run.entries()) else { return Ok(()) };
+        let Some(span) = RunSummary::from_entries(self.run.entries()) else { return Ok(()) };
         let facts = ObjectFacts {
             first: span.first.revision,
             last: span.last.revision,
@@ -329,13 +328,12 @@ impl<'a> Packer<'a> {
             logical_bytes: span.raw_bytes,
             ..self.context.facts.clone()
         };
-        let (content, index_digest) = run.finish();
+        let (content, index_digest) = std::mem::take(&mut self.run).finish();
         match self.route {
-            Some((_, RouteTarget::Log)) => self.upload_segment(facts, &content)?,
-            _ => self.upload_pack(facts, &span, &content, index_digest)?,
+            Some((_, RouteTarget::Log)) => self.upload_segment(facts, content)?,
+            _ => self.upload_pack(facts, &span, content, index_digest)?,
         }
-        // Reuse the buffer, because the next run will have a similar size.
-        self.run = run::Builder::with_buffer(content);
+        self.run = empty_run(self.context.archive);
         Ok(())
     }
 
@@ -343,7 +341,7 @@ impl<'a> Packer<'a> {
         &mut self,
         facts: ObjectFacts,
         span: &RunSummary,
-        content: &[u8],
+        content: Vec<u8>,
         index_digest: [u8; DIGEST_LEN],
     ) -> Result<(), Error> {
         if self.dead.len() == span.records {
@@ -353,7 +351,7 @@ impl<'a> Packer<'a> {
             return Ok(());
         }
         let facts = ObjectFacts { kind: ObjectKind::Pack, ..facts };
-        let built = object::build(self.context.archive, &facts, &[content])?;
+        let built = object::build_in_place(self.context.archive, &facts, content)?;
         let (bytes, body_digest) = (built.bytes.len() as u64, built.body_digest);
         self.create(names::pack(facts.timeline, facts.id), built.bytes)?;
         let what = PartKind::Pack { id: facts.id, body_digest, index_digest };
@@ -362,10 +360,10 @@ impl<'a> Packer<'a> {
         Ok(())
     }
 
-    fn upload_segment(&mut self, facts: ObjectFacts, content: &[u8]) -> Result<(), Error> {
+    fn upload_segment(&mut self, facts: ObjectFacts, mut content: Vec<u8>) -> Result<(), Error> {
         let facts = ObjectFacts { kind: ObjectKind::Segment, ..facts };
-        let whole: [&[u8]; 2] = [&segment::encode(&self.context.segment_meta), content];
-        let bytes = object::build(self.context.archive, &facts, &whole)?.bytes;
+        content.splice(..0, segment::encode(&self.context.segment_meta));
+        let bytes = object::build_in_place(self.context.archive, &facts, content)?.bytes;
         self.log.bytes += bytes.len() as u64;
         let place =
             SegmentName { level: 0, epoch: Epoch::NONE, first: facts.first, last: facts.last };
@@ -384,6 +382,11 @@ impl<'a> Packer<'a> {
         self.output.written.push(name);
         Ok(())
     }
+}
+
+/// Starts a pack or segment in a buffer that can also hold the finished object.
+fn empty_run(archive: &Archive) -> run::Builder {
+    run::Builder::with_buffer(archive.store().take_buffer(RUN_BUFFER_BYTES))
 }
 
 /// Adds a record of the older base backup to the dead set of its pack or log range, which excludes

@@ -1,6 +1,6 @@
 //! Segments that are too large to be held in memory are read as far as they are needed.
 
-use super::following::{Following, merge_due, segments};
+use super::following::{Following, follow_and_merge, merge_due, of_level, segments};
 use crate::keyspaces::{
     HOST, Saving, a_spool, advance, cut, now, now_is, read_back, read_up_to, revision, verdict,
 };
@@ -8,7 +8,7 @@ use rekindle_archive::{
     Archive, EncryptionMode, Error, Identity, MergeScheduler, Protection, SigningKey, Store,
     read_base,
 };
-use rekindle_testkit::fault_store::FaultStore;
+use rekindle_testkit::fault_store::{FaultStore, Op};
 use std::sync::Arc;
 
 const VALUE: usize = 300_000;
@@ -117,6 +117,23 @@ fn restores_revisions_at_block_and_slice_boundaries() {
     }
 }
 
+/// A single request would need the whole segment in memory.
+#[test]
+fn large_merged_segment_is_uploaded_in_parts() {
+    let day = Day::new(Kept::Sealed);
+    assert!(day.objects.log().iter().filter(|(op, _)| *op == Op::Part).count() > 1);
+}
+
+#[test]
+fn merged_segment_is_signed() {
+    let archive = an_archive(Store::memory().unwrap(), Kept::Signed);
+    let mut following = Following::into(Saving { archive, spool: a_spool() });
+    follow_and_merge(&mut following, 1);
+    let archive = &following.saving.archive;
+    assert!(of_level(&segments(archive), 1) > 0);
+    assert_eq!(verdict(archive, now_is()).unwrap().findings, []);
+}
+
 #[test]
 fn small_range_reads_few_bytes() {
     for kept in [Kept::Plain, Kept::Sealed] {
@@ -126,7 +143,8 @@ fn small_range_reads_few_bytes() {
         let bases = archive.list().unwrap().bases;
         assert!(day.megabytes_of(|| day.check(2).unwrap()) <= 4, "{kept:?}");
         assert!(day.megabytes_of(|| drop(read_back(archive, &bases[1]).unwrap())) <= 4, "{kept:?}");
-        let versions = || archive.versions(timeline, revision(i64::MAX), b"/5/1").unwrap().found;
+        let versions =
+            || archive.versions(&[(timeline, revision(i64::MAX))], b"/5/1").unwrap().found;
         assert!(day.megabytes_of(|| assert_eq!(versions().len(), 1)) <= 2, "{kept:?}");
         let behind = archive.log_after(&bases[0]).unwrap();
         let base = read_base(archive, &bases[0]).unwrap();
