@@ -17,6 +17,7 @@ macro_rules! eprint {
     };
 }
 
+mod allocator;
 mod args;
 mod color;
 mod command_line;
@@ -43,12 +44,6 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use terminal::Terminal;
 
-/// Megabyte buffers are allocated and freed on several threads. glibc returns each to the kernel,
-/// which took a large part of the time of `archive verify`, and musl has one global lock. The cost
-/// of mimalloc is that freed memory stays resident for another second.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// Inserts `operator` if the program runs as a kubectl plugin, as in `kubectl rekindle backup`.
 fn normalize_args(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let program = arguments.next().unwrap_or_default();
@@ -71,6 +66,9 @@ fn main() -> ExitCode {
             return ExitCode::from(code);
         }
     };
+    if let Command::Capture(_) = args.command {
+        allocator::release_memory_eagerly();
+    }
     match run(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => report_failure(&failure),
