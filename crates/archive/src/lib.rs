@@ -18,6 +18,7 @@ mod error;
 mod forget;
 pub mod format;
 mod history;
+mod history_reader;
 mod json;
 mod keys;
 mod log;
@@ -42,14 +43,15 @@ pub use error::{Contradiction, ContradictionKind, Error, KeyUnavailableReason, R
 pub use forget::{ForgetPlan, ForgetPoint, ForgetRequest, ForgetSummary, KeySelector, plan_forget};
 pub use format::segment::{RevisionAtTime, last_monotonic_index};
 pub use history::{Histories, TimelineLink};
+pub use history_reader::HistoryReader;
 pub use keys::{
     EncryptedHeader, EncryptionMode, Identity, KeyError, Protection, Recipient, RekeyPlan,
     RekeyRequest, Signer, SigningKey, SnapshotEncryptor, decrypt_stream, verify_statement,
 };
 pub use log::{
-    Change, Claim, IDLE_HEARTBEAT_INTERVAL, Journal, JournalEntry, JournalView, LivenessWriter, LogEnd, LogWriter, MergeJob,
-    MergeScheduler, Merger, PendingSegment, SegmentBuilder, SourceMember, WriterActivity,
-    WrittenSegment,
+    Change, Claim, ClaimHandle, IDLE_HEARTBEAT_INTERVAL, Journal, JournalEntry, JournalView,
+    LivenessWriter, LogEnd, LogWriter, MergeJob, MergeScheduler, Merger, PendingSegment,
+    SegmentBuilder, SourceMember, WatchedPeriod, WriterActivity, WrittenSegment,
 };
 pub use names::Epoch;
 pub use plan::entry::BaseEntry;

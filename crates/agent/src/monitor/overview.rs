@@ -270,8 +270,8 @@ fn destinations(state: &ClusterState) -> Vec<Destination> {
         let points = state.restore_points(place).map(|(_, points)| points);
         let listed = points.as_ref().and_then(ArchivePoints::newest);
         let listed = listed.map(|it| (it.at, Some(it.revision_max)));
-        // The change log cannot be restored without a base backup.
-        let written = followed.filter(|it| it.status.base.is_some());
+        // The change log cannot be restored without a base backup, and a standby writes nothing.
+        let written = followed.filter(|it| it.status.base.is_some() && !it.status.stands_by);
         let written = written.and_then(|it| Some((it.complete_at?, Some(it.status.written?))));
         let failure = followed.and_then(|it| it.failure.as_ref());
         let failure = failure.or_else(|| holding.and_then(|it| it.failure.as_ref()));

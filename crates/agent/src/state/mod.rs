@@ -85,7 +85,18 @@ impl ClusterState {
     #[must_use]
     pub fn restore_points(&self, place: &str) -> Option<(Timestamp, ArchivePoints)> {
         let (listed, points) = self.listings.get(place)?.points.as_ref()?;
-        let written = self.archives.get(place).and_then(|it| it.status.written.zip(it.complete_at));
+        let written = self.archives.get(place).and_then(|archive| {
+            let revision = match archive.status.stands_by {
+                false => archive.status.written?,
+                // A standby knows only that the cluster is still at the newest listed revision.
+                true => {
+                    let capture = self.capture.as_ref().filter(|it| it.lag_revisions <= 0)?;
+                    Some(points.newest()?.revision)
+                        .filter(|newest| capture.head == Some(*newest))?
+                }
+            };
+            Some((revision, archive.complete_at?))
+        });
         let points = match written {
             Some((written, at)) => points.extended_to(written, at),
             None => (**points).clone(),
@@ -562,6 +573,36 @@ mod tests {
         assert_eq!(lag(&state, 90), 90);
         state.apply_line(stands_by, at(100));
         assert_eq!(lag(&state, 100), 0);
+    }
+
+    #[test]
+    fn standby_compares_revisions_to_date_the_newest_restore_point() {
+        for (head, newest) in [(10, at(900)), (11, at(5))] {
+            let mut state = state_with_capture();
+            let span = restore_points::Span { from: at(0), to: at(5), first: 2, last: 10 };
+            let points = ArchivePoints {
+                bases: Arc::new(vec![restore_points::BasePoint {
+                    id: 1,
+                    at: at(0),
+                    revision: 2,
+                    size: 0,
+                    new_bytes: 0,
+                    erased: false,
+                }]),
+                spans: vec![span],
+                ..ArchivePoints::default()
+            };
+            let listing = state.listings.entry("/a".to_owned()).or_default();
+            listing.points = Some((at(5), Arc::new(points)));
+            // This host wrote revision 10 before another one took over.
+            let mut line = status(head, 10);
+            if let CaptureLine::Status { archives, .. } = &mut line {
+                archives[0].stands_by = true;
+            }
+            state.apply_line(line, at(900));
+            let point = state.restore_points("/a").unwrap().1.newest().unwrap();
+            assert_eq!((point.revision, point.at), (10, newest), "head {head}");
+        }
     }
 
     #[test]

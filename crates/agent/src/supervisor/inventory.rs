@@ -2,19 +2,28 @@
 //! dashboard never waits for storage.
 
 use super::context::ClusterContext;
+use super::restarts::{Restarts, by_timeline};
 use crate::jobs::records::now;
+use crate::jobs::{Job, Lane};
 use crate::state::ArchiveListing;
 use crate::state::restore_points::{ArchivePoints, BasePoint, Span, Stored};
 use crate::state::usage::{DayUse, UsageHistory};
 use jiff::Timestamp;
+use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, BaseEntry, Error, ListedObject, LogRange};
+use rekindle_archive::{Archive, BaseEntry, Error, ListedObject, Location, LogCursor, LogRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Interval between listings of an archive that has no known changes.
+/// Interval between listings of an archive that has no known changes. Object storage is listed less
+/// often, and a standby reads only the end of its change log at this interval.
 const LIST_INTERVAL: Duration = Duration::from_secs(300);
+/// Minimum interval between such listings in object storage, which charges for each page. Exceeds
+/// the default interval of base backups, each of which causes a listing on the host that takes it.
+const BUCKET_LIST_INTERVAL: Duration = Duration::from_secs(65 * 60);
+/// Number of objects in one page of a listing.
+const PAGE_OBJECTS: usize = 1000;
 /// Minimum ratio of the listing interval to the duration of a listing. Bounds the load for large
 /// archives.
 const LIST_PAUSE_RATIO: u32 = 20;
@@ -22,15 +31,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Unused bytes are computed only for archives with at most this many base backups.
 const UNUSED_SCAN_BASES_MAX: usize = 1000;
 
-/// Prefix of the archive objects that belong to timelines.
-const TIMELINES: &str = "timelines";
-
 pub(super) fn run(context: &Arc<ClusterContext>) {
     let mut looked: BTreeMap<&str, ListingCache> = BTreeMap::new();
     let mut usage = UsageHistory::read(context.directory.join("usage.json"));
     loop {
         for archive in &context.cluster.archives {
             let looked = looked.entry(&archive.place).or_default();
+            follow_log(context, &archive.place, looked);
             let changes = change_counter(context, &archive.place);
             if looked.is_due(changes, Instant::now()) {
                 let began = Instant::now();
@@ -48,17 +55,76 @@ pub(super) fn run(context: &Arc<ClusterContext>) {
 }
 
 /// Returns a counter that changes when the archive may have changed: on a base backup, gap, new
-/// timeline or finished job run.
+/// timeline, takeover or finished job run.
 fn change_counter(context: &ClusterContext, place: &str) -> u64 {
+    let is_free = !is_bucket(place);
+    let is_relevant = |job: &&Job| {
+        is_free || job.location == place && (job.lane != Lane::Maintenance || job.is_destructive)
+    };
     context.with_state(|state| {
-        let told = state
-            .archives
-            .get(place)
-            .map_or(0, |it| it.bases.saturating_add(it.gap_revisions.unsigned_abs()));
+        let told = state.archives.get(place).map_or(0, |it| {
+            let events = it.bases.saturating_add(it.gap_revisions.unsigned_abs());
+            events.saturating_add(it.status.stands_by.into())
+        });
         let histories = state.capture.as_ref().map_or(0, |it| it.timeline_changes);
-        let runs = state.jobs.values().flat_map(|job| job.run_counts.values()).sum::<u64>();
-        told.saturating_add(histories).saturating_add(runs)
+        let jobs = context.jobs.iter().filter(is_relevant);
+        let runs = jobs.filter_map(|job| state.jobs.get(&job.name)).map(|job| {
+            // Only the time of the last success shows the runs of other agents.
+            let succeeded = job.last_success.map_or(0, |at| at.as_second().unsigned_abs());
+            job.run_counts.values().sum::<u64>().saturating_add(succeeded)
+        });
+        runs.fold(told.saturating_add(histories), u64::saturating_add)
     })
+}
+
+fn is_bucket(place: &str) -> bool {
+    matches!(Location::parse(place), Ok(Location::Bucket { .. }))
+}
+
+/// On a standby, extends the restore points by the segments that the writer has added. Sends no
+/// request while the archive is known to have the cluster's revision.
+fn follow_log(context: &ClusterContext, place: &str, looked: &mut ListingCache) {
+    let is_due = |log: &&mut FollowedLog| log.checked_at.elapsed() >= LIST_INTERVAL;
+    let Some(log) = looked.log.as_mut().filter(is_due) else { return };
+    log.checked_at = Instant::now();
+    let head = context.with_state(|state| {
+        state.archives.get(place).filter(|archive| archive.status.stands_by)?;
+        state.capture.as_ref()?.head
+    });
+    if head.is_none_or(|head| head == log.cursor.last().get()) {
+        return;
+    }
+    let reached = log.archive.advance(&mut log.cursor).ok().flatten();
+    let Some((last, at)) = reached.and_then(|(last, at)| Some((last.get(), time_of(at)?))) else {
+        // The writer may have left a gap or started a timeline, which only a listing shows.
+        looked.log = None;
+        return;
+    };
+    looked.points = Arc::new(looked.points.extended_to(last, at));
+    context.with_state(|state| {
+        let listed = state.listings.get_mut(place).and_then(|listing| listing.points.as_mut());
+        if let Some((_, points)) = listed {
+            *points = Arc::clone(&looked.points);
+        }
+    });
+}
+
+/// The end of the newest change log of an archive in object storage.
+struct FollowedLog {
+    archive: Archive,
+    cursor: LogCursor,
+    /// Time of the last listing, or of the last comparison with the cluster's revision.
+    checked_at: Instant,
+    /// Number of objects in the last listing.
+    objects: usize,
+}
+
+impl FollowedLog {
+    /// The interval between listings. It allows at most one page per [`LIST_INTERVAL`].
+    fn list_interval(&self) -> Duration {
+        let pages = u32::try_from(self.objects.div_ceil(PAGE_OBJECTS)).unwrap_or(u32::MAX);
+        BUCKET_LIST_INTERVAL.max(LIST_INTERVAL.saturating_mul(pages))
+    }
 }
 
 /// Data cached between the listings of one archive.
@@ -68,16 +134,20 @@ struct ListingCache {
     /// time.
     last: Option<(Instant, Duration, u64)>,
     points: Arc<ArchivePoints>,
-    /// End times of change log ranges, by last revision. Cached so that an unchanged range is not
-    /// read again.
-    range_ends: BTreeMap<i64, Timestamp>,
+    /// End times of change log ranges, by timeline and last revision. Cached so that an unchanged
+    /// range is not read again.
+    range_ends: BTreeMap<(TimelineId, i64), Timestamp>,
+    restarts: Restarts,
+    /// `None` for a directory, and while the archive has no base backup or cannot be listed.
+    log: Option<FollowedLog>,
 }
 
 impl ListingCache {
     fn is_due(&self, changes: u64, now: Instant) -> bool {
         let Some((last, took, known)) = self.last else { return true };
         let rest = took.saturating_mul(LIST_PAUSE_RATIO);
-        let every = if changes == known { LIST_INTERVAL.max(rest) } else { rest };
+        let unchanged = self.log.as_ref().map_or(LIST_INTERVAL, FollowedLog::list_interval);
+        let every = if changes == known { unchanged.max(rest) } else { rest };
         now.duration_since(last) >= every.max(POLL_INTERVAL)
     }
 }
@@ -93,6 +163,7 @@ fn refresh_listing(
         list_restore_points(opened, looked).map_err(|error| error.to_string().replace('\n', "; "))
     });
     let (is_listed, now) = (found.is_ok(), now());
+    looked.log.take_if(|_| !is_listed || !is_bucket(&archive.place));
     context.with_state(|state| {
         let holding: &mut ArchiveListing = state.listings.entry(archive.place.clone()).or_default();
         match found {
@@ -143,13 +214,14 @@ fn list_restore_points(
     archive: &Archive,
     looked: &mut ListingCache,
 ) -> Result<ArchivePoints, Error> {
-    let listed = archive.store().list(TIMELINES)?;
+    let survey = archive.survey()?;
     let mut stored = Stored::default();
-    listed.iter().for_each(|found| stored.add(&found.name, found.bytes));
-    let names: BTreeMap<u64, ListedObject> = listed
-        .into_iter()
+    survey.objects.iter().for_each(|found| stored.add(&found.name, found.bytes));
+    let names: BTreeMap<u64, ListedObject> = survey
+        .objects
+        .iter()
         .filter(|found| found.name.ends_with(".base"))
-        .map(|found| (id_of(&found.name), found))
+        .map(|found| (id_of(&found.name), found.clone()))
         .collect();
     let mut bases: Vec<_> =
         looked.points.bases.iter().filter(|base| names.contains_key(&base.id)).copied().collect();
@@ -158,21 +230,30 @@ fn list_restore_points(
     let new = archive.read_base_headers(new.collect())?;
     bases.extend(new.bases.iter().map(point_of));
     bases.sort_by_key(|base| (base.at, base.revision));
+    let timelines = by_timeline(&bases, &names);
+    looked.restarts.refresh(archive, &timelines, &names)?;
     let mut ends = BTreeMap::new();
     let mut spans = Vec::new();
-    for range in archive.log_ranges()? {
-        let Some((first, last)) = within(&bases, &range) else { continue };
+    for range in survey.log_ranges() {
+        let own = timelines.get(&range.timeline);
+        let Some((first, last)) = own.and_then(|own| within(own, &range)) else { continue };
         let revision = range.last.get().max(last.revision);
-        let to = match looked.range_ends.get(&revision) {
+        let to = match looked.range_ends.get(&(range.timeline, revision)) {
             Some(to) => *to,
-            None => log_end_time(archive, names.get(&last.id))?.unwrap_or(last.at),
+            None => survey.log_end_time(&range).and_then(time_of).unwrap_or(last.at),
         };
-        ends.insert(revision, to);
+        ends.insert((range.timeline, revision), to);
         let to = to.max(last.at);
-        spans.push(Span { from: first.at, to, first: first.revision, last: revision });
+        let span = Span { from: first.at, to, first: first.revision, last: revision };
+        spans.push((range.timeline, span));
     }
-    spans.sort_by_key(|span| span.from);
+    let spans = looked.restarts.join(&timelines, spans);
     looked.range_ends = ends;
+    let newest = bases.last().and_then(|base| names.get(&base.id));
+    looked.log = newest.and_then(|base| survey.cursor_after(&base.name)).map(|cursor| {
+        let (checked_at, objects) = (Instant::now(), survey.objects.len());
+        FollowedLog { archive: archive.clone(), cursor, checked_at, objects }
+    });
     let (unreadable, sealed) = (new.unreadable.len(), archive.is_encrypted());
     let bases = Arc::new(bases);
     Ok(ArchivePoints { bases, spans, stored, unreadable, is_encrypted: sealed })
@@ -185,18 +266,6 @@ fn within(bases: &[BasePoint], range: &LogRange) -> Option<(BasePoint, BasePoint
         bases.iter().filter(|base| (before..=range.last.get()).contains(&base.revision));
     let first = *within.next()?;
     Some((first, within.next_back().copied().unwrap_or(first)))
-}
-
-/// Returns the time of the last revision in the change log that follows `base`.
-fn log_end_time(
-    archive: &Archive,
-    base: Option<&ListedObject>,
-) -> Result<Option<Timestamp>, Error> {
-    let Some(base) = base else { return Ok(None) };
-    let listing = archive.read_base_headers(vec![base.clone()])?;
-    let Some(entry) = listing.bases.first() else { return Ok(None) };
-    let newest = archive.log_after(entry)?.newest()?;
-    Ok(newest.and_then(|newest| time_of(newest.at)))
 }
 
 fn point_of(base: &BaseEntry) -> BasePoint {

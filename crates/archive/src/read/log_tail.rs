@@ -155,12 +155,7 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`].
     pub fn log_ranges(&self) -> Result<Vec<LogRange>, Error> {
-        let inventory = self.live_inventory(&BTreeSet::new())?;
-        let of_timeline = |timeline| {
-            let log = contiguous_ranges(inventory.log(timeline));
-            log.map(move |(first, last)| LogRange { timeline, first, last })
-        };
-        Ok(inventory.timelines().flat_map(of_timeline).collect())
+        Ok(ranges_of(&self.live_inventory(&BTreeSet::new())?))
     }
 
     /// Like [`Self::log_ranges`], but only the ranges restorable from the listed base backups. After a
@@ -221,6 +216,15 @@ impl Archive {
         let inventory = self.inventory(std::iter::once(facts.timeline))?;
         Ok(LogAfterBase::new(self, entry, erased.readable_segments(&inventory, facts.timeline)))
     }
+}
+
+/// The contiguous ranges of each timeline's log, in order.
+pub(super) fn ranges_of(inventory: &Inventory) -> Vec<LogRange> {
+    let of_timeline = |timeline| {
+        let log = contiguous_ranges(inventory.log(timeline));
+        log.map(move |(first, last)| LogRange { timeline, first, last })
+    };
+    inventory.timelines().flat_map(of_timeline).collect()
 }
 
 /// The objects that contain erased records and await deletion. They must never be restored.
@@ -391,6 +395,20 @@ impl<'a> LogAfterBase<'a> {
         let until = last_current_time(self.archive, &self.log, last);
         let after = self.log.iter().filter(|it| !it.is_empty() && it.first > last);
         Ok((until, after.map(|segment| segment.first).min()))
+    }
+
+    /// Whether the log ends with at least `flushes` captured segments from after `since`, and no
+    /// heartbeat shows that the writes then paused.
+    #[must_use]
+    pub fn ends_with_writes(&self, flushes: usize, since: Moment) -> bool {
+        let is_flush = |segment: &&SegmentEntry| segment.level == 0 && segment.epoch != Epoch::NONE;
+        let mut newest: Vec<_> = self.log.iter().filter(is_flush).collect();
+        newest.sort_by_key(|segment| std::cmp::Reverse(segment.first));
+        let Some([last, .., first]) = newest.get(..flushes) else { return false };
+        let header = || headers(self.archive, std::slice::from_ref(*first)).pop();
+        last.last == self.last()
+            && !last.is_empty()
+            && header().and_then(Result::ok).is_some_and(|header| header.facts.state_at > since)
     }
 
     /// Finds the cluster's revision at `moment` among the revisions after the base backup.

@@ -308,7 +308,10 @@ impl Store {
 
     /// Like [`Self::list`], but returns only names that sort after `after`, which must be inside
     /// `folder`. Many stores can skip the earlier names on the server.
-    pub(crate) fn list_after(
+    ///
+    /// # Errors
+    /// [`StoreError`].
+    pub fn list_after(
         &self,
         folder: &str,
         after: &str,

@@ -361,11 +361,21 @@ pub fn latest_per_job(
     from: Timestamp,
 ) -> Result<Vec<Record>, StoreError> {
     let first = from.strftime("%Y%m%d").to_string();
-    let mut listed = store.list(&format!("{FOLDER}/{cluster}"))?;
+    let mut listed = list_from_day(store, cluster, from)?;
     listed.retain(|found| day_of(&found.name).is_some_and(|day| day >= &*first));
     let (mut records, _) = read_back_to_success(store, group_by_job(listed));
     records.sort_by_key(|record| record.ended);
     Ok(records)
+}
+
+/// Lists a cluster's job history from the day of `from` onwards.
+fn list_from_day(
+    store: &Store,
+    cluster: &str,
+    from: Timestamp,
+) -> Result<Vec<ListedObject>, StoreError> {
+    let folder = format!("{FOLDER}/{cluster}");
+    store.list_after(&folder, &format!("{folder}/{}", from.strftime("%Y%m%d")))
 }
 
 /// Record objects by job name and by the folder of each scheduled run. These folders sort
@@ -433,7 +443,7 @@ pub(crate) fn copy_missing(
     if own.is_empty() {
         return Ok(0);
     }
-    let there = to.list(&format!("{FOLDER}/{cluster}"))?;
+    let there = list_from_day(to, cluster, since_slot)?;
     let exists = |record: &Record| {
         let name = record.object_name();
         there.binary_search_by(|found| found.name.cmp(&name)).is_ok()

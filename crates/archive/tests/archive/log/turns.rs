@@ -79,6 +79,28 @@ fn concurrent_first_writers_start_one_timeline() {
     save_first(&empty, &theirs, tables.path()).unwrap();
 }
 
+#[test]
+fn released_claim_is_taken_by_one_standby() {
+    let following = Following::new();
+    let (archive, timeline) = (&following.saving.archive, following.writer.timeline());
+    let held = archive.activity(timeline).unwrap();
+    assert!(!archive.has_claim_ended(&held).unwrap());
+    following.writer.claim_handle().release("here", now()).unwrap();
+    assert!(archive.has_claim_ended(&held).unwrap());
+    following.writer.check_claim().unwrap_err();
+    let released = archive.activity_since(&held).unwrap();
+    assert!(released.claim.as_ref().unwrap().is_released);
+    assert_eq!(verdict(archive, now_is()).unwrap().findings, []);
+    let take = |id| {
+        archive.claim_after(timeline, Some(released.epoch()), ObjectId([id; 16]), "there", now())
+    };
+    let next = take(8).unwrap();
+    assert!(matches!(take(9), Err(Error::WriterSuperseded { .. })));
+    // A writer that was replaced cannot release its successor's claim.
+    following.writer.claim_handle().release("here", now()).unwrap_err();
+    next.check_claim().unwrap();
+}
+
 /// An unreadable claim must not block all future writers of the log.
 #[test]
 fn handles_unreadable_claim() {
@@ -129,6 +151,49 @@ fn heartbeats() {
     following.try_save(&following.keyspace, Some(&following.view())).unwrap();
     advance(7_200_000);
     assert_eq!(prune(3_600_000).marked, 1, "the base needs what has records");
+}
+
+#[test]
+fn a_cursor_follows_the_log_across_writers_up_to_a_gap() {
+    let mut following = Following::new();
+    let archive = following.saving.archive.clone();
+    let base = archive.list().unwrap().bases.remove(0);
+    let mut cursor = archive.survey().unwrap().cursor_after(&base.name).unwrap();
+    for _ in 0..2 {
+        assert_eq!(archive.advance(&mut cursor).unwrap(), None);
+        following.write(3);
+        following.follow();
+        let (last, at) = archive.advance(&mut cursor).unwrap().unwrap();
+        let survey = archive.survey().unwrap();
+        let ranges = survey.log_ranges();
+        assert_eq!((last.get(), &ranges), (following.end, &archive.log_ranges().unwrap()));
+        assert_eq!(survey.log_end_time(&ranges[0]), Some(at));
+        assert_eq!(survey.cursor_after(&base.name), Some(cursor));
+        following = following.restart();
+    }
+    following.write(3);
+    following.end += 1;
+    following.follow();
+    assert_eq!(archive.advance(&mut cursor).unwrap(), None);
+}
+
+#[test]
+fn steady_writes_are_told_from_an_idle_cluster() {
+    let mut following = Following::new();
+    let archive = following.saving.archive.clone();
+    let base = archive.list().unwrap().bases.remove(0);
+    let is_busy =
+        |flushes, since| archive.log_after(&base).unwrap().ends_with_writes(flushes, since);
+    for _ in 0..3 {
+        following.write(1);
+        following.follow();
+    }
+    assert!(is_busy(3, Moment(0)));
+    assert!(!is_busy(4, Moment(0)));
+    assert!(!is_busy(3, Moment(i64::MAX)));
+    let beat = SegmentBuilder::new(revision(following.end + 1)).take_segment(witness(), now());
+    following.writer.append(&beat.unwrap(), now()).unwrap();
+    assert!(!is_busy(3, Moment(0)));
 }
 
 #[test]

@@ -1,0 +1,100 @@
+//! Surveys an archive for periodic monitoring with few requests. A day's change log fills about 20
+//! pages of a listing, and object storage charges for each.
+
+use super::log_tail::{ErasedObjects, LogRange, last_current_time};
+use crate::catalog::Archive;
+use crate::catalog::inventory::Inventory;
+use crate::error::Error;
+use crate::format::TimelineId;
+use crate::format::header::Moment;
+use crate::names::{self, Epoch};
+use crate::plan::cover::{SegmentEntry, cover_from};
+use crate::store::ListedObject;
+use rekindle_etcd::Revision;
+
+/// One listing of all timelines.
+#[derive(Debug)]
+pub struct Survey<'a> {
+    archive: &'a Archive,
+    /// The objects of all timelines, sorted by name.
+    pub objects: Vec<ListedObject>,
+    /// The packs and segments that are not erased.
+    inventory: Inventory,
+}
+
+/// A position in a timeline's change log, from which only later segments need to be listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogCursor {
+    timeline: TimelineId,
+    /// The last revision that is known to be restorable.
+    last: Revision,
+    /// The epoch and first revision of the newest unmerged segment seen.
+    newest: (Epoch, Revision),
+}
+
+impl Archive {
+    /// Lists all timelines once.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn survey(&self) -> Result<Survey<'_>, Error> {
+        let erased = ErasedObjects::read(self)?;
+        let objects = self.store().list(names::TIMELINES)?;
+        let live = objects.iter().filter(|object| !erased.contains(&object.name));
+        let inventory = Inventory::from_listing(live.cloned());
+        Ok(Survey { archive: self, objects, inventory })
+    }
+
+    /// Moves `cursor` over the segments that continue it without a gap. Returns the last revision
+    /// and the latest time at which it was current, or `None` if there is no later revision.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn advance(&self, cursor: &mut LogCursor) -> Result<Option<(Revision, Moment)>, Error> {
+        let LogCursor { timeline, last, newest: (epoch, first) } = *cursor;
+        let after = names::unmerged_list_start(timeline, epoch, first);
+        let listed = self.store().list_after(&names::unmerged_dir(timeline), &after)?;
+        let inventory = Inventory::from_listing(listed);
+        let log = inventory.log(timeline);
+        let reached = last.later(1).map(|next| cover_from(log, next)).unwrap_or_default();
+        let Some(last) = reached.last().map(|slice| slice.to) else { return Ok(None) };
+        *cursor = LogCursor { timeline, last, newest: newest_unmerged(log) };
+        Ok(last_current_time(self, log, last).map(|at| (last, at)))
+    }
+}
+
+impl Survey<'_> {
+    /// As [`Archive::log_ranges`], without a request.
+    #[must_use]
+    pub fn log_ranges(&self) -> Vec<LogRange> {
+        super::log_tail::ranges_of(&self.inventory)
+    }
+
+    /// As [`Archive::log_end_time`], without another listing.
+    #[must_use]
+    pub fn log_end_time(&self, range: &LogRange) -> Option<Moment> {
+        last_current_time(self.archive, self.inventory.log(range.timeline), range.last)
+    }
+
+    /// A cursor at the end of the change log that follows the named base backup.
+    #[must_use]
+    pub fn cursor_after(&self, base: &str) -> Option<LogCursor> {
+        let (timeline, revision) = (names::timeline_of(base)?, names::parse_base(base)?);
+        let log = self.inventory.log(timeline);
+        let last = cover_from(log, revision.later(1)?).last().map_or(revision, |slice| slice.to);
+        Some(LogCursor { timeline, last, newest: newest_unmerged(log) })
+    }
+}
+
+impl LogCursor {
+    /// The last revision that is known to be restorable.
+    #[must_use]
+    pub fn last(&self) -> Revision {
+        self.last
+    }
+}
+
+fn newest_unmerged(log: &[SegmentEntry]) -> (Epoch, Revision) {
+    let unmerged = log.iter().filter(|segment| segment.level == 0);
+    unmerged.map(|segment| (segment.epoch, segment.first)).max().unwrap_or_default()
+}
