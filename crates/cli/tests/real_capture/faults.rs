@@ -43,11 +43,31 @@ fn a_second_capture_takes_over() {
     place.wait_until_it_has(put(&cluster, "a", "1"));
     let mut second = place.capture(&cluster, "two", &[]);
     second.wait_for("standing by");
-    put(&cluster, "a", "2");
     first.kill();
+    put(&cluster, "a", "2");
     second.wait_for("writing to archive");
     let last = put(&cluster, "a", "3");
     second.stop();
+    assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
+}
+
+/// After a clean stop, neither a standby nor a new capture waits for a change or a timeout.
+#[test]
+fn clean_stop_releases_the_archive() {
+    let cluster = Cluster::start(Version::LATEST, Members(1));
+    let place = Place::new();
+    let mut first = place.capture(&cluster, "one", &[]);
+    first.wait_for("writing to archive");
+    let mut second = place.capture(&cluster, "two", &[]);
+    second.wait_for("standing by");
+    first.stop();
+    second.wait_for_all(&["writing to archive", "saved base backup"]);
+    second.stop();
+    let mut third = place.capture(&cluster, "three", &[]);
+    third.wait_for_all(&["writing to archive", "saved base backup"]);
+    let last = put(&cluster, "a", "1");
+    let said = third.stop();
+    assert!(!said.iter().any(|line| line.contains("standing by")), "{said:#?}");
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
@@ -72,6 +92,7 @@ fn takeover_continues_encrypted_log() {
         revisions.push(revision);
     }
     first.kill();
+    revisions.push(put(&cluster, "a", "only in the standby's journal"));
     second.wait_for("writing to archive");
     revisions.push(put(&cluster, "a", "last"));
     second.stop();
@@ -93,8 +114,8 @@ fn a_capture_that_was_frozen_stands_by() {
     first.wait_for("writing to archive");
     first.freeze();
     let mut second = place.capture(&cluster, "two", &[]);
-    second.wait_for("writing to archive");
     put(&cluster, "a", "1");
+    second.wait_for("writing to archive");
     first.thaw();
     first.wait_for("standing by");
     let last = put(&cluster, "a", "2");
@@ -227,6 +248,21 @@ fn changes_during_downtime_have_no_observed_time() {
     assert!(told.contains(&format!("selected revision {seen}, ")), "{told}");
     let unseen = format!("revisions {unseen} to {unseen} are uncertain");
     assert!(told.contains(&unseen), "{told}");
+}
+
+#[test]
+fn a_recent_time_warns_only_once_an_idle_capture_has_stopped() {
+    let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
+    let mut capturing = place.capture(&cluster, "host", &[]);
+    capturing.wait_for("writing to archive");
+    place.wait_until_it_has(put(&cluster, "a", "1"));
+    let warning = "the archive has no data for this timeline";
+    let (code, told) = place.plan(jiff::Timestamp::now(), &[]);
+    assert!(code == Some(0) && !told.contains(warning), "{told}");
+    assert!(told.contains("was last confirmed as current"), "{told}");
+    capturing.stop();
+    let (code, told) = place.plan(jiff::Timestamp::now(), &[]);
+    assert!(code == Some(0) && told.contains(warning), "{told}");
 }
 
 /// If no archive exists and waiting cannot help, capture reports that and exits.

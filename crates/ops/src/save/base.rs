@@ -136,10 +136,20 @@ impl ArchiveTarget {
 
 fn print_notice(context: &Context, notice: ContinuityNotice) {
     match notice {
-        ContinuityNotice::Waiting(limit) => context.info(format!("cannot compare the snapshot with the change log on this host; waiting up to {} s for a running capture to \
-             confirm the timeline",
-            limit.as_secs())),
-        ContinuityNotice::Unconfirmed(timeline) => context.warn(format!("cannot confirm that the cluster continues timeline {timeline}, so this base backup starts a new timeline")),
+        ContinuityNotice::Waiting(limit) => context.info(format!(
+            "cannot compare the snapshot with the change log on this host; waiting up to {} s for \
+             a running capture to confirm the timeline",
+            limit.as_secs()
+        )),
+        ContinuityNotice::Unconfirmed(timeline) => context.info(format!(
+            "this host cannot compare the snapshot with the change log of timeline {timeline}, so \
+             the backup continues in a new timeline. No action is needed: commands that read the \
+             archive join the timelines"
+        )),
+        ContinuityNotice::Diverged(timeline) => context.warn(format!(
+            "the cluster's data differs from timeline {timeline}, so this base backup starts a new \
+             timeline. The cluster was restored or rolled back"
+        )),
     }
 }
 

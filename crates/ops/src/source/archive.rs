@@ -3,9 +3,11 @@
 
 use super::alternatives::suggest_intact_point;
 use super::auth::{AuthPolicy, apply_policy, base_before, newer_bases};
+use super::candidates::ClusterSpan;
 use super::conflicts::check_one_history;
 use super::disputes::{check_auth_changes_in_log, ensure_undisputed};
-use super::lineage::{ClusterSpan, predecessor_of, successors_of};
+use super::idle::describe_idle_capture;
+use super::lineage::{predecessor_of, successors_of};
 use super::point::{PointSpec, ResolvedPoint};
 use super::restarts::histories_among;
 use super::staleness::{
@@ -22,8 +24,8 @@ use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::format::base::Base;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, BaseEntry, Error, Listing, StoreErrorKind, Tail, TruncatedBase, objects_to_read,
-    read_base,
+    Archive, BaseEntry, Error, HistoryReader, Listing, StoreErrorKind, Tail, TruncatedBase,
+    objects_to_read, read_base,
 };
 use rekindle_etcd::{Changed, ClusterId, Revision};
 use rekindle_protocol::exit::Code;
@@ -31,6 +33,8 @@ use std::collections::BTreeSet;
 
 /// Maximum bytes of change log that are read to list the changes after a restore point.
 pub(crate) const MAX_CHANGE_SCAN_BYTES: u64 = 64 << 20;
+/// Maximum number of later timelines that are compared to list the changes after a restore point.
+const MAX_CHANGE_SCAN_TIMELINES: usize = 16;
 /// Tolerated clock difference between hosts, in milliseconds.
 const MAX_CLOCK_SKEW_MS: i64 = 5 * 60_000;
 
@@ -313,7 +317,7 @@ impl ArchivePoint {
         if *point.unscoped() == PointSpec::Latest && !point.selects_timeline() {
             let last = tail.as_ref().map_or(entry.header.facts.last, |tail| tail.to);
             ensure_no_later_data_missing(context, &archive, &entry, last)?;
-            check_no_longer_timeline(context, &archive, &listing, &entry, last, policy)?;
+            check_no_longer_timeline(context, &archive, &listing, (&entry, last), point, policy)?;
         }
         if let Some(tail) = &tail {
             ensure_undisputed(context, &archive, &listing, tail, point, policy)?;
@@ -362,8 +366,12 @@ impl ArchivePoint {
         if let Some(uncertain_until) = uncertain_until {
             context.warn(self.uncertain_revisions_warning(uncertain_until));
         }
-        if let Some(warning) = unknown {
-            context.warn(warning);
+        let Some(warning) = unknown else { return Ok(()) };
+        let is_newest = self.entry.name == self.newest.name && self.successors.is_empty();
+        let idle = is_newest.then(|| describe_idle_capture(&self.archive, &self.entry, now()));
+        match idle.and_then(Result::ok).flatten() {
+            Some(note) => context.info(note),
+            None => context.warn(warning),
         }
         Ok(())
     }
@@ -379,8 +387,8 @@ impl ArchivePoint {
             context,
             &self.archive,
             listing,
-            &self.entry,
-            last,
+            (&self.entry, last),
+            &PointSpec::Latest,
             AuthPolicy::Warn,
         )
     }
@@ -470,8 +478,30 @@ impl ArchivePoint {
     /// The keys that changed after this restore point; `None` if more than [`MAX_CHANGE_SCAN_BYTES`]
     /// would have to be read.
     pub fn changed_since(&self) -> Result<Option<Changed>, Error> {
-        let following = self.archive.log_after(&self.entry)?;
-        following.changes_after(self.revision(), MAX_CHANGE_SCAN_BYTES)
+        let (timeline, revision) = (self.entry.header.facts.timeline, self.revision());
+        if self.newest.header.facts.timeline == timeline {
+            let following = self.archive.log_after(&self.entry)?;
+            return following.changes_after(revision, MAX_CHANGE_SCAN_BYTES);
+        }
+        let listing = self.bases_up_to(Revision::MAX, MAX_CHANGE_SCAN_TIMELINES)?;
+        let history = HistoryReader::new(&self.archive, &listing)?;
+        history.changes_after(timeline, revision, MAX_CHANGE_SCAN_BYTES)
+    }
+
+    /// The base backups of this restore point's timeline, and of at most `max_timelines` others of
+    /// its cluster that have a base backup between this point and revision `to`.
+    pub fn bases_up_to(&self, to: Revision, max_timelines: usize) -> Result<Listing, Error> {
+        let own = &self.entry.header.facts;
+        let mut listing = self.archive.list()?;
+        let mut timelines = BTreeSet::from([own.timeline]);
+        for facts in listing.bases.iter().map(|base| &base.header.facts) {
+            let is_between = (self.revision()..=to).contains(&facts.last);
+            if facts.cluster == own.cluster && is_between && timelines.len() <= max_timelines {
+                timelines.insert(facts.timeline);
+            }
+        }
+        listing.bases.retain(|base| timelines.contains(&base.header.facts.timeline));
+        Ok(listing)
     }
 
     /// Whether the restore point is exactly the base backup, neither extended nor cut back.

@@ -32,14 +32,18 @@ use tempfile::TempDir;
 use wal::read_required_wal;
 
 mod alternatives;
+mod ancestry;
 mod archive;
 mod auth;
 mod bundle;
+mod candidates;
 mod conflicts;
 mod disputes;
 mod download;
 pub(crate) mod folder;
 pub mod foreign;
+mod idle;
+mod latest;
 mod length;
 mod lineage;
 pub mod point;
@@ -48,10 +52,12 @@ mod restarts;
 mod staleness;
 mod wal;
 
+pub use ancestry::has_restored_revisions;
 pub use archive::ArchivePoint;
 pub(crate) use archive::MAX_CHANGE_SCAN_BYTES;
 pub use auth::AuthPolicy;
 pub(crate) use bundle::split_entry;
+pub use latest::{CurrentBackups, LiveCluster};
 pub use length::LengthFault;
 pub use wal::{WalSummary, read_wal};
 

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     Archive, BaseComparison, BaseRequest, ContinuityNotice, ContinuityOptions, EncryptionMode,
-    FindingKind, Identity, Protection, PublishedBase, SegmentBuilder, SnapshotOrigin, Store,
-    WriteProgress, prepare_base,
+    FindingKind, HistoryReader, Identity, Protection, PublishedBase, SegmentBuilder,
+    SnapshotOrigin, Store, WriteProgress, prepare_base,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -197,6 +197,16 @@ fn a_running_capture_confirms_the_timeline_but_its_backlog_does_not() {
     }
 }
 
+#[test]
+fn a_save_does_not_wait_for_an_idle_capture() {
+    let (scene, elsewhere, notices) = (Scene::new(), a_spool(), Mutex::new(Vec::new()));
+    let notify = |notice| notices.lock().push(notice);
+    let save = Save { notify: &notify, ..Save::without_key(scene.archive(), elsewhere.path()) };
+    let base = save.run(&restarted(scene.cluster(false, LOGGED)));
+    assert!(base.is_unconfirmed);
+    assert_eq!(*notices.lock(), [ContinuityNotice::Unconfirmed(scene.capture.writer.timeline())]);
+}
+
 /// `--full` does not build on the digest table, but the table still shows that the cluster went back.
 #[test]
 fn a_full_save_is_compared_with_the_last_base_backup() {
@@ -230,11 +240,12 @@ fn a_log_that_a_later_base_backup_contradicts_is_found() {
             }
             assert!(!scene.is_contradicted(44, 44));
             let (timeline, last) = (base.facts.timeline, revision(44));
-            let doubts = scene.reader.versions(timeline, last, b"/old/30").unwrap().warnings;
+            let doubts = scene.reader.versions(&[(timeline, last)], b"/old/30").unwrap().warnings;
             assert_eq!(doubts.len(), usize::from(is_rolled_back));
             let show = |_, _: &[u8]| Ok::<_, rekindle_archive::Error>(());
-            let shown =
-                scene.reader.for_each_change(timeline, revision(BASE), revision(LOGGED), show);
+            let listing = scene.reader.list().unwrap();
+            let history = HistoryReader::new(&scene.reader, &listing).unwrap();
+            let shown = history.for_each_change(timeline, revision(BASE), revision(LOGGED), show);
             assert_eq!(shown.unwrap(), !is_rolled_back);
         }
     }

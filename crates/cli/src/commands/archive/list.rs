@@ -1,13 +1,17 @@
 //! `rekindle archive list`: prints an archive's restore points.
 
 use super::verify::level_name;
-use crate::args::keys::parse_fingerprint;
+use crate::args::keys::ReadKeyArgs;
 use crate::args::{OutputArgs, StoreArgs};
 use crate::output::print_report;
 use clap::Args as ClapArgs;
-use rekindle_archive::{Archive, BaseEntry, Dispute, Listing, LogRange, VerificationRecord};
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::{
+    Archive, BaseEntry, Dispute, Histories, HistoryReader, Listing, LogRange, VerificationRecord,
+};
 use rekindle_etcd::Revision;
 use rekindle_ops::access::archive::open_archive_at;
+use rekindle_ops::access::key_files::{check_fingerprint, unlock};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::StorageOptions;
@@ -21,16 +25,18 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// List the restore points of an archive.
+///
+/// Timelines that only a restart of capture separates are shown as one history. No private key is
+/// required, but with one the timelines are compared where they meet.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct ListArgs {
-    /// Expected fingerprint of the archive's keys. An archive with other keys is refused.
-    #[arg(long, value_name = "FINGERPRINT", value_parser = parse_fingerprint)]
-    pub fingerprint: Option<rekindle_archive::format::Fingerprint>,
     /// Archive directory or URL.
     #[arg(required_unless_present = "storage_provider")]
     pub archive: Option<String>,
     #[command(flatten)]
     pub store: StoreArgs,
+    #[command(flatten)]
+    pub keys: ReadKeyArgs,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -42,7 +48,7 @@ pub(super) fn run(context: &Context, args: &ListArgs) -> Result<(), Failure> {
     let storage = StorageOptions::from(&args.store);
     let location = storage.location(args.archive.as_deref())?;
     let archive = open_archive_at(context, &location, &storage)?;
-    rekindle_ops::access::key_files::check_fingerprint(&archive, args.fingerprint)?;
+    check_fingerprint(&archive, args.keys.fingerprint)?;
     let listing = archive.list()?;
     for error in &listing.unreadable {
         eprintln!("warning: {error}");
@@ -58,8 +64,16 @@ pub(super) fn run(context: &Context, args: &ListArgs) -> Result<(), Failure> {
         eprintln!("warning: cannot show the verification results: {error}");
         VerificationResults::new()
     });
-    let mut out = listing_output(&listing, &verified);
-    let log = summarize_log(&archive, &listing)?;
+    let first_timeline = listing.bases.first().map(|base| base.header.facts.timeline);
+    let is_split = listing.bases.iter().any(|it| Some(it.header.facts.timeline) != first_timeline);
+    // A missing or unusable private key must not prevent the listing.
+    let unlocked = (is_split && archive.is_encrypted())
+        .then(|| unlock(context, archive.clone(), &(&args.keys).into()));
+    let reader = unlocked.as_ref().and_then(|it| it.as_ref().ok()).unwrap_or(&archive);
+    let history = HistoryReader::new(reader, &listing)?;
+    let mut out = listing_output(&listing, &history, &verified);
+    let mut log = summarize_log(&archive, &listing, &history)?;
+    log.rows.extend(restart_rows(&history, unlocked.as_ref().and_then(|it| it.as_ref().err())));
     out.add("log", "Log", json!(log.ranges));
     out.add("gaps", "Gaps", json!(log.gaps));
     out.add("disputed", "Disputed", json!(log.disputes));
@@ -89,39 +103,69 @@ pub(super) struct LogSummary {
     pub rows: Vec<(&'static str, String)>,
 }
 
-pub(super) fn summarize_log(archive: &Archive, listing: &Listing) -> Result<LogSummary, Failure> {
-    let (mut rows, mut ranges, log) =
-        (Vec::new(), Vec::new(), archive.restorable_log_ranges(listing)?);
+/// The latest time at which the range's last revision was current. An idle capture writes no
+/// heartbeat for a while after a base backup, so the base backups count too.
+fn last_current_time(
+    archive: &Archive,
+    listing: &Listing,
+    range: &LogRange,
+) -> Result<Option<Moment>, Failure> {
+    let bases = listing.bases.iter().map(|base| &base.header.facts);
+    let at_end = bases.filter(|facts| (facts.timeline, facts.last) == (range.timeline, range.last));
+    Ok(archive.log_end_time(range)?.max(at_end.map(|facts| facts.state_at).max()))
+}
+
+pub(super) fn summarize_log(
+    archive: &Archive,
+    listing: &Listing,
+    reader: &HistoryReader<'_>,
+) -> Result<LogSummary, Failure> {
+    let history_of = |timeline| reader.histories().newest_of(timeline).to_string();
+    let (mut ranges, log) = (Vec::new(), archive.restorable_log_ranges(listing)?);
     for of_timeline in log.chunk_by(|one, next| one.timeline == next.timeline) {
         for (index, range) in of_timeline.iter().enumerate() {
             // Only a timeline's last range needs an end time: a later range shows that the others
             // ended.
             let until = match index + 1 == of_timeline.len() {
-                true => archive.log_end_time(range)?.map(format_time),
+                true => last_current_time(archive, listing, range)?.map(format_time),
                 false => None,
             };
-            let (first, last) = (group_digits(range.first), group_digits(range.last));
-            let as_of = until.as_ref().map_or_else(String::new, |until| format!(", until {until}"));
-            let timeline = range.timeline.to_string();
-            rows.push((
-                "change log",
-                format!("revisions {first} to {last}{as_of} (timeline {timeline})"),
-            ));
+            let (timeline, history) = (range.timeline.to_string(), history_of(range.timeline));
             let (first, last) = (range.first.get(), range.last.get());
-            ranges.push(LogSpan { timeline, first, last, until });
+            ranges.push(LogSpan { timeline, history, first, last, until });
+        }
+    }
+    let mut rows = Vec::new();
+    for newest in reader.newest_bases() {
+        let joined = reader.continuous_ranges(newest.header.facts.timeline, &log);
+        for range in &joined {
+            let until = match joined.last() == Some(range) {
+                true => end_time(archive, range, newest, &ranges)?,
+                false => None,
+            };
+            let as_of = until.map_or_else(String::new, |until| format!(", until {until}"));
+            let (first, last) = (group_digits(range.first), group_digits(range.last));
+            let text = format!("revisions {first} to {last}{as_of} (timeline {})", range.timeline);
+            rows.push(("change log", text));
         }
     }
     let (mut gaps, mut disputes) = (Vec::new(), Vec::new());
-    for LogRange { timeline, first, last } in listing.gaps(&log) {
+    for LogRange { timeline, first, last } in reader.gaps(&log) {
+        let history = history_of(timeline);
         let (from, to) = (group_digits(first), group_digits(last));
         rows.push((
             "gap",
             format!(
                 "revisions {from} to {to} cannot be restored: they were not captured, or were \
-                 pruned (timeline {timeline})"
+                 pruned (timeline {history})"
             ),
         ));
-        gaps.push(LogGap { timeline: timeline.to_string(), first: first.get(), last: last.get() });
+        gaps.push(LogGap {
+            timeline: timeline.to_string(),
+            history,
+            first: first.get(),
+            last: last.get(),
+        });
     }
     for dispute @ Dispute { timeline, first, disputed_by: by } in archive.disputes(listing)? {
         rows.push(("disputed", dispute.to_string()));
@@ -134,7 +178,57 @@ pub(super) fn summarize_log(archive: &Archive, listing: &Listing) -> Result<LogS
     Ok(LogSummary { ranges, gaps, disputes, rows })
 }
 
-fn listing_output(listing: &Listing, verified: &VerificationResults) -> Output {
+/// The last time at which the end of a history's `range` is known to have been current. `newest` is
+/// the history's newest base backup, and `spans` has the ranges of the individual timelines.
+fn end_time(
+    archive: &Archive,
+    range: &LogRange,
+    newest: &BaseEntry,
+    spans: &[LogSpan],
+) -> Result<Option<String>, Failure> {
+    let (history, facts) = (range.timeline.to_string(), &newest.header.facts);
+    let at_end = spans.iter().filter(|it| it.history == history && it.last == range.last.get());
+    if let Some(own) = at_end.clone().find(|span| span.timeline == history) {
+        return Ok(own.until.clone());
+    }
+    // The newest timeline has no changes of its own, but it may have heartbeats.
+    let idle =
+        archive.log_end_time(range)?.max((facts.last == range.last).then_some(facts.state_at));
+    Ok(idle.map(format_time).or_else(|| at_end.filter_map(|span| span.until.clone()).max()))
+}
+
+/// A row for each history whose timelines were joined without proof. `locked` is the reason why the
+/// archive could not be decrypted, if any.
+fn restart_rows(
+    reader: &HistoryReader<'_>,
+    locked: Option<&Failure>,
+) -> Vec<(&'static str, String)> {
+    let histories = reader.histories();
+    let row = |newest: &BaseEntry| {
+        let newest = newest.header.facts.timeline;
+        let links = histories.back_from(newest).filter_map(|timeline| histories.link(timeline));
+        let count = links.filter(|link| !link.is_confirmed).count();
+        let text = match locked {
+            Some(failure) => format!(
+                "not compared across {count} restart(s) of timeline {newest}: {}",
+                failure.message
+            ),
+            None => format!(
+                "not confirmed across {count} restart(s) of timeline {newest}: the archive has too \
+                 little data from both sides"
+            ),
+        };
+        (count > 0).then_some(("continuity", text))
+    };
+    reader.newest_bases().into_iter().filter_map(row).collect()
+}
+
+fn listing_output(
+    listing: &Listing,
+    reader: &HistoryReader<'_>,
+    verified: &VerificationResults,
+) -> Output {
+    let histories = reader.histories();
     let mut out = Output::default();
     let mut rows = Vec::new();
     for base in &listing.bases {
@@ -151,19 +245,18 @@ fn listing_output(listing: &Listing, verified: &VerificationResults) -> Output {
             format_level(base, verified.get(&base.name)),
             facts.etcd_version.clone(),
             facts.cluster.to_string(),
-            facts.timeline.to_string(),
+            histories.newest_of(facts.timeline).to_string(),
         ]);
     }
     out.simple = out.simple.trim_end().to_owned();
-    let points = listing.bases.iter().map(|base| base_json(base, verified.get(&base.name)));
+    let points =
+        listing.bases.iter().map(|base| base_json(base, histories, verified.get(&base.name)));
     out.add("restorePoints", "Restore points", points.collect::<Vec<_>>());
     out.add("unreadable", "Unreadable", listing.unreadable.len());
     let head =
         ["TIME", "REVISION", "RECORDS", "SIZE", "NEW", "LEVEL", "ETCD", "CLUSTER", "TIMELINE"];
-    let mut timelines = listing.bases.iter().map(|base| base.header.facts.timeline);
-    let first = timelines.next();
-    // Omit the TIMELINE column if all base backups share one timeline.
-    let shown = if timelines.all(|it| Some(it) == first) { head.len() - 1 } else { head.len() };
+    // Omit the TIMELINE column if all base backups share one history.
+    let shown = if reader.newest_bases().len() > 1 { head.len() } else { head.len() - 1 };
     rows.iter_mut().for_each(|row| row.truncate(shown));
     let head = head.get(..shown).unwrap_or(&head);
     out.text = match rows.is_empty() {
@@ -190,7 +283,11 @@ fn verification_level_name(verified: Option<&VerificationRecord>) -> &'static st
     verified.map_or("listed", |verified| verified.level.map_or("damaged", level_name))
 }
 
-fn base_json(base: &BaseEntry, verified: Option<&VerificationRecord>) -> Value {
+fn base_json(
+    base: &BaseEntry,
+    histories: &Histories,
+    verified: Option<&VerificationRecord>,
+) -> Value {
     let facts = &base.header.facts;
     json!({
         "time": format_time(facts.state_at),
@@ -209,6 +306,7 @@ fn base_json(base: &BaseEntry, verified: Option<&VerificationRecord>) -> Value {
         "etcdVersion": facts.etcd_version,
         "cluster": facts.cluster.to_string(),
         "timeline": facts.timeline.to_string(),
+        "history": histories.newest_of(facts.timeline).to_string(),
         "object": base.name,
     })
 }

@@ -1,0 +1,41 @@
+//! Tells the silence of an idle capture from the end of a change log.
+
+use crate::time::format_time;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::{Archive, BaseEntry, Error, IDLE_HEARTBEAT_INTERVAL};
+use std::time::Duration;
+
+/// Allowance for the upload of a heartbeat and for clock skew.
+const HEARTBEAT_GRACE: Duration = Duration::from_secs(60);
+/// Number of flushes within one heartbeat interval that count as steady writes. If such a change
+/// log stops, a failed capture is more likely than an idle cluster.
+const STEADY_FLUSHES: usize = 12;
+
+/// Describes the time since the log after `newest` was last known to be current. Returns `None` if
+/// an idle capture does not explain that silence.
+pub(super) fn describe_idle_capture(
+    archive: &Archive,
+    newest: &BaseEntry,
+    now: Moment,
+) -> Result<Option<String>, Error> {
+    let (facts, log) = (&newest.header.facts, archive.log_after(newest)?);
+    let (until, after_gap) = log.end_time_and_gap()?;
+    let until = until.unwrap_or_default().max(facts.state_at);
+    let is_idle = after_gap.is_none()
+        && until >= before(now, IDLE_HEARTBEAT_INTERVAL + HEARTBEAT_GRACE)
+        && !log.ends_with_writes(STEADY_FLUSHES, before(until, IDLE_HEARTBEAT_INTERVAL))
+        && archive.activity(facts.timeline)?.claim.is_some_and(|claim| !claim.is_released);
+    Ok(is_idle.then(|| {
+        format!(
+            "revision {} was last confirmed as current at {}. An idle capture confirms it every \
+             {} minutes, so later changes are missing only if capture has failed since then",
+            log.last(),
+            format_time(until),
+            IDLE_HEARTBEAT_INTERVAL.as_secs() / 60
+        )
+    }))
+}
+
+fn before(moment: Moment, time: Duration) -> Moment {
+    Moment(moment.0.saturating_sub(i64::try_from(time.as_millis()).unwrap_or(i64::MAX)))
+}
