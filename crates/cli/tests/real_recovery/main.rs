@@ -10,6 +10,7 @@ mod lies;
 mod reconfigure;
 mod recover;
 mod replace;
+mod restored;
 mod scene;
 mod starts;
 mod topology;

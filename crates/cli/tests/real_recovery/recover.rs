@@ -218,7 +218,8 @@ fn never_recovers_from_cluster_started_empty() {
     assert_eq!(refused.status.code(), Some(4));
     let refused = told(&refused);
     assert!(refused.contains("etcd was started empty"), "{refused}");
-    let further = refused.split_once('@').and_then(|(_, rest)| rest.split_once(' ')).unwrap().0;
+    let recommended = refused.lines().find(|line| line.ends_with("(recommended)")).unwrap();
+    let further = recommended.split(['@', ' ']).find(|word| word.ends_with(":latest")).unwrap();
     let restore = rekindle(["restore", &archive, "--data-dir", &scene.path("data"), "--dry-run"])
         .args(["--name=m0", "--initial-cluster=m0=http://127.0.0.1:1"])
         .output()

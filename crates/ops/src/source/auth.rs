@@ -1,7 +1,8 @@
 //! Chooses the users, roles and passwords of a restore point, so that a restore does not bring back
 //! access that was revoked.
 
-use super::lineage::ClusterSpan;
+use super::candidates::ClusterSpan;
+use super::restarts::histories_among;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::time::format_time;
@@ -13,7 +14,6 @@ use rekindle_archive::{
 };
 use rekindle_etcd::{ClusterId, Revision};
 use rekindle_protocol::exit::Code;
-use std::collections::BTreeSet;
 
 /// How to handle users, roles and passwords that changed after the restore point.
 #[derive(Clone, Copy, Debug)]
@@ -87,7 +87,7 @@ pub(super) fn newer_bases<'a>(
     newer.map(|(_, other)| other).collect()
 }
 
-/// The newest readable base backup at or before revision `to` on the timeline of `base`.
+/// The newest readable base backup at or before revision `to` in the history of `base`.
 pub(super) fn base_before<'a>(
     context: &Context,
     archive: &Archive,
@@ -100,6 +100,9 @@ pub(super) fn base_before<'a>(
     let own = listing.bases.iter().filter(|it| it.header.facts.timeline == timeline);
     let mut before: Vec<_> = own.filter(|it| it.header.facts.last <= to).collect();
     before.sort_by_key(position);
+    if before.is_empty() {
+        before.extend(base_before_restart(archive, listing, base, to)?);
+    }
     for base in before.into_iter().rev() {
         match read_base(archive, base) {
             Ok(_) => return Ok(Some(base)),
@@ -116,8 +119,25 @@ pub(super) fn base_before<'a>(
     Ok(None)
 }
 
-/// The newest readable base backup in `newer` whose users can be compared with the restore point's;
-/// `None` if there is none.
+/// The last base backup of the timeline that `base` is confirmed to continue, unless it is after
+/// revision `to`.
+fn base_before_restart<'a>(
+    archive: &Archive,
+    listing: &'a Listing,
+    base: &BaseEntry,
+    to: Revision,
+) -> Result<Option<&'a BaseEntry>, Error> {
+    let own = &base.header.facts;
+    let earlier = listing.bases.iter().take_while(|it| it.header.facts.timeline != own.timeline);
+    let last = earlier.filter(|it| it.header.facts.cluster == own.cluster).last();
+    let Some(last) = last.filter(|it| it.header.facts.last <= to) else { return Ok(None) };
+    let previous = last.header.facts.timeline;
+    let histories = histories_among(archive, listing, &[previous, own.timeline])?;
+    Ok(histories.is_confirmed(previous, own.timeline).then_some(last))
+}
+
+/// Like [`newest_comparable_base`], but also accepts a base backup without authentication if its
+/// timeline is confirmed to continue the restore point's. Authentication was then really disabled.
 fn newest_auth_base<'a>(
     context: &Context,
     archive: &Archive,
@@ -125,17 +145,44 @@ fn newest_auth_base<'a>(
     newer: Vec<&'a BaseEntry>,
     accepted: Option<UsersSource>,
 ) -> Result<Option<(&'a BaseEntry, Base)>, Failure> {
-    let (mut without_auth, mut unread) = (BTreeSet::new(), None);
+    let mut without_auth = Vec::new();
+    let found =
+        newest_comparable_base(context, archive, (base, own), newer, accepted, &mut without_auth)?;
+    // Comparing timelines is expensive, and changes nothing if authentication was never enabled.
+    let compared = found.as_ref().map_or(base, |(_, later)| later);
+    let matters = accepted == Some(UsersSource::Latest) || compared.is_auth_enabled()?;
+    if without_auth.is_empty() || !matters {
+        return Ok(found);
+    }
+    let histories = archive.histories(&archive.list()?)?;
+    match without_auth.into_iter().find(|it| histories.is_confirmed(own, it.header.facts.timeline))
+    {
+        Some(entry) => Ok(Some((entry, read_base(archive, entry)?))),
+        None => Ok(found),
+    }
+}
+
+/// The newest readable base backup in `newer` whose users can be compared with the restore point's;
+/// `None` if there is none. `without_auth` receives the newest base backup of each skipped timeline.
+fn newest_comparable_base<'a>(
+    context: &Context,
+    archive: &Archive,
+    (base, own): (&Base, TimelineId),
+    newer: Vec<&'a BaseEntry>,
+    accepted: Option<UsersSource>,
+    without_auth: &mut Vec<&'a BaseEntry>,
+) -> Result<Option<(&'a BaseEntry, Base)>, Failure> {
+    let mut unread = None;
     for entry in newer {
         let timeline = entry.header.facts.timeline;
-        if without_auth.contains(&timeline) {
+        if without_auth.iter().any(|it| it.header.facts.timeline == timeline) {
             continue;
         }
         match read_base(archive, entry) {
             // An etcd that was started empty creates a timeline without authentication, whatever
             // its IDs. That does not revoke any access.
             Ok(later) if timeline != own && !later.is_auth_enabled()? => {
-                without_auth.insert(timeline);
+                without_auth.push(entry);
             }
             Ok(later) => return Ok(Some((entry, later))),
             Err(Error::Store(error)) if error.kind != StoreErrorKind::NotFound => {

@@ -1,5 +1,6 @@
 //! Finds the base backup from which a restore point is restored.
 
+use super::candidates::{ambiguous, list_candidates};
 use super::lineage::infer_cluster;
 use super::point::PointSpec;
 use super::restarts::HistorySearch;
@@ -38,10 +39,10 @@ impl PointSpec {
         listing: &Listing,
     ) -> Result<ResolvedPoint, Failure> {
         self.check_cluster(listing)?;
-        let scoped = infer_cluster(context, archive, listing, self).map_err(Failure::from);
+        let point = &infer_cluster(context, archive, listing, self)?;
         let resolve = &|point: &Self| point.resolve_in_cluster(context, archive, listing);
-        let resolved =
-            scoped.and_then(|point| HistorySearch { archive, listing, point: &point, resolve }.run());
+        let resolved = HistorySearch { archive, listing, point, resolve }.run();
+        let resolved = resolved.map_err(|it| list_candidates(it, archive, listing, point));
         resolved.map_err(|failure| self.explain_time(failure))
     }
 
@@ -53,8 +54,9 @@ impl PointSpec {
     ) -> Result<BaseEntry, Failure> {
         let listing = archive.list()?;
         self.check_cluster(&listing)?;
-        let scoped = infer_cluster(context, archive, &listing, self).map_err(Failure::from);
-        let base = scoped.and_then(|point| point.select_base(&listing).cloned());
+        let point = infer_cluster(context, archive, &listing, self)?;
+        let base = point.select_base(&listing).cloned();
+        let base = base.map_err(|it| list_candidates(it, archive, &listing, &point));
         base.map_err(|failure| self.explain_time(failure))
     }
 
@@ -308,12 +310,12 @@ impl PointSpec {
     ) -> Result<(), Failure> {
         let own = entry.header.facts.timeline;
         let is_other = |base: &&BaseEntry| base.header.facts.timeline != own;
-        if let Some(base) = self.later_bases(listing, revision).into_iter().find(is_other) {
-            return Err(ambiguous_revision_error(&[entry, base], revision));
+        if self.later_bases(listing, revision).iter().any(is_other) {
+            return Err(ambiguous_revision_error(revision));
         }
         for base in self.bases_before(listing, revision).into_iter().filter(is_other) {
             if archive.log_after(base)?.last() >= revision {
-                return Err(ambiguous_revision_error(&[entry, base], revision));
+                return Err(ambiguous_revision_error(revision));
             }
         }
         Ok(())
@@ -354,7 +356,7 @@ impl PointSpec {
                      contains the earlier revisions that etcd had not compacted",
                 ))
             }
-            (reach, later) => Err(ambiguous_revision_error(&[later, reach].concat(), revision)),
+            _ => Err(ambiguous_revision_error(revision)),
         }
     }
 
@@ -448,22 +450,12 @@ impl PointSpec {
         let facts = &newest.header.facts;
         // For a time, a cluster with no earlier base backup may still be the intended one.
         let is_time = matches!(self.unscoped(), Self::Time(_));
-        let other = bases_in_scope(listing, self).find(|base| {
+        let has_other = bases_in_scope(listing, self).any(|base| {
             base.header.facts.cluster != facts.cluster && (is_time || self.matches_base(base))
         });
-        if let Some(other) = other {
-            let message = format!(
-                "the archive has matching backups of two cluster IDs, {} and {} (a restore \
-                 creates a new cluster ID)",
-                facts.cluster, other.header.facts.cluster
-            );
-            let remedy = format!(
-                "run the command again with a cluster ID: ARCHIVE@{0}, or ARCHIVE@{0}:10m for 10 \
-                 minutes ago. To select one base backup, use ARCHIVE@NAME, where NAME is the last \
-                 part of \"object\" in rekindle archive list -w json",
-                facts.cluster
-            );
-            return Err(Failure::refused(message).remedy(remedy));
+        if has_other {
+            let message = "the archive has matching backups of two cluster IDs or more";
+            return Err(ambiguous(message.to_owned()));
         }
         // Order by raft position within a timeline, because clocks may differ.
         let of_timeline = |base: &&BaseEntry| base.header.facts.timeline == facts.timeline;
@@ -473,11 +465,7 @@ impl PointSpec {
                 "revision {} exists on several timelines, because the cluster was restored",
                 facts.last
             );
-            return Err(Failure::refused(message).remedy(format!(
-                "select a timeline, for example ARCHIVE@{}:{} (restore also accepts --timeline); \
-                 rekindle archive list shows the timelines",
-                facts.timeline, facts.last
-            )));
+            return Err(ambiguous(message));
         }
         let mut in_scope: Vec<_> = bases_in_scope(listing, self).filter(of_timeline).collect();
         in_scope.sort_by_cached_key(|base| base.sort_key());
@@ -509,16 +497,8 @@ fn bases_in_scope<'a>(
     listing.bases.iter().filter(|base| point.is_in_scope(base))
 }
 
-fn ambiguous_revision_error(bases: &[&BaseEntry], revision: Revision) -> Failure {
-    let message = format!("revision {revision} exists in several clusters or timelines");
-    let facts = bases.iter().map(|base| &base.header.facts);
-    let saved: BTreeMap<_, _> = facts.map(|it| (it.timeline, format_time(it.state_at))).collect();
-    let named = saved
-        .iter()
-        .map(|(timeline, at)| format!("@{timeline}:{revision} (base backup from {at})"));
-    let named = named.collect::<Vec<_>>().join(" or ");
-    Failure::refused(message)
-        .remedy(format!("select a timeline: {named}; restore also accepts --timeline"))
+fn ambiguous_revision_error(revision: Revision) -> Failure {
+    ambiguous(format!("revision {revision} exists in several clusters or timelines"))
 }
 
 #[cfg(test)]
@@ -543,7 +523,7 @@ mod tests {
             last,
             compact: None,
             term: RaftTerm(1),
-            index: RaftIndex(revision.unsigned_abs()),
+            index: RaftIndex(revision.unsigned_abs() + 100),
             state_at: Moment(state),
             ended_at: Moment(state),
             records: 1,

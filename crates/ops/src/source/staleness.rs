@@ -1,6 +1,8 @@
 //! Checks that an archive's newest restore point is the newest that it ever had.
 
 use super::AuthPolicy;
+use super::candidates::{Candidates, ambiguous};
+use super::point::PointSpec;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::time::format_time;
@@ -67,11 +69,11 @@ pub(super) fn check_no_longer_timeline(
     context: &Context,
     archive: &Archive,
     listing: &Listing,
-    entry: &BaseEntry,
-    last: Revision,
+    (entry, last): (&BaseEntry, Revision),
+    scope: &PointSpec,
     policy: AuthPolicy,
 ) -> Result<(), Failure> {
-    match (longer_timeline_error(archive, listing, entry, last)?, policy) {
+    match (longer_timeline_error(archive, listing, entry, last, scope)?, policy) {
         (Some(failure), AuthPolicy::Enforce(_)) => return Err(failure),
         (Some(failure), AuthPolicy::Unchecked | AuthPolicy::Warn) => context.warn(failure.message),
         (None, _) => {}
@@ -81,12 +83,13 @@ pub(super) fn check_no_longer_timeline(
 
 /// Returns a refusal if another timeline of the cluster reached a higher revision than `last`. etcd
 /// started on an empty directory creates a nearly empty timeline, which is unlikely to be the one
-/// to restore.
-fn longer_timeline_error(
+/// to restore. The refusal lists the candidates in `scope`.
+pub(super) fn longer_timeline_error(
     archive: &Archive,
     listing: &Listing,
     entry: &BaseEntry,
     last: Revision,
+    scope: &PointSpec,
 ) -> Result<Option<Failure>, Failure> {
     let own = &entry.header.facts;
     let mut newest = BTreeMap::new();
@@ -99,25 +102,34 @@ fn longer_timeline_error(
             }
         }
     }
+    let mut longer = Vec::new();
     for (timeline, base) in newest {
-        let reached = archive.log_after(base)?.last().max(base.header.facts.last);
-        if reached > last {
-            let since = format_time(timeline_start(listing, own.timeline).unwrap_or(own.state_at));
-            let message = format!(
-                "the cluster's newest timeline (started {since}) reached only revision {last}, \
-                 but an older timeline reached revision {reached}: etcd was started empty, or \
-                 restored from older data"
-            );
-            let remedy = format!(
-                "select a timeline by appending it to the archive name: @{timeline}:latest has \
-                 the higher revision, and @{}:latest is the newest timeline. Alternatively, \
-                 select a restore point by time",
-                own.timeline
-            );
-            return Ok(Some(Failure::refused(message).remedy(remedy)));
-        }
+        let reached = archive.log_after(base)?.last();
+        longer.extend((reached > last).then_some((reached, timeline)));
     }
-    Ok(None)
+    if longer.is_empty() {
+        return Ok(None);
+    }
+    let histories = archive.histories(listing)?;
+    let candidates = Candidates::of_histories(archive, listing, &histories)?;
+    let rivals = candidates.not_replaced(own.cluster);
+    longer.retain(|(_, timeline)| {
+        !histories.is_confirmed(*timeline, own.timeline)
+            && rivals.iter().any(|rival| rival.id == histories.newest_of(*timeline))
+    });
+    let Some((reached, timeline)) = longer.into_iter().max() else { return Ok(None) };
+    let since = format_time(timeline_start(listing, own.timeline).unwrap_or(own.state_at));
+    let failure = ambiguous(format!(
+        "the cluster's newest timeline (started {since}) reached only revision {last}, but an \
+         older timeline reached revision {reached}: etcd was started empty, or restored from older \
+         data"
+    ));
+    if histories.newest_of(timeline) == histories.newest_of(own.timeline) {
+        // Both timelines may be one history, but that cannot be confirmed.
+        let longer = format!("{}@{timeline}:latest", archive.store().location());
+        return Ok(Some(failure.remedy(format!("use {longer} to get the later changes"))));
+    }
+    Ok(Some(candidates.explain(failure, scope)?))
 }
 
 /// The time of a timeline's first base backup.

@@ -2,16 +2,22 @@
 
 use super::LastVerified;
 use crate::doctor::{ArchiveFacts, check_archive};
-use crate::health::{Finding, Severity};
+use crate::health::{Finding, ObservedCluster, Severity};
 use jiff::Timestamp;
-use rekindle_archive::{Archive, BaseEntry, Listing};
+use rekindle_archive::Archive;
+use rekindle_archive::format::header::Moment;
 use rekindle_config::risks::{HostInfo, find_risks, other_recipients};
+use rekindle_etcd::{ClusterId, Revision};
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::source::{AuthPolicy, Source, SourceKind, SourceOptions};
+use rekindle_ops::source::{
+    AuthPolicy, CurrentBackups, LiveCluster, Source, SourceKind, SourceOptions,
+    has_restored_revisions,
+};
+use rekindle_protocol::exit::Code;
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -19,10 +25,24 @@ use std::path::Path;
 /// Number of most recent member hashes to compare.
 const WITNESSES_READ_MAX: usize = 50;
 
+/// The running cluster, according to the member with the highest revision.
+pub(super) fn live_cluster(observed: &ObservedCluster, at: Timestamp) -> Option<LiveCluster> {
+    let statuses = observed.members.iter().filter_map(|member| member.status());
+    let status = statuses.max_by_key(|status| status.header.revision)?;
+    let listed = observed.members.iter().filter(|member| member.is_listed());
+    let entries = listed.map(|member| if member.client_urls.is_empty() { 1 } else { 2 }).sum();
+    Some(LiveCluster {
+        id: ClusterId(status.header.cluster_id),
+        revision: status.header.revision,
+        observed_at: Moment(at.as_millisecond()),
+        is_restored: has_restored_revisions(status.header.revision, status.raft_index, entries),
+    })
+}
+
 /// Checks the configured archives and the risks in the backup configuration.
 pub(super) fn check_backups(
     context: &Context,
-    revision: Option<i64>,
+    live: Option<LiveCluster>,
     now: Timestamp,
     keys: &ReadKeyOptions,
     last_verified: LastVerified<'_>,
@@ -30,13 +50,13 @@ pub(super) fn check_backups(
     let Some(cluster) = context.cluster() else { return Vec::new() };
     let mut findings = Vec::new();
     for archive in &cluster.archives {
-        let facts = inspect_archive(context, archive, &cluster.name, keys, last_verified)
+        let facts = inspect_archive(context, archive, &cluster.name, live, keys, last_verified)
             .unwrap_or_else(|failure| ArchiveFacts {
                 location: archive.place.clone(),
                 access_error: Some(failure.message),
                 ..ArchiveFacts::default()
             });
-        findings.extend(check_archive(&facts, revision, now));
+        findings.extend(check_archive(&facts, live.map(|live| live.revision), now));
     }
     let device = |path: &Path| {
         path.ancestors()
@@ -61,6 +81,7 @@ fn inspect_archive(
     context: &Context,
     archive: &rekindle_config::Archive,
     cluster: &str,
+    live: Option<LiveCluster>,
     keys: &ReadKeyOptions,
     last_verified: LastVerified<'_>,
 ) -> Result<ArchiveFacts, Failure> {
@@ -75,46 +96,38 @@ fn inspect_archive(
         None => opened,
     };
     let listing = opened.list()?;
-    let Some(last) = listing.bases.iter().max_by_key(|base| base.header.facts.state_at) else {
+    let Some(current) = CurrentBackups::read(context, &opened, &listing, live)? else {
         return Ok(facts);
     };
+    let dated = |revision: Revision, time: Moment| {
+        Some((revision.get(), Timestamp::from_millisecond(time.0).unwrap_or_default()))
+    };
+    facts.newest = dated(current.newest.0, current.newest.1);
+    facts.expected_revision = current.expected_revision.map(Revision::get);
+    facts.ambiguity = current.ambiguity.map(|refusal| refusal.message);
+    let without_backup = live.filter(|live| live.id != current.cluster);
+    facts.other_cluster = without_backup.map(|live| (live.id, current.cluster));
     if facts.decrypt_error.is_some() {
-        let base = &last.header.facts;
-        let time = Timestamp::from_millisecond(base.state_at.0).unwrap_or_default();
-        facts.newest = Some((base.last.get(), time));
-        facts.highest_revision = highest_revision(&opened, &listing).ok().flatten();
         return Ok(facts);
     }
     let store = StorageOptions::default();
     // The point is only reported, not restored, so revoked access does not matter.
     let auth_policy = AuthPolicy::Unchecked;
     let access = SourceOptions { store: &store, spool: None, keys, point: None, auth_policy };
-    if let SourceKind::Base(base) =
-        Source::open_any(context, Path::new(&archive.place), None, &access)?.kind
-    {
-        let time = Timestamp::from_millisecond(base.time().0).unwrap_or_default();
-        facts.newest = Some((base.revision().get(), time));
+    let latest = format!("{}@{}:latest", archive.place, current.cluster);
+    match Source::open_any(context, Path::new(&latest), None, &access).map(|source| source.kind) {
+        Ok(SourceKind::Base(base)) => facts.newest = dated(base.revision(), base.time()),
+        Ok(_) => {}
+        // For example, two histories conflict within one timeline.
+        Err(Failure { code: Code::Refused, message, remedy, .. }) => {
+            let choices = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
+            facts.ambiguity.get_or_insert(message + &choices);
+        }
+        Err(failure) => return Err(failure),
     }
-    facts.highest_revision = highest_revision(&opened, &listing)?;
     facts.hash_mismatch = find_hash_mismatch(&opened)?;
     facts.verified_at = last_verified(opened.store(), cluster);
     Ok(facts)
-}
-
-/// The highest revision in any timeline of the archive.
-fn highest_revision(archive: &Archive, listing: &Listing) -> Result<Option<i64>, Failure> {
-    let mut newest: BTreeMap<_, &BaseEntry> = BTreeMap::new();
-    for base in &listing.bases {
-        let known = newest.entry(base.header.facts.timeline).or_insert(base);
-        if known.header.facts.last < base.header.facts.last {
-            *known = base;
-        }
-    }
-    let mut highest = None;
-    for base in newest.into_values() {
-        highest = highest.max(Some(archive.log_after(base)?.last().get()));
-    }
-    Ok(highest)
 }
 
 /// Finds two members whose recent hashes of one revision differ. Returns their IDs and the

@@ -21,6 +21,7 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::procedure::{self, Procedure};
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
+use rekindle_ops::source::CurrentBackups;
 use rekindle_ops::text::group_digits;
 use rekindle_ops::time::format_time;
 use rekindle_os::exec::shell_quote;
@@ -101,6 +102,27 @@ impl<'a> RunbookArchive<'a> {
         &self.archive.place
     }
 
+    /// Why a restore of `latest` would be refused, with the candidates.
+    fn ambiguity(&self, context: &Context) -> Option<String> {
+        let opened = self.opened.as_ref().ok()?;
+        let keys = ReadKeyOptions::default();
+        let unlocked = opened.is_encrypted().then(|| unlock(context, opened.clone(), &keys).ok());
+        let archive = unlocked.flatten().unwrap_or_else(|| opened.clone());
+        let current =
+            CurrentBackups::read(context, &archive, &archive.list().ok()?, None).ok()??;
+        current.ambiguity.map(|refusal| refusal.message)
+    }
+
+    /// The newest base backup, as an item of the archive's section.
+    fn newest_base(opened: &Archive) -> Option<String> {
+        let listing = opened.list().ok()?;
+        let facts = &listing.bases.last()?.header.facts;
+        let (revision, at) = (group_digits(facts.last.get()), format_time(facts.state_at));
+        Some(format!(
+            "Newest base backup at the time of printing: revision {revision}, taken at {at}"
+        ))
+    }
+
     fn section(&self, context: &Context) -> String {
         let rekindle_config::Archive { name, place, store, identities, .. } = self.archive;
         let mut text = format!("\n## Archive {name}: `{place}`\n\n");
@@ -127,16 +149,8 @@ impl<'a> RunbookArchive<'a> {
                     opened.id(),
                     opened.fingerprint()
                 ));
-                if let Some(base) =
-                    opened.list().ok().and_then(|listing| listing.bases.last().cloned())
-                {
-                    let facts = &base.header.facts;
-                    let (revision, at) =
-                        (group_digits(facts.last.get()), format_time(facts.state_at));
-                    line(&format!(
-                        "Newest base backup at the time of printing: revision {revision}, taken \
-                         at {at}"
-                    ));
+                if let Some(newest) = Self::newest_base(opened) {
+                    line(&newest);
                 }
                 opened.is_encrypted()
             }
@@ -153,6 +167,10 @@ impl<'a> RunbookArchive<'a> {
                 true
             }
         };
+        if let Some(why) = self.ambiguity(context) {
+            let why = why.replace("\n  ", "\n  - ");
+            line(&format!("**At the time of printing, a restore required a choice**: {why}"));
+        }
         if !is_encrypted {
             line("Not encrypted: anyone who can read this location can restore from it");
             return text;

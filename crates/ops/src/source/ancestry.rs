@@ -1,0 +1,95 @@
+//! Evidence of where a cluster came from. A restore writes nothing to the archive and leaves no mark
+//! in the database, so the evidence is in the base backups of the new cluster.
+
+use rekindle_archive::{Archive, BaseEntry, BaseRecords, read_base};
+use rekindle_etcd::{Backend, RaftTerm, RecordKey, Records, Revision};
+use std::collections::BTreeMap;
+
+/// Raft entries that a cluster needs at least to start: one adds a member, and one publishes its
+/// client URLs.
+const MIN_MEMBER_ENTRIES: u64 = 2;
+/// An upper bound of those entries, which saves reading the member list in most cases.
+const MAX_MEMBER_ENTRIES: u64 = 32;
+/// Number of a base backup's oldest records that are compared with those of another.
+const COMPARED_RECORDS: usize = 64;
+
+/// Whether a cluster has more revisions than its raft log can have created, which proves a restore.
+/// An entry creates at most one revision. A restore keeps the revisions, but starts a new log.
+///
+/// `member_entries` is the number of members plus the number of those that have client URLs. The
+/// first leader's empty entry makes up for revision 1, which no entry creates.
+#[must_use]
+pub fn has_restored_revisions(revision: i64, raft_index: u64, member_entries: u64) -> bool {
+    let is_known = revision > Revision::FIRST.get() && raft_index > 0;
+    is_known && raft_index < revision.unsigned_abs().saturating_add(member_entries)
+}
+
+/// Whether a base backup proves that its cluster was restored.
+pub(super) fn shows_restore(archive: &Archive, base: &BaseEntry) -> bool {
+    let facts = &base.header.facts;
+    let proves = |entries| has_restored_revisions(facts.last.get(), facts.index.0, entries);
+    // etcd 3.4, whose database has no term, may add a member without saving the index.
+    let is_index_exact = facts.term != RaftTerm::default();
+    proves(MIN_MEMBER_ENTRIES)
+        || is_index_exact
+            && proves(MAX_MEMBER_ENTRIES)
+            && member_entries(archive, base).is_some_and(proves)
+}
+
+fn member_entries(archive: &Archive, base: &BaseEntry) -> Option<u64> {
+    let frame = read_base(archive, base).ok()?.frame;
+    let members = Backend::open(&frame).ok()?.facts().ok()?.members;
+    let started = members.iter().filter(|member| !member.client_urls.is_empty()).count();
+    Some(members.len().saturating_add(started) as u64)
+}
+
+/// Whether the records prove that the cluster of `later` does not descend from that of `earlier`.
+/// False if either cannot be read, or if compaction has removed the evidence.
+pub(super) fn is_unrelated(archive: &Archive, later: &BaseEntry, earlier: &BaseEntry) -> bool {
+    let facts = &later.header.facts;
+    // The cluster's own raft log cannot have created the revisions up to this one.
+    let inherited = facts.last.get().saturating_sub_unsigned(facts.index.0);
+    let Some(own) = oldest_records(archive, later) else { return false };
+    let starts_at_creation = facts.compact.is_none()
+        && own.keys().next().is_some_and(|key| Some(key.revision) == Revision::FIRST.later(1));
+    let other = oldest_records(archive, earlier).unwrap_or_default();
+    let first_shared = own.iter().find_map(|(key, value)| Some((key, value, other.get(key)?)));
+    first_shared.is_some_and(|(key, own, other)| {
+        own != other && (starts_at_creation || key.revision.get() <= inherited)
+    })
+}
+
+/// The oldest records of a base backup, without the empty ones of a revision bump or an erasure.
+fn oldest_records(archive: &Archive, entry: &BaseEntry) -> Option<BTreeMap<RecordKey, Vec<u8>>> {
+    let mut records = BaseRecords::new(archive, entry, &read_base(archive, entry).ok()?).ok()?;
+    let mut oldest = BTreeMap::new();
+    while oldest.len() < COMPARED_RECORDS
+        && let Some(pair) = records.next_record().ok()?
+    {
+        if !pair.value.is_empty() {
+            oldest.insert(RecordKey::parse(pair.key).ok()?, pair.value.to_vec());
+        }
+    }
+    Some(oldest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_restore_gives_more_revisions_than_raft_entries() {
+        for (case, revision, index, member_entries, want) in [
+            ("started empty", 1, 4, 2, false),
+            ("empty etcd 3.4, index not saved", 1, 0, 2, false),
+            ("100 puts, no entry for the cluster version", 101, 103, 2, false),
+            ("100 puts to three members", 101, 108, 6, false),
+            ("restored at revision 4", 4, 3, 2, true),
+            ("three members restored at revision 4, then 10 puts", 14, 18, 6, true),
+            ("bumped", 1_000_000_042, 900_000, 2, true),
+            ("unknown index", 50, 0, 2, false),
+        ] {
+            assert_eq!(has_restored_revisions(revision, index, member_entries), want, "{case}");
+        }
+    }
+}
