@@ -103,6 +103,12 @@ pub enum CaptureEvent {
     },
     /// The members' hashes differ.
     Disagreement(Disagreement),
+    /// No member hash is available without a long scan. It is reported once.
+    HashScanSkipped {
+        /// Whether the members remember the hashes of their compactions, so that later ones will
+        /// provide hashes.
+        awaits_compactions: bool,
+    },
     /// The HashKV check could not run.
     HashCheckFailed {
         /// The error message.
@@ -191,6 +197,8 @@ pub enum Notice {
         archive: usize,
         /// ID of the new timeline.
         timeline: TimelineId,
+        /// Whether the only reason is that this host cannot read the archive's change log.
+        is_unconfirmed: bool,
     },
     /// The watched member stopped responding, so capture switches to another member.
     MemberUnresponsive {

@@ -10,6 +10,7 @@ mod opener;
 mod record_sync;
 mod requests;
 mod respawn;
+mod restarts;
 mod state_dir;
 mod unattended;
 

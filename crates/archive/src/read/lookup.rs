@@ -16,7 +16,7 @@ use crate::format::filter::{self, KeyHash};
 use crate::format::header::Moment;
 use crate::format::{FormatError, TimelineId};
 use crate::names;
-use crate::plan::cover::{SegmentEntry, cover, superseded};
+use crate::plan::cover::{SegmentEntry, superseded};
 use crate::plan::entry::BaseEntry;
 use crate::store::{ListedObject, StoreErrorKind};
 use rekindle_etcd::{KeyValue, RecordKey, Records, Revision};
@@ -164,22 +164,19 @@ impl Archive {
         Ok(found)
     }
 
-    /// Finds all versions of a key up to revision `to`, in a timeline and its ancestors.
+    /// Finds all versions of a key in these timelines, each up to the given revision.
     ///
     /// # Errors
     /// [`Error::Store`] if a storage request fails. Corrupt, undecryptable or conflicting objects
     /// are reported in [`KeyVersions::warnings`].
     pub fn versions(
         &self,
-        timeline: TimelineId,
-        to: Revision,
+        timelines: &[(TimelineId, Revision)],
         key: &[u8],
     ) -> Result<KeyVersions, Error> {
         let query = KeyQuery::new([&key.to_vec()]);
         let (mut all, mut doubts) = (BTreeMap::new(), Vec::new());
-        let mut next = Some((timeline, to));
-        let mut seen = BTreeSet::new();
-        while let Some((timeline, to)) = next.filter(|(timeline, _)| seen.insert(*timeline)) {
+        for &(timeline, to) in timelines {
             let (packs, log) = self.record_objects(timeline)?;
             let segments =
                 log.iter().map(|it| ListedObject { name: it.name.clone(), bytes: it.bytes });
@@ -205,7 +202,6 @@ impl Archive {
                 let known = all.entry(key).or_insert((value, when));
                 known.1 = known.1.more_precise(when);
             }
-            next = self.parent_of(timeline)?.map(|(parent, fork)| (parent, fork.min(to)));
         }
         let found = all.into_iter().map(|(key, (value, when))| (FoundRecord { key, value }, when));
         Ok(KeyVersions { found: found.collect(), warnings: doubts })
@@ -248,26 +244,13 @@ impl Archive {
         Ok(forks.map(|fork| fork.into_error(self)).collect())
     }
 
-    /// Calls `visit` for each logged record after revision `after` up to `to`, in order. Returns
-    /// false without calling it if the log is incomplete or a base backup contradicts it.
-    ///
-    /// # Errors
-    /// Fails if a segment cannot be read or `visit` fails.
-    pub fn for_each_change<E: From<Error>>(
+    /// Calls `visit` once for each record in consecutive slices of packs and segments, in order.
+    pub(crate) fn for_each_record_in<E: From<Error>>(
         &self,
-        timeline: TimelineId,
-        after: Revision,
-        to: Revision,
+        slices: impl Iterator<Item = TailSlice>,
         mut visit: impl FnMut(RecordKey, &[u8]) -> Result<(), E>,
-    ) -> Result<bool, E> {
-        let Some(first) = after.later(1).filter(|first| *first <= to) else { return Ok(true) };
-        let erased = ErasedObjects::read(self)?;
-        let log = erased.readable_segments(&self.inventory(std::iter::once(timeline))?, timeline);
-        let Ok(pieces) = cover(&log, first, to) else { return Ok(false) };
-        if !self.conflicts_in(timeline, &[(first, to)])?.is_empty() {
-            return Ok(false);
-        }
-        let objects = pieces.iter().map(TailSlice::from).map(|piece| {
+    ) -> Result<(), E> {
+        let objects = slices.map(|piece| {
             let listed = ListedObject { name: piece.name.clone(), bytes: piece.bytes };
             (piece, listed)
         });
@@ -289,7 +272,7 @@ impl Archive {
                 }
             }
         }
-        Ok(true)
+        Ok(())
     }
 }
 

@@ -52,7 +52,7 @@ use walk::{SnapshotWalker, WalkResult, WalkTotals};
 /// The number of threads that hash and compress blocks.
 const WORKERS: usize = 2;
 /// The capacity of the queues between threads, in blocks.
-const QUEUE_CAPACITY: usize = 4;
+const QUEUE_CAPACITY: usize = 2;
 /// The time limit for publishing a base backup, in milliseconds. Half of prune's grace period for
 /// unreferenced objects.
 pub(crate) const TIME_LIMIT_MS: i64 = 12 * 60 * 60 * 1000;
@@ -201,6 +201,8 @@ pub struct PublishedBase {
     /// Whether the backup started a timeline only for lack of evidence that it continues the
     /// previous one. Nothing indicates a rollback.
     pub is_unconfirmed: bool,
+    /// Whether the backup started a timeline because the cluster has left the previous one.
+    pub has_diverged: bool,
 }
 
 /// A base backup whose data is written but that is not published yet. Dropping it unpublished
@@ -216,6 +218,7 @@ pub struct PreparedBase<'a> {
     table: Option<TableWriter>,
     unreadable: Vec<Error>,
     is_unconfirmed: bool,
+    has_diverged: bool,
     is_published: bool,
 }
 
@@ -288,6 +291,7 @@ pub fn prepare_base<'a, S: ReadAt>(
                 let mut prepared = made.prepare(*request, backend, facts, began, comparison)?;
                 (prepared.unreadable, prepared.is_unconfirmed) =
                     (unreadable, choice.is_unconfirmed());
+                prepared.has_diverged = choice.has_diverged();
                 return Ok(prepared);
             }
         }
@@ -609,6 +613,7 @@ impl WrittenRecords {
             table,
             unreadable,
             is_unconfirmed: false,
+            has_diverged: false,
             is_published: published,
         };
         if prepared.base.live_records() != Some(records) {
@@ -677,6 +682,7 @@ impl PreparedBase<'_> {
             objects: self.written.len(),
             comparison: self.comparison.clone(),
             is_unconfirmed: self.is_unconfirmed,
+            has_diverged: self.has_diverged,
         })
     }
 

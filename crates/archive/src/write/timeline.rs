@@ -63,6 +63,11 @@ impl TimelineChoice {
         matches!(self, Self::Start(origin) if origin.reason == UNCONFIRMED_REASON)
     }
 
+    /// Whether the cluster is known to have left an earlier timeline.
+    pub(super) fn has_diverged(&self) -> bool {
+        matches!(self, Self::Start(origin) if origin.parent.is_some()) && !self.is_unconfirmed()
+    }
+
     /// Returns the timeline's ID, and creates the timeline if necessary.
     pub(super) fn open(
         &self,

@@ -3,11 +3,12 @@
 use super::api::Error;
 use super::bases::SpooledSnapshot;
 use super::shared::WorkerReport;
+use super::standby::BaseDemand;
 use super::writer::WriterCommand;
 use super::{ArchiveHandle, Driver, witness};
 use crate::machine::events::{Event, WatchUpdate};
 use crate::status::{CaptureEvent, Notice};
-use rekindle_archive::{Archive, LogEnd, PublishedBase};
+use rekindle_archive::{Archive, ClaimHandle, LogEnd, PublishedBase};
 use rekindle_etcd::Revision;
 
 impl Driver {
@@ -27,6 +28,9 @@ impl Driver {
             WorkerReport::Auth(auth) => {
                 let now = (auth.enabled, auth.revision);
                 let before = self.auth.replace(now);
+                if before.is_some_and(|before| before != now) {
+                    self.observed.lock().base_demand = Some(BaseDemand::auth_changed((self.now)()));
+                }
                 let follows = self.journal.newest().is_some();
                 let is_known = bases_cover_auth(now, before, self.journal.auth(), follows);
                 Ok(Some(Event::Auth { auth, wants_base: !is_known && before != Some(now) }))
@@ -38,10 +42,7 @@ impl Driver {
                 emit(event);
                 Ok(None)
             }
-            WorkerReport::Hashed(Err(cause)) => {
-                emit(CaptureEvent::HashCheckFailed { cause });
-                Ok(Some(Event::HashFailed))
-            }
+            WorkerReport::Hashed(Err(reason)) => Ok(Some(self.on_no_hashes(reason, emit))),
             WorkerReport::Hashed(Ok(check)) => Ok(Some(self.on_hashes(check, emit))),
             WorkerReport::Stored { archive, records, bytes } => {
                 if let Some(ArchiveHandle { status, .. }) = self.destinations.get_mut(archive) {
@@ -64,7 +65,11 @@ impl Driver {
                 }
                 Ok(Some(Event::LogCompared { archive, is_continued }))
             }
-            WorkerReport::Opened { archive, log } => Ok(self.on_opened(archive, log)),
+            WorkerReport::ClaimReleased { archive } => self.link_as_standby(archive).map(|()| None),
+            WorkerReport::Opened { archive, log, claim } => {
+                self.on_claimed(archive, claim, emit)?;
+                Ok(self.on_opened(archive, log))
+            }
             WorkerReport::Snapshot(taken) => {
                 let SpooledSnapshot { revision, compact_revision: compact, .. } = *taken;
                 self.snapshot = Some(taken);
@@ -76,8 +81,15 @@ impl Driver {
 
     /// Records that another host writes to an archive.
     fn on_standby(&mut self, archive: usize) -> Result<(), Error> {
-        let Some(destination) = self.destinations.get_mut(archive) else { return Ok(()) };
-        destination.status.is_standby = true;
+        if let Some(destination) = self.destinations.get_mut(archive) {
+            destination.status.is_standby = true;
+        }
+        self.link_as_standby(archive)
+    }
+
+    /// Records in the journal which timeline another host writes, or wrote last.
+    fn link_as_standby(&mut self, archive: usize) -> Result<(), Error> {
+        let Some(destination) = self.destinations.get(archive) else { return Ok(()) };
         let there = destination.archive.as_ref().map(Archive::id).zip(destination.current_timeline);
         // The other host may not have noticed yet that the cluster has left this
         // timeline.
@@ -87,6 +99,25 @@ impl Driver {
             self.journal.link_as_standby(archive, timeline)?;
             if self.journal.linked_timeline(archive) != Some(timeline) {
                 self.journal.limit_link(archive)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the claim on a newly opened archive. After a takeover, moves the buffered changes to
+    /// the journal: the previous writer may have written them, and only the journal is compared
+    /// with its change log.
+    fn on_claimed(
+        &mut self,
+        archive: usize,
+        claim: Option<ClaimHandle>,
+        emit: &mut dyn FnMut(CaptureEvent),
+    ) -> Result<(), Error> {
+        let Some(destination) = self.destinations.get_mut(archive) else { return Ok(()) };
+        destination.claim = claim;
+        if destination.status.is_standby {
+            for action in self.machine.flush(self.event_time())? {
+                self.execute(action, emit)?;
             }
         }
         Ok(())
@@ -102,12 +133,15 @@ impl Driver {
         let journal = left.map_or(&self.journal, |(retired, _)| &retired.journal);
         let is_marked =
             timeline.is_some() && id.and_then(|id| self.journal.linked_timeline(id)) == timeline;
-        if let Some((timeline, last)) = timeline.zip(journal.last()) {
-            let view = journal.view(timeline, last);
+        if let Some(timeline) = timeline {
+            let view = journal.view(timeline, journal.last().unwrap_or_default());
             if !is_marked && left.is_none() {
-                self.send_command(archive, WriterCommand::Compare(view.clone()));
+                let view = view.clone().with_watched(self.machine.watched_period());
+                self.send_command(archive, WriterCommand::Compare(view));
             }
-            self.send_command(archive, WriterCommand::ResumeMerging(view));
+            if journal.last().is_some() {
+                self.send_command(archive, WriterCommand::ResumeMerging(view));
+            }
         }
         let has_hole = log.is_some_and(|log| log.has_gap);
         // A base backup may have been saved by another process while this host could not write the
@@ -130,7 +164,7 @@ impl Driver {
         check: witness::HashCheckResult,
         emit: &mut dyn FnMut(CaptureEvent),
     ) -> Event {
-        let witness::HashCheckResult { revision, hashes, lagging, scan_time: took } = check;
+        let witness::HashCheckResult { revision, hashes, lagging, source } = check;
         let members = hashes.len();
         let disagreement = witness::find_disagreement(&hashes);
         let judgement = witness::HashVerdict::from_hashes(&hashes);
@@ -140,7 +174,27 @@ impl Driver {
             None => CaptureEvent::HashesMatch { members, revision, lagging },
         });
         self.hashes = hashes.into();
-        Event::Hashed { revision, took, suspects: judgement.suspects }
+        Event::Hashed { revision, source, suspects: judgement.suspects }
+    }
+
+    /// Reports why a HashKV check has no result.
+    fn on_no_hashes(
+        &mut self,
+        reason: witness::NoHashes,
+        emit: &mut dyn FnMut(CaptureEvent),
+    ) -> Event {
+        match reason {
+            witness::NoHashes::Failed(cause) => {
+                emit(CaptureEvent::HashCheckFailed { cause });
+                Event::HashFailed
+            }
+            witness::NoHashes::ScanTooLong { awaits_compactions } => {
+                if !std::mem::replace(&mut self.has_reported_skipped_scan, true) {
+                    emit(CaptureEvent::HashScanSkipped { awaits_compactions });
+                }
+                Event::HashUnavailable
+            }
+        }
     }
 
     /// Handles the result of a base backup.
@@ -167,16 +221,22 @@ impl Driver {
                 if moved {
                     let _ = destination.commands.send(WriterCommand::Reopen);
                 }
+                // Without a journal, a rollback is noticed only by the base backup.
+                if written.has_diverged && !begins {
+                    emit(CaptureEvent::Notice(Notice::Diverged { at: revision }));
+                }
+                let is_unconfirmed = written.is_unconfirmed;
                 emit(CaptureEvent::BaseWritten { archive, written });
                 if let Some(timeline) = timeline.filter(|_| moved && destination.timeline.is_some())
                 {
-                    emit(CaptureEvent::Notice(Notice::NewTimeline { archive, timeline }));
+                    let notice = Notice::NewTimeline { archive, timeline, is_unconfirmed };
+                    emit(CaptureEvent::Notice(notice));
                 }
             }
             Err(rekindle_archive::Error::WriterSuperseded { host, .. }) => {
                 // Another host has started writing to the archive, so this host stands by.
                 destination.status.is_standby = true;
-                let _ = destination.commands.send(WriterCommand::Reopen);
+                let _ = destination.commands.send(WriterCommand::StandBy);
                 emit(CaptureEvent::StandingBy { archive, host });
             }
             Err(error) => emit(CaptureEvent::BaseFailed { archive, error }),

@@ -75,7 +75,7 @@ fn switches_take_true_and_false() {
 fn unneeded_flags_are_ignored_only_where_that_cannot_mislead() {
     check_same("--endpoints a --cacert c --cert c --key k status f", "status f");
     check_same("archive forget a k --key k2 --user u", "archive forget a k");
-    check_same("archive list a --identity k", "archive list a");
+    check_same("archive probe a --identity k", "archive probe a");
     assert!(check_syntax("rekindle agent --endpoints a").is_err());
     let root = ignored::add_to(definition());
     for command in root.find_subcommand("archive").unwrap().get_subcommands() {

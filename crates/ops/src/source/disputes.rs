@@ -2,6 +2,7 @@
 
 use super::AuthPolicy;
 use super::point::PointSpec;
+use super::restarts::histories_among;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::time::format_time;
@@ -36,7 +37,33 @@ pub(super) fn ensure_undisputed(
     )))
 }
 
-/// Checks whether users or roles changed after the timeline's last base backup. The change log
+/// The last base backup before a change of users or roles that no base backup of the history of
+/// `entry` contains. `None` if there is no such change.
+fn base_before_lost_auth_change<'a>(
+    archive: &Archive,
+    listing: &'a Listing,
+    entry: &'a BaseEntry,
+) -> Result<Option<&'a BaseEntry>, Error> {
+    let (own, cluster) = (entry.header.facts.timeline, entry.header.facts.cluster);
+    let timeline = |base: &BaseEntry| base.header.facts.timeline;
+    let newest_first = listing.bases.iter().rev().filter(|it| it.header.facts.cluster == cluster);
+    let last = newest_first.clone().find(|it| timeline(it) == own).unwrap_or(entry);
+    let later: Vec<_> = newest_first.take_while(|it| timeline(it) != own).collect();
+    let histories = |other| histories_among(archive, listing, &[own, other]);
+    if archive.users_changed_after(last)? {
+        // After a restart of `capture`, the next timeline's first base backup has the change.
+        match later.last().map(|it| timeline(it)) {
+            Some(next) if histories(next)?.is_confirmed(own, next) => {}
+            _ => return Ok(Some(last)),
+        }
+    }
+    let Some(&newest) = later.first() else { return Ok(None) };
+    let is_lost = archive.users_changed_after(newest)?
+        && histories(timeline(newest))?.newest_of(own) == timeline(newest);
+    Ok(is_lost.then_some(newest))
+}
+
+/// Checks whether users or roles changed after the history's last base backup. The change log
 /// records that they changed, but not how. `base` holds the users that would be restored.
 pub(super) fn check_auth_changes_in_log(
     context: &Context,
@@ -49,12 +76,9 @@ pub(super) fn check_auth_changes_in_log(
     if matches!(policy, AuthPolicy::Unchecked | AuthPolicy::Enforce(Some(UsersSource::Point))) {
         return Ok(());
     }
-    let timeline = entry.header.facts.timeline;
-    let last =
-        listing.bases.iter().rfind(|it| it.header.facts.timeline == timeline).unwrap_or(entry);
-    match archive.users_changed_after(last) {
-        Ok(true) => {}
-        Ok(false) => return Ok(()),
+    let last = match base_before_lost_auth_change(archive, listing, entry) {
+        Ok(Some(last)) => last,
+        Ok(None) => return Ok(()),
         Err(Error::Store(error)) if error.kind != StoreErrorKind::NotFound => {
             return Err(error.into());
         }
@@ -67,7 +91,7 @@ pub(super) fn check_auth_changes_in_log(
             ));
             return Ok(());
         }
-    }
+    };
     let since = format_time(last.header.facts.state_at);
     if base.is_auth_enabled()? {
         context.warn(format!(

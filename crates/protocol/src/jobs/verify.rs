@@ -16,6 +16,8 @@ pub struct VerifyOutput {
     pub restore_points_verified: usize,
     /// Number of member hashes that match the archive.
     pub witnesses: usize,
+    /// Number of member hashes whose state the verified restore points cannot reproduce.
+    pub witnesses_not_compared: usize,
     /// Result for each restore point.
     pub restore_points: Vec<VerifiedPoint>,
     /// Problems found.
@@ -87,6 +89,8 @@ pub struct SkippedComparison {
 pub struct LogSpan {
     /// Timeline of the range.
     pub timeline: String,
+    /// Newest timeline of the range's history. Equal for timelines that only restarts separate.
+    pub history: String,
     /// First revision.
     pub first: i64,
     /// Last revision.
@@ -101,6 +105,8 @@ pub struct LogSpan {
 pub struct LogGap {
     /// Timeline of the range.
     pub timeline: String,
+    /// Newest timeline of the range's history. Equal for timelines that only restarts separate.
+    pub history: String,
     /// First missing revision.
     pub first: i64,
     /// Last missing revision.

@@ -86,7 +86,7 @@ fn key_history_reports_fork() {
         let (following, _, start) = written_twice(third, bytes);
         let archive = &following.saving.archive;
         let timeline = following.writer.timeline();
-        let versions = |to: i64| archive.versions(timeline, revision(to), b"/key/2").unwrap();
+        let versions = |to: i64| archive.versions(&[(timeline, revision(to))], b"/key/2").unwrap();
         assert!(!versions(start + 4).found.is_empty());
         let named: Vec<_> = versions(start + 4).warnings.iter().map(ToString::to_string).collect();
         assert_eq!(named.len(), usize::from(parted), "{named:?}");

@@ -3,8 +3,8 @@
 use super::following::{Following, a_place, follow_and_merge, segments};
 use crate::keyspaces::{HOST, cut, now, now_is, read_back, read_up_to, revision, unwatched};
 use rekindle_archive::{
-    Archive, Error, FindingKind, PruneRequest, RetentionPolicy, Store, Transfer, Verdict,
-    Verification, VerificationLevel, VerifyRequest, plan_prune, read_base,
+    Archive, Error, FindingKind, HistoryReader, PruneRequest, RetentionPolicy, Store, Transfer,
+    Verdict, Verification, VerificationLevel, VerifyRequest, plan_prune, read_base,
 };
 use std::path::Path;
 
@@ -155,7 +155,9 @@ fn key_lookup_uses_substitute_segments() {
             between.push((key, value.to_vec()));
             Ok::<_, Error>(())
         };
-        assert!(archive.for_each_change(timeline, entry.header.facts.last, end, show).unwrap());
+        let listing = archive.list().unwrap();
+        let history = HistoryReader::new(&archive, &listing).unwrap();
+        assert!(history.for_each_change(timeline, entry.header.facts.last, end, show).unwrap());
         (found, between)
     };
     let before = look();

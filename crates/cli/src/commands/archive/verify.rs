@@ -6,8 +6,8 @@ use crate::args::{OutputArgs, StoreArgs};
 use crate::output::print_report;
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_archive::{
-    Archive, Finding, FindingKind, PointResult as RestorePoint, Traffic, Verdict, Verification,
-    VerificationLevel, VerifyProgress, VerifyRequest,
+    Archive, Finding, FindingKind, HistoryReader, PointResult as RestorePoint, Traffic, Verdict,
+    Verification, VerificationLevel, VerifyProgress, VerifyRequest,
 };
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
@@ -93,7 +93,10 @@ pub(super) fn run(context: &Context, args: &VerifyArgs) -> Result<(), Failure> {
     }
 
     let log = match request.only {
-        None => Some(summarize_log(&archive, &archive.list()?)?),
+        None => {
+            let listing = archive.list()?;
+            Some(summarize_log(&archive, &listing, &HistoryReader::new(&archive, &listing)?)?)
+        }
         Some(_) => None,
     };
 
@@ -171,6 +174,7 @@ fn verdict_output(verdict: &Verdict, level: VerificationLevel, log: Option<LogSu
         restore_points_good: good,
         restore_points_verified: all,
         witnesses: verdict.matching_witnesses,
+        witnesses_not_compared: verdict.incomparable_witnesses,
         restore_points: verdict.points.iter().map(verified_point).collect(),
         findings: verdict.findings.iter().map(verify_finding).collect(),
         not_compared: verdict.not_compared.iter().map(skipped).collect(),
@@ -195,6 +199,25 @@ fn verdict_word(verdict: &Verdict) -> String {
     worst_finding(verdict).map_or_else(|| "OK".to_owned(), |word| word.to_string())
 }
 
+/// Describes the comparison with the member hashes. Mismatches are listed as findings.
+fn member_hashes_line(verdict: &Verdict) -> String {
+    let mut line = match verdict.matching_witnesses {
+        0 if verdict.has(FindingKind::HashMismatch) => "none matches the archive".to_owned(),
+        0 => {
+            "none compared; verification relies on the comparison with each base backup".to_owned()
+        }
+        count => format!(
+            "the archive matches {} HashKV value(s) reported by etcd members",
+            group_digits(count)
+        ),
+    };
+    if verdict.incomparable_witnesses > 0 {
+        let count = group_digits(verdict.incomparable_witnesses);
+        line += &format!("; {count} value(s) need history that these restore points lack");
+    }
+    line
+}
+
 /// Formats the summary rows and the change log rows `log` as one aligned block, then the findings.
 fn verdict_text(
     verdict: &Verdict,
@@ -205,12 +228,8 @@ fn verdict_text(
     let mut rows =
         vec![("verdict", verdict_word(verdict)), ("level", level_name(level).to_owned())];
     rows.push(("restore points", points_line(verdict, &intact)));
-    if verdict.matching_witnesses > 0 {
-        let line = format!(
-            "the archive matches {} HashKV value(s) reported by etcd members",
-            group_digits(verdict.matching_witnesses)
-        );
-        rows.push(("member hashes", line));
+    if level == VerificationLevel::HashVerified {
+        rows.push(("member hashes", member_hashes_line(verdict)));
     }
     let erased = intact.iter().filter(|point| point.entry.header.facts.has_erased).count();
     if erased > 0 {

@@ -4,6 +4,7 @@ use super::flags::{KubernetesArgs, SourceArgs};
 use crate::args::{OtherStoreArgs, OutputArgs, StoreArgs};
 use crate::output::{Format, LineWriter};
 use clap::Args as ClapArgs;
+use rekindle_archive::HistoryReader;
 use rekindle_browse::{
     ChangeKind, Comparison, DiffTotals, Difference, Differences, DigestSeed, Entry, FieldChange,
     KeyFilter, KeyGroup, KeyGrouper, KeyMetadata, Keyspace, RevisionDiff, Secrets, StoredValue,
@@ -29,7 +30,7 @@ use std::path::PathBuf;
 ///
 /// A key is marked + if only B has it, - if only A has it, and ~ if its value or lease differs. A
 /// summary groups Kubernetes objects by kind and namespace, and other keys by prefix. For two
-/// restore points on the same timeline of an archive, only the change log between them is read. In
+/// restore points in the same history of an archive, only the change log between them is read. In
 /// that case, a rewritten key counts as changed even if its value is the same.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct DiffArgs {
@@ -88,22 +89,29 @@ pub(crate) fn run(context: &Context, args: &DiffArgs) -> Result<(), Failure> {
     ignore_early_stop(report.print())
 }
 
-/// Computes the differences from the change log. Returns `None` unless both sources are on one
-/// timeline of an archive and the log between them is complete.
+/// Computes the differences from the change log. Returns `None` unless both sources are in one
+/// history of an archive, which has every revision between them.
 fn diff_from_log(
     a: &BrowseSource,
     b: &BrowseSource,
     key_filter: &KeyFilter,
 ) -> Result<Option<Differences>, Failure> {
     let Some((one, other)) = a.archived().zip(b.archived()) else { return Ok(None) };
-    let timeline = one.entry.header.facts.timeline;
-    if one.archive.id() != other.archive.id() || other.entry.header.facts.timeline != timeline {
+    if one.archive.id() != other.archive.id() {
         return Ok(None);
     }
-    let (first, last) =
-        (one.revision().min(other.revision()), one.revision().max(other.revision()));
+    let is_back = one.revision() > other.revision();
+    let (earlier, later) = if is_back { (other, one) } else { (one, other) };
+    let [timeline, last_timeline] = [earlier, later].map(|it| it.entry.header.facts.timeline);
+    let (first, last) = (earlier.revision(), later.revision());
+    let others = if timeline == last_timeline { 0 } else { usize::MAX };
+    let listing = earlier.bases_up_to(later.base_revision.unwrap_or(last), others)?;
+    let history = HistoryReader::new(&earlier.archive, &listing)?;
+    if !history.histories().is_confirmed(timeline, last_timeline) {
+        return Ok(None);
+    }
     let mut between = RevisionDiff::since(first, key_filter.clone());
-    let has_all = one.archive.for_each_change(timeline, first, last, |key, value| {
+    let has_all = history.for_each_change(timeline, first, last, |key, value| {
         let kv = KeyValue::parse(value).map_err(|fault| {
             Failure::new(
                 Code::BadData,
@@ -113,7 +121,6 @@ fn diff_from_log(
         between.add(key, &kv);
         Ok::<_, Failure>(())
     })?;
-    let is_back = one.revision() > other.revision();
     let found = || if is_back { between.finish().reversed() } else { between.finish() };
     Ok(has_all.then(found))
 }

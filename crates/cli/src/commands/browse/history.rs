@@ -4,11 +4,11 @@ use super::flags::{KubernetesArgs, SourceArgs};
 use crate::args::{OutputArgs, StoreArgs};
 use crate::output::{Format, LineWriter};
 use clap::Args as ClapArgs;
-use rekindle_archive::WriteTime;
+use rekindle_archive::{HistoryReader, Listing, LogRange, WriteTime};
 use rekindle_browse::{
     FieldChange, KeyHistory, KeyVersion, StoredValue, printable, printable_json,
 };
-use rekindle_etcd::{KeyValue, RecordKey};
+use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, Resource};
 use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
 use rekindle_ops::browse::objects::{self, KubernetesOptions};
@@ -16,8 +16,10 @@ use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
 use rekindle_ops::browse::render::{change_json, format_change, format_lease, key_bytes};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::source::ArchivePoint;
 use rekindle_ops::text::format_bytes;
 use rekindle_ops::time::format_time;
+use rekindle_os::exec::shell_quote;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -26,6 +28,8 @@ use std::path::PathBuf;
 
 /// Maximum number of changed fields that the table shows per version.
 const MAX_FIELDS_SHOWN: usize = 12;
+/// Maximum number of other histories for which a command is suggested.
+const MAX_HISTORIES_SHOWN: usize = 3;
 
 /// Show every version of a key, with its time and its changes.
 ///
@@ -59,6 +63,20 @@ struct HistoryReport {
     versions: Vec<KeyVersion>,
     times: BTreeMap<RecordKey, WriteTime>,
     errors: Vec<rekindle_archive::Error>,
+    /// Revisions before the restore point that the archive lacks, in order.
+    gaps: Vec<LogRange>,
+    /// The archive's other histories, newest first.
+    others: Vec<OtherHistory>,
+    /// The revisions after which a timeline is only assumed to continue the previous one.
+    unconfirmed_after: Vec<Revision>,
+}
+
+/// A history from before or after a restore or rollback of the cluster.
+struct OtherHistory {
+    /// The source argument that selects the history's newest restore point.
+    source: String,
+    /// The time of its newest base backup.
+    saved_at: String,
 }
 
 pub(crate) fn run(context: &Context, args: &HistoryArgs) -> Result<(), Failure> {
@@ -88,20 +106,81 @@ pub(crate) fn run(context: &Context, args: &HistoryArgs) -> Result<(), Failure> 
     for error in &key_history.errors {
         eprintln!("warning: the history may be incomplete or incorrect: {error}");
     }
+    for revision in &key_history.unconfirmed_after {
+        context.info(format!(
+            "note: continuous backup restarted after revision {revision}, and the archive has too \
+             little data to confirm that the cluster was not rolled back in between"
+        ));
+    }
+    let others = other_histories_remedy(context, args, &key_history.others);
     if key_history.versions.is_empty() {
-        let what = format!("no versions of {} found", printable(&key));
-        return Err(Failure::new(Code::NotFound, what)
-            .remedy("list the available keys with `rekindle keys`"));
+        let mut what = format!("no versions of {} found", printable(&key));
+        key_history.gaps.iter().for_each(|gap| what += &format!("; {}", format_gap(gap)));
+        let remedy = others.unwrap_or("list the available keys with `rekindle keys`".to_owned());
+        return Err(Failure::new(Code::NotFound, what).remedy(remedy));
     }
     ignore_early_stop(print_history(args, &decoder, &key, &key_history))?;
+    if let Some(others) = others {
+        context.info(format!("note: {others}"));
+    }
     match key_history.errors.into_iter().next() {
         Some(error) => Err(error.into()),
         None => Ok(()),
     }
 }
 
-/// Returns advice on reading a deleted key or object from an earlier revision. Returns `None` if no
-/// deletion is known.
+/// Returns the commands that show the key in the archive's other histories, if there are any.
+fn other_histories_remedy(
+    context: &Context,
+    args: &HistoryArgs,
+    others: &[OtherHistory],
+) -> Option<String> {
+    let store = &args.store;
+    let values = [
+        ("--namespace", args.namespace.as_ref().map(OsString::from)),
+        ("--endpoint-url", store.endpoint_url.as_ref().map(OsString::from)),
+        ("--region", store.region.as_ref().map(OsString::from)),
+        ("--store-cacert", store.store_ca.as_ref().map(OsString::from)),
+        (
+            "--etcd-prefix",
+            Some((&args.kubernetes.etcd_prefix).into()).filter(|it| it != "/registry"),
+        ),
+    ];
+    let identities = args.access.keys.identities.iter().map(|it| ("--identity", Some(it.into())));
+    let mut words = vec![args.key.clone()];
+    for (flag, value) in values.into_iter().chain(identities) {
+        words.extend(value.into_iter().flat_map(|value| [flag.into(), value]));
+    }
+    words.extend(store.virtual_host_style.then(|| "--virtual-host-style".into()));
+    words.extend(context.child_args());
+    let words: Vec<_> = words.iter().map(|word| shell_quote(&word.to_string_lossy())).collect();
+    let command = |source: &str| format!("rekindle history {source} {}", words.join(" "));
+    describe_other_histories(others, command)
+}
+
+/// Advises to search the other histories. `command` formats a source as the text to show for it.
+fn describe_other_histories(
+    others: &[OtherHistory],
+    command: impl Fn(&str) -> String,
+) -> Option<String> {
+    let describe = |other: &OtherHistory| {
+        format!("`{}` (last base backup {})", command(&shell_quote(&other.source)), other.saved_at)
+    };
+    let mut shown: Vec<_> = others.iter().take(MAX_HISTORIES_SHOWN).map(describe).collect();
+    if others.len() > shown.len() {
+        shown.push("another timeline from `rekindle archive list`".to_owned());
+    }
+    (!shown.is_empty()).then(|| {
+        format!(
+            "the archive has other histories, from before or after a restore or rollback, which \
+             were not searched. Read them with {}",
+            shown.join(" or ")
+        )
+    })
+}
+
+/// Returns advice on reading a missing key or object from an earlier revision or another history.
+/// Returns `None` if no deletion is known and the archive has one history.
 pub(super) fn deletion_remedy(
     argument: &OsString,
     namespace: Option<&str>,
@@ -111,8 +190,24 @@ pub(super) fn deletion_remedy(
     source.archived()?;
     let object = object_key(argument, namespace, source, decoder).ok()?;
     let keys = object.into_iter().chain([key_bytes(argument).to_vec()]);
-    let mut histories = keys.filter_map(|key| read_history(source, &key).ok());
-    let key_history = histories.find(|key_history| !key_history.versions.is_empty())?;
+    let mut key_history = HistoryReport::default();
+    for found in keys.filter_map(|key| read_history(source, &key).ok()) {
+        key_history = found;
+        if !key_history.versions.is_empty() {
+            break;
+        }
+    }
+    let Some(newest) = key_history.versions.last() else {
+        return describe_other_histories(&key_history.others, str::to_owned);
+    };
+    let written = newest.record_key.revision;
+    let gap = key_history.gaps.iter().find(|gap| gap.first > written);
+    if let Some(gap) = gap.filter(|_| newest.entry.is_some()) {
+        return Some(format!(
+            "use ARCHIVE@{written} as the source: the key existed at that revision, and {}",
+            format_gap(gap)
+        ));
+    }
     let last = key_history.versions.last().filter(|it| it.entry.is_none())?.record_key;
     let at = match key_history.times.get(&last) {
         Some(when) => format!(", {}", format_when(Some(*when))),
@@ -150,7 +245,10 @@ fn read_history(source: &BrowseSource, key: &[u8]) -> Result<HistoryReport, Fail
     let mut key_history = HistoryReport::default();
     if let Some(point) = source.archived() {
         let timeline = point.entry.header.facts.timeline;
-        let versions = point.archive.versions(timeline, point.revision(), key)?;
+        let listing = point.archive.list()?;
+        let reader = HistoryReader::new(&point.archive, &listing)?;
+        key_history = HistoryReport::of_point(point, &reader, &listing)?;
+        let versions = reader.versions(timeline, &point.base, point.revision(), key)?;
         for (record, when) in &versions.found {
             // The record was already parsed during the search.
             history.add(record.key, &KeyValue::parse(&record.value).unwrap_or_default());
@@ -165,6 +263,35 @@ fn read_history(source: &BrowseSource, key: &[u8]) -> Result<HistoryReport, Fail
     }
     key_history.versions = history.finish();
     Ok(key_history)
+}
+
+impl HistoryReport {
+    /// A report without versions, which says what the history of `point` does not cover.
+    fn of_point(
+        point: &ArchivePoint,
+        reader: &HistoryReader<'_>,
+        listing: &Listing,
+    ) -> Result<Self, Failure> {
+        let (histories, own) = (reader.histories(), point.entry.header.facts.timeline);
+        let timelines: Vec<_> = histories.back_from(own).collect();
+        let mut gaps = reader.gaps(&point.archive.restorable_log_ranges(listing)?);
+        gaps.retain(|gap| timelines.contains(&gap.timeline) && gap.first <= point.revision());
+        gaps.sort_by_key(|gap| gap.first);
+        let newest = reader.newest_bases().into_iter().rev().map(|base| &base.header.facts);
+        let others = newest.filter(|facts| facts.timeline != histories.newest_of(own));
+        let others = others.map(|facts| OtherHistory {
+            source: format!("{}@{}", point.archive.store().location(), facts.timeline),
+            saved_at: format_time(facts.state_at),
+        });
+        let links = timelines.iter().rev().filter_map(|timeline| histories.link(*timeline));
+        let unconfirmed = links.filter(|link| !link.is_confirmed).map(|link| link.previous_end);
+        let (others, unconfirmed_after) = (others.collect(), unconfirmed.collect());
+        Ok(Self { gaps, others, unconfirmed_after, ..Self::default() })
+    }
+}
+
+fn format_gap(gap: &LogRange) -> String {
+    format!("revisions {} to {} were not captured, or were pruned", gap.first, gap.last)
 }
 
 /// Returns the fields that changed since the previous version.
@@ -195,7 +322,13 @@ fn print_history(
         lines.write_line(&format_row("REVISION", "TIME", "VERSION", "SIZE", "LEASE", "CHANGE"))?;
     }
     let (mut before, mut json) = (None, Vec::new());
+    let mut gaps = key_history.gaps.iter().filter(|_| format == Format::Table).peekable();
+    let gap_row =
+        |gap: &LogRange| format_row("-", "-", "-", "-", "-", &format!("gap: {}", format_gap(gap)));
     for version in &key_history.versions {
+        while let Some(gap) = gaps.next_if(|gap| gap.first <= version.record_key.revision) {
+            lines.write_line(&gap_row(gap))?;
+        }
         let when = key_history.times.get(&version.record_key).copied();
         let found = || field_changes((args, decoder), key, before, version);
         match format {
@@ -214,8 +347,15 @@ fn print_history(
         }
         before = Some(version);
     }
+    gaps.try_for_each(|gap| lines.write_line(&gap_row(gap)))?;
     if format == Format::Json {
-        let json = json!({"key": printable(key), "versions": json});
+        let range = |gap: &LogRange| json!({"first": gap.first.get(), "last": gap.last.get()});
+        let json = json!({
+            "key": printable(key),
+            "versions": json,
+            "gaps": key_history.gaps.iter().map(range).collect::<Value>(),
+            "otherHistories": key_history.others.iter().map(|it| &*it.source).collect::<Value>(),
+        });
         lines.write_line(&printable_json(&json.to_string()))?;
     }
     lines.flush()

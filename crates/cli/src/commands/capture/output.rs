@@ -3,6 +3,7 @@
 use crate::progress;
 use indicatif::ProgressBar;
 use jiff::Timestamp;
+use rekindle_archive::format::TimelineId;
 use rekindle_archive::{BaseComparison, PublishedBase};
 use rekindle_capture::{ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, Notice};
 use rekindle_client::Endpoint;
@@ -103,6 +104,7 @@ impl CaptureReporter {
             CaptureEvent::Disagreement(disagreement) => {
                 CaptureLine::Members { differ: true, text: format_disagreement(disagreement) }
             }
+            CaptureEvent::HashScanSkipped { awaits_compactions } => skip_note(*awaits_compactions),
             CaptureEvent::HashCheckFailed { cause } => {
                 failed(format!("cannot compare member hashes: {cause}"))
             }
@@ -143,7 +145,7 @@ impl CaptureReporter {
             }
             CaptureEvent::StandingBy { archive, host } => {
                 let location = self.location(*archive);
-                let text = format!("standing by: host {host} is writing to {location}");
+                let text = format!("standing by: host {host} is the writer of {location}");
                 of_archive(false, *archive, text)
             }
             CaptureEvent::BecameWriter { archive } => {
@@ -263,7 +265,7 @@ impl CaptureReporter {
         }
         for (location, archive) in self.locations.iter().zip(&status.archives) {
             match archive.is_standby {
-                true => text += &format!("; another host is writing to {location}"),
+                true => text += &format!("; another host is the writer of {location}"),
                 false if archive.written.is_none() => {
                     text += &format!("; no revision is known to be stored in {location} yet");
                 }
@@ -321,12 +323,9 @@ impl CaptureReporter {
                     group_digits(at.get())
                 ),
             },
-            Notice::NewTimeline { archive, timeline } => {
+            Notice::NewTimeline { archive, timeline, is_unconfirmed } => {
                 let location = self.location(*archive).to_owned();
-                let text = format!(
-                    "started new timeline {timeline} in {location}: cannot confirm that the new base \
-                     backup continues the history of an existing timeline"
-                );
+                let text = new_timeline_text(*timeline, &location, *is_unconfirmed);
                 CaptureLine::Note { failed: false, archive: Some(location), text }
             }
             Notice::Gap { archive, first, last } => {
@@ -393,6 +392,17 @@ impl CaptureReporter {
     }
 }
 
+fn new_timeline_text(timeline: TimelineId, location: &str, is_unconfirmed: bool) -> String {
+    match is_unconfirmed {
+        true => format!(
+            "continuing in timeline {timeline} of {location}, because this host cannot compare the \
+             cluster with the earlier change log. No action is needed: commands that read the \
+             archive join the timelines"
+        ),
+        false => format!("started new timeline {timeline} in {location}"),
+    }
+}
+
 /// Details of an archive for the status line: compression, last base backup and last verification.
 fn format_archive_details(archive: &ArchiveStatus) -> String {
     let mut facts = Vec::new();
@@ -435,6 +445,21 @@ fn format_agreement(members: usize, revision: Revision, lagging: &[MemberId]) ->
         "all checked members reported the same HashKV at revision {revision} (members checked: \
          {members}){lagging}"
     )
+}
+
+/// Explains that no member hashes are recorded, which is not a failure.
+fn skip_note(awaits_compactions: bool) -> CaptureLine {
+    let (until, reason) = match awaits_compactions {
+        true => (" until etcd has compacted twice more", "no usable compaction hash is available"),
+        false => ("", "etcd before 3.5.10 has no reliable compaction hashes"),
+    };
+    let text = format!(
+        "member hashes are not recorded{until}: {reason}, and a HashKV scan could block writes for \
+         more than {} ms. Verification relies on the comparison with each base backup. To scan \
+         anyway, use --force-hash-scan (agent: capture.forceHashScan)",
+        rekindle_capture::hashes::SCAN_TIME_MAX.as_millis()
+    );
+    CaptureLine::Note { failed: false, archive: None, text }
 }
 
 fn format_disagreement(disagreement: &Disagreement) -> String {
@@ -487,7 +512,7 @@ mod tests {
                 "last received revision: 4,711, 12 revisions (1.5 s) behind the cluster; /a \
                      is at revision 4,700 (4.2 MB of changes stored as 1.0 MB, compression ratio 4.2; base backup \
                      of revision 4,000 at {base}; verified against the cluster at revision \
-                     4,000); another host is writing to /b"
+                     4,000); another host is the writer of /b"
             )
         );
         let nothing =

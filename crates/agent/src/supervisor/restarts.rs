@@ -1,0 +1,121 @@
+//! Joins the restorable time ranges of timelines that only a restart of capture separates.
+
+use crate::state::restore_points::{BasePoint, Span};
+use rekindle_archive::format::TimelineId;
+use rekindle_archive::{Archive, Error, Histories, ListedObject};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The base backups of each timeline, oldest first.
+pub(super) type BasesByTimeline = BTreeMap<TimelineId, Vec<BasePoint>>;
+
+/// Groups base backups by timeline. `objects` has their objects by [`BasePoint::id`].
+pub(super) fn by_timeline(
+    bases: &[BasePoint],
+    objects: &BTreeMap<u64, ListedObject>,
+) -> BasesByTimeline {
+    let mut timelines = BasesByTimeline::new();
+    for base in bases {
+        let directory = objects.get(&base.id).and_then(|object| object.name.split('/').nth(1));
+        if let Some(timeline) = directory.and_then(TimelineId::parse) {
+            timelines.entry(timeline).or_default().push(*base);
+        }
+    }
+    timelines
+}
+
+/// The relations between an archive's timelines, cached between listings.
+#[derive(Default)]
+pub(super) struct Restarts {
+    /// The first base backup of each timeline when `histories` was computed.
+    first_bases: Vec<u64>,
+    histories: Histories,
+}
+
+impl Restarts {
+    /// Compares the timelines again if one has started or lost its first base backup.
+    pub(super) fn refresh(
+        &mut self,
+        archive: &Archive,
+        timelines: &BasesByTimeline,
+        objects: &BTreeMap<u64, ListedObject>,
+    ) -> Result<(), Error> {
+        let first_bases = timelines.values().filter_map(|bases| Some(bases.first()?.id)).collect();
+        if first_bases == self.first_bases || timelines.len() < 2 {
+            return Ok(());
+        }
+        let ends = timelines.values().flat_map(|bases| [bases.first(), bases.last()]).flatten();
+        let ends: BTreeSet<_> = ends.map(|base| base.id).collect();
+        let ends = ends.iter().filter_map(|id| objects.get(id)).cloned().collect();
+        let histories = archive.histories(&archive.read_base_headers(ends)?)?;
+        *self = Self { first_bases, histories };
+        Ok(())
+    }
+
+    /// Joins the spans of timelines that continue each other without a gap. The result is sorted.
+    pub(super) fn join(
+        &self,
+        timelines: &BasesByTimeline,
+        mut spans: Vec<(TimelineId, Span)>,
+    ) -> Vec<Span> {
+        let logged: BTreeSet<_> = spans.iter().map(|(timeline, _)| *timeline).collect();
+        let after_gap: BTreeSet<_> = self.histories.gaps().iter().map(|it| it.timeline).collect();
+        let bridge = |(timeline, bases): (&TimelineId, &Vec<BasePoint>)| {
+            let link = self.histories.link(*timeline).filter(|_| !after_gap.contains(timeline))?;
+            let (before, after) = (timelines.get(&link.previous)?.last()?, bases.first()?);
+            // Otherwise the change log was pruned, and only the base backups remain.
+            let is_covered = logged.contains(&link.previous)
+                || logged.contains(timeline)
+                || before.revision == after.revision;
+            let span = Span {
+                from: before.at,
+                to: after.at,
+                first: before.revision,
+                last: after.revision,
+            };
+            (is_covered && span.from <= span.to).then_some((*timeline, span))
+        };
+        spans.extend(timelines.iter().filter_map(bridge));
+        merge(spans.into_iter().map(|(it, span)| (self.histories.newest_of(it), span)).collect())
+    }
+}
+
+/// Merges the spans of each history that touch in time and in revisions, and sorts the result.
+fn merge(mut spans: Vec<(TimelineId, Span)>) -> Vec<Span> {
+    spans.sort_by_key(|(history, span)| (*history, span.from));
+    spans.dedup_by(|(history, next), (previous_history, previous)| {
+        let touches =
+            history == previous_history && next.from <= previous.to && next.first <= previous.last;
+        if touches {
+            (previous.to, previous.last) = (previous.to.max(next.to), previous.last.max(next.last));
+        }
+        touches
+    });
+    spans.sort_by_key(|(_, span)| span.from);
+    spans.into_iter().map(|(_, span)| span).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use jiff::Timestamp;
+
+    fn span((from, to): (i64, i64), (first, last): (i64, i64)) -> Span {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        Span { from: at(from), to: at(to), first, last }
+    }
+
+    #[test]
+    fn merges_only_touching_spans_of_one_history() {
+        let [one, other] = [2, 1].map(|number| TimelineId([number; 16]));
+        let after_gap = span((50, 60), (20, 30));
+        let after_rollback = span((60, 70), (25, 40));
+        let spans = vec![
+            (one, span((20, 30), (7, 9))),
+            (one, span((0, 10), (2, 5))),
+            (one, span((0, 20), (2, 7))),
+            (one, after_gap),
+            (other, after_rollback),
+        ];
+        assert_eq!(merge(spans), [span((0, 30), (2, 9)), after_gap, after_rollback]);
+    }
+}
