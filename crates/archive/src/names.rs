@@ -220,8 +220,13 @@ pub(crate) fn parse_base(name: &str) -> Option<Revision> {
     stem.split_once('-')?.0.parse().ok().and_then(Revision::new)
 }
 
+/// The directory of a timeline's member hashes.
+pub(crate) fn witnesses(timeline: TimelineId) -> String {
+    format!("{TIMELINES}/{timeline}/witnesses")
+}
+
 pub(crate) fn witness(timeline: TimelineId, revision: Revision, id: ObjectId) -> String {
-    format!("{TIMELINES}/{timeline}/witnesses/{:020}-{id}.witness", revision.get())
+    format!("{}/{:020}-{id}.witness", witnesses(timeline), revision.get())
 }
 
 /// Parses the revision from a name built by [`witness`].

@@ -5,6 +5,7 @@
 //! base backups. Received changes are buffered in a local journal.
 
 mod driver;
+pub mod hashes;
 mod machine;
 pub mod snapshot;
 mod status;
@@ -13,5 +14,7 @@ pub use driver::api::{ArchiveOpener, Capture, CaptureOutcome, CaptureSignals, Er
 pub use driver::archive_journals;
 pub use machine::Machine;
 pub use machine::continuity::Tail;
-pub use machine::events::{Action, CaptureSettings, Event, EventTime, WatchStart, WatchUpdate};
+pub use machine::events::{
+    Action, CaptureSettings, Event, EventTime, HashSource, WatchStart, WatchUpdate,
+};
 pub use status::{ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, Notice};

@@ -29,13 +29,16 @@ pub struct HashRequest {
 }
 
 /// What happens to a tombstone exactly at the compact revision.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TombstonesAtCompaction {
     /// It is left out: from 3.4.34, 3.5.16 and 3.6.0 on (PR 18475).
     #[default]
     Skipped,
     /// It is hashed where it is there: before.
     Hashed,
+    /// Like `Skipped`, for the hash that a server computes while it compacts at the hashed revision.
+    /// That compaction keeps the revision's tombstones, which changes the hash if no key is live.
+    SkippedWhileCompacting,
 }
 
 impl TombstonesAtCompaction {
@@ -49,6 +52,16 @@ impl TombstonesAtCompaction {
             _ => 0,
         };
         if version.patch >= skips_from { Self::Skipped } else { Self::Hashed }
+    }
+
+    /// The rules by which a server of this version may have computed a hash, the usual one first.
+    /// Its response does not say whether it scanned or remembered the hash from a compaction.
+    #[must_use]
+    pub fn possible(version: &str) -> &'static [Self] {
+        match Version::parse(version).map(Self::of) {
+            Some(Self::Hashed) => &[Self::Hashed],
+            _ => &[Self::Skipped, Self::SkippedWhileCompacting],
+        }
     }
 }
 
@@ -125,6 +138,8 @@ pub struct HashKvHasher {
     simulates_compaction: bool,
     /// The records that this simulated compaction keeps. Set at the first record after it.
     survivors: Option<Bits>,
+    /// Whether the hashed revision has a tombstone that the server's compaction keeps.
+    keeps_tombstone: bool,
 }
 
 impl HashKvHasher {
@@ -159,6 +174,7 @@ impl HashKvHasher {
             tail_bytes: 0,
             simulates_compaction: compact_revision > own,
             survivors: None,
+            keeps_tombstone: false,
         })
     }
 
@@ -181,11 +197,13 @@ impl HashKvHasher {
         }
         if key.tombstone {
             self.newest.remove(kv.key);
+            self.keeps_tombstone = key.revision == self.revision
+                && self.tombstones == TombstonesAtCompaction::SkippedWhileCompacting;
         } else {
             self.newest.insert(kv.key, self.ordinal).map_err(|_| Error::TooManyRecords)?;
         }
         self.ordinal += 1;
-        let skipped = self.tombstones == TombstonesAtCompaction::Skipped
+        let skipped = self.tombstones != TombstonesAtCompaction::Hashed
             && key.tombstone
             && key.revision == compact;
         let bytes = if skipped { 0 } else { self.hash(pair) };
@@ -208,6 +226,7 @@ impl HashKvHasher {
     #[must_use]
     pub fn finish(self) -> HashKv {
         let hash = match (self.newest.len(), &self.survivors) {
+            _ if self.keeps_tombstone => self.hash_of(&self.live_records()),
             // If no key is live, a server hashes every record that its compaction has kept.
             (0, Some(survivors)) => self.hash_of(survivors),
             (0, None) if !self.simulates_compaction => self.crc.value(),
@@ -399,6 +418,22 @@ mod tests {
 
     fn revision(ops: usize, part: f64) -> Option<Revision> {
         Revision::new(1 + (ops as f64 * part) as i64)
+    }
+
+    #[test]
+    fn compaction_hash_differs_only_if_no_key_is_live() {
+        let hash = |records: &[(RecordKey, Vec<u8>, u16)], compact, tombstones| {
+            let compact_revision = Revision::new(compact);
+            let request = HashRequest { revision: None, compact_revision, tombstones };
+            Backend::open(a_database(records)).unwrap().hash_kv(&request).unwrap().hash
+        };
+        use TombstonesAtCompaction::{Skipped, SkippedWhileCompacting};
+        let live = records(&[(1, false), (2, false), (1, true)]);
+        assert_eq!(hash(&live, 2, SkippedWhileCompacting), hash(&live, 2, Skipped));
+        let emptied = records(&[(1, false), (1, true)]);
+        assert_ne!(hash(&emptied, 2, SkippedWhileCompacting), hash(&emptied, 2, Skipped));
+        // Only the tombstone is hashed.
+        assert_eq!(hash(&emptied, 2, SkippedWhileCompacting), hash(&emptied[1..], 1, Skipped));
     }
 
     proptest! {

@@ -70,6 +70,7 @@ impl SupervisedProcess for CaptureProcess<'_> {
         ] {
             args.push(format!("--{flag}={value}"));
         }
+        args.extend(capture.force_hash_scan.then(|| "--force-hash-scan".to_owned()));
         args
     }
 

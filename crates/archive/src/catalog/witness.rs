@@ -23,7 +23,8 @@ pub struct MemberHash {
     pub etcd_version: String,
     /// The revision up to which the member hashed.
     pub revision: Revision,
-    /// The member's compact revision.
+    /// The member's compact revision. For a hash that it computed while compacting at `revision`,
+    /// this is the previous compact revision.
     pub compact: Option<Revision>,
     /// The time of the HashKV request.
     pub at: Moment,
@@ -78,6 +79,25 @@ impl Archive {
         let name = names::witness(timeline, facts.last, facts.id);
         self.store().create(&name, built.bytes)?;
         Ok(name)
+    }
+
+    /// Stores member hashes, except those of a revision for which the timeline has hashes already.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn add_new_witnesses(
+        &self,
+        timeline: TimelineId,
+        hashes: &[MemberHash],
+        now: Moment,
+    ) -> Result<(), Error> {
+        let listed = self.store().list(&names::witnesses(timeline))?;
+        let is_stored =
+            |revision| listed.iter().any(|it| names::parse_witness(&it.name) == Some(revision));
+        for hash in hashes.iter().filter(|hash| !is_stored(hash.revision)) {
+            self.add_witness(timeline, hash, now)?;
+        }
+        Ok(())
     }
 
     /// Lists the member hashes in revision order. Unreadable ones are skipped here and reported by

@@ -15,8 +15,8 @@ use super::error::FormatError;
 pub struct WitnessBody {
     /// The HashKV that the member reported.
     pub hash: u32,
-    /// Duration of the HashKV request, in milliseconds. The member's writes were blocked during
-    /// this time.
+    /// Duration of the HashKV request, in milliseconds. If it caused a scan, the member's writes
+    /// were blocked during this time.
     pub duration_ms: u64,
 }
 

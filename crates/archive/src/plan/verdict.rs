@@ -82,6 +82,9 @@ pub struct Verdict {
     pub points: Vec<PointResult>,
     /// The number of member hashes that match the archived data.
     pub matching_witnesses: usize,
+    /// The number of member hashes of the verified timelines whose state the verified restore
+    /// points cannot reproduce. They neither pass nor fail.
+    pub incomparable_witnesses: usize,
     /// The names of the base backups that a member hash contradicts. They match their snapshots,
     /// but may not match the cluster.
     pub contradicted: BTreeSet<String>,

@@ -124,13 +124,7 @@ impl PruneState {
         let needs = self.needs.iter().chain(&self.tails);
         let of_bases = needs.filter(|(name, _)| wanted(name)).flat_map(|(_, it)| it);
         let bases = self.bases.iter().filter(|base| wanted(&base.name));
-        let oldest = oldest_of_timelines(bases);
-        let witnesses = self.data.iter().map(|it| &it.name).filter(|name| {
-            // Keep a member hash while its revision is not older than the timeline's oldest base
-            // backup.
-            let oldest = names::timeline_of(name).and_then(|timeline| oldest.get(&timeline));
-            oldest.is_some_and(|oldest| names::parse_witness(name) >= Some(*oldest))
-        });
+        let witnesses = retained_witnesses(&self.data, bases);
         of_bases.chain(&self.log).chain(witnesses).cloned().collect()
     }
 
@@ -260,15 +254,31 @@ fn is_intact(archive: &Archive, segment: &SegmentEntry) -> Result<bool, Error> {
     Ok(header.is_ok_and(|header| header.body(&bytes).is_ok()))
 }
 
-fn oldest_of_timelines<'a>(
+/// The member hashes to keep: those that are not older than their timeline's oldest base backup, and
+/// the timeline's newest ones while that backup has their history. A compaction's hash is often
+/// older than the base backup that verifies it.
+fn retained_witnesses<'a>(
+    data: &'a [ListedObject],
     bases: impl Iterator<Item = &'a BaseEntry>,
-) -> BTreeMap<TimelineId, Revision> {
-    let mut oldest = BTreeMap::new();
-    for facts in bases.map(|base| &base.header.facts) {
-        let revision = oldest.entry(facts.timeline).or_insert(facts.last);
-        *revision = facts.last.min(*revision);
+) -> impl Iterator<Item = &'a String> {
+    let parse = |name: &str| names::timeline_of(name).zip(names::parse_witness(name));
+    let mut newest = BTreeMap::new();
+    for (timeline, revision) in data.iter().filter_map(|it| parse(&it.name)) {
+        let known = newest.entry(timeline).or_insert(revision);
+        *known = revision.max(*known);
     }
-    oldest
+    let mut kept_from = BTreeMap::new();
+    for facts in bases.map(|base| &base.header.facts) {
+        let in_history = newest.get(&facts.timeline).filter(|it| Some(**it) > facts.compact);
+        let from = in_history.map_or(facts.last, |newest| facts.last.min(*newest));
+        let known = kept_from.entry(facts.timeline).or_insert(from);
+        *known = from.min(*known);
+    }
+    data.iter().map(|it| &it.name).filter(move |name| {
+        parse(name).is_some_and(|(timeline, revision)| {
+            kept_from.get(&timeline).is_some_and(|from| revision >= *from)
+        })
+    })
 }
 
 /// The revisions of base backups, grouped by timeline.

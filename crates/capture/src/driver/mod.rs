@@ -8,9 +8,11 @@ mod bases;
 mod cluster_choice;
 mod compactions;
 mod members;
+mod memory;
 mod old_journals;
 mod reports;
 mod shared;
+mod standby;
 mod start;
 mod watcher;
 mod witness;
@@ -24,18 +26,21 @@ use crate::status::{ArchiveStatus, CaptureEvent, CaptureStatus};
 use api::{CaptureOutcome, CaptureSignals, Error};
 use bases::{BaseSpawner, PriorArchiveState, SnapshotThread, SpooledSnapshot};
 use old_journals::RetiredJournal;
+use parking_lot::Mutex;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, Journal, LogEnd, MemberHash};
+use rekindle_archive::{Archive, ClaimHandle, Journal, LogEnd, MemberHash};
 use rekindle_etcd::Revision;
 use shared::{PriorTimelines, ReportSender, SharedClusterId, WorkerReport};
+use standby::{BaseDemand, Observed};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::Sender;
+use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use watcher::Watcher;
+use witness::HashCollector;
 use writer::WriterCommand;
 
 /// Maximum idle time before the state machine receives a tick.
@@ -46,6 +51,9 @@ const TICK_INTERVAL: Duration = Duration::from_millis(50);
 const FREEZE_THRESHOLD: Duration = Duration::from_secs(10);
 /// Interval between status reports.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Maximum wait at exit for the release of the claims.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The driver's input channels.
 struct Channels {
@@ -66,6 +74,8 @@ struct ArchiveHandle {
     starts_timeline: bool,
     /// The timeline being written.
     timeline: Option<TimelineId>,
+    /// This host's most recent claim on the timeline being written.
+    claim: Option<ClaimHandle>,
     /// Timeline of the last base backup that this host wrote to the archive.
     base_timeline: Option<TimelineId>,
     /// The archive's status, except for the fields that the state machine tracks.
@@ -80,6 +90,7 @@ impl ArchiveHandle {
             starts_timeline: false,
             commands,
             timeline: None,
+            claim: None,
             base_timeline: None,
             status: ArchiveStatus::default(),
         }
@@ -109,10 +120,15 @@ struct Driver {
     snapshot: Option<Arc<SpooledSnapshot>>,
     bases: BaseSpawner,
     watcher: Watcher,
+    hash_collector: Arc<HashCollector>,
+    /// Whether the user has been told that a scan was skipped.
+    has_reported_skipped_scan: bool,
     /// The most recent member hashes.
     hashes: Arc<[MemberHash]>,
     /// Whether authentication is enabled, and the auth revision.
     auth: Option<(bool, u64)>,
+    /// The cluster's state, for the writer threads that stand by.
+    observed: Arc<Mutex<Observed>>,
     reports: ReportSender,
     started_at: Instant,
     now: fn() -> Moment,
@@ -148,21 +164,25 @@ impl Driver {
                 emit(CaptureEvent::Stopping);
             }
             let wanted = base.swap(false, Ordering::Relaxed).then_some(Event::BaseRequested);
+            if wanted.is_some() {
+                self.observed.lock().base_demand = Some(BaseDemand::signalled((self.now)()));
+            }
             if ends || wanted.is_some() {
                 (0..self.destinations.len())
                     .for_each(|archive| self.send_command(archive, WriterCommand::RetryNow));
             }
             let mut ended = false;
             for event in broken_off.into_iter().chain(event).chain(wanted).chain(stopped) {
-                let now = EventTime { wall: (self.now)(), elapsed: self.started_at.elapsed() };
-                for action in self.machine.step(event, now)? {
+                for action in self.machine.step(event, self.event_time())? {
                     ended |= action == Action::Exit;
                     self.execute(action, emit)?;
                 }
             }
             self.poll_retired_journal(emit);
             self.finish_prior_timelines();
+            self.publish_observed();
             if ended {
+                self.release_claims();
                 return Ok(self.outcome());
             }
             if status.elapsed() >= STATUS_INTERVAL {
@@ -170,6 +190,27 @@ impl Driver {
                 emit(CaptureEvent::CaptureStatus(self.status()));
             }
         }
+    }
+
+    fn event_time(&self) -> EventTime {
+        EventTime { wall: (self.now)(), elapsed: self.started_at.elapsed() }
+    }
+
+    fn publish_observed(&self) {
+        let mut observed = self.observed.lock();
+        observed.cluster = Some(self.cluster_id.get());
+        observed.head = self.machine.head();
+        observed.is_watching = self.machine.is_watch_verified();
+    }
+
+    /// Releases the claims of this host, so that the next capture writes at once.
+    fn release_claims(&self) {
+        let (pending, done) = channel();
+        for destination in &self.destinations {
+            let _ = destination.commands.send(WriterCommand::Release(pending.clone()));
+        }
+        drop(pending);
+        let _ = done.recv_timeout(RELEASE_TIMEOUT);
     }
 
     fn status(&self) -> CaptureStatus {
@@ -253,7 +294,10 @@ impl Driver {
                 self.start_base(archive, end, is_same_timeline)?;
             }
             Action::DropSnapshot => self.snapshot = None,
-            Action::RequestHashes => self.watcher.request_hashes(&self.runtime, self.now),
+            Action::RequestHashes { compactions } => {
+                let collector = Arc::clone(&self.hash_collector);
+                self.watcher.request_hashes(&self.runtime, collector, compactions);
+            }
             Action::StoreHashes { archive } => {
                 self.send_command(archive, WriterCommand::StoreHashes(Arc::clone(&self.hashes)));
             }
@@ -305,13 +349,15 @@ impl Driver {
             return Ok(());
         };
         let log = end.zip(destination.timeline);
-        let log = log.map(|(end, timeline)| self.journal.view(timeline, end));
+        let watched = self.machine.watched_period();
+        let log = log.map(|(end, timeline)| self.journal.view(timeline, end).with_watched(watched));
         let leaves = self.journal.abandoned_timeline(archive.id());
         let before = PriorArchiveState {
             log,
             left_timeline: leaves,
             is_same_timeline,
             is_first_base: end.is_none(),
+            claim: destination.claim.clone(),
         };
         self.bases.spawn(number, archive, snapshot, before, self.reports.clone())?;
         if let Some(destination) = self.destinations.get_mut(number) {

@@ -2,13 +2,13 @@
 
 use super::api::ArchiveOpener;
 use super::bases::SpooledSnapshot;
-use super::witness::HashCheckResult;
+use super::witness::{HashCheckResult, NoHashes};
 use crate::machine::events::Event;
 use crate::status::CaptureEvent;
 use parking_lot::Mutex;
 use rekindle_archive::format::segment::AuthState;
 use rekindle_archive::format::{ArchiveId, ObjectId, TimelineId};
-use rekindle_archive::{Archive, LogEnd, PublishedBase};
+use rekindle_archive::{Archive, ClaimHandle, LogEnd, PublishedBase};
 use rekindle_etcd::{ClusterId, Revision};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +40,9 @@ pub(super) enum WorkerReport {
     /// An archive was reached. `current` is the cluster's timeline in it.
     Reached { archive: usize, handle: Archive, current: Option<TimelineId> },
     /// An archive is ready for writing. `log` is `None` if it needs a base backup first.
-    Opened { archive: usize, log: Option<LogEnd> },
+    Opened { archive: usize, log: Option<LogEnd>, claim: Option<ClaimHandle> },
+    /// Another host wrote to an archive last, and has released its claim.
+    ClaimReleased { archive: usize },
     /// Result of checking whether the journal continues an archive's change log, which another host
     /// may have written.
     LogCompared { archive: usize, is_continued: bool },
@@ -57,7 +59,7 @@ pub(super) enum WorkerReport {
     /// A base backup finished or failed.
     Base { archive: usize, result: Result<Box<PublishedBase>, rekindle_archive::Error> },
     /// The member hashes, or the reason why there are none.
-    Hashed(Result<HashCheckResult, String>),
+    Hashed(Result<HashCheckResult, NoHashes>),
     /// The cluster's authentication status was polled.
     Auth(AuthState),
     /// A message to pass to the caller.

@@ -6,6 +6,7 @@ use super::members::MemberTracker;
 use super::old_journals::{self, RetiredJournal, prior_timelines_of};
 use super::shared::{PriorTimelines, SharedClusterId, SharedOpener};
 use super::watcher::Watcher;
+use super::witness::HashCollector;
 use super::writer::WriterThread;
 use super::{ArchiveHandle, Channels, Driver, TICK_INTERVAL};
 use crate::machine::Machine;
@@ -29,8 +30,8 @@ use tokio::sync::{mpsc, watch};
 const JOURNAL_LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for the members' first status response at startup.
 const INITIAL_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Capacity of the channel for watch messages.
-const WATCH_QUEUE_CAPACITY: usize = 16;
+/// Capacity of the channel for watch messages. With etcd's defaults, each has at most 2 MiB.
+const WATCH_QUEUE_CAPACITY: usize = 8;
 
 impl Capture {
     /// Backs up the cluster continuously until `signals.stop` is set, then flushes the received
@@ -177,7 +178,7 @@ impl CaptureContext {
             shutdown: over,
         };
         let snapshots = SnapshotThread::start(place, is_over)?;
-        let mut destinations = Vec::new();
+        let (mut destinations, observed) = (Vec::new(), Arc::default());
         for (number, reach) in openers.iter().enumerate() {
             let writing = WriterThread {
                 index: number,
@@ -185,7 +186,8 @@ impl CaptureContext {
                 prior_timelines: Arc::clone(&histories),
                 writer,
                 host: self.host.clone(),
-                flush_interval: self.settings.flush_interval,
+                settings: self.settings,
+                observed: Arc::clone(&observed),
                 now: self.now,
                 reports: reports.clone(),
             };
@@ -205,8 +207,11 @@ impl CaptureContext {
             snapshot: None,
             bases,
             watcher,
+            hash_collector: Arc::new(HashCollector::new(self.settings.force_hash_scan, self.now)),
+            has_reported_skipped_scan: false,
             hashes: Vec::new().into(),
             auth: None,
+            observed,
             reports,
             started_at: Instant::now(),
             now: self.now,

@@ -1,13 +1,13 @@
 //! Runs the watch and the other queries that capture sends to the cluster.
 
+use super::compactions;
 use super::members::MemberTracker;
 use super::shared::{ReportSender, WorkerReport};
-use super::{compactions, witness};
+use super::witness::{HashCollector, NoHashes};
 use crate::machine::continuity::REPLAY_REVISIONS_MAX;
 use crate::machine::events::{Event, WatchStart, WatchUpdate};
 use crate::status::CaptureEvent;
 use rekindle_archive::SourceMember;
-use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::segment::AuthState;
 use rekindle_client::{Error, EtcdFault, Header, LeaseKeys, Watch, WatchMessage, WatchRequest};
 use rekindle_etcd::{ClusterId, MemberId, RaftTerm, Revision};
@@ -192,11 +192,18 @@ impl Watcher {
     }
 
     /// Starts a task that requests each member's HashKV.
-    pub(super) fn request_hashes(&self, runtime: &Runtime, now: fn() -> Moment) {
+    pub(super) fn request_hashes(
+        &self,
+        runtime: &Runtime,
+        collector: Arc<HashCollector>,
+        compactions: Vec<Revision>,
+    ) {
         let (members, reports) = (Arc::clone(&self.members), self.reports.clone());
         runtime.spawn(async move {
-            let asking = tokio::spawn(async move { witness::collect_hashes(&members, now).await });
-            let said = asking.await.unwrap_or_else(|failed| Err(failed.to_string()));
+            let asking =
+                tokio::spawn(async move { collector.collect(&members, &compactions).await });
+            let said =
+                asking.await.unwrap_or_else(|failed| Err(NoHashes::Failed(failed.to_string())));
             let _ = reports.send(WorkerReport::Hashed(said));
         });
     }

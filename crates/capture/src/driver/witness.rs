@@ -1,25 +1,24 @@
 //! Requests the members' HashKV and compares the results.
 
 use super::members::MemberTracker;
+use crate::hashes::{SCAN_TIME_MAX, estimate_scan_time, remembered_hash, remembers_hashes};
+use crate::machine::events::HashSource;
 use crate::snapshot::query_statuses;
 use crate::status::Disagreement;
+use parking_lot::Mutex;
 use rekindle_archive::MemberHash;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::witness::WitnessBody;
-use rekindle_client::{Error, EtcdFault, Member, Status};
+use rekindle_client::{Error, EtcdFault, HashKv, Member, Status};
 use rekindle_etcd::{ClusterId, MemberId, RaftTerm, Revision, TombstonesAtCompaction, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// If a linearizable read takes longer than this, the cluster is busy and the HashKV check is
-/// skipped.
+/// If a linearizable read takes longer than this, the cluster is busy and the scan is skipped.
 const BUSY_THRESHOLD: Duration = Duration::from_millis(100);
 /// If a follower's HashKV scan takes longer than this, the leader is skipped, because its scan
 /// blocks all writes.
 const LEADER_SCAN_MAX: Duration = Duration::from_millis(500);
-/// Maximum database size in use, in bytes, for a HashKV check. A larger scan would block a member
-/// for seconds.
-const IN_USE_MAX: u64 = 2 << 30;
 /// Time that a lagging member gets to reach the revision to hash.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -31,83 +30,200 @@ pub(super) struct HashCheckResult {
     pub hashes: Vec<MemberHash>,
     /// Members that had not reached the hashed revision.
     pub lagging: Vec<MemberId>,
-    /// Total duration of all members' HashKV scans.
-    pub scan_time: Duration,
+    pub source: HashSource,
 }
 
-/// Requests the HashKV from one member at a time, followers first. Fails if no member returned a
-/// hash.
-pub(super) async fn collect_hashes(
-    members: &MemberTracker,
+/// The reason why a HashKV check has no result.
+pub(super) enum NoHashes {
+    /// The members remember no useful hash, and a scan would take too long.
+    ScanTooLong { awaits_compactions: bool },
+    /// The check failed, with this message.
+    Failed(String),
+}
+
+/// Requests member hashes in the way that affects the cluster least.
+pub(super) struct HashCollector {
+    force_scan: bool,
+    scans: Mutex<ScanHistory>,
     now: fn() -> Moment,
-) -> Result<HashCheckResult, String> {
-    let client = members.client();
-    let began = Instant::now();
-    let newest = client.linearizable_revision().await.map_err(|error| error.to_string())?;
-    if began.elapsed() > BUSY_THRESHOLD {
-        return Err(
-            "the cluster is responding slowly, so the HashKV request was skipped".to_owned()
-        );
+}
+
+/// For each of the last two scans, the factor by which it took longer than estimated.
+#[derive(Default)]
+struct ScanHistory([f64; 2]);
+
+impl ScanHistory {
+    fn record(&mut self, estimate: Duration, took: Duration) {
+        let [_, last] = self.0;
+        self.0 = [last, took.div_duration_f64(estimate)];
     }
-    let revision = Revision::new(newest).ok_or("the cluster reported an invalid revision")?;
+
+    /// Whether a scan is expected to be short enough. One slow scan may have had another cause, but
+    /// two in a row correct the estimate.
+    fn allows(&self, estimate: Duration) -> bool {
+        let [earlier, last] = self.0;
+        estimate.as_secs_f64() * earlier.min(last).max(1.0) < SCAN_TIME_MAX.as_secs_f64()
+    }
+}
+
+impl HashCollector {
+    pub(super) fn new(force_scan: bool, now: fn() -> Moment) -> Self {
+        Self { force_scan, scans: Mutex::default(), now }
+    }
+
+    /// Requests the hashes of one of the `compactions`, or else those of the newest revision.
+    pub(super) async fn collect(
+        &self,
+        members: &MemberTracker,
+        compactions: &[Revision],
+    ) -> Result<HashCheckResult, NoHashes> {
+        let voters = voters(members).await;
+        let Some((member, status)) = voters.iter().max_by_key(|(_, it)| it.db_size_in_use) else {
+            return Err(NoHashes::Failed("no member has reported its status".to_owned()));
+        };
+        if self.force_scan {
+            return Ok(self.scan(members, &voters).await?.0);
+        }
+        if let Some(remembered) = self.request_remembered(&voters, compactions).await? {
+            return Ok(remembered);
+        }
+        let estimate = estimate_scan_time(member, status).await;
+        let estimate = estimate.map_err(|error| failure(member, &error))?;
+        if !self.scans.lock().allows(estimate) {
+            let awaits_compactions = voters.iter().any(|(_, status)| remembers_hashes(status));
+            return Err(NoHashes::ScanTooLong { awaits_compactions });
+        }
+        let (result, slowest) = self.scan(members, &voters).await?;
+        self.scans.lock().record(estimate, slowest);
+        Ok(result)
+    }
+
+    /// Returns the hashes of the newest compaction that the most members remember.
+    async fn request_remembered(
+        &self,
+        voters: &[(Member, Status)],
+        compactions: &[Revision],
+    ) -> Result<Option<HashCheckResult>, NoHashes> {
+        let mut asked: Vec<_> = voters.iter().filter(|(_, it)| remembers_hashes(it)).collect();
+        let (mut best, mut failed) = (Vec::new(), None);
+        for revision in compactions {
+            if best.len() >= asked.len() {
+                break;
+            }
+            let mut hashes = Vec::new();
+            for voter @ (member, status) in std::mem::take(&mut asked) {
+                let (at, began) = ((self.now)(), Instant::now());
+                match remembered_hash(member, status, revision.get()).await {
+                    Ok(answer) => {
+                        let request = (*revision, at, began.elapsed());
+                        hashes.extend(answer.map(|it| to_member_hash(it, status, request)));
+                        asked.push(voter);
+                    }
+                    Err(error) => failed = Some(failure(member, &error)),
+                }
+            }
+            if hashes.len() > best.len() {
+                best = hashes;
+            }
+        }
+        let Some(revision) = best.first().map(|hash| hash.revision) else {
+            return failed.map_or(Ok(None), Err);
+        };
+        let source = HashSource::Remembered;
+        Ok(Some(HashCheckResult { revision, hashes: best, lagging: Vec::new(), source }))
+    }
+
+    /// Makes one member at a time scan its database. Also returns the duration of the slowest
+    /// scan, without the network's delay. Fails if no member returned a hash.
+    async fn scan(
+        &self,
+        members: &MemberTracker,
+        voters: &[(Member, Status)],
+    ) -> Result<(HashCheckResult, Duration), NoHashes> {
+        let failed = |cause: &str| NoHashes::Failed(cause.to_owned());
+        let began = Instant::now();
+        let newest = members.client().linearizable_revision().await;
+        let newest = newest.map_err(|error| NoHashes::Failed(error.to_string()))?;
+        let round_trip = began.elapsed();
+        if round_trip > BUSY_THRESHOLD && !self.force_scan {
+            return Err(failed(
+                "the cluster is responding slowly, so the HashKV request was skipped",
+            ));
+        }
+        let revision = Revision::new(newest)
+            .ok_or_else(|| failed("the cluster reported an invalid revision"))?;
+        let (mut hashes, mut lagging) = (Vec::new(), Vec::new());
+        let mut last_failure = failed("no member has reached the cluster's revision");
+        let (mut total, mut slowest) = (Duration::ZERO, Duration::ZERO);
+        for (member, status) in voters {
+            if slowest > LEADER_SCAN_MAX && status.leader == status.header.member_id {
+                continue;
+            }
+            let at = (self.now)();
+            match hash(member, newest).await {
+                Ok(Some((answer, took))) => {
+                    (total, slowest) = (total + took, slowest.max(took));
+                    hashes.push(to_member_hash(answer, status, (revision, at, took)));
+                }
+                Ok(None) => lagging.push(member_id(status)),
+                Err(error) => last_failure = failure(member, &error),
+            }
+        }
+        if hashes.is_empty() {
+            return Err(last_failure);
+        }
+        let source = HashSource::Scan { took: total };
+        let result = HashCheckResult { revision, hashes, lagging, source };
+        Ok((result, slowest.saturating_sub(round_trip)))
+    }
+}
+
+/// The voting members of the captured cluster that respond, followers first.
+async fn voters(members: &MemberTracker) -> Vec<(Member, Status)> {
+    let client = members.client();
     let asked = client.members().iter().zip(query_statuses(&client).await);
-    let mut able: Vec<_> =
+    let mut voters: Vec<_> =
         asked.filter_map(|(member, it)| Some((member.clone(), it.status.ok()?))).collect();
     let mut known = BTreeSet::new();
-    able.retain(|(_, status)| members.is_captured_cluster(status.header));
-    able.retain(|(_, status)| !status.is_learner && known.insert(status.header.member_id));
-    if able.iter().any(|(_, status)| status.db_size_in_use > IN_USE_MAX) {
-        return Err(
-            "the HashKV request was skipped: the database is larger than 2 GiB, so the request \
-             would block the members for several seconds"
-                .to_owned(),
-        );
-    }
-    able.sort_by_key(|(_, status)| status.leader == status.header.member_id);
-    let mut reported = HashCheckResult {
+    voters.retain(|(_, status)| members.is_captured_cluster(status.header));
+    voters.retain(|(_, status)| !status.is_learner && known.insert(status.header.member_id));
+    voters.sort_by_key(|(_, status)| status.leader == status.header.member_id);
+    voters
+}
+
+fn failure(member: &Member, error: &Error) -> NoHashes {
+    NoHashes::Failed(format!("{}: {error}", member.endpoint()))
+}
+
+/// Combines a member's answer with the revision, time and duration of the request.
+fn to_member_hash(
+    answer: HashKv,
+    status: &Status,
+    (revision, at, took): (Revision, Moment, Duration),
+) -> MemberHash {
+    let duration_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+    MemberHash {
+        cluster: ClusterId(answer.header.cluster_id),
+        member: MemberId(answer.header.member_id),
+        term: RaftTerm(answer.header.raft_term),
+        etcd_version: status.version.clone(),
         revision,
-        hashes: Vec::new(),
-        lagging: Vec::new(),
-        scan_time: Duration::ZERO,
-    };
-    let mut failed = String::new();
-    let mut slowest = Duration::ZERO;
-    for (member, status) in able {
-        let (at, began) = (now(), Instant::now());
-        if slowest > LEADER_SCAN_MAX && status.leader == status.header.member_id {
-            continue;
-        }
-        match hash(&member, newest).await {
-            Ok(Some(answer)) => {
-                reported.scan_time += began.elapsed();
-                slowest = slowest.max(began.elapsed());
-                let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-                reported.hashes.push(MemberHash {
-                    cluster: ClusterId(answer.header.cluster_id),
-                    member: MemberId(answer.header.member_id),
-                    term: RaftTerm(answer.header.raft_term),
-                    etcd_version: status.version.clone(),
-                    revision,
-                    compact: Revision::new(answer.compact_revision).filter(|it| it.get() > 0),
-                    at,
-                    response: WitnessBody { hash: answer.hash, duration_ms: took_ms },
-                });
-            }
-            Ok(None) => reported.lagging.push(member_id(&status)),
-            Err(error) => failed = format!("{}: {error}", member.endpoint()),
-        }
+        compact: Revision::new(answer.compact_revision).filter(|it| it.get() > 0),
+        at,
+        response: WitnessBody { hash: answer.hash, duration_ms },
     }
-    if reported.hashes.is_empty() { Err(failed) } else { Ok(reported) }
 }
 
 fn member_id(status: &Status) -> MemberId {
     MemberId(status.header.member_id)
 }
 
-/// Requests a member's HashKV. Returns `None` if the member does not reach `revision` in time.
-async fn hash(member: &Member, revision: i64) -> Result<Option<rekindle_client::HashKv>, Error> {
+/// Returns a member's HashKV and the duration of the request, or `None` if the member does not reach
+/// `revision` in time.
+async fn hash(member: &Member, revision: i64) -> Result<Option<(HashKv, Duration)>, Error> {
     let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     loop {
+        let began = Instant::now();
         match member.hash_kv(revision).await {
             Err(error) if error.etcd_fault() == Some(EtcdFault::FutureRevision) => {
                 if Instant::now() >= deadline {
@@ -115,7 +231,7 @@ async fn hash(member: &Member, revision: i64) -> Result<Option<rekindle_client::
                 }
                 tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
             }
-            answer => return answer.map(Some),
+            answer => return answer.map(|hash| Some((hash, began.elapsed()))),
         }
     }
 }
@@ -194,6 +310,20 @@ mod tests {
             at: Moment(0),
             response: WitnessBody { hash, duration_ms: 1 },
         }
+    }
+
+    #[test]
+    fn two_slow_scans_correct_the_estimate() {
+        let ms = Duration::from_millis;
+        let mut scans = ScanHistory::default();
+        assert!(scans.allows(ms(49)) && !scans.allows(ms(50)));
+        scans.record(ms(10), ms(1));
+        scans.record(ms(10), ms(1));
+        assert!(!scans.allows(ms(50)), "fast scans do not lower the estimate");
+        scans.record(ms(10), ms(80));
+        assert!(scans.allows(ms(10)));
+        scans.record(ms(10), ms(60));
+        assert!(!scans.allows(ms(10)) && scans.allows(ms(8)));
     }
 
     #[test]

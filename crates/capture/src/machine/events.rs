@@ -3,7 +3,7 @@
 use crate::status::Notice;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::segment::{AuthState, Compaction};
-use rekindle_archive::{PendingSegment, SourceMember};
+use rekindle_archive::{IDLE_HEARTBEAT_INTERVAL, PendingSegment, SourceMember};
 use rekindle_client::Event as WatchEvent;
 use rekindle_etcd::{MemberId, Revision};
 use std::collections::BTreeSet;
@@ -27,6 +27,8 @@ pub struct CaptureSettings {
     pub base_interval: Duration,
     /// Interval between HashKV checks of the members. `None` disables them.
     pub witness_interval: Option<Duration>,
+    /// Whether every HashKV check scans the members' databases, however long that blocks writes.
+    pub force_hash_scan: bool,
 }
 
 impl Default for CaptureSettings {
@@ -40,6 +42,7 @@ impl Default for CaptureSettings {
             snapshot_interval: Duration::from_secs(60),
             base_interval: Duration::from_secs(60 * 60),
             witness_interval: Some(Duration::from_secs(60 * 60)),
+            force_hash_scan: false,
         }
     }
 }
@@ -53,6 +56,17 @@ const SNAPSHOT_PAUSE_RATIO: u32 = 20;
 const BLOCKED_LOG_RETRY_MAX: Duration = Duration::from_secs(5 * 60);
 
 impl CaptureSettings {
+    /// Returns the time within which a standby takes over from a writer that leaves a change
+    /// unwritten.
+    pub(crate) fn takeover_timeout(&self) -> Duration {
+        self.flush_interval * 6
+    }
+
+    /// Returns the interval between heartbeats while the cluster is idle.
+    pub(crate) fn heartbeat_interval(&self) -> Duration {
+        IDLE_HEARTBEAT_INTERVAL.max(self.flush_interval)
+    }
+
     /// Returns the retry delay after `failures` earlier consecutive failures. It grows
     /// exponentially to spare etcd.
     pub(super) fn retry_delay(&self, failures: u32, wants_base: bool) -> Duration {
@@ -176,13 +190,15 @@ pub enum Event {
     Hashed {
         /// The revision that was hashed.
         revision: Revision,
-        /// Total duration of all members' HashKV requests.
-        took: Duration,
+        /// How the members obtained the hashes.
+        source: HashSource,
         /// Members whose hash differs from the majority. They are no longer watched.
         suspects: BTreeSet<MemberId>,
     },
     /// The HashKV check failed. The cause has already been reported.
     HashFailed,
+    /// The members remember no useful hash, and a scan would block their writes for too long.
+    HashUnavailable,
     /// The cluster's authentication status was polled.
     Auth {
         /// The authentication state to record in the change log.
@@ -201,6 +217,18 @@ pub enum Event {
     BaseRequested,
     /// Shutdown was requested.
     Stop,
+}
+
+/// How the members obtained their hashes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HashSource {
+    /// They remembered them from a compaction.
+    Remembered,
+    /// They scanned their databases.
+    Scan {
+        /// Total duration of all members' scans.
+        took: Duration,
+    },
 }
 
 /// A message from a watch.
@@ -299,8 +327,8 @@ pub enum Action {
         /// The first revision that the archive is missing.
         from: Revision,
     },
-    /// Write a liveness marker, so that standby hosts do not take over while there is nothing to
-    /// write.
+    /// Write a liveness marker, so that standby hosts do not take over while the change log waits
+    /// for a base backup.
     WriteLiveness {
         /// Index of the archive.
         archive: usize,
@@ -326,8 +354,11 @@ pub enum Action {
     },
     /// Release the snapshot. Base backups that are in progress keep using it.
     DropSnapshot,
-    /// Request each member's HashKV, one member at a time, because the request blocks the member.
-    RequestHashes,
+    /// Request each member's HashKV.
+    RequestHashes {
+        /// Revisions of the compactions whose remembered hashes are wanted, newest first.
+        compactions: Vec<Revision>,
+    },
     /// Store the member hashes in an archive. They are known to belong to its timeline.
     StoreHashes {
         /// Index of the archive.

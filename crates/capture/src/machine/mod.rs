@@ -96,7 +96,7 @@ impl Machine {
     #[must_use]
     pub fn upload_only(settings: CaptureSettings, archives: usize, tail: Tail) -> Self {
         // Allow time for the previous writer's claim to lapse.
-        let shutdown = Shutdown::upload_only(settings.flush_interval * 4);
+        let shutdown = Shutdown::upload_only(settings.takeover_timeout() + settings.flush_interval);
         Self { shutdown, ..Self::new(settings, archives, Some(tail)) }
     }
 
@@ -200,6 +200,7 @@ impl Machine {
     pub fn step(&mut self, event: Event, now: EventTime) -> Result<VecDeque<Action>, Error> {
         self.detect_stall(now);
         self.on_event(event, now)?;
+        self.start_watched_period(now);
         self.poll_watch(now)?;
         self.cut_if_due(now)?;
         self.drain(now)?;
@@ -210,13 +211,21 @@ impl Machine {
         Ok(std::mem::take(&mut self.actions))
     }
 
+    /// Moves the buffered changes into the journal before they are due, and returns the actions to
+    /// execute.
+    pub(crate) fn flush(&mut self, now: EventTime) -> Result<VecDeque<Action>, Error> {
+        self.cut(now)?;
+        Ok(std::mem::take(&mut self.actions))
+    }
+
     fn on_event(&mut self, event: Event, now: EventTime) -> Result<(), Error> {
         match event {
             Event::Watch { watch, message } if watch == self.watch.id => {
                 self.on_watch(message, now)?;
             }
             Event::Compacted { watch, compaction } if watch == self.watch.id => {
-                self.buffer.record_compaction(compaction);
+                self.on_compacted(compaction);
+                self.record_compaction(compaction.revision, now);
             }
             // Reports from an earlier watch may belong to another timeline.
             Event::Watch { .. } | Event::Compacted { .. } | Event::Tick => {}
@@ -245,7 +254,10 @@ impl Machine {
                 self.update_archive(archive, |it| it.link.on_written(now.elapsed));
             }
             Event::PieceMissing { archive } => self.on_piece_missing(archive),
-            Event::Snapshot { revision, compact } => self.on_snapshot(revision, compact, now),
+            Event::Snapshot { revision, compact } => {
+                self.record_snapshot_compaction(compact);
+                self.on_snapshot(revision, compact, now);
+            }
             Event::SnapshotFailed => {
                 let is_log_blocked = self.archives.iter().any(|it| it.base.is_needed);
                 self.bases.on_snapshot_failed(&self.settings, is_log_blocked, now);
@@ -253,13 +265,14 @@ impl Machine {
             Event::Base { archive, revision, is_new_timeline } => {
                 self.on_base(archive, revision, is_new_timeline, now);
             }
-            Event::Hashed { revision, took, suspects } => {
-                self.on_hashed(revision, took, now);
+            Event::Hashed { revision, source, suspects } => {
+                self.on_hashed(revision, source, now);
                 if suspects.contains(&self.buffer.witness.member) {
                     self.switch_member(now);
                 }
             }
             Event::HashFailed => self.witnesses.on_check_failed(now),
+            Event::HashUnavailable => self.witnesses.retry(&self.settings, now),
             Event::Auth { auth, wants_base } => self.on_auth(auth, wants_base, now),
             Event::BaseRequested => self.request_bases(now),
             Event::Stop => self.on_stop(now),
@@ -282,7 +295,11 @@ impl Machine {
 
     /// Moves the buffered changes into the journal.
     fn cut(&mut self, now: EventTime) -> Result<(), Error> {
-        self.actions.extend(self.buffer.cut(now)?.map(Action::AppendJournal));
+        if let Some(cut) = self.buffer.cut(now)? {
+            // The segment records everything that a heartbeat would.
+            self.archives.iter_mut().for_each(|archive| archive.link.needs_heartbeat = false);
+            self.actions.push_back(Action::AppendJournal(cut));
+        }
         Ok(())
     }
 }

@@ -39,9 +39,9 @@ pub(super) const LOG_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const LEASE_LOOKUP_WAIT: Duration = Duration::from_secs(1);
 /// Maximum delay before the first HashKV check.
 pub(super) const FIRST_WITNESS_DELAY: Duration = Duration::from_secs(60);
-/// Delay before retrying a failed HashKV check.
+/// Delay before retrying a HashKV check that had no result.
 pub(super) const WITNESS_RETRY: Duration = Duration::from_secs(60);
-/// Minimum ratio of the interval between HashKV checks to their duration.
+/// Minimum ratio of the interval between HashKV scans to their duration.
 pub(super) const WITNESS_PAUSE_RATIO: u32 = 1000;
 /// Timeout for the watch's remaining events at shutdown.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,4 +1,5 @@
 //! Tests of the capture state machine: scripted scenarios and a randomised simulation.
 
+mod hashes;
 mod simulated;
 mod steps;

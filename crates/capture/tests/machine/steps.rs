@@ -1,13 +1,13 @@
 //! Scripted scenarios: the actions that the state machine returns for given events.
 
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::format::segment;
-use rekindle_archive::{PendingSegment, SourceMember};
+use rekindle_archive::format::segment::{self, AuthState, Compaction};
+use rekindle_archive::{IDLE_HEARTBEAT_INTERVAL, PendingSegment, SourceMember};
 use rekindle_capture::{
-    Action, CaptureSettings, Event, EventTime, Machine, Notice, Tail, WatchStart, WatchUpdate,
+    Action, CaptureSettings, Event, EventTime, HashSource, Machine, Notice, Tail, WatchStart,
+    WatchUpdate,
 };
 use rekindle_etcd::{ClusterId, KeyValue, MemberId, RaftTerm, RecordKey, Revision};
-use std::cmp::Ordering;
 use std::time::Duration;
 
 fn revision(number: i64) -> Revision {
@@ -786,8 +786,8 @@ fn watch_leaves_suspect_member() {
     for (member, leaves) in [(suspect, true), (MemberId(7), false)] {
         let mut scene = a_minute_after_a_base();
         scene.say(0, puts(6, &["a"]));
-        let (revision, took, suspects) = (revision(6), Duration::ZERO, [member].into());
-        let told = scene.hear(Event::Hashed { revision, took, suspects });
+        let (revision, source, suspects) = (revision(6), HashSource::Remembered, [member].into());
+        let told = scene.hear(Event::Hashed { revision, source, suspects });
         let from = WatchStart::Revision(revision);
         let elsewhere = Action::Watch { watch: 1, from, switch_member: true };
         assert_eq!(told.contains(&Action::EndWatch), leaves, "{told:?}");
@@ -924,7 +924,7 @@ fn stalled_log_backs_off_snapshots() {
     assert!((2..=9).contains(&snapshots), "{snapshots} snapshots within an hour");
 }
 
-/// An upload must outlast the three flush intervals that a takeover needs, even if they are long.
+/// An upload must outlast the six flush intervals that a takeover needs, even if they are long.
 #[test]
 fn upload_only_waits_for_takeover_and_obeys_stop() {
     let settings =
@@ -937,7 +937,7 @@ fn upload_only_waits_for_takeover_and_obeys_stop() {
         passed: Duration::ZERO,
     };
     let mut scene = bringing();
-    assert!(!scene.tick(Duration::from_secs(200)).contains(&Action::Exit));
+    assert!(!scene.tick(Duration::from_secs(400)).contains(&Action::Exit));
     let (end, base_age) = (Some(revision(5)), Duration::ZERO);
     let told = scene.hear(Event::Opened {
         archive: 0,
@@ -1078,33 +1078,98 @@ fn long_committed_revisions_have_uncertain_time() {
     );
 }
 
-/// A standby takes over after two and a half flush intervals without activity, so the writer must
-/// show some however the cluster's writes are timed.
-#[test]
-fn writer_shows_liveness_within_one_and_a_half_flush_intervals() {
-    let (flush, step) = (CaptureSettings::default().flush_interval, Duration::from_millis(100));
-    for writes_at in 0..60 {
-        let mut scene = a_minute_after_a_base();
-        scene.hear(Event::Written { archive: 0, last: revision(5) });
-        let silent = (0..100).take_while(|steps| {
-            let mut told = scene.tick(step);
-            told.extend(match steps.cmp(&writes_at) {
-                Ordering::Less => scene.say(0, WatchUpdate::Progress { revision: revision(5) }),
-                Ordering::Equal => scene.say(0, puts(6, &["a"])),
-                Ordering::Greater => scene.say(0, WatchUpdate::Progress { revision: revision(6) }),
-            });
-            let is_sign = |it: &Action| {
-                matches!(
-                    it,
-                    Action::Write { .. }
-                        | Action::WriteHeartbeat { .. }
-                        | Action::WriteLiveness { .. }
-                )
-            };
-            !told.iter().any(is_sign)
-        });
-        assert!(step * silent.count() as u32 <= flush * 3 / 2, "{writes_at}");
+fn is_keepalive(action: &Action) -> bool {
+    matches!(action, Action::WriteHeartbeat { .. } | Action::WriteLiveness { .. })
+}
+
+/// Lets an idle cluster at revision 5 run for `seconds`. Returns the second of each heartbeat.
+fn idle_for(scene: &mut Scene, seconds: u64) -> Vec<u64> {
+    let mut heartbeats = Vec::new();
+    for second in 1..=seconds {
+        scene.passed += Duration::from_secs(1);
+        if scene.say(0, WatchUpdate::Progress { revision: revision(5) }).iter().any(is_keepalive) {
+            scene.hear(Event::Written { archive: 0, last: revision(5) });
+            heartbeats.push(second);
+        }
     }
+    heartbeats
+}
+
+/// With an archive that has revision 5 and has just received a heartbeat.
+fn after_a_heartbeat() -> Scene {
+    let mut scene = a_minute_after_a_base();
+    scene.hear(Event::Written { archive: 0, last: revision(5) });
+    scene
+}
+
+#[test]
+fn idle_writer_writes_one_heartbeat_per_interval_and_counts_a_base_as_one() {
+    let (mut scene, interval) = (after_a_heartbeat(), IDLE_HEARTBEAT_INTERVAL.as_secs());
+    assert_eq!(idle_for(&mut scene, 2 * interval + 100), [interval, 2 * interval]);
+    assert!(scene.hear(Event::BaseRequested).contains(&Action::TakeSnapshot));
+    assert_eq!(bases_of_a_snapshot(&mut scene, 0), [0]);
+    scene.hear(base_of(5));
+    assert_eq!(idle_for(&mut scene, interval), [interval]);
+    // A standby expects the base backup, so a slow one needs a sign of life.
+    scene.hear(Event::BaseRequested);
+    assert_eq!(idle_for(&mut scene, interval), [15]);
+}
+
+#[test]
+fn changes_without_a_revision_do_not_wait_for_the_heartbeat_interval() {
+    let auth = || Event::Auth { auth: AuthState { enabled: true, revision: 2 }, wants_base: false };
+    let compaction = Compaction { seen_at: revision(5), revision: revision(4) };
+    let compacted = || Event::Compacted { watch: 0, compaction };
+    let mut scene = after_a_heartbeat();
+    for (event, want) in [(auth(), 1), (auth(), 0), (compacted(), 1), (compacted(), 0)] {
+        let at_once = scene.hear(event).iter().any(is_keepalive);
+        if at_once {
+            scene.hear(Event::Written { archive: 0, last: revision(5) });
+        }
+        assert_eq!(usize::from(at_once) + idle_for(&mut scene, 3).len(), want);
+    }
+}
+
+#[test]
+fn clean_stop_writes_a_last_heartbeat() {
+    for is_stored in [true, false] {
+        let mut scene = after_a_heartbeat();
+        idle_for(&mut scene, 10);
+        assert!(!scene.hear(Event::Stop).iter().any(is_keepalive), "the watch is not drained");
+        let told = scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+        assert!(told.iter().any(is_keepalive) && !told.contains(&Action::Exit), "{told:?}");
+        let told = match is_stored {
+            true => scene.hear(Event::Written { archive: 0, last: revision(5) }),
+            false => scene.tick(Duration::from_secs(5)),
+        };
+        assert!(told.contains(&Action::Exit), "{told:?}");
+    }
+}
+
+/// A cluster that was rolled back may be at the journal's revision again.
+#[test]
+fn no_heartbeat_is_written_before_the_watch_is_verified() {
+    let (mut scene, _) = with_a_tail(false);
+    scene.hear(back_at(10));
+    scene.passed += Duration::from_secs(1);
+    assert!(!scene.say(0, began(witness(), 10)).iter().any(is_keepalive));
+    assert_eq!(scene.machine.watched_period(), None);
+}
+
+/// The cluster was idle from the standby's start until the writer failed.
+#[test]
+fn standby_of_an_idle_cluster_writes_its_journal() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    scene.say(0, puts(6, &["a"]));
+    scene.tick(CaptureSettings::default().flush_interval);
+    assert_eq!(scene.machine.watched_period().map(|period| period.revision), Some(revision(5)));
+    scene.hear(opened(Some(5)));
+    let told = scene.hear(Event::LogCompared { archive: 0, is_continued: true });
+    assert!(told.contains(&Action::Write { archive: 0, from: revision(6) }), "{told:?}");
+    scene.say(0, WatchUpdate::Ended { compacted: true });
+    assert_eq!(scene.machine.watched_period(), None, "the next watch may see another history");
 }
 
 /// Switching from a frozen member is reported.

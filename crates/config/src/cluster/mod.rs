@@ -217,6 +217,11 @@ pub struct Capture {
         default = "defaults::seconds::<3600>"
     )]
     pub witness_interval: Period,
+    /// Whether each member scans its database for every HashKV, which blocks its writes meanwhile.
+    /// By default, the hashes that etcd remembers from its compactions are used, or else a scan that
+    /// is expected to take less than 50 ms.
+    #[serde(default)]
+    pub force_hash_scan: bool,
     /// Maximum size of the journal, the local buffer of recent changes.
     #[serde(default = "defaults::journal_size")]
     pub journal: Bytes,
@@ -230,6 +235,7 @@ impl Default for Capture {
             bases: defaults::base_schedule(),
             time_zone: None,
             witness_interval: defaults::seconds::<3600>(),
+            force_hash_scan: false,
             journal: defaults::journal_size(),
         }
     }

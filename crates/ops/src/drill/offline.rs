@@ -6,7 +6,7 @@ use crate::restore::CompactedSource;
 use crate::source::{Source, SourceKind};
 use crate::status;
 use rekindle_archive::{Archive, WitnessEntry};
-use rekindle_etcd::{HashKv, HashRequest, TombstonesAtCompaction, Version};
+use rekindle_etcd::{HashKv, HashRequest, TombstonesAtCompaction};
 use rekindle_protocol::exit::Code;
 use std::path::Path;
 
@@ -77,16 +77,16 @@ fn compare_with_witness(
 ) -> Result<Option<WitnessEntry>, Failure> {
     let Ok(recorded) = archive.read_witness(&entry) else { return Ok(None) };
     let facts = &entry.facts;
-    let rule = Version::parse(&facts.etcd_version);
-    let request = HashRequest {
-        revision: Some(facts.last),
-        compact_revision: facts.compact,
-        tombstones: rule.map_or_else(Default::default, TombstonesAtCompaction::of),
-    };
-    let got = restored.hash_kv(&request)?.hash;
-    if got == recorded.hash {
-        return Ok(Some(entry));
+    let mut first = None;
+    for &tombstones in TombstonesAtCompaction::possible(&facts.etcd_version) {
+        let (revision, compact_revision) = (Some(facts.last), facts.compact);
+        let got = restored.hash_kv(&HashRequest { revision, compact_revision, tombstones })?.hash;
+        if got == recorded.hash {
+            return Ok(Some(entry));
+        }
+        first = first.or(Some(got));
     }
+    let Some(got) = first else { return Ok(None) };
     let (member, recorded, revision) = (facts.member, recorded.hash, facts.last);
     let message = format!(
         "HashKV mismatch at revision {revision}: member {member} reported {recorded}, but the \

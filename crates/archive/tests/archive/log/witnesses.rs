@@ -52,7 +52,8 @@ fn witnesses() {
     let late = MemberHash { revision: revision(end + 9), ..said(keyspace, end, 0) };
     archive.add_witness(timeline, &late, now()).unwrap();
     let proven = prove();
-    assert!(proven.findings.is_empty() && proven.matching_witnesses == 0, "{proven:?}");
+    assert!(proven.findings.is_empty(), "{proven:?}");
+    assert_eq!((proven.matching_witnesses, proven.incomparable_witnesses), (3, 1));
     let base = following.try_save(keyspace, Some(&following.view())).unwrap();
     assert_eq!(base.facts.last.get(), end);
 
@@ -92,4 +93,37 @@ fn witnesses() {
     let left: Vec<_> = archive.witnesses().unwrap().iter().map(|it| it.facts.last.get()).collect();
     assert_eq!(left, [end + 9]);
     assert!(prove().findings.is_empty());
+}
+
+/// The hash of a compaction is often older than the only base backup. It is compared and kept if
+/// that backup has its history.
+#[test]
+fn witness_older_than_every_base_is_compared() {
+    let mut following = Following::new();
+    let archive = following.saving.archive.clone();
+    let timeline = following.writer.timeline();
+    following.write(15);
+    following.follow();
+    let end = following.end;
+    let hash = said(&following.keyspace, end - 3, end - 7);
+    let other = WitnessBody { hash: 1, duration_ms: 3 };
+    let compacted = MemberHash { response: other, ..said(&following.keyspace, end - 3, end - 9) };
+    following.keyspace.compact(end - 7);
+    following.try_save(&following.keyspace, Some(&following.view())).unwrap();
+    archive.add_new_witnesses(timeline, &[hash.clone(), compacted], now()).unwrap();
+    archive.add_new_witnesses(timeline, std::slice::from_ref(&hash), now()).unwrap();
+    assert_eq!(archive.witnesses().unwrap().len(), 2, "a revision is stored once");
+
+    for _ in 0..2 {
+        let policy = RetentionPolicy { last: 1, ..RetentionPolicy::default() };
+        let request = PruneRequest { policy, max_deletions: 10, grace_ms: 0, now: now_is() };
+        plan_prune(&archive, &request).unwrap().execute(&archive).unwrap();
+        advance(1);
+    }
+    let proven = verdict(&archive, now_is()).unwrap();
+    assert!(proven.points.len() == 1 && proven.findings.is_empty(), "{proven:?}");
+    assert_eq!((proven.matching_witnesses, proven.incomparable_witnesses), (1, 1));
+
+    archive.add_witness(timeline, &MemberHash { response: other, ..hash }, now()).unwrap();
+    assert!(verdict(&archive, now_is()).unwrap().has(FindingKind::HashMismatch));
 }

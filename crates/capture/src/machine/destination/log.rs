@@ -21,4 +21,14 @@ pub(in crate::machine) struct LogPosition {
     /// Whether the cluster has left the archive's timeline. A gap before the next base backup then
     /// belongs to the new timeline.
     pub is_old_timeline: bool,
+    /// The hashes of compactions up to this revision are stored already, or may cover key versions
+    /// that no base backup of the timeline has. `None` before the first snapshot or compaction.
+    pub hash_floor: Option<Revision>,
+}
+
+impl LogPosition {
+    /// Whether the hash of the compaction at `revision` is new and can be verified.
+    pub(crate) fn can_use_hash(&self, revision: Revision) -> bool {
+        self.hash_floor.is_some_and(|floor| floor < revision)
+    }
 }

@@ -2,6 +2,7 @@
 
 use super::chance::Chance;
 use rekindle_archive::SourceMember;
+use rekindle_archive::format::segment::Compaction;
 use rekindle_capture::{WatchStart, WatchUpdate};
 use rekindle_client::{Event, EventType, KeyValue};
 use rekindle_etcd::{ClusterId, MemberId, RaftTerm, Revision};
@@ -31,6 +32,8 @@ struct Watch {
     /// Whether the watch has yet to deliver a revision.
     begins: bool,
     asked: bool,
+    /// The compact revision that was last reported during this watch.
+    compact: i64,
 }
 
 impl Cluster {
@@ -80,7 +83,8 @@ impl Cluster {
     }
 
     pub(crate) fn open_watch(&mut self, number: u64, from: WatchStart) {
-        self.watch = Some(Watch { number, from, next: None, begins: true, asked: false });
+        self.watch =
+            Some(Watch { number, from, next: None, begins: true, asked: false, compact: 0 });
     }
 
     pub(crate) fn end_watch(&mut self) {
@@ -91,6 +95,14 @@ impl Cluster {
         if let Some(watch) = &mut self.watch {
             watch.asked = true;
         }
+    }
+
+    /// Reports a new compaction during a watch. Polls are rare, so some compactions are missed.
+    pub(crate) fn poll_compaction(&mut self, chance: &mut Chance) -> Option<(u64, Compaction)> {
+        let (compact, seen_at) = (self.compact, revision(self.head()));
+        let watch = self.watch.as_mut().filter(|it| it.compact < compact && chance.once_in(3))?;
+        watch.compact = compact;
+        Some((watch.number, Compaction { revision: revision(compact), seen_at }))
     }
 
     fn witness(&self) -> SourceMember {

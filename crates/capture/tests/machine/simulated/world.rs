@@ -5,7 +5,9 @@ use super::cluster::{Cluster, Content, revision};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::{run, segment};
 use rekindle_archive::{PendingSegment, SourceMember};
-use rekindle_capture::{Action, CaptureSettings, Event, EventTime, Machine, Notice, Tail};
+use rekindle_capture::{
+    Action, CaptureSettings, Event, EventTime, HashSource, Machine, Notice, Tail,
+};
 use rekindle_etcd::{KeyValue, MemberId, RecordKey, Revision};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
@@ -159,8 +161,8 @@ pub(crate) struct World {
     snapshots: Vec<Weak<Snapshot>>,
     /// The archive whose base backups are much slower than the others'.
     slow: Option<usize>,
-    /// Whether a HashKV request is pending. `hashed` is the members' content when they answered.
-    hashing: bool,
+    /// The compactions of the pending HashKV request. `hashed` is the content that the members hashed.
+    hashing: Option<Vec<Revision>>,
     hashed: Vec<Content>,
     good: bool,
     ended: bool,
@@ -177,6 +179,7 @@ fn settings(wild: bool) -> CaptureSettings {
         snapshot_interval: Duration::from_secs(if wild { 1 } else { 20 }),
         base_interval: Duration::from_secs(if wild { 3 } else { 60 }),
         witness_interval: Some(Duration::from_secs(2)),
+        force_hash_scan: false,
     }
 }
 
@@ -205,7 +208,7 @@ impl World {
             tried: BTreeSet::new(),
             snapshots: Vec::new(),
             slow: None,
-            hashing: false,
+            hashing: None,
             hashed: Vec::new(),
             good: false,
             ended: false,
@@ -307,9 +310,11 @@ impl World {
                 self.serve(archive);
             }
         }
-        if self.hashing && self.chance.once_in(3) {
-            self.hashing = false;
-            self.hash();
+        if let Some((watch, compaction)) = self.cluster.poll_compaction(&mut self.chance) {
+            self.hear(Event::Compacted { watch, compaction });
+        }
+        if let Some(compactions) = self.hashing.take_if(|_| self.chance.once_in(3)) {
+            self.hash(&compactions);
         }
         if self.asked && (self.good || self.chance.once_in(4)) {
             self.asked = false;
@@ -317,14 +322,21 @@ impl World {
         }
     }
 
-    fn hash(&mut self) {
+    fn hash(&mut self, compactions: &[Revision]) {
         if self.bad(4) {
             return self.hear(Event::HashFailed);
         }
         self.hashed = self.cluster.histories.last().unwrap().clone();
-        let (took, revision) = (Duration::from_micros(10), revision(self.cluster.head()));
+        let remembered = compactions.iter().find(|it| it.get() < self.cluster.compact);
+        let scan = HashSource::Scan { took: Duration::from_micros(10) };
+        let (revision, source) = match remembered {
+            Some(compaction) => (*compaction, HashSource::Remembered),
+            None if self.bad(4) => return self.hear(Event::HashUnavailable),
+            None => (revision(self.cluster.head()), scan),
+        };
+        self.hashed.truncate(revision.get() as usize - 1);
         let suspects = BTreeSet::from([MemberId(if self.bad(8) { 1 } else { 2 })]);
-        self.hear(Event::Hashed { revision, took, suspects });
+        self.hear(Event::Hashed { revision, source, suspects });
     }
 
     fn take_snapshot(&mut self) {
@@ -529,7 +541,7 @@ impl World {
         self.aside.iter_mut().for_each(|aside| aside.waiting = (0..ARCHIVES).collect());
         self.machine = Machine::new(settings(self.wild), ARCHIVES, tail);
         self.cluster.end_watch();
-        (self.asked, self.snapshot, self.hashing) = (false, None, false);
+        (self.asked, self.snapshot, self.hashing) = (false, None, None);
         for archive in &mut self.archives {
             (archive.open, archive.making, archive.order) = (false, None, None);
         }
@@ -633,7 +645,7 @@ impl World {
                 archive.making = Some(Making { snapshot, followed, left, lives, slow });
             }
             Action::DropSnapshot => self.snapshot = None,
-            Action::RequestHashes => self.hashing = true,
+            Action::RequestHashes { compactions } => self.hashing = Some(compactions),
             Action::StoreHashes { archive } => {
                 self.seen.count("witness");
                 let archive = &self.archives[archive];

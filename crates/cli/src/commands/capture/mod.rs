@@ -60,11 +60,17 @@ pub(crate) struct CaptureArgs {
     /// [default: 1h, minimum: 1m]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     base_interval: Option<Duration>,
-    /// How often to record each member's HashKV for later verification of the archive; each check
-    /// reads the member's entire database, and 0 disables it [default: 1h]
+    /// How often to record each member's HashKV for later verification of the archive; 0 disables
+    /// it [default: 1h]
     #[arg(long = "hash-check-interval", alias = "witness-interval")]
     #[arg(value_name = "DURATION", value_parser = parse_duration)]
     witness_interval: Option<Duration>,
+    /// Make each member scan its database for every HashKV, which blocks its writes meanwhile
+    ///
+    /// By default, capture uses the hashes that etcd remembers from its compactions. Without them,
+    /// it scans only if that is expected to take less than 50 ms.
+    #[arg(long)]
+    force_hash_scan: bool,
     /// Maximum size of the journal, a local buffer of recent changes (minimum: 16MiB)
     ///
     /// If an archive was unreachable, the changes that it missed are written from the journal. Each
@@ -210,5 +216,12 @@ fn build_settings(args: &CaptureArgs) -> Result<CaptureSettings, Failure> {
         at_least(args.base_interval, MIN_BASE_INTERVAL, default.base_interval, "base-interval")?;
     let witness_interval = args.witness_interval.or(default.witness_interval);
     let witness_interval = witness_interval.filter(|every| !every.is_zero());
-    Ok(CaptureSettings { flush_interval, base_interval, witness_interval, ..default })
+    let force_hash_scan = args.force_hash_scan;
+    Ok(CaptureSettings {
+        flush_interval,
+        base_interval,
+        witness_interval,
+        force_hash_scan,
+        ..default
+    })
 }
