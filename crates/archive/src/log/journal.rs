@@ -9,7 +9,7 @@ use crate::catalog::object;
 use crate::error::Error;
 use crate::format::header::Moment;
 use crate::format::{ArchiveId, ObjectId, TimelineId};
-use rekindle_etcd::Revision;
+use rekindle_etcd::{ClusterId, Revision};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io;
@@ -118,7 +118,7 @@ impl Journal {
     pub(crate) fn peek(directory: &Path, timeline: TimelineId) -> Option<JournalView> {
         let paths = list_files(directory, ENTRY_EXTENSION).ok()?;
         let kept = paths.iter().filter_map(|path| JournalEntry::open(path)).collect();
-        Some(JournalView { timeline, entries: kept, next: None })
+        Some(JournalView { timeline, entries: kept, next: None, watched: None })
     }
 
     /// Whether the changes in a journal directory were written to `archive`, by this host or
@@ -528,7 +528,7 @@ impl Journal {
     pub fn view(&self, timeline: TimelineId, last: Revision) -> JournalView {
         let kept = self.entries.iter().filter(|kept| kept.first <= last).cloned().collect();
         let next = self.entries.iter().find(|kept| kept.last > last).cloned();
-        JournalView { timeline, entries: kept, next }
+        JournalView { timeline, entries: kept, next, watched: None }
     }
 }
 
@@ -571,9 +571,31 @@ pub struct JournalView {
     entries: Vec<JournalEntry>,
     /// The first entry with revisions after the view's last revision.
     pub(crate) next: Option<JournalEntry>,
+    /// The period in which the journal's host has watched the cluster, if it is watching.
+    pub(crate) watched: Option<WatchedPeriod>,
+}
+
+/// A period in which a host has watched one history of a cluster, without missing a revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WatchedPeriod {
+    /// The ID of the watched cluster.
+    pub cluster: ClusterId,
+    /// The cluster's revision at the start of the period.
+    pub revision: Revision,
+    /// The first time at which the watch was up to date.
+    pub since: Moment,
+    /// The last time at which the watch was up to date.
+    pub until: Moment,
 }
 
 impl JournalView {
+    /// Adds the period in which the journal's host has watched the cluster. The journal cannot show
+    /// that period if the cluster was idle.
+    #[must_use]
+    pub fn with_watched(self, watched: Option<WatchedPeriod>) -> Self {
+        Self { watched, ..self }
+    }
+
     /// The first revision from which the journal has no gap up to `last`.
     pub(crate) fn contiguous_start(&self, last: Revision) -> Option<Revision> {
         let mut runs = self.entries.chunk_by(|one, next| one.last.later(1) == Some(next.first));

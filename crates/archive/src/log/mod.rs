@@ -4,17 +4,22 @@
 //! Invariants: a revision is never written in part, and a segment never counts as written if
 //! another writer may have claimed the log before it appeared.
 
+mod activity;
 pub(crate) mod digest_row;
 mod journal;
 mod journal_entry;
 mod merge;
+mod merged_segment;
 mod rows;
 mod segment_builder;
 mod writer;
 
-pub use journal::{Journal, JournalView};
+pub use activity::WriterActivity;
+pub use journal::{Journal, JournalView, WatchedPeriod};
 pub use journal_entry::JournalEntry;
 pub use merge::{MergeJob, MergeScheduler, Merger};
 pub(crate) use rows::{LogRows, LogSource, LogSummary, ReadableLogRange, StoredSegment};
 pub use segment_builder::{Change, PendingSegment, SegmentBuilder, SourceMember};
-pub use writer::{Claim, LivenessWriter, LogEnd, LogWriter, WriterActivity, WrittenSegment};
+pub use writer::{
+    Claim, ClaimHandle, IDLE_HEARTBEAT_INTERVAL, LivenessWriter, LogEnd, LogWriter, WrittenSegment,
+};

@@ -3,9 +3,13 @@
 //! A writer claims the next epoch by creating `writers/<epoch>.json`, which succeeds only once. The
 //! previous writer finds that claim after its next segment. It must not count that segment as
 //! written, because the new writer may have listed the log before the segment appeared.
+//!
+//! A writer releases its claim by creating the next one with the flag `released`. A standby thus
+//! polls a single name to learn of both a release and a takeover.
 
 use super::merge::Merger;
 use super::segment_builder::{PendingSegment, SourceMember};
+use crate::catalog::inventory::Inventory;
 use crate::catalog::{Archive, Listing, marks, object};
 use crate::error::Error;
 use crate::format::header::{Header, Moment, ObjectFacts};
@@ -18,8 +22,12 @@ use crate::read::log_tail::{ErasedObjects, headers};
 use crate::store::StoreErrorKind;
 use rekindle_etcd::{ClusterId, RaftIndex, Revision};
 use serde::{Deserialize, Serialize};
-use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The interval between the heartbeats of a writer whose cluster is idle. A base backup counts as a
+/// heartbeat, so that an idle capture writes less than one object in five minutes.
+pub const IDLE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(6 * 60);
 
 /// The number of recent writer claims to keep. A stalled writer with an older epoch finds that its
 /// own claim is gone.
@@ -36,6 +44,9 @@ struct ClaimFile {
     writer: String,
     host: String,
     claimed: String,
+    /// Whether the writer has stopped, so that the next epoch may be claimed at once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    released: bool,
 }
 
 /// A writer's claim on the change log of a timeline.
@@ -47,19 +58,18 @@ pub struct Claim {
     pub writer: ObjectId,
     /// The writer's host name, for messages only.
     pub host: String,
+    /// The time of the claim, by the writer's clock.
+    pub claimed_at: Moment,
+    /// Whether the writer has stopped, so that the next epoch may be claimed at once.
+    pub is_released: bool,
 }
 
-/// An observation of the current writer. The writer is alive if two observations at different times
-/// differ.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WriterActivity {
-    /// The writer claim with the highest epoch, if any.
-    pub claim: Option<Claim>,
-    /// The names of the latest segments and liveness markers of the current writer's epoch.
-    recent_objects: Vec<String>,
-    /// The first revision of the segments in `recent_objects`.
-    first: Revision,
-    timeline: TimelineId,
+impl Claim {
+    /// A claim whose file is unreadable.
+    pub(super) fn unknown(epoch: Epoch) -> Self {
+        let (writer, host) = (ObjectId([0; 16]), "an unknown host".to_owned());
+        Self { epoch, writer, host, claimed_at: Moment::default(), is_released: false }
+    }
 }
 
 /// The extent of a cluster's history in an archive.
@@ -99,6 +109,12 @@ pub struct LivenessWriter {
     tenure: WriterTenure,
     /// The name of the latest liveness marker.
     last: Option<String>,
+}
+
+/// Checks or releases a [`LogWriter`]'s claim from another thread, or after the writer is dropped.
+#[derive(Clone, Debug)]
+pub struct ClaimHandle {
+    tenure: WriterTenure,
 }
 
 /// One writer's turn on the change log of a timeline, numbered by its epoch.
@@ -169,62 +185,7 @@ impl Archive {
         }))
     }
 
-    /// Observes the current writer of a timeline's log.
-    ///
-    /// # Errors
-    /// [`Error::Store`], [`Error::UnsupportedVersion`].
-    pub fn activity(&self, timeline: TimelineId) -> Result<WriterActivity, Error> {
-        self.activity_from(timeline, |_| Revision::default())
-    }
-
-    /// Repeats an observation of the log's current writer. Lists only the segments since `before`,
-    /// because a log may have one segment for each second of a day.
-    ///
-    /// # Errors
-    /// As [`Self::activity`].
-    pub fn activity_since(&self, before: &WriterActivity) -> Result<WriterActivity, Error> {
-        self.activity_from(before.timeline, |claim| match *claim == before.claim {
-            true => before.first,
-            false => Revision::default(),
-        })
-    }
-
-    fn activity_from(
-        &self,
-        timeline: TimelineId,
-        first: impl FnOnce(&Option<Claim>) -> Revision,
-    ) -> Result<WriterActivity, Error> {
-        let claim = self.newest_claim(timeline)?;
-        let (epoch, first) =
-            (claim.as_ref().map(|claim| claim.epoch).unwrap_or_default(), first(&claim));
-        let after = names::unmerged_list_start(timeline, epoch, first);
-        let listed = self.store().list_after(&names::unmerged_dir(timeline), &after)?;
-        let named = listed.into_iter().filter_map(|it| Some((names::parse_segment(&it.name)?, it)));
-        let mut segments: Vec<_> = named.filter(|(segment, _)| segment.epoch == epoch).collect();
-        let first = segments.iter().map(|(segment, _)| segment.first).max().unwrap_or(first);
-        segments.retain(|(segment, _)| segment.first == first);
-        let signs = self.store().list(&names::claims(timeline))?.into_iter();
-        let signs = signs.filter(|it| names::parse_liveness_marker(&it.name) == Some(epoch));
-        let signs = segments.into_iter().map(|(_, it)| it).chain(signs).map(|it| it.name).collect();
-        Ok(WriterActivity { claim, recent_objects: signs, first, timeline })
-    }
-
-    fn newest_claim(&self, timeline: TimelineId) -> Result<Option<Claim>, Error> {
-        let listed = self.store().list(&names::claims(timeline))?;
-        let newest = listed.iter().filter_map(|it| names::parse_claim(&it.name)).max();
-        let Some(epoch) = newest else { return Ok(None) };
-        match self.read_claim(timeline, epoch) {
-            // An unreadable claim still belongs to some writer, which loses it if it stays
-            // inactive.
-            Err(Error::Json { .. }) => {
-                let (writer, host) = (ObjectId([0; 16]), "an unknown host".to_owned());
-                Ok(Some(Claim { epoch, writer, host }))
-            }
-            claim => claim.map(Some),
-        }
-    }
-
-    fn read_claim(&self, timeline: TimelineId, epoch: Epoch) -> Result<Claim, Error> {
+    pub(super) fn read_claim(&self, timeline: TimelineId, epoch: Epoch) -> Result<Claim, Error> {
         let name = names::claim(timeline, epoch);
         let bytes = self.store().read(&name, MAX_JSON_BYTES)?;
         let object = self.store().full_name(&name);
@@ -232,7 +193,11 @@ impl Archive {
         let writer = ObjectId::parse(&file.writer);
         let is_own = file.timeline == timeline.to_string() && file.epoch == epoch.0;
         match writer.filter(|_| is_own) {
-            Some(writer) => Ok(Claim { epoch, writer, host: file.host }),
+            Some(writer) => {
+                let claimed = file.claimed.parse::<jiff::Timestamp>();
+                let claimed_at = claimed.map(|at| Moment(at.as_millisecond())).unwrap_or_default();
+                Ok(Claim { epoch, writer, host: file.host, claimed_at, is_released: file.released })
+            }
             None => Err(Error::Json {
                 object,
                 fault: "invalid writer claim: the file should record which host writes this \
@@ -254,44 +219,70 @@ impl Archive {
         host: &str,
         now: Moment,
     ) -> Result<LogWriter, Error> {
+        self.claim_after(timeline, None, writer, host, now)
+    }
+
+    /// Like [`Self::claim`], but only if no claim is newer than the `observed` epoch. Of two standbys
+    /// that saw the same writer fail, only one succeeds.
+    ///
+    /// # Errors
+    /// As [`Self::claim`].
+    pub fn claim_after(
+        &self,
+        timeline: TimelineId,
+        observed: Option<Epoch>,
+        writer: ObjectId,
+        host: &str,
+        now: Moment,
+    ) -> Result<LogWriter, Error> {
         self.check_writable()?;
         self.check_location()?;
         let listed = self.store().list(&names::claims(timeline))?;
         let newest = listed.iter().filter_map(|it| names::parse_claim(&it.name)).max();
-        let epoch = newest.unwrap_or_default().next().ok_or(Error::Panicked)?;
+        let newest = newest.unwrap_or_default();
+        if observed.is_some_and(|observed| observed < newest) {
+            return Err(self.superseded_error(timeline, newest));
+        }
+        let epoch = newest.next().ok_or(Error::Panicked)?;
+        let host = host.to_owned();
+        self.create_claim(
+            timeline,
+            Claim { epoch, writer, host, claimed_at: now, is_released: false },
+        )?;
+        // Remove old claims and the liveness markers of earlier writers.
+        let is_over = |name: &str| {
+            let claimed = names::parse_claim(name);
+            names::parse_liveness_marker(name).is_some()
+                || claimed.is_some_and(|it| it.0.saturating_add(RETAINED_CLAIMS) <= epoch.0)
+        };
+        for over in listed.iter().filter(|it| is_over(&it.name)) {
+            let _ = self.store().remove(&over.name);
+        }
+        let tenure = WriterTenure { archive: self.clone(), timeline, epoch, writer };
+        Ok(LogWriter { tenure, unconfirmed: None, last_heartbeat: None })
+    }
+
+    fn create_claim(&self, timeline: TimelineId, claim: Claim) -> Result<(), Error> {
         let file = ClaimFile {
             format: FORMAT_VERSION,
             requires: Vec::new(),
             timeline: timeline.to_string(),
-            epoch: epoch.0,
-            writer: writer.to_string(),
-            host: host.to_owned(),
-            claimed: format_time(now),
+            epoch: claim.epoch.0,
+            writer: claim.writer.to_string(),
+            host: claim.host,
+            claimed: format_time(claim.claimed_at),
+            released: claim.is_released,
         };
-        match self.store().create(&names::claim(timeline, epoch), to_json(&file)) {
+        match self.store().create(&names::claim(timeline, claim.epoch), to_json(&file)) {
             Err(error) if error.kind == StoreErrorKind::Exists => {
-                Err(self.superseded_error(timeline, epoch))
+                Err(self.superseded_error(timeline, claim.epoch))
             }
-            created => {
-                created?;
-                // Remove old claims and the liveness markers of earlier writers.
-                let is_over = |name: &str| {
-                    let claimed = names::parse_claim(name);
-                    names::parse_liveness_marker(name).is_some()
-                        || claimed.is_some_and(|it| it.0.saturating_add(RETAINED_CLAIMS) <= epoch.0)
-                };
-                for over in listed.iter().filter(|it| is_over(&it.name)) {
-                    let _ = self.store().remove(&over.name);
-                }
-                let turn = WriterTenure { archive: self.clone(), timeline, epoch, writer };
-                Ok(LogWriter { tenure: turn, unconfirmed: None, last_heartbeat: None })
-            }
+            created => Ok(created?),
         }
     }
 
     fn superseded_error(&self, timeline: TimelineId, epoch: Epoch) -> Error {
-        let host = self.read_claim(timeline, epoch).map(|claim| claim.host);
-        let host = host.unwrap_or_else(|_| "an unknown host".to_owned());
+        let host = self.read_claim(timeline, epoch).unwrap_or_else(|_| Claim::unknown(epoch)).host;
         Error::WriterSuperseded { place: self.store().location().to_owned(), host }
     }
 }
@@ -320,7 +311,7 @@ impl LogWriter {
             // The earlier attempt may have written under the mount point while the file system was
             // unmounted.
             Some((_, created)) if self.tenure.exists(&created.name)? => created,
-            _ => self.tenure.create((0, self.tenure.epoch), Cow::Borrowed(pending), now)?,
+            _ => self.tenure.create(pending, now)?,
         };
         self.unconfirmed = Some((own, written.clone()));
         self.check_claim()?;
@@ -349,10 +340,47 @@ impl LogWriter {
         self.tenure.check()
     }
 
+    /// Returns a handle to this writer's claim.
+    #[must_use]
+    pub fn claim_handle(&self) -> ClaimHandle {
+        ClaimHandle { tenure: self.tenure.clone() }
+    }
+
     /// Returns a merger for the segments of this writer's epoch and of earlier ones.
     #[must_use]
     pub fn merger(&self) -> Merger {
         Merger::new(self.tenure.clone())
+    }
+}
+
+impl ClaimHandle {
+    /// The timeline whose log is claimed.
+    #[must_use]
+    pub fn timeline(&self) -> TimelineId {
+        self.tenure.timeline
+    }
+
+    /// Checks that the claim is still the newest.
+    ///
+    /// # Errors
+    /// As [`LogWriter::check_claim`].
+    pub fn check(&self) -> Result<(), Error> {
+        self.tenure.check()
+    }
+
+    /// Releases the claim, so that the next writer need not wait. The claim's writer can append
+    /// nothing afterwards.
+    ///
+    /// # Errors
+    /// As [`LogWriter::check_claim`].
+    pub fn release(self, host: &str, now: Moment) -> Result<(), Error> {
+        self.tenure.check()?;
+        let WriterTenure { archive, timeline, epoch, writer } = self.tenure;
+        let (epoch, host) = (epoch.next().ok_or(Error::Panicked)?, host.to_owned());
+        archive.create_claim(
+            timeline,
+            Claim { epoch, writer, host, claimed_at: now, is_released: true },
+        )
     }
 }
 
@@ -371,6 +399,14 @@ impl LivenessWriter {
         }
         Ok(())
     }
+
+    /// Removes the latest liveness marker, if any, so that a standby does not mistake it for a
+    /// recent one later.
+    pub fn remove_marker(&mut self) {
+        if let Some(name) = self.last.take() {
+            let _ = self.tenure.remove(&name);
+        }
+    }
 }
 
 impl WriterTenure {
@@ -385,13 +421,24 @@ impl WriterTenure {
         }
     }
 
+    /// Creates an unmerged segment.
+    fn create(&self, pending: &PendingSegment, now: Moment) -> Result<WrittenSegment, Error> {
+        self.create_with((0, self.epoch), pending, now, |archive, facts, name| {
+            let built = object::build(archive, facts, &[&pending.content])?;
+            let bytes = built.bytes.len() as u64;
+            archive.store().create(name, built.bytes)?;
+            Ok(bytes)
+        })
+    }
+
     /// Creates a segment with the given merge level and writer epoch. A merged segment keeps the
-    /// epoch of its inputs.
-    pub(super) fn create(
+    /// epoch of its inputs. `store` stores the object under the given name, and returns its size.
+    pub(super) fn create_with(
         &self,
         (level, epoch): (u8, Epoch),
-        pending: Cow<'_, PendingSegment>,
+        pending: &PendingSegment,
         now: Moment,
+        store: impl FnOnce(&Archive, &ObjectFacts, &str) -> Result<u64, Error>,
     ) -> Result<WrittenSegment, Error> {
         self.archive.check_newest_keys()?;
         let SourceMember { cluster, member, term } = pending.source;
@@ -416,15 +463,10 @@ impl WriterTenure {
             etcd_version: String::new(),
             has_erased: false,
         };
-        let built = match pending {
-            Cow::Borrowed(pending) => object::build(&self.archive, &facts, &[&pending.content])?,
-            Cow::Owned(pending) => object::build_in_place(&self.archive, &facts, pending.content)?,
-        };
         let (first, last) = (facts.first, facts.last);
         let place = SegmentName { level, epoch, first, last };
         let name = names::segment(self.timeline, place, facts.id);
-        let bytes = built.bytes.len() as u64;
-        self.archive.store().create(&name, built.bytes)?;
+        let bytes = store(&self.archive, &facts, &name)?;
         Ok(WrittenSegment { name, bytes, is_signed: self.is_signed() })
     }
 
@@ -435,9 +477,24 @@ impl WriterTenure {
         Ok(erased.live_segments(&inventory, self.timeline))
     }
 
+    /// Like [`Self::live_segments`], but lists each level only from the first of `names` on. Merges
+    /// concern the end of the log, which fits in one page of a listing.
+    fn live_segments_from(&self, names: &[String]) -> Result<Vec<SegmentEntry>, Error> {
+        let erased = ErasedObjects::read(&self.archive)?;
+        let mut sorted: Vec<_> = names.iter().filter_map(|name| name.rsplit_once('/')).collect();
+        sorted.sort_unstable();
+        sorted.dedup_by_key(|(level, _)| *level);
+        let mut listed = Vec::new();
+        for (level, first) in sorted {
+            let after = format!("{level}/{}", first.trim_end_matches(".seg"));
+            listed.append(&mut self.archive.store().list_after(level, &after)?);
+        }
+        Ok(erased.live_segments(&Inventory::from_listing(listed), self.timeline))
+    }
+
     /// The first of `names` that is missing or that an erasure marked for deletion.
     pub(super) fn first_missing(&self, names: &[String]) -> Result<Option<String>, Error> {
-        let living = self.live_segments()?;
+        let living = self.live_segments_from(names)?;
         let is_living = |name: &String| living.iter().any(|segment| segment.name == *name);
         Ok(names.iter().find(|name| !is_living(name)).cloned())
     }
@@ -450,7 +507,7 @@ impl WriterTenure {
 
     /// Reads the header of each named segment.
     pub(super) fn headers(&self, names: &[String]) -> Result<Vec<Result<Header, Error>>, Error> {
-        let living = self.live_segments()?;
+        let living = self.live_segments_from(names)?;
         let named = |name: &String| {
             let found = living.iter().find(|segment| segment.name == *name);
             found.cloned().ok_or_else(|| Error::Vanished { object: name.clone() })

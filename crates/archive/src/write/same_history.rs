@@ -4,17 +4,19 @@
 //! Two hosts captured the same history if members of one cluster reported the same revisions to
 //! them at the same times, with equal record counts in between. A rolled-back cluster does not
 //! reach the same revision again within seconds. The same holds if both saw the cluster reach a
-//! revision together and stay there.
+//! revision together and stay there, or if the writer found the cluster at a revision while this
+//! host was already watching it and found it there too: a rollback would have ended the watch.
 
 use crate::catalog::Archive;
 use crate::error::Error;
 use crate::format::ObjectFacts;
 use crate::format::header::Moment;
 use crate::log::digest_row::ValueHasher;
-use crate::log::{JournalEntry, JournalView, LogSource, ReadableLogRange};
+use crate::log::{JournalEntry, JournalView, LogSource, ReadableLogRange, WatchedPeriod};
 use crate::plan::cover::SegmentEntry;
 use crate::read::log_tail::{self, ErasedObjects};
-use std::cmp::Reverse;
+use rekindle_etcd::Revision;
+use std::cmp::{Ordering, Reverse};
 
 /// Two hosts received a revision simultaneously if their clocks show times at most this many
 /// milliseconds apart.
@@ -36,6 +38,11 @@ impl Archive {
         let inventory = self.inventory(std::iter::once(log.timeline))?;
         let mut segments = erased.live_segments(&inventory, log.timeline);
         segments.retain(|segment| !segment.is_redacted());
+        if let Some(watched) = log.watched
+            && was_written_while_watching(self, &segments, log, watched)?
+        {
+            return Ok(true);
+        }
         let mut span = idle_until(self, &segments, log)?.map(|until| (until, until));
         segments.retain(|segment| !segment.is_empty());
         segments.sort_by_key(|segment| Reverse((segment.last, segment.first)));
@@ -61,6 +68,43 @@ impl Archive {
         }
         Ok(false)
     }
+}
+
+/// Whether a segment, heartbeat or base backup at the end of the timeline has a time clearly within
+/// the watched period, and the revision that this host saw at that time.
+fn was_written_while_watching(
+    archive: &Archive,
+    segments: &[SegmentEntry],
+    log: &JournalView,
+    watched: WatchedPeriod,
+) -> Result<bool, Error> {
+    let bases = archive.read_base_headers(archive.highest_bases(log.timeline)?)?.bases;
+    let bases = bases.into_iter().map(|base| base.header.facts);
+    let last = segments.iter().map(|segment| segment.last).chain(bases.clone().map(|it| it.last));
+    let Some(last) = last.max() else { return Ok(false) };
+    let at_end: Vec<_> = segments.iter().filter(|segment| segment.last == last).cloned().collect();
+    let headers = log_tail::headers(archive, &at_end).into_iter().filter_map(Result::ok);
+    let reached = match last.cmp(&watched.revision) {
+        Ordering::Less => None,
+        Ordering::Equal => Some(watched.since),
+        Ordering::Greater => received_at(log, last)?,
+    };
+    let Some(reached) = reached else { return Ok(false) };
+    let left = last.later(1).map_or(Ok(None), |next| received_at(log, next))?;
+    let earliest =
+        reached.0.saturating_sub(SIMULTANEOUS_MS).max(watched.since.0.saturating_add(MIN_SPAN_MS));
+    let latest = left.unwrap_or(watched.until).0.saturating_add(SIMULTANEOUS_MS);
+    Ok(headers.map(|header| header.facts).chain(bases).any(|facts| {
+        (facts.cluster, facts.last) == (watched.cluster, last)
+            && (earliest..=latest).contains(&facts.state_at.0)
+    }))
+}
+
+/// The time at which this host received a revision. `None` if the journal lacks the revision.
+fn received_at(log: &JournalView, revision: Revision) -> Result<Option<Moment>, Error> {
+    let entry = log.entries_covering(revision, revision).and_then(<[JournalEntry]>::first);
+    let next = log.next.as_ref().filter(|next| (next.first..=next.last).contains(&revision));
+    entry.or(next).map_or(Ok(None), |entry| entry.received_at(revision))
 }
 
 /// The time until which the cluster stayed at the last revision of these segments. `None` if this

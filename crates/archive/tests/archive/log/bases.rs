@@ -473,6 +473,45 @@ fn standby_continues_timeline_after_idle_period() {
     check(1_000, 1_500, false);
 }
 
+/// The cluster has been idle since the standby started, so its journal has nothing to compare.
+#[test]
+fn heartbeat_during_the_watch_shows_one_history() {
+    let mut following = sealed_for(&Identity::generate());
+    following.write(1);
+    following.follow();
+    let (end, heartbeat) = (following.end, now_is().0 + 60_000);
+    let beat = SegmentBuilder::new(revision(end + 1)).take_segment(witness(), Moment(heartbeat));
+    following.writer.append(&beat.unwrap(), now()).unwrap();
+    following.write(1);
+    // Times are relative to the heartbeat. `next` is when the standby received the next revision.
+    let check = |case: &str, start: i64, (since, until): (i64, i64), next: Option<i64>, want| {
+        let spool = a_spool();
+        let mut journal = Journal::open(&spool.path().join("journal"), 1 << 30, now_is()).unwrap();
+        if let Some(next) = next {
+            let at = |_| Moment(heartbeat + next);
+            journal.add(&cut_at(&following.keyspace, end + 1, end + 1, at)).unwrap();
+        }
+        let watched = rekindle_archive::WatchedPeriod {
+            cluster: witness().cluster,
+            revision: revision(start),
+            since: Moment(heartbeat + since),
+            until: Moment(heartbeat + until),
+        };
+        let view = journal.view(following.writer.timeline(), revision(end));
+        let found =
+            following.saving.archive.has_observed_log_end(&view.with_watched(Some(watched)));
+        assert_eq!(found.unwrap(), want, "{case}");
+    };
+    check("idle throughout", end, (-5000, 1000), None, true);
+    check("changed after the writer failed", end, (-5000, 40_000), Some(9000), true);
+    check("may have been rolled back before the watch", end, (1000, 40_000), None, false);
+    check("within the clocks' tolerance", end, (-3000, 40_000), None, false);
+    check("the watch had ended", end, (-20_000, -5000), None, false);
+    check("had left the revision by then", end, (-20_000, 1000), Some(-5000), false);
+    check("never reached the revision", end - 1, (-5000, 1000), None, false);
+    check("started at a later revision", end + 1, (-5000, 1000), None, false);
+}
+
 /// The other host has the same revisions at the same times, but a different number of records.
 #[test]
 fn host_with_other_observations_starts_new_timeline() {
