@@ -259,6 +259,12 @@ impl Driver {
     }
 }
 
+/// Returns the revision after which a journal may extend a timeline, or `None` if it is unknown.
+fn captured_end(archive: &Archive, timeline: TimelineId) -> Option<Revision> {
+    let end = archive.timeline_end(&archive.list().ok()?, timeline).ok()??;
+    Some(end.last_captured.unwrap_or(end.last))
+}
+
 impl CaptureContext {
     /// Uploads the journals of clusters that are no longer captured, until `over` is set.
     /// Unreachable archives are retried.
@@ -306,7 +312,7 @@ impl CaptureContext {
             }
             match reach.lock()() {
                 Ok(archive) if Journal::belongs_to(directory, archive.id()) => {
-                    fed.push(Arc::clone(reach));
+                    fed.push((archive, Arc::clone(reach)));
                 }
                 Ok(_) => {}
                 Err(_) => is_away = true,
@@ -319,6 +325,15 @@ impl CaptureContext {
         // briefly.
         let journal = Journal::open(directory, self.journal_max, (self.now)())?;
         let Some((tail, last)) = read_tail(&journal)?.zip(journal.last()) else { return Ok(true) };
+        // Claim only the archives that lack changes, because an idle writer may hold the claim.
+        let linked = journal.linked_timelines()?;
+        fed.retain(|(archive, _)| {
+            linked.get(&archive.id()).is_none_or(|it| captured_end(archive, *it) < Some(last))
+        });
+        let fed: Vec<_> = fed.into_iter().map(|(_, opener)| opener).collect();
+        if fed.is_empty() {
+            return Ok(!is_away);
+        }
         let machine = Machine::upload_only(self.settings, fed.len(), tail);
         let histories = Arc::new(prior_timelines_of(&journal, None)?.into());
         let cluster = journal.newest().map(|newest| newest.source.cluster).unwrap_or_default();

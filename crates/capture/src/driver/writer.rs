@@ -1,38 +1,36 @@
 //! The thread that writes the change log of one archive.
 
+use super::memory;
 use super::shared::{
     PriorTimelines, ReportSender, SharedClusterId, SharedOpener, WorkerReport, WriterId,
 };
-use crate::machine::events::Event;
+use super::standby::{Observed, Standby};
+use crate::machine::events::{CaptureSettings, Event, EventTime};
 use crate::status::CaptureEvent;
 use parking_lot::Mutex;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Archive, Error, JournalEntry, JournalView, LivenessWriter, LogEnd, LogWriter, MemberHash,
-    MergeJob, MergeScheduler, PendingSegment, StoreErrorKind, WrittenSegment,
+    Archive, ClaimHandle, Epoch, Error, JournalEntry, JournalView, LivenessWriter, LogEnd,
+    LogWriter, MemberHash, MergeJob, MergeScheduler, PendingSegment, StoreErrorKind,
+    WriterActivity, WrittenSegment,
 };
+use rekindle_etcd::ClusterId;
 use rekindle_os::backoff::Backoff;
 use rekindle_os::priority::lower_priority;
 use std::fs::File;
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Number of consecutive checks without writer activity after which a standby takes over. The
-/// standby checks twice per flush interval, so it takes over within three intervals.
-const TAKEOVER_IDLE_CHECKS: u32 = 5;
+/// Maximum interval at which a standby reads the cluster's state from the driver.
+const STANDBY_TICK: Duration = Duration::from_millis(100);
 /// Initial and maximum backoff after a failure.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
-
-/// Serialises large merges. They become due in all archives at once, and there is memory for only
-/// one.
-static LARGE_MERGE: Mutex<()> = Mutex::new(());
-/// Maximum wait for another archive's large merge, whose storage may hang.
-const LARGE_MERGE_WAIT: Duration = Duration::from_secs(60);
 
 /// A command for an archive's writer thread.
 pub(super) enum WriterCommand {
@@ -50,6 +48,10 @@ pub(super) enum WriterCommand {
     StoreHashes(Arc<[MemberHash]>),
     /// Reopen the archive, because its timeline has changed.
     Reopen,
+    /// Reopen the archive, because a base backup found that another host writes to it.
+    StandBy,
+    /// Release the claim and exit. The sender is dropped when nothing is left to wait for.
+    Release(Sender<()>),
     /// Retry a failed operation without further delay.
     RetryNow,
 }
@@ -61,7 +63,8 @@ pub(super) struct WriterThread {
     pub prior_timelines: PriorTimelines,
     pub writer: WriterId,
     pub host: String,
-    pub flush_interval: Duration,
+    pub settings: CaptureSettings,
+    pub observed: Arc<Mutex<Observed>>,
     pub now: fn() -> Moment,
     pub reports: ReportSender,
 }
@@ -97,9 +100,9 @@ impl WriterThread {
         let name = format!("archive {}", self.index);
         std::thread::Builder::new().name(name).spawn(move || {
             // This state outlives a reopen, for an archive that can be opened but not written to.
-            let mut failures = FailureStreak::new();
+            let (mut failures, mut claim) = (FailureStreak::new(), None);
             loop {
-                let turn = || match self.open(&opener, &receiver) {
+                let turn = || match self.open(&opener, &receiver, &mut claim) {
                     Ok((archive, writer)) => self.serve(&archive, writer, &receiver, &mut failures),
                     // The driver has gone.
                     Err(Shutdown) => LoopExit::Shutdown,
@@ -130,16 +133,18 @@ impl WriterThread {
     }
 
     /// Opens the archive, retrying until it is reachable and no other host is writing to it.
+    /// `claim` is this thread's most recent claim.
     fn open(
         &self,
         opener: &SharedOpener,
         commands: &Receiver<WriterCommand>,
+        claim: &mut Option<ClaimHandle>,
     ) -> Result<(Archive, Option<Box<LogWriter>>), Shutdown> {
         let (archive, mut failures) = (self.index, FailureStreak::new());
         loop {
             let reached = opener.lock()();
             let opened = reached.and_then(|is| {
-                match self.try_open(&is, commands) {
+                match self.try_open(&is, commands, claim) {
                     // Another host claimed the archive first, so stand by.
                     Err(Error::WriterSuperseded { host, .. }) => {
                         self.emit(CaptureEvent::StandingBy { archive, host });
@@ -149,7 +154,7 @@ impl WriterThread {
                 }
             });
             match opened {
-                Ok(None) => {}
+                Ok(None | Some((_, OpenOutcome::Retry))) => {}
                 Ok(Some((is, OpenOutcome::Ready { writer, end }))) => {
                     if failures.is_reported {
                         self.emit(CaptureEvent::ArchiveRecovered { archive });
@@ -157,7 +162,8 @@ impl WriterThread {
                     if writer.is_some() {
                         self.emit(CaptureEvent::BecameWriter { archive });
                     }
-                    let _ = self.reports.send(WorkerReport::Opened { archive, log: end });
+                    let claim = writer.as_ref().map(|writer| writer.claim_handle());
+                    let _ = self.reports.send(WorkerReport::Opened { archive, log: end, claim });
                     return Ok((is, writer));
                 }
                 Ok(Some((_, OpenOutcome::Shutdown))) => return Err(Shutdown),
@@ -176,21 +182,6 @@ impl WriterThread {
         }
     }
 
-    /// Waits for the full `time`, discarding any commands.
-    fn sleep_ignoring_commands(
-        &self,
-        commands: &Receiver<WriterCommand>,
-        time: Duration,
-    ) -> Result<(), Shutdown> {
-        let until = Instant::now() + time;
-        while let left = until.saturating_duration_since(Instant::now())
-            && !left.is_zero()
-        {
-            self.wait(commands, left)?;
-        }
-        Ok(())
-    }
-
     /// Waits for `time`, or until a command arrives.
     fn wait(&self, commands: &Receiver<WriterCommand>, time: Duration) -> Result<(), Shutdown> {
         match commands.recv_timeout(time) {
@@ -204,29 +195,54 @@ impl WriterThread {
         &self,
         archive: &Archive,
         commands: &Receiver<WriterCommand>,
+        claim: &mut Option<ClaimHandle>,
     ) -> Result<OpenOutcome, Error> {
+        let cluster = self.cluster.get();
         let (end, current) = self.log_end(archive)?;
         let (number, is) = (self.index, archive.clone());
         let _ = self.reports.send(WorkerReport::Reached { archive: number, handle: is, current });
+        // The release tells standby hosts to look for the new timeline.
+        let timeline = end.map(|end| end.timeline);
+        if let Some(left) = claim.take_if(|claim| Some(claim.timeline()) != timeline) {
+            self.release(left);
+        }
         let Some(end) = end else {
             // The first base backup creates the timeline.
             archive.check_writable()?;
             return Ok(OpenOutcome::Ready { writer: None, end: None });
         };
-        if self.wait_for_takeover(archive, &end, commands)?.is_none() {
-            return Ok(OpenOutcome::Shutdown);
-        }
-        let writer = archive.claim(end.timeline, self.writer, &self.host, (self.now)())?;
-        // Read the end again: after the claim, only this host can extend the change log.
-        let (end, _) = self.log_end(archive)?;
-        match end.filter(|end| end.timeline == writer.timeline()) {
-            Some(end) => {
-                let writer = Some(Box::new(writer));
-                Ok(OpenOutcome::Ready { writer, end: Some(end) })
+        let activity = archive.activity(end.timeline)?;
+        let epoch = match activity.claim.as_ref().filter(|claim| claim.writer != self.writer) {
+            None => activity.epoch(),
+            Some(claim) if claim.is_released => {
+                let _ = self.reports.send(WorkerReport::ClaimReleased { archive: number });
+                activity.epoch()
             }
-            // A new timeline has started in the meantime.
-            None => self.try_open(archive, commands),
+            Some(_) => match self.stand_by(archive, activity, (end, current, cluster), commands)? {
+                ControlFlow::Continue(epoch) => epoch,
+                ControlFlow::Break(outcome) => return Ok(outcome),
+            },
+        };
+        let now = (self.now)();
+        let writer =
+            archive.claim_after(end.timeline, Some(epoch), self.writer, &self.host, now)?;
+        *claim = Some(writer.claim_handle());
+        // Read the end again: after the claim, only this host can extend the change log.
+        let (end, latest) = self.log_end(archive)?;
+        if latest != current {
+            let (handle, current) = (archive.clone(), latest);
+            let _ = self.reports.send(WorkerReport::Reached { archive: number, handle, current });
         }
+        Ok(match end.filter(|end| end.timeline == writer.timeline()) {
+            Some(end) => OpenOutcome::Ready { writer: Some(Box::new(writer)), end: Some(end) },
+            // A new timeline has started in the meantime.
+            None => OpenOutcome::Retry,
+        })
+    }
+
+    /// Releases a claim. After a failure, the next writer waits for the takeover timeout.
+    fn release(&self, claim: ClaimHandle) {
+        let _ = claim.release(&self.host, (self.now)());
     }
 
     /// Returns the end of the change log to write next, and the cluster's current timeline in the
@@ -244,32 +260,83 @@ impl WriterThread {
         Ok((before.filter(lacks).or(newest), current))
     }
 
-    /// Waits until the current writer shows no activity. Returns `None` if capture ends first.
-    fn wait_for_takeover(
+    /// Waits until the claim of another host may be taken over, and returns that claim's epoch.
+    /// `current` is the timeline of `cluster` in the archive.
+    fn stand_by(
         &self,
         archive: &Archive,
-        end: &LogEnd,
+        activity: WriterActivity,
+        (end, current, cluster): (LogEnd, Option<TimelineId>, ClusterId),
         commands: &Receiver<WriterCommand>,
-    ) -> Result<Option<()>, Error> {
-        let mut seen = archive.activity(end.timeline)?;
-        let (mut silent, mut event) = (0, false);
-        while silent < TAKEOVER_IDLE_CHECKS {
-            let Some(claim) = seen.claim.as_ref().filter(|claim| claim.writer != self.writer)
-            else {
-                break;
-            };
-            if !std::mem::replace(&mut event, true) {
-                let host = claim.host.clone();
-                self.emit(CaptureEvent::StandingBy { archive: self.index, host });
+    ) -> Result<ControlFlow<OpenOutcome, Epoch>, Error> {
+        let started = Instant::now();
+        let now = || EventTime { wall: (self.now)(), elapsed: started.elapsed() };
+        let (mut standby, mut reported) = (Standby::new(self.settings, activity, end.last), None);
+        loop {
+            if let Some(claim) = standby.claim().filter(|claim| reported != Some(claim.writer)) {
+                reported = Some(claim.writer);
+                self.emit(CaptureEvent::StandingBy {
+                    archive: self.index,
+                    host: claim.host.clone(),
+                });
             }
-            if self.sleep_ignoring_commands(commands, self.flush_interval / 2).is_err() {
-                return Ok(None);
+            if self.wait(commands, STANDBY_TICK.min(self.settings.flush_interval / 4)).is_err() {
+                return Ok(ControlFlow::Break(OpenOutcome::Shutdown));
             }
-            let now = archive.activity_since(&seen)?;
-            silent = if now == seen { silent + 1 } else { 0 };
-            seen = now;
+            // The driver publishes a new cluster ID only after it has recorded the prior timeline.
+            let observed = *self.observed.lock();
+            let prior = self.prior_timelines.lock().get(&archive.id()).copied();
+            let prior = prior.filter(|prior| prior.timeline == end.timeline);
+            if observed.cluster.is_some_and(|watched| watched != cluster) && prior.is_none() {
+                return Ok(ControlFlow::Break(OpenOutcome::Retry));
+            }
+            let has_ended =
+                current != Some(end.timeline) || prior.is_some_and(|prior| prior.until.is_none());
+            if let Some(epoch) = standby.poll(archive, observed, has_ended, now())? {
+                return Ok(ControlFlow::Continue(epoch));
+            }
         }
-        Ok(Some(()))
+    }
+
+    /// Waits for the next command. An idle writer checks its claim meanwhile, because no write
+    /// would show that it was replaced or that the archive has become unreachable.
+    fn next_command(
+        &self,
+        writer: Option<&LogWriter>,
+        commands: &Receiver<WriterCommand>,
+        failures: &mut FailureStreak,
+    ) -> Result<WriterCommand, LoopExit> {
+        let mut has_failed = false;
+        loop {
+            match commands.recv_timeout(self.settings.takeover_timeout()) {
+                Ok(command) => return Ok(command),
+                Err(RecvTimeoutError::Disconnected) => return Err(LoopExit::Shutdown),
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+            match writer.map_or(Ok(()), LogWriter::check_claim) {
+                Ok(()) if std::mem::take(&mut has_failed) => self.report_recovery(failures),
+                Ok(()) => {}
+                Err(Error::WriterSuperseded { host, .. }) => return Err(self.on_superseded(host)),
+                Err(error) => {
+                    has_failed = true;
+                    self.report_failure(error.to_string(), failures);
+                    if requires_reopen(&error) {
+                        return Err(LoopExit::Reopen { overtaken: false });
+                    }
+                }
+            }
+        }
+    }
+
+    fn on_superseded(&self, host: String) -> LoopExit {
+        self.emit(CaptureEvent::StandingBy { archive: self.index, host });
+        LoopExit::Reopen { overtaken: true }
+    }
+
+    fn report_recovery(&self, failures: &mut FailureStreak) {
+        if std::mem::replace(failures, FailureStreak::new()).is_reported {
+            self.emit(CaptureEvent::ArchiveRecovered { archive: self.index });
+        }
     }
 
     fn serve(
@@ -282,19 +349,29 @@ impl WriterThread {
         let mut merging = BackgroundMerger::new(self.now);
         let mut markers = writer.as_ref().map(|writer| writer.liveness_writer());
         let liveness = writer.as_ref().and_then(|it| {
-            LivenessThread::start(it.liveness_writer(), self.flush_interval / 2).ok()
+            LivenessThread::start(it.liveness_writer(), self.settings.flush_interval / 2).ok()
         });
         loop {
-            let Ok(command) = commands.recv() else { return LoopExit::Shutdown };
+            let command = match self.next_command(writer.as_deref(), commands, failures) {
+                Ok(command) => command,
+                Err(exit) => return exit,
+            };
             let Some((writer, markers)) = writer.as_mut().zip(markers.as_mut()) else {
                 match command {
-                    WriterCommand::Reopen => return LoopExit::Reopen { overtaken: false },
+                    WriterCommand::Reopen | WriterCommand::StandBy => {
+                        return LoopExit::Reopen { overtaken: false };
+                    }
                     // Other commands do not apply before the first base backup.
                     _ => continue,
                 }
             };
             let (cut, entry) = match command {
                 WriterCommand::Reopen => return LoopExit::Reopen { overtaken: false },
+                WriterCommand::StandBy => return LoopExit::Reopen { overtaken: true },
+                WriterCommand::Release(_pending) => {
+                    self.release(writer.claim_handle());
+                    return LoopExit::Shutdown;
+                }
                 WriterCommand::RetryNow => continue,
                 WriterCommand::ResumeMerging(log) => {
                     merging.initial_journal = Some(log);
@@ -307,8 +384,7 @@ impl WriterThread {
                 WriterCommand::WriteLiveness => {
                     // Any other failure is reported by the segment write.
                     if let Err(Error::WriterSuperseded { host, .. }) = markers.write_marker() {
-                        self.emit(CaptureEvent::StandingBy { archive: self.index, host });
-                        return LoopExit::Reopen { overtaken: true };
+                        return self.on_superseded(host);
                     }
                     self.report(Event::LivenessWritten { archive: self.index });
                     continue;
@@ -328,6 +404,7 @@ impl WriterThread {
                 Err(exit) => return exit,
             };
             self.report_written(&cut, &written);
+            markers.remove_marker();
             merging.on_written(entry, written);
             merging.poll(writer, cut.state_at);
         }
@@ -366,11 +443,8 @@ impl WriterThread {
     }
 
     fn store_hashes(&self, archive: &Archive, timeline: TimelineId, hashes: &[MemberHash]) {
-        for hash in hashes {
-            if let Err(error) = archive.add_witness(timeline, hash, (self.now)()) {
-                self.emit(CaptureEvent::HashWriteFailed { archive: self.index, error });
-                return;
-            }
+        if let Err(error) = archive.add_new_witnesses(timeline, hashes, (self.now)()) {
+            self.emit(CaptureEvent::HashWriteFailed { archive: self.index, error });
         }
     }
 
@@ -382,7 +456,6 @@ impl WriterThread {
         commands: &Receiver<WriterCommand>,
         failures: &mut FailureStreak,
     ) -> Result<WrittenSegment, LoopExit> {
-        let archive = self.index;
         loop {
             let mut append = || writer.append(cut, (self.now)());
             // After repeated failures, stop writing liveness markers so that a standby can take
@@ -393,15 +466,10 @@ impl WriterThread {
             };
             match appended {
                 Ok(written) => {
-                    if std::mem::replace(failures, FailureStreak::new()).is_reported {
-                        self.emit(CaptureEvent::ArchiveRecovered { archive });
-                    }
+                    self.report_recovery(failures);
                     return Ok(written);
                 }
-                Err(Error::WriterSuperseded { host, .. }) => {
-                    self.emit(CaptureEvent::StandingBy { archive, host });
-                    return Err(LoopExit::Reopen { overtaken: true });
-                }
+                Err(Error::WriterSuperseded { host, .. }) => return Err(self.on_superseded(host)),
                 Err(error) if requires_reopen(&error) => {
                     // The archive must be reopened.
                     self.report_failure(error.to_string(), failures);
@@ -458,7 +526,11 @@ impl LivenessThread {
                     false => receiver.recv().map_err(RecvTimeoutError::from),
                 };
                 match waited {
-                    Ok(sender) => is_busy = sender,
+                    Ok(true) => is_busy = true,
+                    Ok(false) => {
+                        is_busy = false;
+                        markers.remove_marker();
+                    }
                     // Any other failure is reported by the segment write.
                     Err(RecvTimeoutError::Timeout) => drop(markers.write_marker()),
                     Err(RecvTimeoutError::Disconnected) => return,
@@ -517,7 +589,7 @@ impl BackgroundMerger {
             let thread = std::thread::Builder::new().name("merge".to_owned());
             let thread = thread.spawn(move || {
                 lower_priority();
-                let _alone = theirs.is_large().then(|| LARGE_MERGE.try_lock_for(LARGE_MERGE_WAIT));
+                let _turn = theirs.is_large().then(memory::merge_turn);
                 rekindle_os::panics::catch(|| merger.merge(&theirs, now))
                     .unwrap_or(Err(Error::Panicked))
             });
@@ -530,6 +602,8 @@ impl BackgroundMerger {
 enum OpenOutcome {
     /// The archive is open. `writer` is `None` if it needs a base backup first.
     Ready { writer: Option<Box<LogWriter>>, end: Option<LogEnd> },
+    /// The cluster has another timeline by now, so the archive must be opened again.
+    Retry,
     /// Capture ended before the archive was opened.
     Shutdown,
 }
@@ -539,7 +613,7 @@ mod tests {
     use super::*;
     use rekindle_archive::format::ObjectId;
     use rekindle_archive::{Change, Journal, SegmentBuilder, SourceMember, Store};
-    use rekindle_etcd::{ClusterId, KeyValue, Revision};
+    use rekindle_etcd::{KeyValue, Revision};
     use rekindle_testkit::fault_store::FaultStore;
     use tokio::sync::mpsc;
 
@@ -552,13 +626,14 @@ mod tests {
             cluster: SharedClusterId::new(ClusterId(1)),
             writer: ObjectId([2; 16]),
             host: "here".to_owned(),
-            flush_interval: flush_every,
+            settings: CaptureSettings { flush_interval: flush_every, ..CaptureSettings::default() },
+            observed: Arc::default(),
             now: || Moment(START_TIME.0 + 600_000),
             reports: mpsc::unbounded_channel().0,
         }
     }
 
-    /// A standby must not take over while a segment upload lasts longer than three flush intervals.
+    /// A standby must not take over while a segment upload lasts longer than the takeover timeout.
     #[test]
     fn slow_upload_writes_liveness_markers() {
         let objects = FaultStore::in_memory();

@@ -4,6 +4,7 @@ use super::Machine;
 use super::destination::Destination;
 use super::events::{Action, EventTime};
 use rekindle_archive::Error;
+use rekindle_archive::format::segment::Compaction;
 use rekindle_etcd::Revision;
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ impl Machine {
                 && (it.log.is_trusted && (is_in_run || it.log.end == end) || is_in_journal);
             it.base.is_needed |= !trusted | has_hole;
             (it.link.is_open, it.link.is_writing, it.link.last_write) = (true, false, now.elapsed);
-            it.log.end = end;
+            (it.log.end, it.link.needs_heartbeat) = (end, true);
             (it.log.is_trusted, it.log.has_hole, it.log.is_compared) =
                 (trusted, has_hole, is_marked);
             it.base.due_at = if it.base.is_requested { it.base.due_at } else { base_due };
@@ -54,7 +55,10 @@ impl Machine {
     pub(super) fn on_log_compared(&mut self, archive: usize, is_continued: bool) {
         self.update_archive(archive, |it| it.log.is_compared = true);
         let end = self.archives.get(archive).and_then(|it| it.log.end);
-        let is_in_run = end.is_some_and(|end| self.is_in_run(end));
+        // On an idle cluster, the run may not have a revision yet.
+        let is_in_run = end.is_some_and(|end| {
+            self.is_in_run(end) || self.lag.watched_since.is_some_and(|(_, start)| start == end)
+        });
         let is_in_journal = self
             .continuity
             .initial_journal
@@ -83,6 +87,17 @@ impl Machine {
                 false => it.base.is_needed = true,
             }
         });
+    }
+
+    pub(super) fn on_compacted(&mut self, compaction: Compaction) {
+        if self.buffer.record_compaction(compaction) {
+            self.request_heartbeats();
+        }
+    }
+
+    /// Makes a heartbeat due in each archive, to record a change that has no revision.
+    pub(super) fn request_heartbeats(&mut self) {
+        self.archives.iter_mut().for_each(|archive| archive.link.needs_heartbeat = true);
     }
 
     /// Sends each idle archive its next journal entry, a heartbeat or a liveness marker.
@@ -122,17 +137,19 @@ impl Machine {
             else {
                 continue;
             };
-            let is_due = now.elapsed >= archive.link.last_write + self.settings.flush_interval;
-            if is_due && self.buffer.is_empty_after(end) && !self.shutdown.is_requested() {
+            let is_due = match self.shutdown.is_requested() {
+                true => self.shutdown.needs_last_heartbeat(archive.link.last_write, now),
+                false => now.elapsed >= archive.next_heartbeat(&self.settings),
+            };
+            // Until the watch is verified, an equal revision may belong to another history.
+            let is_at_end = !self.continuity.is_verifying
+                && self.buffer.is_empty_after(end)
+                && archive.base.newest <= Some(end);
+            if is_due && is_at_end {
                 archive.link.start_keepalive();
+                archive.link.needs_heartbeat = false;
                 let cut = self.buffer.heartbeat(end, fresh.wall)?;
                 self.actions.push_back(Action::WriteHeartbeat { archive: number, cut });
-            } else if now.elapsed >= archive.link.last_write + self.settings.flush_interval * 3 / 2
-            {
-                // Changes that arrived just before a heartbeat was due wait for their own flush. A
-                // standby must not mistake that delay for a failure.
-                archive.link.start_keepalive();
-                self.actions.push_back(Action::WriteLiveness { archive: number });
             }
         }
         Ok(())

@@ -94,7 +94,9 @@ impl BaseSchedule {
 
 impl Machine {
     pub(super) fn on_auth(&mut self, auth: AuthState, wants_base: bool, now: EventTime) {
-        self.buffer.auth = Some(auth);
+        if self.buffer.auth.replace(auth) != Some(auth) {
+            self.request_heartbeats();
+        }
         if wants_base {
             self.request_bases(now);
         }
@@ -153,6 +155,7 @@ impl Machine {
             self.actions.push_back(Action::WriteBase { archive: *number, end, is_same_timeline });
             archive.base.running = Some(RunningBase {
                 revision,
+                snapshot_at: job.since,
                 is_stale: job.is_stale,
                 predates_request: job.predates_request,
             });
@@ -231,8 +234,9 @@ impl Machine {
         now: EventTime,
     ) {
         let Some(it) = self.archives.get_mut(archive) else { return };
+        let running = it.base.running.take();
         let (stale, early) =
-            it.base.running.take().map_or((false, false), |it| (it.is_stale, it.predates_request));
+            running.as_ref().map_or((false, false), |it| (it.is_stale, it.predates_request));
         let Some(revision) = revision else {
             return it.base.back_off(&self.settings, now.elapsed);
         };
@@ -244,6 +248,8 @@ impl Machine {
                     (now.elapsed + self.settings.base_interval, false);
             }
             (it.base.is_needed, it.log.is_trusted) = (false, true);
+            let snapshot_at = running.map(|running| running.snapshot_at).unwrap_or_default();
+            it.link.last_write = it.link.last_write.max(snapshot_at);
         }
         it.base.newest = Some(revision);
         if stale && it.log.end < Some(revision) && !is_new_timeline {

@@ -67,11 +67,14 @@ impl SegmentBuffer {
         }
     }
 
-    /// Records a compaction, unless a later one is known.
-    pub(super) fn record_compaction(&mut self, compaction: Compaction) {
-        if self.compactions.last().is_none_or(|known| known.revision < compaction.revision) {
+    /// Records a compaction, unless a later one is known. Returns whether the compaction is new.
+    pub(super) fn record_compaction(&mut self, compaction: Compaction) -> bool {
+        let is_new =
+            self.compactions.last().is_none_or(|known| known.revision < compaction.revision);
+        if is_new {
             self.compactions.push(compaction);
         }
+        is_new
     }
 
     /// Whether the buffered changes are old or large enough to be moved to the journal.

@@ -2,6 +2,7 @@
 
 use super::events::EventTime;
 use super::timeouts::STALL_THRESHOLD;
+use rekindle_archive::format::header::Moment;
 use rekindle_etcd::Revision;
 use std::time::Duration;
 
@@ -16,6 +17,9 @@ pub(super) struct Lag {
     pub committed: Option<(Revision, Duration)>,
     /// The last time at which the watch was known to be up to date.
     pub caught_up_at: Option<EventTime>,
+    /// The first time at which the watch was up to date, and its revision then. Cleared when the
+    /// watch is not known to continue the earlier ones.
+    pub watched_since: Option<(Moment, Revision)>,
     /// The cluster's revision when the watch started. Revisions up to it were not observed live.
     pub live_after: Option<Revision>,
     /// Events received before this time may have been delayed by a stall, so their arrival time is
@@ -68,5 +72,6 @@ impl Lag {
     /// Discards the revisions that the watch was expected to reach.
     pub(super) fn reset(&mut self) {
         (self.member_revision, self.committed, self.caught_up_at) = (None, None, None);
+        self.watched_since = None;
     }
 }

@@ -52,6 +52,12 @@ impl Shutdown {
         self.final_responses == Some(0)
     }
 
+    /// Whether an archive that was last written at `last_write` must still record how long its last
+    /// revision was current. A standby needs that time to continue the timeline.
+    pub(super) fn needs_last_heartbeat(&self, last_write: Duration, now: EventTime) -> bool {
+        self.is_watch_finished(now) && Some(last_write) < self.requested_at
+    }
+
     pub(super) fn record_progress_response(&mut self) {
         self.final_responses = self.final_responses.map(|responses| responses.saturating_sub(1));
     }
@@ -124,17 +130,17 @@ impl Machine {
                 // The pending comparison may still show that the journal continues this archive.
                 return false;
             }
-            if archive.link.is_final_attempt && now.elapsed < requested_at + FINAL_ATTEMPT_TIMEOUT {
+            let is_early = now.elapsed < requested_at + FINAL_ATTEMPT_TIMEOUT;
+            if archive.link.is_final_attempt && is_early {
                 return false;
             }
             let is_fed =
                 archive.link.is_open && archive.log.end.is_some() && !archive.base.is_needed;
             let has_backlog = archive.link.is_open && archive.log.backlog.is_some();
             let has_caught_up = !is_fed || archive.log.end >= self.buffer.last_journaled;
-            !archive.link.is_writing
-                && archive.base.running.is_none()
-                && !has_backlog
-                && has_caught_up
+            // A heartbeat or liveness marker holds no changes, so it is not worth a long wait.
+            let is_writing = archive.link.is_writing && (archive.link.is_appending || is_early);
+            !is_writing && archive.base.running.is_none() && !has_backlog && has_caught_up
         };
         let is_finished = self.bases.job.is_none()
             && self.buffer.since.is_none()

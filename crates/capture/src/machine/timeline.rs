@@ -5,7 +5,7 @@ use super::Machine;
 use super::continuity::Tail;
 use super::events::{Action, EventTime, SNAPSHOT_RETRY};
 use crate::status::Notice;
-use rekindle_archive::Error;
+use rekindle_archive::{Error, WatchedPeriod};
 use rekindle_etcd::Revision;
 use std::time::Duration;
 
@@ -15,6 +15,22 @@ impl Machine {
     pub(super) fn is_in_run(&self, revision: Revision) -> bool {
         self.continuity.run_start.is_some_and(|run| run <= revision)
             && Some(revision) <= self.head()
+    }
+
+    /// Starts the watched period when a verified watch is up to date for the first time.
+    pub(super) fn start_watched_period(&mut self, now: EventTime) {
+        let is_caught_up = self.lag.caught_up_at.is_some_and(|at| at.elapsed == now.elapsed);
+        if self.lag.watched_since.is_none() && is_caught_up && self.is_watch_verified() {
+            self.lag.watched_since = self.head().map(|head| (now.wall, head));
+        }
+    }
+
+    /// Returns the period in which this host has watched the cluster's current history.
+    #[must_use]
+    pub fn watched_period(&self) -> Option<WatchedPeriod> {
+        let ((since, revision), until) = self.lag.watched_since.zip(self.lag.caught_up_at)?;
+        let cluster = self.buffer.witness.cluster;
+        Some(WatchedPeriod { cluster, revision, since, until: until.wall })
     }
 
     /// Handles a member whose data differs from the revisions received earlier. Its disk may be
@@ -49,6 +65,7 @@ impl Machine {
     /// one. Journal entries up to `until` still belong to the archives' timelines.
     pub(super) fn distrust(&mut self, until: Option<Revision>) {
         self.continuity.initial_journal = None;
+        self.lag.watched_since = None;
         self.actions.push_back(Action::UnmarkAll);
         for archive in &mut self.archives {
             let is_fed =

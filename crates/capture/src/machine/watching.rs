@@ -289,7 +289,7 @@ impl Machine {
     }
 
     /// Whether the watch is open and has finished replaying the known revisions.
-    pub(super) fn is_watch_verified(&self) -> bool {
+    pub(crate) fn is_watch_verified(&self) -> bool {
         self.watch.is_open() && !self.continuity.is_verifying
     }
 

@@ -42,6 +42,7 @@ fn only_one_of_two_agents_runs_each_job() {
     let is_done = |runs: &[&Value]| runs.iter().filter(|run| run["outcome"] == "done").count();
     assert!(slots.values().all(|runs| is_done(runs) <= 1), "{slots:#?}");
     first.kill();
+    cluster.etcdctl(["put", "a", "1"]);
     second.wait_for("writing to archive");
     let count = records.len();
     until(count + 3);

@@ -18,6 +18,9 @@ use std::collections::BTreeSet;
 const REVISIONS: usize = 100;
 /// Number of uncompacted revisions that exist before capture starts.
 const BEFORE: usize = 5;
+/// Number of revisions between restarts. It has no factor in common with the workload's cycles, so
+/// the restarts meet every kind of change and compaction.
+const RESTART_EVERY: usize = 9;
 
 #[test]
 fn restores_every_revision_of_etcd_3_4() {
@@ -39,9 +42,49 @@ fn restores_every_revision_of_etcd_3_7() {
     check_every_revision(Version::V3_7);
 }
 
+/// Each capture has an empty spool and no private key, so it may start a timeline. No restore names
+/// one.
+#[test]
+fn restores_every_revision_across_restarts_with_an_empty_spool() {
+    let revisions = revisions() / 4;
+    let cluster = Cluster::start(Version::V3_6, Members(1));
+    let keys = tempfile::tempdir().unwrap();
+    let identity = keys.path().join("identity").display().to_string();
+    let place = Place::with(&["--generate-keys", &identity]);
+    let mut work = Workload::of(&cluster);
+    work.go_on_until(BEFORE);
+    let start = |number: usize| place.capture(&cluster, &format!("host-{number}"), &[]);
+    let mut capturing = start(0);
+    capturing.wait_for("writing to archive");
+    for restart in 1..=revisions / RESTART_EVERY {
+        work.go_on_until(restart * RESTART_EVERY);
+        // A takeover waits for six flush intervals. The default number of revisions has none.
+        capturing = if restart % 3 == 0 {
+            let mut standby = start(restart);
+            standby.wait_for("standing by");
+            place.wait_until_it_has(work.last());
+            capturing.kill();
+            // A standby takes over when a change does not reach the archive.
+            work.go_on_until(restart * RESTART_EVERY + 1);
+            standby
+        } else {
+            capturing.stop();
+            start(restart)
+        };
+        capturing.wait_for("writing to archive");
+    }
+    work.go_on_until(revisions);
+    capturing.stop();
+    check_restores(&place, &work, &["--identity", &identity]);
+}
+
+/// The number of revisions to compare.
+fn revisions() -> usize {
+    std::env::var("REKINDLE_REVISIONS").map_or(REVISIONS, |text| text.parse().unwrap())
+}
+
 fn check_every_revision(version: Version) {
-    let revisions = std::env::var("REKINDLE_REVISIONS").ok();
-    let revisions = revisions.map_or(REVISIONS, |text| text.parse().unwrap());
+    let revisions = revisions();
     let mut cluster = Cluster::start(version, Members(1));
     let place = Place::new();
     let mut work = Workload::of(&cluster);
@@ -56,11 +99,16 @@ fn check_every_revision(version: Version) {
     work.wait_for_the_end_of_leases();
     let said = capturing.stop();
     assert!(!said.iter().any(|line| line.contains("warning")), "{said:#?}");
+    check_restores(&place, &work, &[]);
+    check_it_goes_on(&cluster, restored(&place.at(work.last()), &[]));
+}
 
+/// Restores every revision of the workload and verifies the archive. `flags` decrypt the archive.
+fn check_restores(place: &Place, work: &Workload, flags: &[&str]) {
     let (mut keys, listed) = (Keyspace::new(), place.listed());
     for (revision, Done { changes, hash }) in &work.done {
         changes.iter().for_each(|change| change.make(*revision, &mut keys));
-        let sites = restored(&place.at(revision));
+        let sites = restored(&place.at(revision), flags);
         // A base backup at this revision may postdate a compaction that the member hash predates.
         // In that case only the keys are comparable.
         let bases = listed["restorePoints"].as_array().unwrap().iter();
@@ -79,16 +127,17 @@ fn check_every_revision(version: Version) {
             assert_eq!(found_hash, *hash, "{revision}");
         }
     }
-    check_it_goes_on(&cluster, restored(&place.at(work.last())));
-    let verdict = done(["archive", "verify", "--level=proven", place.archive().to_str().unwrap()]);
+    let archive = place.archive();
+    let verify = ["archive", "verify", "--level=proven", archive.to_str().unwrap()];
+    let verdict = done(verify.iter().chain(flags));
     assert!(verdict.contains("OK"), "{verdict}");
 }
 
 /// Restores `point` into a data directory for a single-member cluster.
-fn restored(point: &str) -> Sites {
+fn restored(point: &str, flags: &[&str]) -> Sites {
     let sites = Sites::new(Members(1));
     let site = sites.iter().next().unwrap();
-    done([
+    let restore: [&str; 7] = [
         "restore",
         point,
         &format!("--name={}", site.name()),
@@ -97,7 +146,8 @@ fn restored(point: &str) -> Sites {
         &format!("--data-dir={}", site.data_dir().display()),
         // The early revisions predate authentication.
         "--accept-auth-from=point",
-    ]);
+    ];
+    done(restore.iter().chain(flags));
     sites
 }
 

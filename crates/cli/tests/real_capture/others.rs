@@ -77,8 +77,8 @@ fn takeover_after_restore_continues_its_timeline() {
     first.wait_for_all(&["saved base backup", "writing to archive"]);
     second.wait_for("standing by");
     first.kill();
-    second.wait_for("writing to archive");
     hosts.put("/b", "2");
+    second.wait_for("writing to archive");
     second.make_base();
     second.wait_for("saved base backup");
     second.stop();

@@ -43,6 +43,8 @@ impl BaseState {
 pub(in crate::machine) struct RunningBase {
     /// Revision of the base backup.
     pub revision: Revision,
+    /// Time at which the snapshot arrived.
+    pub snapshot_at: Duration,
     /// Whether the snapshot predates the current watch, and may belong to another timeline.
     pub is_stale: bool,
     /// Whether another base backup was requested after the snapshot was started.

@@ -11,8 +11,11 @@ pub(in crate::machine) struct Link {
     pub is_writing: bool,
     /// Whether the current write contains changes, as opposed to a heartbeat or liveness marker.
     pub is_appending: bool,
-    /// Time of the last write of any kind to the archive.
+    /// Time of the last write of any kind to the archive. A base backup counts from its snapshot.
     pub last_write: Duration,
+    /// Whether the next heartbeat must not wait for its interval, because the archive has just been
+    /// opened, or lacks a compaction or the authentication state.
+    pub needs_heartbeat: bool,
     /// Whether the last attempt to reach the archive failed.
     pub is_unreachable: bool,
     /// Whether a final attempt to reach the archive is running at shutdown.
