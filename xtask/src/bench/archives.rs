@@ -161,7 +161,8 @@ impl Bench<'_> {
         data::remove(&kept.files)
     }
 
-    fn in_folder(&self, name: &str, sealed: bool) -> Kept {
+    /// Describes an archive in a local directory. It is encrypted if `sealed` is set.
+    pub fn in_folder(&self, name: &str, sealed: bool) -> Kept {
         let path = |part: &str| self.store.kept(&format!("{name}{part}")).display().to_string();
         Kept {
             place: path(""),
@@ -174,14 +175,7 @@ impl Bench<'_> {
 
     fn in_minio(&self, server: &Server) -> Result<(Minio, Kept, u64)> {
         let minio = Minio::start(&self.store.kept("minio"), self.runner.interrupt)?;
-        let kept = Kept {
-            place: minio.place(),
-            spool: self.store.kept("minio-spool").display().to_string(),
-            identity: None,
-            options: minio.options(),
-            variables: minio.variables(),
-            files: minio.drive(),
-        };
+        let kept = minio.archive(self.in_folder("minio", false));
         let bytes = self.fill(&kept, server)?;
         Ok((minio, kept, bytes))
     }
@@ -195,7 +189,7 @@ impl Bench<'_> {
         said["size"].as_u64().context("`save` did not print a size")
     }
 
-    fn init(&self, kept: &Kept) -> Result<()> {
+    pub fn init(&self, kept: &Kept) -> Result<()> {
         let rekindle = &self.programs.rekindle;
         let init = ["archive", "init", &kept.place];
         let init = match &kept.identity {

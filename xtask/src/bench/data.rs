@@ -212,7 +212,8 @@ pub fn remove(path: &Path) -> Result<()> {
     removed.with_context(|| format!("cannot remove {}", path.display()))
 }
 
-fn keys(size: f64) -> u64 {
+/// The number of keys in a database of `size` GB.
+pub fn keys(size: f64) -> u64 {
     (size * KEYS_PER_GB).round() as u64
 }
 

@@ -56,8 +56,8 @@ const PUT_BYTES: i64 = 1000;
 pub const STEADY_RATE: u64 = 2000;
 
 const TAKEOVER_RATE: u64 = 200;
-/// Maximum takeover time in seconds: three flush intervals.
-const SILENCE_MAX: f64 = 3.0;
+/// Maximum takeover time in seconds: the timeout of six flush intervals, one to notice it, and one to write.
+const SILENCE_MAX: f64 = 8.0;
 
 const LOSS_SECONDS_MAX: f64 = 2.0;
 /// Timeout for a restarted capture to bring the archive up to the cluster's revision.
@@ -98,8 +98,9 @@ pub const CATCH_UP: Section = Section {
 
 pub const OTHER: Section = Section {
     title: "Data loss, takeover and lag",
-    method: "These runs use a flush interval of 1 s. The kill test also checks that no revision reported as written is \
-             missing, and that `archive verify --level proven` passes.",
+    method: "These runs use a flush interval of 1 s. A standby takes over after six intervals. The kill test also \
+             checks that no revision reported as written is missing, \
+             and that `archive verify --level proven` passes.",
     columns: &["Work", "Result"],
 };
 
@@ -142,7 +143,7 @@ impl Bench<'_> {
     pub fn following(&self, source: &Snapshot) -> Result<Vec<Finding>> {
         let mut findings = Vec::new();
         let mut found = |finding: Finding| {
-            eprintln!("{}  {}", report::table_row(&finding.cells), finding.verdicts.join("; "));
+            eprintln!("{finding}");
             findings.push(finding);
         };
         for (rate, together) in BUSY_LOADS.into_iter().filter(|_| self.wants(BUSY)) {
@@ -496,7 +497,7 @@ impl Bench<'_> {
     }
 
     /// Returns the server's current revision.
-    fn revision(&self, server: &Server) -> Result<i64> {
+    pub fn revision(&self, server: &Server) -> Result<i64> {
         let words =
             [&self.programs.etcdctl, "--endpoints", &server.endpoint(), "get", "x", "-w=json"];
         let said = checkout::run_quietly(&mut etcd::command(&words))?.stdout;
@@ -505,7 +506,7 @@ impl Bench<'_> {
     }
 
     /// Waits until the archive has caught up to `revision`, for example after a kill.
-    fn wait_until_it_has(&self, name: &str, revision: i64) -> Result<()> {
+    pub fn wait_until_it_has(&self, name: &str, revision: i64) -> Result<()> {
         let deadline = Instant::now() + CATCH_UP_WITHIN;
         while self.newest_of(name)? < revision {
             self.runner.interrupt.check()?;

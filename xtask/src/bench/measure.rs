@@ -39,7 +39,17 @@ pub fn peak_memory(mut command: Command) -> Result<u64> {
 
 /// Parses `RssAnon` from `/proc/PID/status`, in bytes. An exiting process has no such field.
 fn anonymous_memory(status: &str) -> Option<u64> {
-    let value = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
+    memory_field(status, "RssAnon:")
+}
+
+/// Returns a running process's peak resident memory in bytes.
+pub fn peak_resident(pid: u32) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    memory_field(&status, "VmHWM:").context("the process has exited")
+}
+
+fn memory_field(status: &str, name: &str) -> Option<u64> {
+    let value = status.lines().find_map(|line| line.strip_prefix(name))?;
     let kibibytes: u64 = value.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kibibytes * 1024)
 }

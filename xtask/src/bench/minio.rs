@@ -1,5 +1,6 @@
 //! A MinIO server for benchmarks on S3-compatible storage, with a request counter.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
@@ -8,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
+use super::archive_rows::Kept;
 use crate::etcd::{self, Site};
 use crate::interrupt::Interrupt;
 use crate::{checkout, tools};
@@ -77,47 +79,44 @@ impl Minio {
         Ok(())
     }
 
-    /// Returns the URL of an archive in the bucket.
-    pub fn place(&self) -> String {
-        format!("s3://{BUCKET}/archive")
-    }
-
-    /// Returns the flags that commands require to reach this server.
-    pub fn options(&self) -> Vec<String> {
-        vec!["--endpoint-url".to_owned(), format!("http://{}", self.site.endpoint())]
-    }
-
-    /// Returns the complete environment for those commands.
-    pub fn variables(&self) -> Vec<String> {
-        vec![
-            format!("AWS_ACCESS_KEY_ID={USER}"),
-            format!("AWS_SECRET_ACCESS_KEY={SECRET}"),
-            "AWS_REGION=us-east-1".to_owned(),
-        ]
-    }
-
-    /// Returns the directory that stores the objects.
-    pub fn drive(&self) -> PathBuf {
-        self.drive.clone()
+    /// Describes an archive in the bucket, with the spool and the private key of `local`.
+    pub fn archive(&self, local: Kept) -> Kept {
+        Kept {
+            place: format!("s3://{BUCKET}/archive"),
+            options: vec!["--endpoint-url".to_owned(), format!("http://{}", self.site.endpoint())],
+            variables: vec![
+                format!("AWS_ACCESS_KEY_ID={USER}"),
+                format!("AWS_SECRET_ACCESS_KEY={SECRET}"),
+                "AWS_REGION=us-east-1".to_owned(),
+            ],
+            files: self.drive.clone(),
+            ..local
+        }
     }
 
     /// Returns the number of S3 requests served since startup. Waits first, because MinIO's metrics are delayed.
     pub fn requests_at_rest(&self) -> Result<u64> {
         thread::sleep(METRICS_LATE);
+        Ok(self.requests_by_api()?.values().sum())
+    }
+
+    /// Returns the S3 requests served since startup, by API name. Calls must be `METRICS_LATE` apart.
+    pub fn requests_by_api(&self) -> Result<BTreeMap<String, u64>> {
         Ok(requests(&etcd::get(&self.site.endpoint(), METRICS)?))
     }
 }
 
 /// Time after which MinIO's cached metrics have been refreshed.
-const METRICS_LATE: Duration = Duration::from_secs(11);
+pub const METRICS_LATE: Duration = Duration::from_secs(11);
 const METRICS: &str = "/minio/v2/metrics/cluster";
 
-/// Sums the request counters of all request types.
-fn requests(metrics: &str) -> u64 {
-    let of_line = |line: &str| -> Option<f64> {
-        line.strip_prefix("minio_s3_requests_total{")?.rsplit(' ').next()?.parse().ok()
+/// Parses the request counters, by API name.
+fn requests(metrics: &str) -> BTreeMap<String, u64> {
+    let of_line = |line: &str| {
+        let (api, rest) = line.strip_prefix("minio_s3_requests_total{api=\"")?.split_once('"')?;
+        Some((api.to_owned(), rest.rsplit(' ').next()?.parse::<f64>().ok()? as u64))
     };
-    metrics.lines().filter_map(of_line).sum::<f64>() as u64
+    metrics.lines().filter_map(of_line).collect()
 }
 
 impl Drop for Minio {
@@ -133,11 +132,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_summed() {
+    fn requests_are_counted_by_api() {
         let metrics = "# HELP minio_s3_requests_total Total number\n\
                        minio_s3_requests_total{api=\"getobject\",server=\"a\"} 41\n\
                        minio_s3_requests_total{api=\"listobjectsv2\",server=\"a\"} 1\n\
                        minio_s3_requests_rejected_total{server=\"a\"} 7\n";
-        assert_eq!(requests(metrics), 42);
+        let expected = [("getobject".to_owned(), 41), ("listobjectsv2".to_owned(), 1)];
+        assert_eq!(requests(metrics), BTreeMap::from(expected));
     }
 }

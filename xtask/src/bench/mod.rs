@@ -8,6 +8,8 @@ mod archives;
 mod cost;
 mod data;
 mod follow;
+mod gateway;
+mod hash_checks;
 mod importing;
 mod levels;
 mod looked_at;
@@ -16,13 +18,17 @@ mod machine;
 mod measure;
 mod minio;
 mod minutes;
+mod overhead;
 mod report;
+mod requests;
+mod resident;
 mod rows;
 mod runner;
 mod series;
 mod targets;
 
 use std::fs;
+use std::path::{self, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -42,7 +48,7 @@ pub const COMMAND: Command = Command {
     summary: "Benchmark rekindle against etcd's tools, and print medians, ranges and ratios",
     help: "
 Usage: cargo xtask bench [--sizes GB,...] [--nodes N,...] [--minutes N] [--runs N]
-                         [--kills N] [--only PART]... [--write]
+                         [--kills N] [--only PART]... [--rekindle FILE] [--examples DIR] [--write]
 
 Runs rekindle and etcd's own etcdutl and etcdctl in turn, and prints the median, minimum and maximum
 times. Comparisons with the targets go to standard error.
@@ -53,7 +59,14 @@ times. Comparisons with the targets go to standard error.
   --runs    Number of timed runs, after one warm-up run (default: 5)
   --kills   Number of times capture is killed together with its etcd (default: 100)
   --only    Run only the rows whose name contains PART
+  --rekindle
+            Measure this binary instead of building one
+  --examples
+            Use the example programs in DIR instead of building them
   --write   Write the results to docs/benchmarks.md
+
+--only 'hash checks', --only 'S3 requests' and --only 'capture memory' each take about five to seven
+minutes, and need no example programs.
 
 A real etcd writes the test data once. Data and outputs are stored in $REKINDLE_BENCH, or by default in
 $XDG_CACHE_HOME/rekindle/bench or ~/.cache/rekindle/bench. The data takes about 10 GB, and up to 30 GB
@@ -67,6 +80,9 @@ const PEER: &str = "etcd-3.6";
 /// Database size in GB for the comparison with the peer.
 const TABLE_SIZE: f64 = 1.6;
 
+/// The benchmarks that need neither example programs nor cached snapshots.
+const OVERHEAD: [&str; 3] = [hash_checks::NAME, requests::NAME, resident::NAME];
+
 const BENCHMARKS: &str = "docs/benchmarks.md";
 
 /// The parsed command-line options.
@@ -78,13 +94,22 @@ struct Request {
     runs: usize,
     kills: u64,
     only: Vec<String>,
+    rekindle: Option<PathBuf>,
+    examples: Option<PathBuf>,
     write: bool,
+}
+
+impl Request {
+    /// Whether `--only` names nothing but benchmarks in `OVERHEAD`.
+    fn is_overhead_only(&self) -> bool {
+        !self.only.is_empty() && self.only.iter().all(|part| OVERHEAD.contains(&part.as_str()))
+    }
 }
 
 fn run(args: Parser) -> Result<ExitCode> {
     let request = parse(args)?;
     let interrupt = Interrupt::listen()?;
-    let programs = programs()?;
+    let programs = programs(&request)?;
     let store = Store::open(&programs, &interrupt)?;
     let runner = Runner {
         store: &store,
@@ -109,8 +134,17 @@ fn parse(mut args: Parser) -> Result<Request> {
     let sizes = vec![0.1, 0.4, TABLE_SIZE, 6.0];
     let nodes = vec![100, 1000, 5000];
     let only = Vec::new();
-    let mut request =
-        Request { sizes, nodes, minutes: 60, runs: 5, kills: 100, only, write: false };
+    let mut request = Request {
+        sizes,
+        nodes,
+        minutes: 60,
+        runs: 5,
+        kills: 100,
+        only,
+        rekindle: None,
+        examples: None,
+        write: false,
+    };
     while let Some(arg) = args.next()? {
         match arg {
             Arg::Long("sizes") => request.sizes = sizes_of(&args.value()?.string()?)?,
@@ -119,6 +153,8 @@ fn parse(mut args: Parser) -> Result<Request> {
             Arg::Long("runs") => request.runs = args.value()?.parse()?,
             Arg::Long("kills") => request.kills = args.value()?.parse()?,
             Arg::Long("only") => request.only.push(args.value()?.string()?),
+            Arg::Long("rekindle") => request.rekindle = Some(path::absolute(args.value()?)?),
+            Arg::Long("examples") => request.examples = Some(path::absolute(args.value()?)?),
             Arg::Long("write") => request.write = true,
             other => return Err(other.unexpected().into()),
         }
@@ -145,11 +181,17 @@ fn nodes_of(text: &str) -> Result<Vec<u64>> {
     nodes.with_context(|| format!("--nodes {text}: expected numbers from 1 to 10000"))
 }
 
-fn programs() -> Result<Programs> {
+fn programs(request: &Request) -> Result<Programs> {
     let tools = tools::folder(PEER)?;
-    let example = |package, name| -> Result<String> {
-        Ok(checkout::build_example(package, name)?.display().to_string())
+    let example = |package, name: &str| -> Result<String> {
+        let path = match &request.examples {
+            Some(directory) => directory.join(name),
+            None if request.is_overhead_only() => PathBuf::new(),
+            None => checkout::build_example(package, name)?,
+        };
+        Ok(path.display().to_string())
     };
+    let rekindle = request.rekindle.clone().map_or_else(checkout::build_rekindle, Ok)?;
     let tool = |name| tools.join(name).display().to_string();
     Ok(Programs {
         limits: example("rekindle-datadir", "limits")?,
@@ -166,7 +208,7 @@ fn programs() -> Result<Programs> {
         etcd: tool("etcd"),
         etcdctl: tool("etcdctl"),
         etcdutl: tool("etcdutl"),
-        rekindle: checkout::build_rekindle()?.display().to_string(),
+        rekindle: rekindle.display().to_string(),
     })
 }
 
@@ -180,6 +222,9 @@ struct Bench<'a> {
 impl Bench<'_> {
     fn run(&self) -> Result<String> {
         let size = table_size(&self.request.sizes);
+        if self.request.is_overhead_only() {
+            return Ok(report::findings(&self.overhead(size)?).join("\n"));
+        }
         let source = self.store.plain(size)?;
         let restored = self.runner.restored_bytes(&self.maker(&source).restore())?;
         let mut outcomes = self.table(&source, size, restored)?;
@@ -187,7 +232,7 @@ impl Bench<'_> {
         outcomes.extend(archives.outcomes);
         outcomes.extend(self.looking(&source, size)?);
         outcomes.extend(self.importing()?);
-        let followed = self.following(&source)?;
+        let followed = [self.following(&source)?, self.overhead(size)?].concat();
         let (minutes, levels) = (self.minutes()?, self.levels()?);
         let requests = archives.requests;
         let table = Table { source, restored, outcomes, requests, followed, minutes, levels };
@@ -197,6 +242,27 @@ impl Bench<'_> {
         }
         let peer = format!("etcd, etcdctl and etcdutl {}", tools::version(PEER)?);
         Ok(self.text(&table, &mut points, &machine::describe(&peer)?))
+    }
+
+    /// Runs the requested benchmarks of `OVERHEAD`.
+    fn overhead(&self, size: f64) -> Result<Vec<Finding>> {
+        let mut findings = Vec::new();
+        let mut found = |finding: Finding| {
+            eprintln!("{finding}");
+            findings.push(finding);
+        };
+        if self.wants(hash_checks::NAME) {
+            self.hash_checks(size, &mut found)?;
+        }
+        if self.wants(requests::NAME) {
+            self.s3_requests()?.into_iter().for_each(&mut found);
+        }
+        if self.wants(resident::NAME) {
+            for puts_per_transaction in resident::TRANSACTION_SIZES {
+                found(self.resident_memory(puts_per_transaction)?);
+            }
+        }
+        Ok(findings)
     }
 
     fn maker<'b>(&'b self, snapshot: &'b Snapshot) -> Maker<'b> {
@@ -346,6 +412,8 @@ mod tests {
             runs,
             kills: 100,
             only: only.iter().map(|&part| part.to_owned()).collect(),
+            rekindle: None,
+            examples: None,
             write,
         };
         check_request(&[], Ok(request(&[0.1, 0.4, 1.6, 6.0], 5, &[], false)));

@@ -1,5 +1,7 @@
 //! Formats the results as the tables of docs/benchmarks.md. Nothing is measured here.
 
+use std::fmt;
+
 use serde_json::Value;
 
 use super::rows::Who;
@@ -36,6 +38,13 @@ pub struct Finding {
     pub cells: Vec<String>,
     /// Comparisons with the targets. They are printed to the terminal, not written to the page.
     pub verdicts: Vec<String>,
+}
+
+impl fmt::Display for Finding {
+    /// Formats the row and its verdicts for the terminal.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}  {}", table_row(&self.cells), self.verdicts.join("; "))
+    }
 }
 
 /// The introduction of the page. The command and the machine follow it as a list.
@@ -100,6 +109,7 @@ This benchmark does not run etcdbrctl. These figures were recorded separately wi
 |---|---|
 | restore of 300,000 updates of 1 KB | 7,500 revisions/s, 793 MB of memory |
 | backup at 13,000 writes/s | 412 MB of memory |
+| backup of 300,000 updates of 1 KB | 130 MB of resident memory |
 | maximum data loss with default settings | 20 s or 10 MiB of writes |
 ";
 
@@ -223,7 +233,7 @@ pub fn mebibytes(bytes: f64) -> String {
 pub mod tests {
     use super::*;
     use crate::bench::rows::{Input, Job, Row, row};
-    use crate::bench::{cost, follow, levels, minutes};
+    use crate::bench::{cost, follow, hash_checks, levels, minutes, requests, resident};
 
     pub fn an_outcome(name: &str, targets: &[Target]) -> Outcome {
         let job = |who| Job {
@@ -288,7 +298,8 @@ pub mod tests {
         let timed = [COMPARED, ALONE, MEMORY, SIZES, EXPLAINED, SCALING];
         let capture = [follow::UNDER_LOAD, follow::CATCH_UP, cost::LATENCY, follow::OTHER];
         let sizes = [follow::LOG_SIZE, minutes::SECTION, levels::SECTION];
-        for section in timed.iter().chain(&capture).chain(&sizes) {
+        let overhead = [hash_checks::SECTION, requests::SECTION, resident::SECTION];
+        for section in timed.iter().chain(&capture).chain(&sizes).chain(&overhead) {
             assert!(page.contains(&section.head()), "{}", section.head());
         }
         assert!(page.starts_with(METHOD) && page.ends_with(RECORDED));
