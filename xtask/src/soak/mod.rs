@@ -49,7 +49,8 @@ simulated clock, and runs in a release build. The archive must contain everythin
 up once the faults stop. A failing seed is printed.
 
 --capture: runs a mixed workload on etcd 3.4, 3.5, 3.6 and 3.7 under continuous backup. Restores N revisions of each,
-and checks their keys and HashKV.
+and checks their keys and HashKV. Does the same for N/4 revisions in an encrypted archive, while capture restarts with
+an empty spool every 9 revisions. From N = 120, some captures are killed instead, and a standby takes over.
 
 --agent: measures the resource use of an idle agent. Measures lag and memory with 20 clusters in one agent, of which
 one is frozen and one has a full disk. Runs two agents for five minutes with 50 kills, a full disk, certificate
