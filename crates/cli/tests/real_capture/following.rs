@@ -35,6 +35,8 @@ fn killed_capture_resumes() {
     let mut known = BTreeMap::new();
     let mut first = place.capture(&cluster, "host", &[]);
     first.wait_for("writing to archive");
+    // Capture has configured its allocator, in the process that was started.
+    assert!(first.environment().contains("MIMALLOC_PURGE_DELAY=0"));
     work(&cluster, 0, &mut known);
     first.stop();
     for round in 1..5 {

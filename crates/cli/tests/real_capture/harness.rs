@@ -191,6 +191,11 @@ impl Capturing {
         }
     }
 
+    /// The environment of the running process, as NUL-separated assignments.
+    pub fn environment(&self) -> String {
+        std::fs::read_to_string(format!("/proc/{}/environ", self.child.id())).unwrap()
+    }
+
     /// Requests an immediate base backup.
     pub fn make_base(&self) {
         signal("-USR1", self.child.id());
