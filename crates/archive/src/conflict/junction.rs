@@ -1,5 +1,6 @@
 //! Compares two timelines at the revision where they meet.
 
+use super::final_keys::{FinalKeys, Junction};
 use super::records::{self, RecordCursor};
 use super::{TimelineChecker, revision_of, window_start};
 use crate::catalog::index::RevisionSpan;
@@ -8,22 +9,14 @@ use crate::format::ObjectFacts;
 use crate::plan::cover::{contiguous_ranges, cover_from};
 use crate::plan::entry::BaseEntry;
 use crate::read::{log_tail, read_base};
-use rekindle_etcd::{KeyValue, RecordKey, Revision};
-use std::collections::{BTreeSet, HashMap};
+use rekindle_etcd::Revision;
+use std::collections::BTreeSet;
 
-/// Maximum number of revisions after a junction that are searched for later versions of keys.
-const SUCCESSOR_REVISIONS: u64 = 100_000;
-
-/// The result of comparing two timelines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Junction {
-    /// The later timeline has the earlier one's last changes.
-    Agrees,
-    /// The timelines have different records for a revision.
-    Differs,
-    /// No record differs, but the last changes were compacted or cannot be read.
-    Unknown,
-}
+/// Number of equal revisions that show a common history. Fewer can be equal after a rollback, if a
+/// client repeats the same writes.
+const CONCLUSIVE_REVISIONS: i64 = 500;
+/// Maximum size of a base backup that is read in full to compare a compacted junction, in bytes.
+const MAX_SCAN_BYTES: u64 = 64 << 20;
 
 impl TimelineChecker<'_> {
     /// The header of the base backup or segment that holds the timeline's last restorable revision.
@@ -57,45 +50,51 @@ impl TimelineChecker<'_> {
 
     fn compare_window(&self, later: &Self, at: Revision) -> Result<Junction, Error> {
         let ranges = split((window_start(at), at), [self.log_start(at), later.log_start(at)]);
-        let (mut agreed, mut is_complete) = (None, false);
+        let (mut agreed, mut compacted) = (None, Revision::default());
         for &range in &ranges {
             let cursors = self.cursor(range, at)?.zip(later.cursor(range, at)?);
             let Some((one, other)) = cursors else { return Ok(Junction::Unknown) };
-            is_complete = one.incomplete_to.max(other.incomplete_to) < at;
+            compacted = one.incomplete_to.max(other.incomplete_to);
             let outcome = records::compare(one, other, Revision::MAX, self.reader.check_stop)?;
             if outcome.first_difference.is_some() {
                 return Ok(Junction::Differs);
             }
             agreed = agreed.max(outcome.last_agreed);
         }
-        let agrees =
-            is_complete || agreed >= Some(at) || self.has_successors(later, &ranges, at)?;
-        Ok(if agrees { Junction::Agrees } else { Junction::Unknown })
+        if compacted == Revision::default() || at.get() - compacted.get() >= CONCLUSIVE_REVISIONS {
+            return Ok(Junction::Agrees);
+        }
+        Ok(match self.compare_keys(later, &ranges, at)? {
+            Junction::Unknown if compacted < at || agreed >= Some(at) => Junction::Agrees,
+            junction => junction,
+        })
     }
 
-    /// Whether the later timeline still has every key that this one wrote in `ranges`, in the same
-    /// or a later version. It is the remaining evidence after etcd has compacted the junction.
-    fn has_successors(
+    /// Compares the keys that this timeline changed in `ranges` with the later timeline's first base
+    /// backup from `at` on. That is the remaining evidence after etcd has compacted the junction.
+    fn compare_keys(
         &self,
         later: &Self,
         ranges: &[RevisionSpan],
         at: Revision,
-    ) -> Result<bool, Error> {
-        let limit = at.later(SUCCESSOR_REVISIONS).unwrap_or(Revision::MAX);
-        let Some(base) = later.base_from(at).filter(|base| revision_of(base) <= limit) else {
-            return Ok(false);
+    ) -> Result<Junction, Error> {
+        let is_usable = |base: &&BaseEntry| {
+            base.header.facts.logical_bytes <= MAX_SCAN_BYTES && !base.header.facts.has_erased
         };
-        let mut written = WrittenKeys::default();
+        let Some(base) = later.base_from(at).filter(is_usable) else {
+            return Ok(Junction::Unknown);
+        };
+        let mut keys = FinalKeys::new(window_start(at), at);
         for &range in ranges {
-            let Some(cursor) = self.cursor(range, at)? else { return Ok(false) };
-            cursor.for_each(|key, kv| written.add(key, kv))?;
+            let cursor = self.cursor(range, at)?;
+            let Some(cursor) = cursor.filter(|it| it.incomplete_to < Revision::MAX) else {
+                return Ok(Junction::Unknown);
+            };
+            cursor.for_each(|key, kv| keys.add(key, kv))?;
         }
-        if written.0.is_empty() {
-            return Ok(false);
-        }
-        let cursor = later.base_cursor(base, (window_start(at), revision_of(base)))?;
-        cursor.for_each(|key, kv| written.account_for(key, kv, at))?;
-        Ok(written.0.is_empty())
+        let cursor = later.base_cursor(base, (Revision::default(), revision_of(base)))?;
+        cursor.for_each(|key, kv| keys.check(key, kv))?;
+        Ok(keys.verdict())
     }
 
     /// The first revision of the gapless change log that contains `at`.
@@ -134,61 +133,4 @@ fn split((first, last): RevisionSpan, starts: [Option<Revision>; 2]) -> Vec<Revi
     let starts: BTreeSet<_> = inside.chain([first]).collect();
     let ends = starts.iter().skip(1).filter_map(|next| Revision::new(next.get() - 1));
     starts.iter().copied().zip(ends.chain([last])).collect()
-}
-
-/// The keys that exist at the end of a timeline, each with its create revision and version.
-#[derive(Default)]
-struct WrittenKeys(HashMap<Vec<u8>, (i64, i64)>);
-
-impl WrittenKeys {
-    fn add(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
-        match key.tombstone {
-            true => self.0.remove(kv.key),
-            false => self.0.insert(kv.key.to_vec(), (kv.create_revision, kv.version)),
-        };
-    }
-
-    /// Removes a key if this record of the later timeline is its last version at `at`, a later
-    /// version, or its deletion.
-    fn account_for(&mut self, key: RecordKey, kv: &KeyValue<'_>, at: Revision) {
-        let follows = |&(created, version): &(i64, i64)| match key.revision > at {
-            true => key.tombstone || kv.create_revision == created && kv.version > version,
-            false => !key.tombstone && (kv.create_revision, kv.version) == (created, version),
-        };
-        if self.0.get(kv.key).is_some_and(follows) {
-            self.0.remove(kv.key);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_later_version_of_the_same_key_accounts_for_a_write() {
-        let kv = |create_revision, mod_revision, version| KeyValue {
-            key: b"k",
-            create_revision,
-            mod_revision,
-            version,
-            ..KeyValue::default()
-        };
-        for (later, tombstone, is_accounted) in [
-            (kv(5, 9, 3), false, true),
-            (kv(5, 14, 4), false, true),
-            (kv(0, 14, 0), true, true),
-            (kv(5, 7, 2), false, false),
-            (kv(5, 14, 3), false, false),
-            (kv(12, 14, 4), false, false),
-            (kv(0, 4, 0), true, false),
-        ] {
-            let mut written = WrittenKeys::default();
-            let first_of = |number| RecordKey::first_of(Revision::new(number).unwrap());
-            written.add(first_of(9), &kv(5, 9, 3));
-            let key = RecordKey { tombstone, ..first_of(later.mod_revision) };
-            written.account_for(key, &later, Revision::new(10).unwrap());
-            assert_eq!(written.0.is_empty(), is_accounted, "{later:?}");
-        }
-    }
 }

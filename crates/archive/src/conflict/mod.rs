@@ -3,6 +3,7 @@
 //! After etcd's disk is rolled back, the cluster reuses revision numbers. A writer without the archive's private key cannot
 //! always see that. A reader has the key, so it checks before it relies on a timeline.
 
+mod final_keys;
 mod junction;
 mod records;
 mod sources;
@@ -15,7 +16,7 @@ use crate::names;
 use crate::plan::cover::contiguous_ranges;
 use crate::plan::entry::BaseEntry;
 use crate::read::log_tail::ErasedObjects;
-pub(crate) use junction::Junction;
+pub(crate) use final_keys::Junction;
 use records::CompareOutcome;
 use rekindle_etcd::Revision;
 use sources::{Comparator, CompareTarget, ConflictCheck};

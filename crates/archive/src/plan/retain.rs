@@ -81,6 +81,8 @@ pub enum RetentionReason {
     /// Kept: the newest backup of a timeline that ended within the last week, if compaction has
     /// removed the evidence that the next timeline continues it.
     UnconfirmedRestart,
+    /// Kept: the newest backup of a timeline that `capture` may still extend.
+    Captured,
     /// The snapshot is kept because no later one can be read.
     NewestReadable,
     /// Kept: the backup is within the limits, and no rule is set.
@@ -158,6 +160,7 @@ impl fmt::Display for RetentionReason {
                 "last backup before an interruption in which a rollback cannot be ruled out (kept \
                  for a week)",
             ),
+            Self::Captured => f.write_str("required for the changes that capture writes next"),
             Self::NewestReadable => f.write_str("newest readable backup"),
             Self::NoRule => f.write_str("within the retention limits"),
             Self::Last => f.write_str("among the most recent backups"),
@@ -187,6 +190,8 @@ pub(crate) struct RetentionContext {
     pub current: BTreeSet<TimelineId>,
     /// The timelines that a later one continues, each with whether that is confirmed.
     pub continued: BTreeMap<TimelineId, bool>,
+    /// The timelines that `capture` may still extend, although a `save` has started a later one.
+    pub captured: BTreeSet<TimelineId>,
     /// The last restorable revision of each timeline.
     pub last_restorable: BTreeMap<TimelineId, Revision>,
     /// The name of each cluster's newest complete base backup.
@@ -265,6 +270,9 @@ pub(crate) fn retain(
                     Some(false) => RetentionReason::UnconfirmedRestart,
                     Some(true) => RetentionReason::NotRetained,
                 };
+            }
+            if is_last && known.captured.contains(timeline) && !reason.is_kept() {
+                *reason = RetentionReason::Captured;
             }
             let reached = known.last_restorable.get(timeline).copied().unwrap_or(*last);
             if reached > top && !reason.is_kept() {

@@ -18,7 +18,7 @@ mod state;
 use crate::catalog::marks::{
     DeletionMark, GRACE_PERIOD_MS, age, remove, remove_void_mark, write_mark,
 };
-use crate::catalog::{Archive, Listing, host_files, object};
+use crate::catalog::{Archive, host_files, object};
 use crate::error::Error;
 use crate::format::base::Base;
 use crate::format::header::Moment;
@@ -115,8 +115,7 @@ impl PruneSummary {
 /// Fails if any base backup or deletion mark cannot be read.
 pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan, Error> {
     let mut state = PruneState::load(archive, request, PartsByBase::new())?;
-    let listing = Listing { bases: state.bases.clone(), unreadable: Vec::new() };
-    state.retention.continued = archive.histories(&listing)?.continued();
+    state.load_histories(archive)?;
     let mut reasons = retain(&state.bases, &request.policy, &state.retention, request.now);
     for (base, reason) in state.bases.iter().zip(&mut reasons) {
         if let RetentionReason::Duplicate { base: other } = &reason

@@ -111,12 +111,28 @@ impl PruneState {
         let known = RetentionContext {
             anchors: standing,
             current,
-            continued: BTreeMap::new(),
             last_restorable: reached,
             newest_complete: whole,
             verified: [proven, read],
+            ..RetentionContext::default()
         };
         Ok(Self { bases: listing.bases, parts, needs, data, log, retention: known, tails, marks })
+    }
+
+    /// Relates the timelines to each other, which only the retention of base backups needs.
+    pub(super) fn load_histories(&mut self, archive: &Archive) -> Result<(), Error> {
+        let listing = Listing { bases: self.bases.clone(), unreadable: Vec::new() };
+        let histories = archive.histories(&listing)?;
+        self.retention.continued = histories.continued();
+        for &current in self.retention.current.iter().filter(|it| histories.link(**it).is_some()) {
+            // A running `capture` moves to a new timeline only with its next base backup.
+            for timeline in histories.back_from(current) {
+                let Some(claim) = archive.activity(timeline)?.claim else { continue };
+                self.retention.captured.extend((!claim.is_released).then_some(timeline));
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// The objects needed by the `wanted` base backups and by the retained log.

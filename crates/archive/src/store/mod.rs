@@ -311,11 +311,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub fn list_after(
-        &self,
-        folder: &str,
-        after: &str,
-    ) -> Result<Vec<ListedObject>, StoreError> {
+    pub fn list_after(&self, folder: &str, after: &str) -> Result<Vec<ListedObject>, StoreError> {
         self.list_in(folder, Some(&Path::from(after)))
     }
 

@@ -55,7 +55,7 @@ fn restores_every_revision_across_restarts_with_an_empty_spool() {
     work.go_on_until(BEFORE);
     let start = |number: usize| place.capture(&cluster, &format!("host-{number}"), &[]);
     let mut capturing = start(0);
-    capturing.wait_for("writing to archive");
+    capturing.wait_for("saved base backup");
     for restart in 1..=revisions / RESTART_EVERY {
         work.go_on_until(restart * RESTART_EVERY);
         // A takeover waits for six flush intervals. The default number of revisions has none.
@@ -66,12 +66,15 @@ fn restores_every_revision_across_restarts_with_an_empty_spool() {
             capturing.kill();
             // A standby takes over when a change does not reach the archive.
             work.go_on_until(restart * RESTART_EVERY + 1);
+            standby.wait_for("writing to archive");
             standby
         } else {
             capturing.stop();
-            start(restart)
+            let mut next = start(restart);
+            // Until its first base backup, a compaction would leave a gap.
+            next.wait_for("saved base backup");
+            next
         };
-        capturing.wait_for("writing to archive");
     }
     work.go_on_until(revisions);
     capturing.stop();

@@ -113,7 +113,7 @@ fn two_histories_that_the_released_version_joined_are_not_mixed_up() {
 }
 
 #[test]
-fn a_time_that_two_timelines_cover_is_refused() {
+fn changes_captured_after_an_unconfirmed_save_are_restored() {
     let (cluster, keys) =
         (Cluster::start(Version::LATEST, Members(1)), tempfile::tempdir().unwrap());
     let identity = keys.path().join("identity").display().to_string();
@@ -133,8 +133,7 @@ fn a_time_that_two_timelines_cover_is_refused() {
     capturing.stop();
 
     let key = ["--identity", &identity];
-    let (code, text) = place.plan(jiff::Timestamp::now(), &key);
-    assert_eq!(code, Some(4), "{text}");
-    let advised = text.split([' ', ',']).find_map(|word| word.strip_prefix('@')).unwrap();
-    assert_eq!(opened_hash(&place.at(advised), &key), hash(&cluster, saved + 1));
+    for point in [jiff::Timestamp::now().to_string(), "latest".to_owned()] {
+        assert_eq!(opened_hash(&place.at(&point), &key), hash(&cluster, saved + 1), "{point}");
+    }
 }

@@ -364,8 +364,12 @@ fn every_finding_has_a_test() {
     };
     let names: Vec<_> = sources.iter().flat_map(|text| text.lines()).filter_map(named).collect();
     assert!(names.len() > 20, "{names:?}");
-    let own =
-        concat!(include_str!("doctor.rs"), include_str!("check.rs"), include_str!("topology.rs"));
+    let own = concat!(
+        include_str!("doctor.rs"),
+        include_str!("check.rs"),
+        include_str!("topology.rs"),
+        include_str!("restored.rs")
+    );
     let is_made = |name: &&str| own.contains(&format!("\"{name}\""));
     let judged = include_str!("../../../recovery/src/health/judge.rs");
     let is_shown = |name: &&str| judged.matches(&format!("\"{name}\"")).count() > 1;

@@ -2,7 +2,7 @@
 //! previous one, unless the cluster was rolled back.
 
 use super::following::{Following, save_as};
-use crate::keyspaces::{Keyspace, Saving, a_spool, advance, now_is, revision};
+use crate::keyspaces::{HOST, Keyspace, Saving, a_spool, advance, now_is, revision};
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::{
     Archive, EncryptionMode, Histories, Identity, Protection, PruneRequest, RetentionPolicy,
@@ -49,8 +49,15 @@ impl Scene {
         self.capture.writer.timeline()
     }
 
-    /// Takes the first base backup of a `capture` with an empty spool.
+    /// Starts a `capture` with an empty spool.
     fn restart(&self, cluster: &Keyspace) -> TimelineId {
+        let timeline = self.save(cluster);
+        self.capture.saving.archive.claim(timeline, HOST, "elsewhere", now_is()).unwrap();
+        timeline
+    }
+
+    /// Takes a base backup on a host that knows nothing about the change log.
+    fn save(&self, cluster: &Keyspace) -> TimelineId {
         let archive = &self.capture.saving.archive;
         let base = save_as(archive, cluster, a_spool().path(), (None, false)).unwrap();
         assert!(base.is_unconfirmed && base.facts.timeline != self.first());
@@ -118,7 +125,8 @@ fn a_junction_without_evidence_stays_unconfirmed() {
 #[test]
 fn a_capture_that_outlives_the_new_timeline_is_joined() {
     let mut scene = Scene::new();
-    let second = scene.restart(&scene.capture.keyspace);
+    let second = scene.save(&scene.capture.keyspace);
+    assert_eq!(scene.retention(), RetentionReason::Captured);
     advance(60_000);
     write_up_to(&mut scene.capture.keyspace, "later", 44);
     scene.capture.follow();
