@@ -232,6 +232,17 @@ impl<'a> HistoryReader<'a> {
         self.restorable(timeline, log).into_iter().filter_map(from_first_logged).collect()
     }
 
+    /// The number of revisions in `range` that no change log of its history has. Only base backups
+    /// provide them, so they have no timestamps.
+    #[must_use]
+    pub fn count_unlogged(&self, range: &LogRange, log: &[LogRange]) -> u64 {
+        let timelines = self.histories.timelines_of(range.timeline);
+        let logged = log.iter().filter(|it| timelines.contains(&it.timeline));
+        let logged = merge_ranges(logged.map(|it| (it.first, it.last)).collect());
+        let unlogged = subtract_ranges(&[(range.first, range.last)], &logged).into_iter();
+        unlogged.map(|(first, last)| last.get().abs_diff(first.get()) + 1).sum()
+    }
+
     /// The revisions that the change logs and base backups of a timeline's history can restore.
     fn restorable(&self, timeline: TimelineId, log: &[LogRange]) -> Vec<(Revision, Revision)> {
         let timelines = self.histories.timelines_of(timeline);

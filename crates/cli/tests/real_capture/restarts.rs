@@ -134,7 +134,9 @@ fn check_inspection(scene: &Scene) {
     let gaps = scene.json("archive list archive")["gaps"].clone();
     assert_eq!(json!([gaps[0]["first"], gaps[0]["last"], gaps[1]]), json!([11, 12, null]));
     let text = String::from_utf8(scene.run("archive list archive").stdout).unwrap();
-    assert!(text.contains("revisions 3 to 10 ") && !text.contains("TIMELINE"), "{text}");
+    assert!(text.contains(" to 10 (timeline") && !text.contains("TIMELINE"), "{text}");
+    // Revisions 8 and 9 were written while capture was not running.
+    assert!(text.contains("; 2 revisions have no timestamps"), "{text}");
     let without_key = scene.place.listed();
     assert_eq!(
         (&without_key["gaps"], &without_key["log"][0]["history"]),

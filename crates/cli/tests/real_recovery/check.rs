@@ -124,9 +124,17 @@ fn reports_members_restored_from_different_backups() {
     cluster.etcdctl(["put", "b", "1"]);
     let (code, deep) = check(first, &["--deep"]);
     assert_eq!((code, names(&deep)), (10, vec!["Hashes"]), "{deep:#}");
-    // A write on the older member alone aligns the revisions. The remembered hashes still differ.
+    // A write on the older member alone aligns the revisions. The hashes still differ.
     etcdctl_with_input(&cluster, &["txn"], "value(\"a\") = \"older.db\"\n\nput d 1\n\n\n");
+    write_and_compact(&cluster);
     let compacted = write_and_compact(&cluster);
+    // A small database is scanned, although the members remember a hash.
+    cluster.etcdctl(["put", "b", "2"]);
+    let (code, deep) = check(first, &["--deep"]);
+    assert_eq!((code, names(&deep)), (10, vec!["Hashes"]), "{deep:#}");
+    assert_eq!(deep["hashed"]["revision"], compacted + 1, "{deep:#}");
+    // In a large database, the remembered hashes show the difference.
+    grow_beyond_short_scan(&cluster);
     write_and_compact(&cluster);
     let (code, deep) = check(first, &["--deep"]);
     assert_eq!((code, names(&deep)), (10, vec!["Hashes"]), "{deep:#}");
@@ -139,6 +147,13 @@ fn etcdctl_with_input(cluster: &Cluster, args: &[&str], input: &str) {
     let output =
         cluster.etcdctl_command().args(args).stdin(file.reopen().unwrap()).output().unwrap();
     assert!(output.status.success(), "{}", told(&output));
+}
+
+/// Writes so much data that `check --deep` does not scan it unless forced.
+fn grow_beyond_short_scan(cluster: &Cluster) {
+    for number in 0..14 {
+        etcdctl_with_input(cluster, &["put", &format!("k{number}")], &"v".repeat(1 << 20));
+    }
 }
 
 /// Makes etcd log each hash that it remembers.
@@ -158,9 +173,7 @@ fn write_and_compact(cluster: &Cluster) -> i64 {
 fn deep_check_scans_large_databases_only_if_forced() {
     let cluster = Cluster::with(Version::LATEST).members(Members(2)).flag(LOG_HASHES).start();
     let first = cluster.member(0).client_url();
-    for number in 0..14 {
-        etcdctl_with_input(&cluster, &["put", &format!("k{number}")], &"v".repeat(1 << 20));
-    }
+    grow_beyond_short_scan(&cluster);
     // A request for the only compaction could cause a scan.
     let compacted = write_and_compact(&cluster);
     let (code, deep) = check(first, &["--deep"]);

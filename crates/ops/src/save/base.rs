@@ -16,6 +16,7 @@ use rekindle_archive::{
     Archive, BaseComparison, BaseRequest, ContinuityNotice, ContinuityOptions, Error, LogRange,
     PublishedBase, RecordCounts, SnapshotOrigin, WriteProgress, prepare_base,
 };
+use rekindle_os::exec::shell_quote;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::BaseOutput;
 use serde_json::Value;
@@ -76,7 +77,7 @@ impl ArchiveTarget {
         let facts = backend.facts().map_err(|error| member_failure(error.into()))?;
         let bytes_done = AtomicU64::new(0);
         let position = || bytes_done.load(Ordering::Relaxed);
-        let notify = |notice| print_notice(context, notice);
+        let notify = |notice| print_notice(context, self.archive.store().location(), notice);
         let work = || {
             std::thread::scope(|threads| {
                 // Confirms that the archived file matches the bytes that were received.
@@ -134,7 +135,7 @@ impl ArchiveTarget {
     }
 }
 
-fn print_notice(context: &Context, notice: ContinuityNotice) {
+fn print_notice(context: &Context, location: &str, notice: ContinuityNotice) {
     match notice {
         ContinuityNotice::Waiting(limit) => context.info(format!(
             "cannot compare the snapshot with the change log on this host; waiting up to {} s for \
@@ -143,8 +144,10 @@ fn print_notice(context: &Context, notice: ContinuityNotice) {
         )),
         ContinuityNotice::Unconfirmed(timeline) => context.info(format!(
             "this host cannot compare the snapshot with the change log of timeline {timeline}, so \
-             the backup continues in a new timeline. No action is needed: commands that read the \
-             archive join the timelines"
+             the backup continues in a new timeline. If the cluster was not restored or rolled \
+             back, commands that read the archive join the timelines. To check, run `rekindle \
+             archive list {}` with the private key",
+            shell_quote(location)
         )),
         ContinuityNotice::Diverged(timeline) => context.warn(format!(
             "the cluster's data differs from timeline {timeline}, so this base backup starts a new \

@@ -269,7 +269,10 @@ impl<'a> Candidates<'a> {
         let Some(best) = best else { return Ok(failure) };
         let reason = match choices.iter().any(|other| other.span.runs_beside(&best.span)) {
             true => "Check its cluster ID first: another cluster was backed up at the same time",
-            false => "It is the last one that was not emptied or rolled back",
+            false => {
+                "Check its times first: the recommendation is an estimate from the order, last \
+                 revisions and key counts of the candidates"
+            }
         };
         let flag = match self.of_cluster(best.span.cluster).count() {
             1 => "",
@@ -315,8 +318,8 @@ fn read_candidate(
     Ok(Some(Candidate { span, id, is_restored, last_written }))
 }
 
-/// The last candidate that was not emptied or rolled back. Of clusters that still run side by side,
-/// the first: the others may be its copies. `counted` has the number of keys of each candidate.
+/// The last candidate that does not appear to have lost data. Of clusters that still run side by
+/// side, the first: the others may be its copies. `counted` has each candidate's number of keys.
 fn last_with_data<'c>(
     counted: impl Iterator<Item = (&'c Candidate, u64)>,
     started_over: impl Fn(&Candidate, &Candidate) -> bool,

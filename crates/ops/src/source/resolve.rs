@@ -454,7 +454,7 @@ impl PointSpec {
             base.header.facts.cluster != facts.cluster && (is_time || self.matches_base(base))
         });
         if has_other {
-            let message = "the archive has matching backups of two cluster IDs or more";
+            let message = "the archive has matching backups of several cluster IDs";
             return Err(ambiguous(message.to_owned()));
         }
         // Order by raft position within a timeline, because clocks may differ.
@@ -644,7 +644,7 @@ mod tests {
     #[test]
     fn refuses_ambiguous_cluster_or_timeline() {
         let clusters = [base_entry(1, 1, 5, 100), base_entry(2, 2, 5, 200)];
-        check_choice(&clusters, "latest", "two cluster IDs");
+        check_choice(&clusters, "latest", "several cluster IDs");
         check_choice(&clusters, "1-5-100.base", "1-5-100.base");
         check_choice(&clusters, "0000000000000001:latest", "1-5-100.base");
         check_choice(&clusters, "0000000000000002:5", "2-5-200.base");

@@ -20,7 +20,7 @@ const SCAN_ATTEMPTS: usize = 3;
 /// When a deep check scans the members' databases. A scan blocks that member's writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScanPolicy {
-    /// Only if a member remembers no compaction hash, and every scan is expected to be short.
+    /// Only if every scan is expected to be short. Otherwise remembered hashes are compared.
     IfShort,
     /// Always.
     Forced,
@@ -96,12 +96,9 @@ async fn hash_targets(
             target.hash = Err(error);
         }
     }
-    if policy == ScanPolicy::IfShort {
+    if policy == ScanPolicy::IfShort && !are_scans_short(targets, within).await {
         recall(targets, within).await;
-        let is_complete = targets.iter().all(|target| target.hash != Err(HashError::NeedsScan));
-        if (is_complete && are_comparable(targets)) || !are_scans_short(targets, within).await {
-            return HashSource::Compaction;
-        }
+        return HashSource::Compaction;
     }
     for _ in 0..SCAN_ATTEMPTS {
         for target in targets.iter_mut().filter(|target| target.is_usable()) {

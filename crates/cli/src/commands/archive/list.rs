@@ -143,22 +143,20 @@ pub(super) fn summarize_log(
                 true => end_time(archive, range, newest, &ranges)?,
                 false => None,
             };
-            let as_of = until.map_or_else(String::new, |until| format!(", until {until}"));
-            let (first, last) = (group_digits(range.first), group_digits(range.last));
-            let text = format!("revisions {first} to {last}{as_of} (timeline {})", range.timeline);
-            rows.push(("change log", text));
+            rows.push(("change log", range_text(range, until, reader.count_unlogged(range, &log))));
         }
     }
     let (mut gaps, mut disputes) = (Vec::new(), Vec::new());
     for LogRange { timeline, first, last } in reader.gaps(&log) {
         let history = history_of(timeline);
-        let (from, to) = (group_digits(first), group_digits(last));
+        let revisions = format_revisions(first, last);
+        let reason = match first == last {
+            true => "it was not captured, or was pruned",
+            false => "they were not captured, or were pruned",
+        };
         rows.push((
             "gap",
-            format!(
-                "revisions {from} to {to} cannot be restored: they were not captured, or were \
-                 pruned (timeline {history})"
-            ),
+            format!("{revisions} cannot be restored: {reason} (timeline {history})"),
         ));
         gaps.push(LogGap {
             timeline: timeline.to_string(),
@@ -176,6 +174,25 @@ pub(super) fn summarize_log(
         });
     }
     Ok(LogSummary { ranges, gaps, disputes, rows })
+}
+
+fn format_revisions(first: Revision, last: Revision) -> String {
+    match first == last {
+        true => format!("revision {}", group_digits(first)),
+        false => format!("revisions {} to {}", group_digits(first), group_digits(last)),
+    }
+}
+
+/// Describes a range of a history. `unlogged` is the number of its revisions without a timestamp.
+fn range_text(range: &LogRange, until: Option<String>, unlogged: u64) -> String {
+    let revisions = format_revisions(range.first, range.last);
+    let as_of = until.map_or_else(String::new, |until| format!(", until {until}"));
+    let untimed = match unlogged {
+        0 => String::new(),
+        1 => "; 1 revision has no timestamp".to_owned(),
+        count => format!("; {} revisions have no timestamps", group_digits(count)),
+    };
+    format!("{revisions}{as_of} (timeline {}){untimed}", range.timeline)
 }
 
 /// The last time at which the end of a history's `range` is known to have been current. `newest` is
@@ -309,4 +326,24 @@ fn base_json(
         "history": histories.newest_of(facts.timeline).to_string(),
         "object": base.name,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rekindle_archive::format::TimelineId;
+
+    #[test]
+    fn describes_single_revisions_and_missing_timestamps() {
+        let timeline = TimelineId([0; 16]);
+        for (first, last, unlogged, start, end) in [
+            (12, 12, 0, "revision 12", ""),
+            (3, 50, 1, "revisions 3 to 50", "; 1 revision has no timestamp"),
+            (3, 50, 3, "revisions 3 to 50", "; 3 revisions have no timestamps"),
+        ] {
+            let [first, last] = [first, last].map(|it| Revision::new(it).unwrap());
+            let text = range_text(&LogRange { timeline, first, last }, None, unlogged);
+            assert_eq!(text, format!("{start} (timeline {timeline}){end}"));
+        }
+    }
 }

@@ -302,10 +302,20 @@ fn describe_log_pruning(plan: &PrunePlan, keeps_log: bool) -> String {
 }
 
 /// Formats the first few ranges and the number of remaining ones; `None` if `ranges` is empty.
+/// Ranges of different timelines are merged where they overlap.
 fn format_ranges(ranges: &[LogRange]) -> Option<String> {
     const SHOWN: usize = 3;
-    let shown = |range: &LogRange| format!("{} to {}", range.first, range.last);
-    let shown: Vec<_> = ranges.iter().take(SHOWN).map(shown).collect();
+    let mut ranges: Vec<_> = ranges.iter().map(|range| (range.first, range.last)).collect();
+    ranges.sort_unstable();
+    ranges.dedup_by(|next, kept| {
+        let overlaps = next.0 <= kept.1;
+        if overlaps {
+            kept.1 = kept.1.max(next.1);
+        }
+        overlaps
+    });
+    let shown: Vec<_> =
+        ranges.iter().take(SHOWN).map(|(first, last)| format!("{first} to {last}")).collect();
     let more = match ranges.len().saturating_sub(SHOWN) {
         0 => String::new(),
         more => format!(" and {more} more ranges"),
@@ -373,6 +383,15 @@ pub(super) fn undeleted_text(undeleted: &[(String, String)]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn merges_overlapping_ranges() {
+        let ranges = [(1, 20, 30), (1, 2, 6), (2, 2, 11), (3, 4, 5)].map(|(id, first, last)| {
+            let [first, last] = [first, last].map(|it| rekindle_etcd::Revision::new(it).unwrap());
+            LogRange { timeline: rekindle_archive::format::TimelineId([id; 16]), first, last }
+        });
+        assert_eq!(format_ranges(&ranges).as_deref(), Some("2 to 11, 20 to 30"));
+    }
 
     #[test]
     fn deletes_nothing_without_rules() {

@@ -10,6 +10,7 @@ use rekindle_client::Endpoint;
 use rekindle_etcd::{ClusterId, MemberId, Revision};
 use rekindle_ops::text::{self, group_digits};
 use rekindle_ops::time::format_time;
+use rekindle_os::exec::shell_quote;
 use rekindle_protocol::capture::{ArchiveLine, CaptureLine};
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -332,11 +333,13 @@ impl CaptureReporter {
                 let (archive, first, last) =
                     (self.location(*archive).to_owned(), first.get(), last.get());
                 let text = format!(
-                    "revisions {} to {} cannot be restored from {archive}: they were never \
-                     archived, because etcd compacted them or the journal (local buffer) dropped \
-                     them first",
+                    "revisions {} to {} cannot be restored from {archive} unless another timeline \
+                     has them: etcd compacted them, or the journal (local buffer) dropped them, \
+                     before they were written to this timeline. To see the gaps, run `rekindle \
+                     archive list {}`",
                     group_digits(first),
                     group_digits(last),
+                    shell_quote(&archive),
                 );
                 CaptureLine::Gap { archive, first, last, text }
             }
@@ -396,8 +399,10 @@ fn new_timeline_text(timeline: TimelineId, location: &str, is_unconfirmed: bool)
     match is_unconfirmed {
         true => format!(
             "continuing in timeline {timeline} of {location}, because this host cannot compare the \
-             cluster with the earlier change log. No action is needed: commands that read the \
-             archive join the timelines"
+             cluster with the earlier change log. If the cluster was not restored or rolled back, \
+             commands that read the archive join the timelines. To check, run `rekindle archive \
+             list {}` with the private key",
+            shell_quote(location)
         ),
         false => format!("started new timeline {timeline} in {location}"),
     }
