@@ -23,8 +23,8 @@ use std::time::Duration;
 /// was reachable in an earlier check gives 11 instead of 12.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct CheckArgs {
-    /// Also compare the HashKV of all members. Uses the hashes that etcd remembers from a recent
-    /// compaction, or else scans the databases if that is expected to take under 50 ms
+    /// Also compare the HashKV of all members. Scans the databases if that is expected to take
+    /// under 50 ms, or else uses the hashes that etcd remembers from a recent compaction
     #[arg(long)]
     pub deep: bool,
     /// Compare the HashKV of all members at the current revision, whatever the database size. Each
