@@ -309,10 +309,9 @@ impl Archive {
         if !self.is_encrypted() {
             return Ok(());
         }
-        match self.store.modified(&names::public_keys(self.generation().next())) {
-            Err(error) if error.kind == StoreErrorKind::NotFound => Ok(()),
-            Err(error) => Err(error.into()),
-            Ok(_) => Err(Error::KeysChanged { place: self.store.location().to_owned() }),
+        match self.store.has_appeared(&names::public_keys(self.generation().next()))? {
+            true => Err(Error::KeysChanged { place: self.store.location().to_owned() }),
+            false => Ok(()),
         }
     }
 

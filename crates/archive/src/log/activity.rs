@@ -97,10 +97,7 @@ impl Archive {
     /// [`Error::Store`].
     pub fn has_claim_ended(&self, activity: &WriterActivity) -> Result<bool, Error> {
         let next = activity.epoch().next().ok_or(Error::Panicked)?;
-        match self.store().modified(&names::claim(activity.timeline, next)) {
-            Err(error) if error.kind == StoreErrorKind::NotFound => Ok(false),
-            found => Ok(found.map(|_| true)?),
-        }
+        Ok(self.store().has_appeared(&names::claim(activity.timeline, next))?)
     }
 
     fn observe_claims(&self, activity: &mut WriterActivity) -> Result<(), Error> {

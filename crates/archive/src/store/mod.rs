@@ -339,6 +339,16 @@ impl Store {
         Ok(Moment(head.last_modified.timestamp_millis()))
     }
 
+    /// Whether an object exists that is expected to be missing. Makes one request, whereas
+    /// [`Self::modified`] needs two to confirm a missing object.
+    pub(crate) fn has_appeared(&self, name: &str) -> Result<bool, StoreError> {
+        match self.read(name, 0) {
+            Err(error) if error.kind == StoreErrorKind::NotFound => Ok(false),
+            Err(error) if error.kind != StoreErrorKind::TooLarge => Err(error),
+            _ => Ok(true),
+        }
+    }
+
     /// Whether the store contains no objects.
     ///
     /// # Errors

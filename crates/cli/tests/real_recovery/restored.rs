@@ -55,7 +55,7 @@ fn follows_two_recoveries_and_recommends_the_last_after_etcd_is_emptied() {
     let output = rekindle(["status", &archive]).output().unwrap();
     let refusal = told(&output);
     assert_eq!(output.status.code(), Some(4), "{refusal}");
-    let listed: Vec<_> = refusal.lines().filter(|line| line.contains("last revision")).collect();
+    let listed: Vec<_> = refusal.lines().filter(|line| line.contains(", last revision ")).collect();
     assert_eq!(listed.len(), 4, "{refusal}");
     for (line, (revision, keys)) in listed.iter().zip([(21, 20), (16, 12), (15, 12), (1, 0)]) {
         // Like etcdutl, `status` reports revision 0 for a database without records.
