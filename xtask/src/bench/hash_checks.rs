@@ -19,7 +19,7 @@ pub const SECTION: Section = Section {
     title: "Effect of hash checks on write latency",
     method: "One server holds keys of 2 KB, receives 200 puts/s and is compacted every 10 s. It shares its disk with \
              the archive. Each row covers 60 s after the first base backup. Capture checks hashes every 10 s instead of \
-             every hour, and a forced scan runs once. The hashes are counted in the archive, which must then pass \
+             every hour. The hashes are counted in the archive, which must then pass \
              `archive verify --level proven`. The ratio compares the slowest put with that of the first row.",
     columns: &["Keys", "During", "Hashes recorded", "p99", "Slowest put", "Ratio"],
 };
@@ -34,13 +34,6 @@ const MEASURED_COMPACTIONS: u32 = 6;
 const RATIO_MAX: f64 = 1.5;
 const SLOWEST_MS_MAX: f64 = 100.0;
 
-/// The row name, capture's flags, and whether the target applies. Capture pauses for a long time after a scan, so the
-/// interval of the forced scan puts the first one inside the measurement.
-const CASES: [(&str, &[&str], bool); 2] = [
-    ("capture", &["--hash-check-interval=10s"], true),
-    ("capture --force-hash-scan", &["--hash-check-interval=60s", "--force-hash-scan"], false),
-];
-
 /// Put latencies of one measurement, in milliseconds.
 #[derive(Clone, Copy, Debug)]
 struct Latency {
@@ -49,7 +42,7 @@ struct Latency {
 }
 
 impl Bench<'_> {
-    /// Measures a database of `size` GB without capture, and then in each of `CASES`.
+    /// Measures a database of `size` GB without capture, and then with it.
     pub fn hash_checks(&self, size: f64, found: &mut impl FnMut(Finding)) -> Result<()> {
         eprintln!("{NAME}");
         let (server, keys) = (self.store.durable_server()?, data::keys(size));
@@ -79,27 +72,15 @@ impl Bench<'_> {
             verdicts: Vec::new(),
         };
         found(finding("no capture", 0, baseline));
-        for (number, (during, flags, has_target)) in CASES.into_iter().enumerate() {
-            let (hashes, latency) = self.beside_capture(number, &server, &load, flags)?;
-            let verdict =
-                has_target.then(|| verdict(latency.slowest, baseline.slowest).to_string());
-            found(Finding {
-                verdicts: Vec::from_iter(verdict),
-                ..finding(during, hashes, latency)
-            });
-        }
+        let (hashes, latency) = self.beside_capture(&server, &load)?;
+        let verdicts = vec![verdict(latency.slowest, baseline.slowest).to_string()];
+        found(Finding { verdicts, ..finding("capture", hashes, latency) });
         load.stop().map(drop)
     }
 
     /// Measures the load during a capture into a new archive. Also returns the number of hashes recorded meanwhile.
-    fn beside_capture(
-        &self,
-        number: usize,
-        server: &Server,
-        load: &Writers,
-        flags: &[&str],
-    ) -> Result<(usize, Latency)> {
-        let archive = self.in_folder(&format!("hashes-{number}"), false);
+    fn beside_capture(&self, server: &Server, load: &Writers) -> Result<(usize, Latency)> {
+        let (archive, flags) = (self.in_folder("hashes", false), &["--hash-check-interval=10s"]);
         self.init(&archive)?;
         let mut capture = self.start_capture("writer", server, &archive, flags)?;
         capture.wait_for("writing to archive", self.runner.interrupt)?;
