@@ -24,6 +24,7 @@ impl Machine {
         let mut trusted = false;
         self.update_archive(archive, |it| {
             (it.link.is_unreachable, it.link.is_final_attempt) = (false, false);
+            it.link.reopening_since = None;
             // Trust applies only to the timeline that this host was writing to.
             trusted = is_marked
                 && (it.log.is_trusted && (is_in_run || it.log.end == end) || is_in_journal);

@@ -265,6 +265,7 @@ impl Machine {
         let end = before.map_or(revision, |before| before.min(revision));
         it.log.end = if is_new_timeline { Some(revision) } else { it.log.end.max(Some(end)) };
         it.link.is_open &= !is_new_timeline;
+        it.link.reopening_since = is_new_timeline.then_some(now.elapsed);
         (it.log.has_hole, it.log.is_old_timeline) = (false, false);
     }
 }

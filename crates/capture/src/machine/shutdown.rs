@@ -134,6 +134,12 @@ impl Machine {
             if archive.link.is_final_attempt && is_early {
                 return false;
             }
+            let is_reopening = |since| now.elapsed < since + FINAL_ATTEMPT_TIMEOUT;
+            if archive.link.reopening_since.is_some_and(is_reopening)
+                && archive.log.end < self.buffer.last_journaled
+            {
+                return false;
+            }
             let is_fed =
                 archive.link.is_open && archive.log.end.is_some() && !archive.base.is_needed;
             let has_backlog = archive.link.is_open && archive.log.backlog.is_some();

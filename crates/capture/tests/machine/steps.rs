@@ -535,6 +535,24 @@ fn unreachable_archive_is_retried_at_shutdown() {
     assert!(ends(scene.say(0, WatchUpdate::Progress { revision: revision(5) })));
 }
 
+/// The archive is reopened after a base backup that starts a timeline. A stop must wait for that.
+#[test]
+fn changes_after_a_new_timeline_are_written_at_shutdown() {
+    let mut scene = Scene::new();
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    scene.hear(opened(None));
+    scene.hear(Event::Snapshot { revision: revision(5), compact: None });
+    let progress = |number| WatchUpdate::Progress { revision: revision(number) };
+    (0..3).for_each(|_| _ = scene.say(0, progress(5)));
+    scene.say(0, puts(6, &["a"]));
+    scene.hear(Event::Stop);
+    (0..3).for_each(|_| _ = scene.say(0, progress(6)));
+    let base = Event::Base { archive: 0, revision: Some(revision(5)), is_new_timeline: true };
+    assert!(!scene.hear(base).contains(&Action::Exit));
+    assert!(scene.hear(back_at(5)).contains(&Action::Write { archive: 0, from: revision(6) }));
+}
+
 /// If an archive was unreachable during a restore, the revisions before its next base backup are
 /// reported as a gap.
 #[test]

@@ -66,12 +66,12 @@ fn restores_every_revision_across_restarts_with_an_empty_spool() {
             capturing.kill();
             // A standby takes over when a change does not reach the archive.
             work.go_on_until(restart * RESTART_EVERY + 1);
-            standby.wait_for("writing to archive");
+            // Until its first base backup, a compaction would leave a gap.
+            place.wait_until_it_has(work.last());
             standby
         } else {
             capturing.stop();
             let mut next = start(restart);
-            // Until its first base backup, a compaction would leave a gap.
             next.wait_for("saved base backup");
             next
         };

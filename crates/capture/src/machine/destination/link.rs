@@ -20,6 +20,8 @@ pub(in crate::machine) struct Link {
     pub is_unreachable: bool,
     /// Whether a final attempt to reach the archive is running at shutdown.
     pub is_final_attempt: bool,
+    /// Time at which a base backup started a new timeline, until the archive is reopened for it.
+    pub reopening_since: Option<Duration>,
 }
 
 impl Link {
