@@ -1,10 +1,12 @@
 //! Operating system helpers that several crates share: child processes, thread priority, panics,
-//! shell quoting, PATH lookup, atomic file writes, a host-wide lock and backoff.
+//! suggested commands, terminal escaping, PATH lookup, atomic file writes, a host-wide lock and backoff.
 
 pub mod backoff;
 pub mod child;
+pub mod command;
 pub mod exec;
 pub mod fs;
 pub mod host_lock;
 pub mod panics;
 pub mod priority;
+pub mod text;

@@ -1,0 +1,115 @@
+//! Commands that are shown to the user, to be pasted into a shell.
+
+use crate::exec::shell_quote;
+use crate::text::is_printable;
+use std::fmt::{self, Display, Write};
+
+/// A suggested command. It is displayed on one line, and a POSIX shell reads that line as exactly
+/// the arguments that were added.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use]
+pub struct ShellCommand {
+    words: Vec<String>,
+}
+
+impl ShellCommand {
+    /// Starts a command of any program.
+    pub fn new(program: impl Display) -> Self {
+        Self { words: vec![program.to_string()] }
+    }
+
+    /// Starts a `rekindle` command. `subcommand` is fixed text such as `archive verify`.
+    pub fn rekindle(subcommand: &'static str) -> Self {
+        Self::new("rekindle").args(subcommand.split_whitespace())
+    }
+
+    /// Adds one argument, such as a flag without a value or a subcommand.
+    pub fn arg(mut self, argument: impl Display) -> Self {
+        self.words.push(argument.to_string());
+        self
+    }
+
+    /// Adds several arguments.
+    pub fn args(self, arguments: impl IntoIterator<Item = impl Display>) -> Self {
+        arguments.into_iter().fold(self, Self::arg)
+    }
+
+    /// Adds a path or URL as a positional argument. A path that starts with a dash gets `./`, so
+    /// that it is not read as a flag.
+    pub fn location(self, location: impl Display) -> Self {
+        match location.to_string() {
+            path if path.starts_with('-') && path != "-" => self.arg(format!("./{path}")),
+            location => self.arg(location),
+        }
+    }
+
+    /// Adds a flag, such as `--name`, and its value.
+    pub fn flag(self, name: &'static str, value: impl Display) -> Self {
+        match value.to_string() {
+            value if value.starts_with('-') => self.arg(format!("{name}={value}")),
+            value => self.arg(name).arg(value),
+        }
+    }
+
+    /// Adds a flag and its value, if there is a value.
+    pub fn optional_flag(self, name: &'static str, value: Option<impl Display>) -> Self {
+        match value {
+            Some(value) => self.flag(name, value),
+            None => self,
+        }
+    }
+
+    /// The program and its arguments, unquoted.
+    #[must_use]
+    pub fn words(&self) -> &[String] {
+        &self.words
+    }
+}
+
+impl Display for ShellCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let quoted: Vec<_> = self.words.iter().map(|word| quote_for_display(word)).collect();
+        f.write_str(&quoted.join(" "))
+    }
+}
+
+/// Quotes one argument that is shown to the user. Unprintable characters use `$'...'`, which bash,
+/// zsh and BusyBox read, so that they never reach the terminal.
+#[must_use]
+pub fn quote_for_display(argument: &str) -> String {
+    if argument.chars().all(is_printable) {
+        return shell_quote(argument);
+    }
+    let mut quoted = "$'".to_owned();
+    for letter in argument.chars() {
+        // An escaped quote would end the word early in a shell that lacks this syntax.
+        if is_printable(letter) && !matches!(letter, '\'' | '\\') {
+            quoted.push(letter);
+            continue;
+        }
+        for byte in letter.encode_utf8(&mut [0; 4]).bytes() {
+            let _ = write!(quoted, "\\{byte:03o}");
+        }
+    }
+    quoted + "'"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shell_reads_the_same_words() {
+        let hard = ["", "a b", "it's", "$(id) `id` \"x\" \\ * ~", "a\n'\x1b[2J7\\", "\u{202e}ü"];
+        let shown = ShellCommand::new("printf").arg("[%s]").args(hard).to_string();
+        assert!(shown.chars().all(is_printable), "{shown}");
+        let output = std::process::Command::new("bash").args(["-c", &shown]).output().unwrap();
+        assert_eq!(output.stdout, hard.map(|word| format!("[{word}]")).concat().as_bytes());
+    }
+
+    #[test]
+    fn a_value_is_never_read_as_a_flag() {
+        let command = ShellCommand::rekindle("archive list").location("-a").flag("--name", "-y");
+        assert_eq!(command.to_string(), "rekindle archive list ./-a --name=-y");
+    }
+}
