@@ -67,7 +67,7 @@ fn restores_every_revision_across_restarts_with_an_empty_spool() {
             // A standby takes over when a change does not reach the archive.
             work.go_on_until(restart * RESTART_EVERY + 1);
             // Until its first base backup, a compaction would leave a gap.
-            place.wait_until_it_has(work.last());
+            place.wait_until_restorable(work.last());
             standby
         } else {
             capturing.stop();

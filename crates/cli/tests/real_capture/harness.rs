@@ -94,6 +94,21 @@ impl Place {
         }
     }
 
+    /// Waits until the change log or a base backup has reached a revision.
+    pub fn wait_until_restorable(&self, revision: i64) {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            let listed = self.listed();
+            let reaches = |list: &str, key: &str| {
+                listed[list].as_array().unwrap().iter().any(|it| it[key].as_i64() >= Some(revision))
+            };
+            if reaches("log", "last") || reaches("restorePoints", "revision") {
+                return;
+            }
+            assert!(poll_again(deadline), "{listed}");
+        }
+    }
+
     /// Starts capture into the archive, using the spool of `host`.
     pub fn capture(&self, cluster: &Cluster, host: &str, more: &[&str]) -> Capturing {
         let archive = self.archive();
