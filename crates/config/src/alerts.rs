@@ -40,11 +40,15 @@ impl Default for Alarms {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Webhook {
+    /// Name of the webhook in logs, metrics and `rekindle agent test-alert`.
+    pub name: Option<String>,
     /// URL that receives each notification as a POST request.
     pub url: Secret,
     /// Format of the request body.
     #[serde(default)]
     pub format: WebhookFormat,
+    /// Integration key of the PagerDuty service. Required for the `pagerduty` format.
+    pub routing_key: Option<Secret>,
     /// Additional HTTP headers, such as `Authorization`.
     #[serde(default)]
     pub headers: BTreeMap<String, Secret>,
@@ -60,8 +64,32 @@ pub enum WebhookFormat {
     Json,
     /// A list of alerts for Alertmanager's `/api/v2/alerts`.
     Alertmanager,
-    /// A JSON object with a one-line `text` field, for Slack, Mattermost and compatible services.
+    /// A JSON object with a one-line `text` field, for Mattermost and compatible services.
     Text,
+    /// A message for a Slack incoming webhook.
+    Slack,
+    /// An event for the PagerDuty Events API v2, at `https://events.pagerduty.com/v2/enqueue`.
+    Pagerduty,
+    /// An Adaptive Card for a Microsoft Teams workflow that receives webhook requests.
+    Teams,
+    /// A message for a Discord webhook.
+    Discord,
+}
+
+impl WebhookFormat {
+    /// The format as written in the configuration.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Json => "json",
+            Self::Alertmanager => "alertmanager",
+            Self::Text => "text",
+            Self::Slack => "slack",
+            Self::Pagerduty => "pagerduty",
+            Self::Teams => "teams",
+            Self::Discord => "discord",
+        }
+    }
 }
 
 /// A regular request to an external monitor (dead man's switch).

@@ -121,12 +121,19 @@ impl Config {
     #[must_use]
     pub fn has_secrets(&self) -> bool {
         let headers = self.webhooks.iter().flat_map(|webhook| webhook.headers.values());
+        let webhooks = self.webhooks.iter().filter_map(|webhook| match webhook.format {
+            WebhookFormat::Slack | WebhookFormat::Teams | WebhookFormat::Discord => {
+                Some(&webhook.url)
+            }
+            _ => webhook.routing_key.as_ref(),
+        });
         let passwords = self.clusters.iter().filter_map(|cluster| cluster.password.as_ref());
         let archives = self.clusters.iter().flat_map(|it| &it.archives).map(|it| &it.store);
         let snapshots = self.clusters.iter().flat_map(|it| &it.snapshots).map(|it| &it.store);
         let variables = archives.chain(snapshots).flat_map(|store| store.variables.values());
         let tokens = self.http.access.iter().filter_map(|access| access.token.as_ref());
         headers
+            .chain(webhooks)
             .chain(passwords)
             .chain(variables)
             .chain(tokens)

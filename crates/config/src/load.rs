@@ -55,8 +55,8 @@ impl Config {
     pub fn parse(text: &str) -> Result<Self, Vec<ConfigError>> {
         if text.len() > BYTES_MAX {
             let message = format!(
-                "the configuration file is larger than the limit of {} MiB",
-                BYTES_MAX >> 20
+                "the configuration file is larger than the limit of {}",
+                rekindle_os::text::format_bytes(BYTES_MAX as u64)
             );
             return Err(vec![ConfigError { path: String::new(), line: None, message }]);
         }
@@ -406,6 +406,14 @@ clusters:
             &[
                 "line 2: alarms.missedRuns: must be at least 1",
                 "line 3: webhooks[0].url: the URL must start with https:// or http://",
+            ],
+        );
+        check_refused(
+            "clusters:",
+            "webhooks:\n- {url: 'file:/a', format: pagerduty}\n- {url: 'file:/b', routingKey: canary}\nclusters:",
+            &[
+                "line 3: webhooks[0]: the pagerduty format requires routingKey",
+                "line 4: webhooks[1].routingKey: routingKey requires the pagerduty format",
             ],
         );
         check_refused(

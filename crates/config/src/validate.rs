@@ -6,8 +6,8 @@ use crate::error::ConfigError;
 use crate::schedule::Schedule;
 use crate::units::is_dated;
 use crate::{
-    Archive, Cluster, Config, Drill, Http, Keep, LocalMember, Secret, Snapshots, aliases,
-    fill_pattern, parse_date_from_name,
+    Archive, Cluster, Config, Drill, Http, Keep, LocalMember, Secret, Snapshots, Webhook,
+    WebhookFormat, aliases, fill_pattern, parse_date_from_name,
 };
 use jiff::Timestamp;
 use rekindle_archive::Location;
@@ -68,9 +68,7 @@ impl Validator {
         if config.heartbeat.as_ref().is_some_and(|it| it.every.0 < Duration::from_secs(1)) {
             self.reject("heartbeat.interval", "must be at least 1s");
         }
-        for (number, webhook) in config.webhooks.iter().enumerate() {
-            self.url(&format!("webhooks[{number}].url"), &webhook.url);
-        }
+        self.webhooks(&config.webhooks);
         if let Some(heartbeat) = &config.heartbeat {
             self.url("heartbeat.url", &heartbeat.url);
         }
@@ -82,6 +80,28 @@ impl Validator {
             let at = format!("clusters[{number}]");
             self.name(&format!("{at}.name"), &cluster.name, &mut names);
             self.cluster(&at, cluster);
+        }
+    }
+
+    fn webhooks(&mut self, webhooks: &[Webhook]) {
+        let mut names = BTreeSet::new();
+        for (number, webhook) in webhooks.iter().enumerate() {
+            let at = format!("webhooks[{number}]");
+            self.url(&format!("{at}.url"), &webhook.url);
+            if let Some(name) = &webhook.name {
+                self.name(&format!("{at}.name"), name, &mut names);
+            }
+            match (webhook.format == WebhookFormat::Pagerduty, &webhook.routing_key) {
+                (true, None) => self.reject(
+                    &at,
+                    "the pagerduty format requires routingKey: set it to the integration key",
+                ),
+                (false, Some(_)) => self.reject(
+                    &format!("{at}.routingKey"),
+                    "routingKey requires the pagerduty format: set `format: pagerduty`",
+                ),
+                _ => {}
+            }
         }
     }
 

@@ -45,6 +45,47 @@ fn listener() -> (String, Receiver<(String, String)>) {
 }
 
 #[test]
+fn test_alert_reports_each_webhook_without_secrets() {
+    let place = Place::new();
+    let (address, requests) = listener();
+    let config = place.path("agent.yaml");
+    let yaml = format!(
+        "webhooks:
+- {{format: slack, url: 'file:{missing}'}}
+- {{name: chat, format: discord, url: '${{URL}}'}}
+- {{format: pagerduty, url: 'http://{address}/enqueue', routingKey: '${{KEY}}'}}
+clusters:
+- {{name: a, endpoints: ['{address}'], snapshots: [{{name: a, schedule: '@daily', to: [/a]}}]}}
+",
+        missing = place.path("missing")
+    );
+    fs::write(&config, yaml).unwrap();
+    let run = |flags: &[&str]| {
+        let mut command = rekindle(["agent", "test-alert", "--config", config.as_str()]);
+        command.env("URL", format!("http://{address}/canary")).env("KEY", "canary");
+        let output = command.args(flags).output().unwrap();
+        assert!(!said(&output).contains("canary"), "{}", said(&output));
+        output
+    };
+    let next = || -> serde_json::Value {
+        serde_json::from_str(&requests.recv_timeout(DEADLINE).unwrap().1).unwrap()
+    };
+    let output = run(&["-w", "json"]);
+    assert_eq!(output.status.code(), Some(1), "{}", said(&output));
+    let result: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let statuses = [0, 1, 2].map(|index| result["webhooks"][index]["status"].clone());
+    assert_eq!(statuses, ["failed", "delivered", "delivered"]);
+    let (chat, trigger, resolve) = (next(), next(), next());
+    assert_eq!(chat["embeds"][0]["title"], "Warning: TestAlert");
+    assert_eq!([&trigger["event_action"], &resolve["event_action"]], ["trigger", "resolve"]);
+    assert_eq!([&trigger["routing_key"], &resolve["routing_key"]], ["canary"; 2]);
+    assert_eq!(trigger["dedup_key"], resolve["dedup_key"]);
+    for (webhook, code) in [("chat", 0), ("pagerduty", 0), ("0", 1), ("unknown", 2)] {
+        assert_eq!(run(&["--webhook", webhook]).status.code(), Some(code), "{webhook}");
+    }
+}
+
+#[test]
 fn failure_alerts_fire_until_resolved() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let place = Place::new();

@@ -7,6 +7,7 @@ use crate::context::Context;
 use crate::drill::find_etcd;
 use crate::error::Failure;
 use rekindle_config::{Archive, Cluster, Config, EffectiveRetention, Secret, Store};
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::fs::File;
 use std::net::TcpListener;
@@ -18,14 +19,18 @@ pub(super) fn find_problems(context: &Context, path: &Path, config: &Config) -> 
     let mode = std::fs::metadata(path).map_or(0, |found| found.mode());
     if mode & 0o004 != 0 && config.has_secrets() {
         context.warn(format!(
-            "{0} contains secrets and is readable by all users. Run chmod o= {0}, or \
+            "{} contains secrets and is readable by all users. Run {}, or \
              replace the secrets with file:PATH or ${{NAME}}",
-            path.display()
+            path.display(),
+            ShellCommand::new("chmod").arg("o=").location(path.display())
         ));
     }
     let mut problems = HostProblems { context, found: Vec::new() };
     for webhook in &config.webhooks {
         problems.check_secret("webhook URL", &webhook.url);
+        if let Some(key) = &webhook.routing_key {
+            problems.check_secret("webhook routing key", key);
+        }
         for (name, value) in &webhook.headers {
             problems.check_secret(&format!("webhook header {name}"), value);
         }

@@ -1,6 +1,7 @@
 //! `rekindle agent`: runs the agent, and sends commands to a running one.
 
 mod schedule;
+mod test_alert;
 
 use crate::logging::{self, LogFormat, Mode};
 use crate::output::print;
@@ -78,6 +79,7 @@ pub(crate) enum AgentCommand {
     Pause(PauseArgs),
     Resume(ResumeArgs),
     BackupNow(BackupNowArgs),
+    TestAlert(test_alert::TestAlertArgs),
 }
 
 /// Pause scheduled jobs; running jobs finish and continuous backup continues
@@ -132,13 +134,14 @@ pub(crate) fn run(
             &path,
             &configured::read(&path)?,
             args.strict,
-            schedule::describe,
+            |config, cluster| schedule::describe(&path, config, cluster),
         ),
         Some(AgentCommand::Pause(args)) => pause(&load_effective_config(&path)?, cluster, args),
-        Some(AgentCommand::Resume(_)) => resume(&load_effective_config(&path)?, cluster),
+        Some(AgentCommand::Resume(_)) => resume(&path, &load_effective_config(&path)?, cluster),
         Some(AgentCommand::BackupNow(args)) => {
             backup_now(&load_effective_config(&path)?, cluster, args)
         }
+        Some(AgentCommand::TestAlert(args)) => test_alert::run(&configured::read(&path)?, args),
         None => run_daemon(path.clone(), &configured::read(&path)?, args.log_format),
     }
 }
@@ -206,13 +209,13 @@ fn pause(config: &Config, cluster: Option<&str>, args: &PauseArgs) -> Result<(),
     Ok(())
 }
 
-fn resume(config: &Config, cluster: Option<&str>) -> Result<(), Failure> {
+fn resume(path: &Path, config: &Config, cluster: Option<&str>) -> Result<(), Failure> {
     let state = state_dir_for(config, cluster)?;
     let resumed =
         supervisor::resume(&state).map_err(|error| Failure::io("writing to", &state, &error))?;
     let named = |it: &&rekindle_config::Cluster| cluster.is_none_or(|name| it.name == name);
     for cluster in config.clusters.iter().filter(named) {
-        if let Some((why, remedy)) = pause_reason(config, cluster) {
+        if let Some((why, remedy)) = pause_reason(path, config, cluster) {
             eprintln!(
                 "warning: cluster {} is still paused: {why}; to resume it: {remedy}",
                 cluster.name
@@ -325,6 +328,7 @@ fn run_daemon(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), F
         Arc::new(move |words| own.run(words, &StopSignal::default(), BROWSE_TIMEOUT, |_| ()));
     let agent = AgentOptions {
         load_config: load,
+        config_path: file.clone(),
         open_archive: open,
         program,
         host: host.clone(),

@@ -1,0 +1,58 @@
+//! The request body of an alert notification, in each webhook format.
+
+mod chat;
+mod message;
+mod pagerduty;
+#[cfg(test)]
+mod tests;
+
+use crate::state::alert::Alarm;
+use jiff::Timestamp;
+use message::Message;
+use rekindle_config::{Env, Webhook, WebhookFormat};
+use serde_json::{Value, json};
+
+/// Builds a webhook's request body, without secrets. `ends` is the time at which Alertmanager
+/// considers the alert resolved.
+pub(super) fn body(format: WebhookFormat, alarm: &Alarm, resolved: bool, ends: Timestamp) -> Value {
+    let Alarm { name, severity, cluster, subject, summary, remedy, since, .. } = alarm;
+    let message = || Message::new(alarm, resolved, &host_name());
+    match format {
+        WebhookFormat::Json => json!({
+            "status": if resolved { "resolved" } else { "firing" },
+            "name": name, "severity": severity.name(), "cluster": cluster,
+            "subject": subject, "summary": summary, "remedy": remedy, "since": since,
+        }),
+        WebhookFormat::Alertmanager => json!([{
+            "labels": {
+                "alertname": format!("Rekindle{name}"), "severity": severity.name(),
+                "cluster": cluster, "subject": subject,
+            },
+            "annotations": { "summary": summary, "remedy": remedy },
+            "startsAt": since,
+            "endsAt": ends,
+        }]),
+        WebhookFormat::Text => chat::text(alarm, resolved),
+        WebhookFormat::Slack => chat::slack(&message()),
+        WebhookFormat::Teams => chat::teams(&message()),
+        WebhookFormat::Discord => chat::discord(&message()),
+        WebhookFormat::Pagerduty => pagerduty::event(alarm, resolved, &host_name()),
+    }
+}
+
+/// Serializes a [`body`] for one request. The routing key is added only here, so that it is never
+/// queued or stored, and a changed key applies to the next attempt.
+///
+/// # Errors
+/// The routing key cannot be read. The message never contains it.
+pub(super) fn payload(webhook: &Webhook, body: &Value, env: Env<'_>) -> Result<String, String> {
+    let mut body = body.clone();
+    if let (Some(key), Some(fields)) = (&webhook.routing_key, body.as_object_mut()) {
+        fields.insert("routing_key".to_owned(), key.reveal(env)?.trim().into());
+    }
+    Ok(body.to_string())
+}
+
+fn host_name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
