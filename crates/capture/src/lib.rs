@@ -17,4 +17,6 @@ pub use machine::continuity::Tail;
 pub use machine::events::{
     Action, CaptureSettings, Event, EventTime, HashSource, WatchStart, WatchUpdate,
 };
-pub use status::{ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, Notice};
+pub use status::{
+    ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, FirstDelete, Notice, WriteActivity,
+};

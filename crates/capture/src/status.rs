@@ -151,6 +151,36 @@ pub struct CaptureStatus {
     pub is_silent: bool,
     /// Progress of each archive.
     pub archives: Vec<ArchiveStatus>,
+    /// The changes received since the last periodic report.
+    pub activity: WriteActivity,
+}
+
+/// The changes that the watch delivered in one period. Replays of known revisions are not counted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WriteActivity {
+    /// Start of the period, or `None` if the watch was interrupted and changes may be missing.
+    pub observed_since: Option<Moment>,
+    /// End of the period, once it has ended.
+    pub until: Option<Moment>,
+    /// The cluster that was last watched in the period.
+    pub cluster: Option<ClusterId>,
+    /// Number of keys that were created or updated.
+    pub puts: u64,
+    /// Number of keys that were deleted.
+    pub deletes: u64,
+    /// The first revision of the period that deleted a key.
+    pub first_delete: Option<FirstDelete>,
+}
+
+/// The first revision of a period that deleted a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FirstDelete {
+    /// The time at which the revision was received.
+    pub at: Moment,
+    /// The revision.
+    pub revision: Revision,
+    /// Whether the revision may have been written long before it was received.
+    pub is_delayed: bool,
 }
 
 impl CaptureStatus {

@@ -20,6 +20,9 @@ pub enum CaptureLine {
         silent_seconds: Option<f64>,
         /// Progress of each archive.
         archives: Vec<ArchiveLine>,
+        /// The changes received since the last status. Older versions do not report them.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        activity: Option<ActivityLine>,
     },
     /// A base backup succeeded or failed.
     Base {
@@ -93,6 +96,35 @@ pub struct ArchiveLine {
     pub proven: Option<i64>,
 }
 
+/// The changes that `capture` received in one period, as a writer or as a standby.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ActivityLine {
+    /// Start of the period, or `None` if the watch was interrupted and changes may be missing.
+    pub observed_since: Option<Timestamp>,
+    /// End of the period.
+    pub until: Timestamp,
+    /// ID of the watched cluster in hexadecimal, or `None` if no cluster was watched.
+    pub cluster_id: Option<String>,
+    /// Number of keys that were created or updated.
+    pub puts: u64,
+    /// Number of keys that were deleted.
+    pub deletes: u64,
+    /// The first revision of the period that deleted a key.
+    pub first_delete: Option<FirstDeleteLine>,
+}
+
+/// The first revision of a period that deleted a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FirstDeleteLine {
+    /// The time at which the revision was received.
+    pub at: Timestamp,
+    /// The revision.
+    pub revision: i64,
+    /// Whether the revision may have been written long before it was received.
+    pub delayed: bool,
+}
+
 impl CaptureLine {
     /// Parses a line. Returns `None` for other text, and for events of a newer version.
     #[must_use]
@@ -112,6 +144,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn status_of_another_version_is_accepted() {
+        let older = r#"{"event":"status","behind":0,"behindSeconds":0,"archives":[]}"#;
+        for text in [older.to_owned(), older.replace('}', r#","newer":{}}"#)] {
+            let line = CaptureLine::parse(&text);
+            assert!(matches!(line, Some(CaptureLine::Status { activity: None, .. })), "{text}");
+        }
+    }
+
+    #[test]
     fn line_round_trips() {
         let archive =
             ArchiveLine { archive: "/a".to_owned(), base: Some(3), ..ArchiveLine::default() };
@@ -122,6 +163,7 @@ mod tests {
                 behind_seconds: 0.5,
                 silent_seconds: None,
                 archives: vec![archive],
+                activity: Some(ActivityLine { puts: 2, ..ActivityLine::default() }),
             },
             CaptureLine::Members { differ: true, text: "ALARM".to_owned() },
         ];

@@ -17,6 +17,12 @@ const FIELDS: &[(&str, &str, &str)] = &[
         "string",
     ),
     ("at", "Point in time. Default: the newest restore point.", "date-time"),
+    (
+        "deletion",
+        "The `revisionBefore` of a deletion. If `at` is the second before that deletion began, the \
+         commands select that revision where the archive allows it.",
+        "string",
+    ),
     ("from", "Start of the time range.", "date-time"),
     ("to", "End of the time range.", "date-time"),
     (

@@ -3,7 +3,7 @@
 use super::auth::AccessLevel;
 use super::request::ApiRequest;
 use super::response::Reply;
-use super::{Server, api, browse, pages};
+use super::{Server, activity, api, browse, pages};
 use crate::monitor::overview::ClusterView;
 use axum::http::Method;
 use rekindle_config::Role;
@@ -201,9 +201,16 @@ pub(super) const ROUTES: &[Route] = &[
     api_route(
         "/api/v1/clusters/{cluster}/moment",
         "Get the restore point for a time, and the commands that restore it.",
-        &["archive", "at"],
+        &["archive", "at", "deletion"],
         schema::<api::MomentView>,
         Handler::Immediate(api::moment),
+    ),
+    api_route(
+        "/api/v1/clusters/{cluster}/activity",
+        "Get the puts and deletes over time, the largest deletions, and the cluster's restores.",
+        &["from", "to"],
+        schema::<activity::ActivityView>,
+        Handler::Immediate(activity::activity),
     ),
     api_route(
         "/api/v1/clusters/{cluster}/members",
@@ -334,7 +341,7 @@ pub(super) const ROUTES: &[Route] = &[
     page(
         "/clusters/{cluster}/points",
         "Show the restore points on a time axis.",
-        &["archive", "from", "to", "at"],
+        &["archive", "from", "to", "at", "deletion"],
         Handler::Page(pages::points),
     ),
     browse_route(

@@ -99,6 +99,17 @@ document.addEventListener('click', (event) => {
     event.preventDefault();
     visit(link.href, true);
   }
+  // A spike selects the moment before its deletion. Any other place on the timeline selects its time.
+  const chart = event.target.closest('.timeline svg');
+  const spike = event.target.closest('.spike');
+  if (spike) visit(spike.dataset.href, true);
+  else if (chart) {
+    const slider = document.getElementById('slider');
+    const { left, width } = chart.getBoundingClientRect();
+    slider.value = Number(slider.min) + ((event.clientX - left) / width) * (slider.max - slider.min);
+    document.getElementById('at').value = told(slider);
+    slider.form.requestSubmit();
+  }
   const button = event.target.closest('.copy');
   if (button) {
     navigator.clipboard.writeText(button.previousElementSibling.textContent).then(() => {

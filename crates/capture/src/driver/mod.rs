@@ -22,7 +22,7 @@ pub use old_journals::archive_journals;
 
 use crate::machine::Machine;
 use crate::machine::events::{Action, Event, EventTime};
-use crate::status::{ArchiveStatus, CaptureEvent, CaptureStatus};
+use crate::status::{ArchiveStatus, CaptureEvent, CaptureStatus, WriteActivity};
 use api::{CaptureOutcome, CaptureSignals, Error};
 use bases::{BaseSpawner, PriorArchiveState, SnapshotThread, SpooledSnapshot};
 use old_journals::RetiredJournal;
@@ -187,7 +187,8 @@ impl Driver {
             }
             if status.elapsed() >= STATUS_INTERVAL {
                 status = Instant::now();
-                emit(CaptureEvent::CaptureStatus(self.status()));
+                let activity = self.machine.take_activity(self.event_time());
+                emit(CaptureEvent::CaptureStatus(CaptureStatus { activity, ..self.status() }));
             }
         }
     }
@@ -231,6 +232,7 @@ impl Driver {
             silent_for: self.machine.silent_for(self.started_at.elapsed()),
             is_silent: self.machine.is_silent(self.started_at.elapsed()),
             archives: self.destinations.iter().enumerate().map(status).collect(),
+            activity: WriteActivity::default(),
         }
     }
 

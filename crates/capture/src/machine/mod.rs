@@ -17,6 +17,7 @@
 //! [`Machine`] consists of parts that each have a module and do not know each other. The logic that
 //! spans several parts is in `impl Machine` blocks, grouped by topic.
 
+mod activity;
 mod archives;
 mod bases;
 mod buffer;
@@ -32,6 +33,7 @@ mod watch;
 mod watching;
 mod witnesses;
 
+use crate::status::WriteActivity;
 use bases::BaseSchedule;
 use buffer::SegmentBuffer;
 use continuity::{Continuity, RecentDigests, Tail};
@@ -60,6 +62,8 @@ pub struct Machine {
     bases: BaseSchedule,
     witnesses: WitnessSchedule,
     shutdown: Shutdown,
+    /// The changes received since the last status report.
+    activity: WriteActivity,
     /// The actions that the current step has produced so far.
     actions: VecDeque<Action>,
 }
@@ -80,6 +84,7 @@ impl Machine {
             bases: BaseSchedule::default(),
             witnesses: WitnessSchedule::new(&settings),
             shutdown: Shutdown::default(),
+            activity: WriteActivity::default(),
             actions: VecDeque::new(),
         }
     }
@@ -199,6 +204,7 @@ impl Machine {
     /// Fails if a revision cannot be stored in a segment, or if memory runs out.
     pub fn step(&mut self, event: Event, now: EventTime) -> Result<VecDeque<Action>, Error> {
         self.detect_stall(now);
+        self.track_observation(now);
         self.on_event(event, now)?;
         self.start_watched_period(now);
         self.poll_watch(now)?;
@@ -208,6 +214,7 @@ impl Machine {
         self.poll_bases(now);
         self.poll_witnesses(now);
         self.exit_if_done(now);
+        self.track_observation(now);
         Ok(std::mem::take(&mut self.actions))
     }
 

@@ -144,6 +144,7 @@ impl Machine {
             if self.lag.is_delayed(revision, now) {
                 builder.mark_last_unobserved();
             }
+            self.activity.count(revision, &records, self.lag.is_delayed(revision, now), now);
             self.buffer.since.get_or_insert(now.elapsed);
             self.continuity.advance(revision, self.buffer.witness, &records);
             self.buffer.look_up_leases(changes, &mut self.actions);

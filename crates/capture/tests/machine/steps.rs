@@ -136,6 +136,32 @@ fn puts(number: i64, keys: &[&str]) -> WatchUpdate {
     WatchUpdate::Changes { events, witness: witness(), newest: revision(number) }
 }
 
+/// No archive is open, as on a standby.
+#[test]
+fn activity_counts_each_change_once_and_reports_interruptions() {
+    let mut scene = Scene::new();
+    let now = EventTime { wall: Moment(1), elapsed: Duration::ZERO };
+    let asked = scene.tick(Duration::ZERO);
+    scene.begin(&asked, 5);
+    assert_eq!(scene.machine.take_activity(now).observed_since, None);
+    scene.say(0, puts(6, &["a", "b", "c"]));
+    for (number, keys) in [(7, &["a", "b"][..]), (8, &["c"])] {
+        let mut update = puts(number, keys);
+        let WatchUpdate::Changes { events, .. } = &mut update else { panic!() };
+        for event in events {
+            event.r#type = rekindle_client::EventType::Delete as i32;
+        }
+        scene.say(0, update);
+    }
+    let activity = scene.machine.take_activity(now);
+    assert_eq!((activity.puts, activity.deletes), (3, 3));
+    assert_eq!(activity.first_delete.map(|first| first.revision), Some(revision(7)));
+    assert_eq!((activity.observed_since, activity.cluster), (Some(Moment(1)), Some(ClusterId(1))));
+    scene.say(0, WatchUpdate::Ended { compacted: false });
+    let activity = scene.machine.take_activity(now);
+    assert_eq!((activity.observed_since, activity.deletes), (None, 0));
+}
+
 /// A watch does not report a lease's TTL, so it must be looked up for the restore.
 #[test]
 fn attached_leases_are_looked_up() {

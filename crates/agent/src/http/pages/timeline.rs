@@ -3,12 +3,15 @@
 
 use super::super::Server;
 use super::super::api::{self, MomentView};
+use super::activity::{ActivityChart, format_keys};
 use super::parts::{absolute_time, age, command, table};
 use super::{Page, Part};
+use crate::http::activity::{self, ActivityView, SelectedDeletion};
 use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
 use crate::jobs::records::Outcome;
 use crate::monitor::overview::Destination;
+use crate::state::activity::{Activity, Deletion, Period, Restore};
 use crate::state::restore_points::{ArchivePoints, column};
 use crate::text::{bytes, format_duration, format_rfc3339, format_utc, group_digits};
 use jiff::{SignedDuration, Timestamp};
@@ -31,6 +34,8 @@ const ZOOM_LEVELS: [(&str, i64); 7] = [
     ("30 days", 30 * 86_400),
 ];
 const DEFAULT_WINDOW_SECONDS: i64 = 86_400;
+/// Maximum length of the time range on which the page opens.
+const DATA_WINDOW_SECONDS_MAX: i64 = 31 * 86_400;
 
 /// The archive and time range that the page displays.
 struct TimeAxis<'a> {
@@ -64,7 +69,10 @@ pub(in super::super) fn points(server: &Server, request: &ApiRequest) -> Result<
         }
     };
     let at = request.time("at")?;
-    let (from, to) = window(request, at)?;
+    let series = activity::of_cluster(server, request)?;
+    let (from, to) = window(request, at, data_range(&points, &series, request.now))?;
+    let changes = ActivityView::new(&series, Period { from, to });
+    let selected = activity::selected_deletion(server, request, &points)?;
     let shown = TimeAxis { request, archive: &archive, points: &points, from, to, at };
     let found = api::moment_view(server, request, &archive, &points, at)?;
     let job = format!("drill-{}", archive.name);
@@ -73,17 +81,40 @@ pub(in super::super) fn points(server: &Server, request: &ApiRequest) -> Result<
     })?;
     let parts = vec![
         Part { id: "archives", html: archives(&view.destinations, Some(&archive.name)) },
-        Part { id: "line", html: shown.axis_section(&drills) },
-        Part { id: "moment", html: shown.selected_point(found.as_ref()) },
+        Part { id: "line", html: shown.axis_section(&drills, &changes) },
+        Part { id: "moment", html: shown.selected_point(found.as_ref(), selected.as_ref()) },
         Part { id: "bases", html: shown.bases(listed) },
     ];
     Ok(Page { title, tab: Some("/points"), parts })
 }
 
-/// Returns the visible time range: the requested range, or else a day around the selected time or
-/// up to now.
-fn window(request: &ApiRequest, at: Option<Timestamp>) -> Result<(Timestamp, Timestamp), Reply> {
+/// Returns the time range that has restore points or observed activity, up to a month of it. Its
+/// ends are rounded, so that live updates do not move the axis every second.
+fn data_range(points: &ArchivePoints, activity: &Activity, now: Timestamp) -> Period {
+    let periods = &activity.observed;
+    let last = points.newest().map(|point| point.at).max(periods.last().map(|period| period.to));
+    let first = points.oldest().into_iter().chain(periods.first().map(|period| period.from)).min();
+    let last = last.unwrap_or(now).min(now);
+    let length = first.map_or(DEFAULT_WINDOW_SECONDS, |first| last.as_second() - first.as_second());
+    let length = length.clamp(60, DATA_WINDOW_SECONDS_MAX);
+    let level = ZOOM_LEVELS.iter().rev().find(|(_, seconds)| *seconds <= length);
+    let step = (level.map_or(60, |(_, seconds)| *seconds) / 60).max(10);
+    let round_down =
+        |second: i64| Timestamp::from_second(second - second.rem_euclid(step)).unwrap_or(last);
+    Period { from: round_down(last.as_second() - length), to: round_down(last.as_second() + step) }
+}
+
+/// Returns the visible time range: the requested range, or else `data`, or else a day around a
+/// selected time that is outside `data`.
+fn window(
+    request: &ApiRequest,
+    at: Option<Timestamp>,
+    data: Period,
+) -> Result<(Timestamp, Timestamp), Reply> {
     let (from, to) = (request.time("from")?, request.time("to")?);
+    if from.or(to).is_none() && at.is_none_or(|at| (data.from..=data.to).contains(&at)) {
+        return Ok((data.from, data.to));
+    }
     let width = SignedDuration::from_secs(DEFAULT_WINDOW_SECONDS);
     let end = to.unwrap_or_else(|| match at {
         Some(at) => at
@@ -111,6 +142,17 @@ fn round_up_end(now: Timestamp, width: i64) -> Timestamp {
     Timestamp::from_second(next).unwrap_or(now)
 }
 
+fn describe_deletion(deletion: &Deletion) -> Markup {
+    html! {
+        p { "The deletion of " (format_keys(deletion.keys)) " began "
+            (if deletion.delayed { "before " } else { "at " }) (absolute_time(deletion.began))
+            ", after revision " (group_digits(deletion.revision_before)) "."
+            @if deletion.delayed { " The agent received it late, so the keys may already be missing \
+                                    at the selected time. Restore by revision." }
+        }
+    }
+}
+
 /// Renders the archive selector, if the cluster has several archives.
 fn archives(all: &[Destination], shown: Option<&str>) -> Markup {
     let archives: Vec<_> = all.iter().filter(|it| it.is_archive).collect();
@@ -128,8 +170,21 @@ fn archives(all: &[Destination], shown: Option<&str>) -> Markup {
 }
 
 impl TimeAxis<'_> {
+    /// Builds a link to another time range that keeps the selection.
+    fn range_link(&self, from: Timestamp, to: Timestamp) -> String {
+        let mut link = form_urlencoded::Serializer::for_suffix(self.link(from, to, self.at), 1);
+        link.extend_pairs(self.request.field("deletion").map(|revision| ("deletion", revision)));
+        link.finish()
+    }
+
+    /// Builds a link that selects the moment before a deletion.
+    fn deletion_link(&self, deletion: &Deletion) -> String {
+        let link = self.link(self.from, self.to, Some(deletion.second_before()));
+        format!("{link}&deletion={}", deletion.revision_before)
+    }
+
     fn link(&self, from: Timestamp, to: Timestamp, at: Option<Timestamp>) -> String {
-        let mut link = form_urlencoded::Serializer::new("?".to_owned());
+        let mut link = form_urlencoded::Serializer::for_suffix("?".to_owned(), 1);
         if let Some(archive) = self.request.field("archive") {
             link.append_pair("archive", archive);
         }
@@ -159,16 +214,23 @@ impl TimeAxis<'_> {
             None => self.to,
         };
         let end = end.min(round_up_end(self.request.now, seconds));
-        self.link(end.checked_sub(width).unwrap_or(end), end, self.at)
+        self.range_link(end.checked_sub(width).unwrap_or(end), end)
     }
 
     fn pan_link(&self, parts: i32) -> String {
         let by = self.to.duration_since(self.from) / 2 * parts;
         let moved = |at: Timestamp| at.checked_add(by).unwrap_or(at);
-        self.link(moved(self.from), moved(self.to), self.at)
+        self.range_link(moved(self.from), moved(self.to))
     }
 
-    fn axis_section(&self, drills: &BTreeMap<Timestamp, Outcome>) -> Markup {
+    fn axis_section(&self, drills: &BTreeMap<Timestamp, Outcome>, view: &ActivityView) -> Markup {
+        let chart = ActivityChart {
+            view,
+            range: Period { from: self.from, to: self.to },
+            now: self.request.now,
+            at: self.at,
+            link: &|deletion| self.deletion_link(deletion),
+        };
         let width = self.to.duration_since(self.from).as_secs();
         let choice = self.at.or_else(|| self.points.newest().map(|it| it.at)).unwrap_or(self.to);
         let choice = choice.clamp(self.from, self.to);
@@ -180,7 +242,9 @@ impl TimeAxis<'_> {
                         a data-soft href=(self.zoom_link(seconds)) aria-current=[(seconds == width).then_some("true")] { (name) }
                     }
                 }
-                (self.axis_svg(drills))
+                (chart.lanes())
+                p .lane-title aria-hidden="true" { "Restore points" }
+                (self.axis_svg(drills, &view.restores))
                 form method="get" data-moment {
                     input #slider type="range" hidden aria-label="Point in time" min=(self.from.as_second())
                         max=(self.to.as_second()) step=((width / 1000).max(1)) value=(choice.as_second());
@@ -199,16 +263,18 @@ impl TimeAxis<'_> {
                         a .button data-soft href=(self.pan_link(1)) { "Later" }
                     }
                 }
-                (self.legend(drills.range(self.from..=self.to).any(|it| *it.1 != Outcome::Done)))
+                (self.legend(&chart, drills.range(self.from..=self.to).any(|it| *it.1 != Outcome::Done)))
+                (chart.summary())
             }
         }
     }
 
-    fn legend(&self, has_failed: bool) -> Markup {
+    fn legend(&self, chart: &ActivityChart<'_>, has_failed: bool) -> Markup {
         let gaps: Vec<_> =
             self.points.gaps().filter(|(from, to)| *to >= self.from && *from <= self.to).collect();
         html! {
             ul .legend {
+                (chart.legend_entries())
                 li { i .span {} " Restorable to any second" }
                 li { i .base {} " Base backup" }
                 li { i .drill {} " Successful drill" }
@@ -222,14 +288,16 @@ impl TimeAxis<'_> {
         }
     }
 
-    fn axis_svg(&self, drills: &BTreeMap<Timestamp, Outcome>) -> Markup {
+    fn axis_svg(&self, drills: &BTreeMap<Timestamp, Outcome>, restores: &[Restore]) -> Markup {
         let x = |at: Timestamp| {
             column(at.clamp(self.from, self.to), self.from, self.to, COLUMNS).unwrap_or(0)
         };
         let bar = |class: &str, from: Timestamp, to: Timestamp| {
             let is_seen = to >= self.from && from <= self.to;
             let (begin, end) = (x(from), x(to));
-            html! { @if is_seen { rect class=(class) x=(begin) y="10" width=((end - begin).max(2)) height="42" {} } }
+            // A gap differs from a restorable range in shape as well as in colour.
+            let (y, height) = if class == "gap" { (24, 14) } else { (10, 42) };
+            html! { @if is_seen { rect class=(class) x=(begin) y=(y) width=((end - begin).max(3)) height=(height) {} } }
         };
         let bases = self.points.columns(self.from, self.to, COLUMNS);
         let count = self.points.bases_within(self.from, self.to).len();
@@ -240,15 +308,19 @@ impl TimeAxis<'_> {
         );
         html! {
             svg viewBox="0 0 1200 72" preserveAspectRatio="none" role="img" aria-label=(about) {
+                defs {
+                    pattern #hatch width="8" height="8" patternUnits="userSpaceOnUse" { path d="M0 8L8 0" {} }
+                }
                 rect .all x="0" y="10" width="1200" height="42" {}
                 @for span in &self.points.spans { (bar("span", span.from, span.to)) }
-                @for (from, to) in self.points.gaps() { (bar("gap", from, to)) }
+                @for (from, to) in self.points.gaps() { (bar("all", from, to)) (bar("gap", from, to)) }
                 @for (first, last) in bases {
                     rect .base x=(first) y="56" width=((last - first).max(2)) height="16" {}
                 }
                 @for (at, outcome) in drills.range(self.from..=self.to) {
                     rect .drill .failed[*outcome != Outcome::Done] x=(x(*at)) y="0" width="6" height="10" {}
                 }
+                @for restore in restores { path .restore d={ "M" (x(restore.at)) " 0v72" } {} }
                 @if let Some(at) = self.at.filter(|at| (self.from..=self.to).contains(at)) {
                     rect .chosen x=(x(at)) y="0" width="3" height="72" {}
                 }
@@ -262,12 +334,17 @@ impl TimeAxis<'_> {
         let shape = match width.as_secs() {
             ..3600 => "%H:%M:%S",
             3600..=86_400 => "%H:%M",
+            86_401..345_600 => "%b %-d %H:%M",
             _ => "%b %-d",
         };
         html! { span { (at.strftime(shape).to_string()) } }
     }
 
-    fn selected_point(&self, found: Option<&MomentView>) -> Markup {
+    fn selected_point(
+        &self,
+        found: Option<&MomentView>,
+        selected: Option<&SelectedDeletion>,
+    ) -> Markup {
         let Some(found) = found else {
             return html! { section .moment {
                 h2 { "No restore point exists at or before this time." }
@@ -292,6 +369,10 @@ impl TimeAxis<'_> {
                         h2 { "Newest restore point" }
                         p { "The cluster will be restored to its state at " (absolute_time(it.at)) ", " (revision) "." }
                     }
+                    Some(_) if selected.is_some_and(|selected| selected.point.is_some()) => {
+                        h2 { "Restore to " (revision) }
+                        p { "The cluster will be restored to the last revision before the first delete." }
+                    }
                     Some(at) if it.continuous || it.at == at => {
                         h2 { "Restore to " (absolute_time(at)) }
                         p { "The cluster will be restored to its state at exactly this second, " (revision) "." }
@@ -303,6 +384,7 @@ impl TimeAxis<'_> {
                             (format_duration(at.duration_since(it.at).as_secs().unsigned_abs())) " earlier, " (revision) "." }
                     }
                 }
+                @if let Some(selected) = selected { (describe_deletion(&selected.deletion)) }
                 p .choices {
                     a .button href=(self.page_link("restore-plan", "at")) { "Preview the restore" }
                     a .button href=(self.page_link("inside", "at")) { "Browse the contents" }
@@ -312,10 +394,11 @@ impl TimeAxis<'_> {
                     h3 { (one.does) }
                     (command(&one.command))
                 }
-                p .quiet { "The dashboard does not restore anything. Run these commands on one of \
-                            the cluster's hosts. "
-                    code { "rekindle runbook" } " prints recovery instructions that you can keep \
-                                                 on paper." }
+                p .quiet { "The dashboard does not restore anything. Run these commands on the \
+                            agent's host, and replace the words in capitals. A recovery reaches \
+                            each other host with ssh, and runs Rekindle there with "
+                    code { "/etc/rekindle/config.yaml" } ". To change that, add "
+                    code { "--remote-command" } "." }
             }
         }
     }

@@ -4,14 +4,17 @@ use crate::progress;
 use indicatif::ProgressBar;
 use jiff::Timestamp;
 use rekindle_archive::format::TimelineId;
+use rekindle_archive::format::header::Moment;
 use rekindle_archive::{BaseComparison, PublishedBase};
-use rekindle_capture::{ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, Notice};
+use rekindle_capture::{
+    ArchiveStatus, CaptureEvent, CaptureStatus, Disagreement, Notice, WriteActivity,
+};
 use rekindle_client::Endpoint;
 use rekindle_etcd::{ClusterId, MemberId, Revision};
 use rekindle_ops::text::{self, group_digits};
 use rekindle_ops::time::format_time;
-use rekindle_os::exec::shell_quote;
-use rekindle_protocol::capture::{ArchiveLine, CaptureLine};
+use rekindle_os::command::ShellCommand;
+use rekindle_protocol::capture::{ActivityLine, ArchiveLine, CaptureLine, FirstDeleteLine};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
@@ -194,6 +197,7 @@ impl CaptureReporter {
             behind_seconds: status.lag_duration.as_secs_f64(),
             silent_seconds: status.silent_for.map(|silent| silent.as_secs_f64()),
             archives: self.locations.iter().zip(&status.archives).map(archive).collect(),
+            activity: activity_line(&status.activity),
         }
     }
 
@@ -335,11 +339,10 @@ impl CaptureReporter {
                 let text = format!(
                     "revisions {} to {} cannot be restored from {archive} unless another timeline \
                      has them: etcd compacted them, or the journal (local buffer) dropped them, \
-                     before they were written to this timeline. To see the gaps, run `rekindle \
-                     archive list {}`",
+                     before they were written to this timeline. To see the gaps, run `{}`",
                     group_digits(first),
                     group_digits(last),
-                    shell_quote(&archive),
+                    ShellCommand::rekindle("archive list").location(&archive),
                 );
                 CaptureLine::Gap { archive, first, last, text }
             }
@@ -400,9 +403,9 @@ fn new_timeline_text(timeline: TimelineId, location: &str, is_unconfirmed: bool)
         true => format!(
             "continuing in timeline {timeline} of {location}, because this host cannot compare the \
              cluster with the earlier change log. If the cluster was not restored or rolled back, \
-             commands that read the archive join the timelines. To check, run `rekindle archive \
-             list {}` with the private key",
-            shell_quote(location)
+             commands that read the archive join the timelines. To check, run `{}` \
+             with the private key",
+            ShellCommand::rekindle("archive list").location(location)
         ),
         false => format!("started new timeline {timeline} in {location}"),
     }
@@ -484,10 +487,25 @@ fn format_disagreement(disagreement: &Disagreement) -> String {
     )
 }
 
+fn activity_line(activity: &WriteActivity) -> Option<ActivityLine> {
+    let time = |at: Moment| Timestamp::from_millisecond(at.0).ok();
+    let first_delete = activity.first_delete.and_then(|first| {
+        let (revision, delayed) = (first.revision.get(), first.is_delayed);
+        Some(FirstDeleteLine { at: time(first.at)?, revision, delayed })
+    });
+    Some(ActivityLine {
+        observed_since: activity.observed_since.and_then(time),
+        until: time(activity.until?)?,
+        cluster_id: activity.cluster.map(|id| id.to_string()),
+        puts: activity.puts,
+        deletes: activity.deletes,
+        first_delete,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rekindle_archive::format::header::Moment;
 
     #[test]
     fn status_shows_potential_data_loss() {
@@ -509,6 +527,7 @@ mod tests {
             silent_for: None,
             is_silent: false,
             archives: vec![here, elsewhere],
+            activity: WriteActivity::default(),
         };
         let base = format_time(Moment(0));
         assert_eq!(
