@@ -40,6 +40,19 @@ tests:
   - {expr: *firing, eval_time: 5h}
   - {expr: *firing, eval_time: 47h}
 
+- name: only lasting delivery failures fire
+  input_series:
+  - {series: 'up{job="rekindle",instance="a"}', values: '1x60'}
+  - {series: 'rekindle_notification_failures_total{job="rekindle",instance="a",receiver="chat"}', values: '0x2 1x57'}
+  - {series: 'rekindle_notification_failures_total{job="rekindle",instance="a",receiver="on-call"}', values: '0x20 2+2x19 40x20'}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 14m}
+  - expr: *firing
+    eval_time: 35m
+    exp_samples:
+    - {labels: '{alertname="RekindleNotificationsFailing", severity="critical"}', value: 1}
+  - {expr: *firing, eval_time: 50m}
+
 # If two agents raise the same alert, only one Prometheus alert fires.
 - name: agent alerts are forwarded
   input_series:
@@ -377,27 +390,17 @@ tests:
     - {labels: '{alertname="RekindleArchiveLag", cluster="q", severity="warning"}', value: 1}
     - {labels: '{alertname="RekindleCritical", cluster="s", severity="critical"}', value: 1}
 
-# p: the gap appears while the agent is scraped. q: the gap appears during two hours without scrapes. r: the agent
-# only restarts.
+# p: the agent confirms the gap. q: another timeline has the revisions.
 - name: revisions are missing from an archive
   input_series:
-  - {series: 'up{job="rekindle",instance="a"}', values: '1x3000'}
-  - {series: 'rekindle_archive_gap_revisions_total{job="rekindle",instance="a",cluster="p",archive="/a"}', values: '0x150 7x300'}
-  - {series: 'rekindle_archive_gap_revisions_total{job="rekindle",instance="a",cluster="q",archive="/a"}', values: '0x30 _x119 7x300'}
-  - {series: 'rekindle_archive_gap_revisions_total{job="rekindle",instance="a",cluster="r",archive="/a"}', values: '7x150 _x3 0x300'}
+  - {series: 'up{job="rekindle",instance="a"}', values: '1x30'}
+  - {series: 'rekindle_alarm{job="rekindle",instance="a",name="LogGap",severity="warning",cluster="p",subject="/a"}', values: '1x30'}
+  - {series: 'rekindle_archive_gap_revisions_total{job="rekindle",instance="a",cluster="q",archive="/a"}', values: '0x10 7x20'}
   promql_expr_test:
-  - {expr: *firing, eval_time: 140m}
   - expr: *firing
-    eval_time: 152m
+    eval_time: 20m
     exp_samples:
     - {labels: '{alertname="RekindleGap", cluster="p", severity="warning"}', value: 1}
-    - {labels: '{alertname="RekindleGap", cluster="q", severity="warning"}', value: 1}
-  - expr: *firing
-    eval_time: 205m
-    exp_samples:
-    - {labels: '{alertname="RekindleGap", cluster="p", severity="warning"}', value: 1}
-    - {labels: '{alertname="RekindleGap", cluster="q", severity="warning"}', value: 1}
-  - {expr: *firing, eval_time: 215m}
 
 # p: old in /a; in /b one agent has a recent base backup that the other does not know of. q: paused. r: resumed, with
 # an hour to catch up. s: the job fails entirely, which gives one alert. t: like s, and the agent raises JobOverdue.

@@ -73,8 +73,8 @@ groups:
         Other agents are still running, but backups to local paths on this host have stopped. On the host, run
         `systemctl status rekindle` and read the agent log.
 
-  # Forward the agents' own alerts, except job alerts of a paused cluster. The agent alerts Paused and
-  # ConfigurationBad are covered by RekindlePaused and RekindleConfigurationBad.
+  # Forward the agents' own alerts, except job alerts of a paused cluster. The agent alerts Paused,
+  # ConfigurationBad and LogGap are covered by RekindlePaused, RekindleConfigurationBad and RekindleGap.
   - alert: RekindleCritical
     expr: |
       count by (name, severity, cluster, subject) (
@@ -92,12 +92,23 @@ groups:
   - alert: RekindleWarning
     expr: |
       count by (name, severity, cluster, subject) (
-        rekindle_alarm{severity="warning",name!~"Paused|ConfigurationBad"}
+        rekindle_alarm{severity="warning",name!~"Paused|ConfigurationBad|LogGap"}
         unless (rekindle_alarm{name=~"Job.+"} and on (cluster) cluster:rekindle_cluster_paused:min == 1)
       )
     for: 5m
     labels: {severity: warning}
     annotations: *alarm
+
+  # The agent retries a notification within 2 minutes, so a single failure does not fire this.
+  - alert: RekindleNotificationsFailing
+    expr: increase(rekindle_notification_failures_total[5m]) > 0
+    for: 10m
+    labels: {severity: critical}
+    annotations:
+      summary: Rekindle agent {{ $labels.instance }} cannot deliver notifications to {{ $labels.receiver }}
+      description: >-
+        The agent log has the cause. After fixing it, run `rekindle agent test-alert --config
+        /etc/rekindle/config.yaml` on the agent's host.
 
   - alert: RekindleConfigurationBad
     expr: rekindle_config_good == 0
@@ -149,13 +160,11 @@ groups:
         Changes made in this period would be lost in a disaster. Check the agent log and the storage backend. If the
         lag persists, the agent raises ArchiveBehind.
 
-  # The second operand covers an agent that was down for over an hour and found the gap before its first scrape.
+  # The agent confirms a gap in the archive's listing, because another timeline may have the revisions that
+  # rekindle_archive_gap_revisions_total counts.
   - alert: RekindleGap
     expr: |
-      max by (cluster, archive) (
-        increase(rekindle_archive_gap_revisions_total[1h]) > 0
-        or (rekindle_archive_gap_revisions_total unless rekindle_archive_gap_revisions_total offset 1h) > 0
-      )
+      max by (cluster, archive) (label_replace(rekindle_alarm{name="LogGap"}, "archive", "$1", "subject", "(.+)"))
     labels: {severity: warning}
     annotations:
       summary: Revisions of cluster {{ $labels.cluster }} are missing from archive {{ $labels.archive }}

@@ -23,6 +23,11 @@ pub(crate) const METRICS: &[(&str, &str, &str)] = &[
         "1 if the configuration file is valid, 0 if the agent rejected a changed configuration.",
     ),
     ("rekindle_alarm", "gauge", "1 for each agent alert that is firing."),
+    (
+        "rekindle_notification_failures_total",
+        "counter",
+        "Number of failed attempts to deliver an alert or a heartbeat, by receiver.",
+    ),
     ("rekindle_cluster_paused", "gauge", "1 while the cluster's scheduled jobs are paused."),
     (
         "rekindle_capture_running",
@@ -191,6 +196,10 @@ pub fn render(agent_state: &AgentState, alarms: &[Alarm], now: Timestamp) -> Str
     let mut samples = Samples::default();
     samples.add("rekindle_agent_start_time_seconds", &[], seconds(agent_state.started_at));
     samples.add("rekindle_config_good", &[], flag(agent_state.config_error.is_none()));
+    for (receiver, count) in &agent_state.delivery_failures {
+        let labels = [("receiver", &**receiver)];
+        samples.add("rekindle_notification_failures_total", &labels, *count as f64);
+    }
     for alarm in alarms {
         let labels = [
             ("name", alarm.name),
@@ -459,6 +468,7 @@ mod tests {
     fn every_metric_is_shown_with_its_help() {
         let mut agent_state = AgentState::new(at(5));
         agent_state.clusters.insert("a".to_owned(), busy_cluster());
+        agent_state.delivery_failures.insert("webhooks[0]".to_owned(), 0);
         let alarm = Alarm {
             name: "Paused",
             severity: crate::state::alert::Severity::Warning,

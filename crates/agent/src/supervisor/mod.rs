@@ -1,8 +1,11 @@
 //! The agent's main loop. Each cluster has a `capture` process and three job threads. The main
 //! thread supervises them, handles signals and raises alerts.
 
+mod activity;
 mod capture;
 mod context;
+mod disk;
+mod gaps;
 mod health;
 mod inventory;
 mod job_worker;
@@ -12,6 +15,7 @@ mod requests;
 mod respawn;
 mod restarts;
 mod state_dir;
+mod trends;
 mod unattended;
 
 pub use opener::OpenArchive;
@@ -20,7 +24,7 @@ pub use state_dir::saved_config_path;
 
 use crate::jobs::{Lane, jobs_of, records};
 use crate::log::{Level, Log, LogLine};
-use crate::monitor::alerts::firing_alerts;
+use crate::monitor::alerts::{ConfigFiles, firing_alerts};
 use crate::monitor::notify::Notifier;
 use crate::state::alert::{Alarm, AlertKey};
 use crate::state::health::Health;
@@ -31,10 +35,9 @@ use opener::ArchiveOpener;
 use record_sync::RecordStore;
 use rekindle_config::{Cluster, Config};
 use rekindle_os::child::{Program, StopSignal};
-use rekindle_protocol::pause::Pause;
-use state_dir::{load_agent_id, lock, make_directory, save_config};
+use rekindle_os::text::escape_controls_in_lines;
+use state_dir::{StateDir, make_cluster_directory};
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -82,6 +85,8 @@ pub enum Error {
 pub struct AgentOptions {
     /// Loads the configuration, and returns it with its source text.
     pub load_config: Box<dyn Fn() -> Result<(Config, String), String>>,
+    /// Absolute path of the configuration file, for the commands that alerts suggest.
+    pub config_path: PathBuf,
     /// Opens the archives in which job runs are stored.
     pub open_archive: OpenArchive,
     /// Path of the `rekindle` executable.
@@ -106,6 +111,8 @@ struct SupervisedCluster {
     cluster: Cluster,
     stop: StopSignal,
     threads: Vec<JoinHandle<()>>,
+    /// Whether only health checks run, because the state directory cannot be created.
+    is_degraded: bool,
 }
 
 impl SupervisedCluster {
@@ -126,7 +133,9 @@ pub struct Supervisor {
     notifier: Notifier,
     history_retention: record_sync::HistoryRetention,
     firing: BTreeMap<AlertKey, Alarm>,
-    _lock: File,
+    state_dir: StateDir,
+    /// The configuration file that child commands read.
+    child_config: PathBuf,
 }
 
 impl Supervisor {
@@ -135,12 +144,15 @@ impl Supervisor {
     /// # Errors
     /// See [`Error`]. Failures of a cluster or its storage are not returned: they are logged and
     /// retried.
-    pub fn start(options: AgentOptions) -> Result<Self, Error> {
+    pub fn start(mut options: AgentOptions) -> Result<Self, Error> {
+        let log = Arc::clone(&options.log);
+        options.log = Arc::new(move |line: LogLine| {
+            log(LogLine { text: escape_controls_in_lines(&line.text).into_owned(), ..line });
+        });
         let (config, text) = (options.load_config)().map_err(Error::Configuration)?;
-        make_directory(&config.state)?;
-        let lock = lock(&config.state)?;
-        save_config(&config, &text)?;
-        let id = load_agent_id(&config.state)?;
+        let state_dir = StateDir::open(&config.state, text)?;
+        let child_config = state_dir.config_copy().unwrap_or_else(|| options.config_path.clone());
+        let id = state_dir.agent_id.clone();
         let identity = records::AgentIdentity { id, host: options.host.clone() };
         let shared = SharedState::new(AgentState::new(records::now()));
         shared.lock().http = Arc::new(config.http.clone());
@@ -156,7 +168,8 @@ impl Supervisor {
             notifier,
             history_retention,
             firing: BTreeMap::new(),
-            _lock: lock,
+            state_dir,
+            child_config,
         };
         supervisor.start_missing_clusters();
         Ok(supervisor)
@@ -179,12 +192,14 @@ impl Supervisor {
             }
             self.stopping.retain(|ending| !ending.is_finished());
             self.start_missing_clusters();
-            self.refresh_pauses();
+            self.resume_after_disk_failure();
             let now = records::now();
             // A removed cluster may have written to the shared state while it was stopping.
             let is_configured = |name: &String| self.config.cluster(Some(name)).is_some();
             self.shared.lock().clusters.retain(|name, _| is_configured(name));
-            let mut found = firing_alerts(&self.shared.lock(), &self.config, now);
+            let files =
+                ConfigFiles { original: &self.options.config_path, copy: &self.child_config };
+            let mut found = firing_alerts(&self.shared.lock(), &self.config, files, now);
             found.retain(|alarm| !alarm.muted || self.firing.contains_key(&alarm.key()));
             self.report_alerts(&found, now);
             tick(&found);
@@ -206,7 +221,7 @@ impl Supervisor {
                 continue;
             }
             let (cluster, stop, threads) = (cluster.clone(), StopSignal::default(), Vec::new());
-            let mut supervised = SupervisedCluster { cluster, stop, threads };
+            let mut supervised = SupervisedCluster { cluster, stop, threads, is_degraded: false };
             match self.start_cluster(&mut supervised) {
                 Ok(()) => self.clusters.push(supervised),
                 Err(message) => {
@@ -224,10 +239,15 @@ impl Supervisor {
 
     /// Starts the threads of a cluster. After a failure, some of them may be running.
     fn start_cluster(&self, supervised: &mut SupervisedCluster) -> Result<(), Error> {
-        let SupervisedCluster { cluster, stop, threads } = supervised;
+        let SupervisedCluster { cluster, stop, threads, is_degraded } = supervised;
         let directory = self.config.state_dir_of(cluster);
-        make_directory(&directory)?;
-        make_directory(&directory.join(records::REMOTE_RECORDS_DIR))?;
+        let disk_error = make_cluster_directory(&directory).err().map(|error| error.to_string());
+        *is_degraded = disk_error.is_some();
+        let retention = self.history_retention.clone();
+        let records = match disk_error {
+            None => RecordStore::open(&directory, retention)?,
+            Some(_) => RecordStore::in_memory(retention)?,
+        };
         let mut jobs = jobs_of(cluster).map_err(Error::Configuration)?;
         for job in &mut jobs {
             // Spreads the start times of hosts that have the same configuration.
@@ -235,7 +255,7 @@ impl Supervisor {
         }
         let extra_args = [
             "--config".to_owned(),
-            saved_config_path(&self.config.state).display().to_string(),
+            self.child_config.display().to_string(),
             "--config-cluster".to_owned(),
             cluster.name.clone(),
             "--write-out=json".to_owned(),
@@ -244,7 +264,7 @@ impl Supervisor {
             jobs,
             program: Program { path: self.options.program.clone(), extra_args: extra_args.into() },
             agent: self.identity.clone(),
-            records: RecordStore::open(&directory, self.history_retention.clone())?,
+            records,
             archives: ArchiveOpener::new(
                 Arc::clone(&self.options.open_archive),
                 self.config.spool_dir_of(cluster),
@@ -257,26 +277,38 @@ impl Supervisor {
             directory,
             cluster: cluster.clone(),
         };
-        let paused = self.pause_reason(cluster, records::now());
-        let initial = ClusterState { paused, ..initial_state(&context) };
+        let initial = match disk_error {
+            None => initial_state(&context),
+            Some(cause) => degraded_state(cluster, cause),
+        };
         context.with_state(|state| *state = initial.carry_over_from(state));
-        let context = Arc::new(context);
-        if cluster.has_capture() {
-            threads.push(thread("capture", &context, capture::run)?);
-        }
-        if !cluster.archives.is_empty() {
-            threads.push(thread("listing", &context, inventory::run)?);
-        }
+        disk::refresh_pause(&context, &self.config.state);
+        let (context, state_dir) = (Arc::new(context), self.config.state.clone());
+        threads
+            .push(thread("state-disk", &context, move |context| disk::run(context, &state_dir))?);
+        threads.push(thread("trends", &context, trends::run)?);
         if cluster.check.enabled {
             threads.push(thread("health-check", &context, health::run)?);
         }
-        if cluster.unattended.is_some() {
-            threads.push(thread("auto-recovery", &context, unattended::run)?);
+        if *is_degraded { Ok(()) } else { Ok(start_backup_threads(&context, threads)?) }
+    }
+
+    /// Starts the work that a failing state disk has prevented, once the disk works.
+    fn resume_after_disk_failure(&mut self) {
+        let now = records::now();
+        let works = |state: &mut ClusterState| state.disk.problem(now).is_none();
+        let has_recovered = |it: &mut SupervisedCluster| {
+            it.is_degraded && self.shared.with_cluster(&it.cluster.name, works)
+        };
+        for supervised in self.clusters.extract_if(.., has_recovered) {
+            supervised.stop.set();
+            self.stopping.push(supervised);
         }
-        for lane in [Lane::Base, Lane::Snapshot, Lane::Maintenance] {
-            threads.push(thread("jobs", &context, move |context| job_worker::run(context, lane))?);
+        let all_work = self.shared.lock().clusters.values_mut().all(works);
+        if all_work {
+            // A failure is retried at the next tick.
+            let _ = self.state_dir.complete();
         }
-        Ok(())
     }
 
     /// Applies a changed configuration. If that fails, logs the reason and keeps the current one.
@@ -317,7 +349,7 @@ impl Supervisor {
         self.notifier.configure(&config).map_err(|message| {
             format!("cannot start the threads that send alert notifications: {message}")
         })?;
-        save_config(&config, &text).map_err(|message| {
+        self.state_dir.save_config(text).map_err(|message| {
             format!("cannot save a copy of the reloaded configuration: {message}")
         })?;
         Ok(config)
@@ -351,34 +383,12 @@ impl Supervisor {
         self.log(Level::Info, "reloaded the configuration");
     }
 
-    /// The reason why a cluster is paused, or `None` if it is not paused.
-    fn pause_reason(&self, cluster: &Cluster, now: Timestamp) -> Option<String> {
-        let from_file = || {
-            let own = Pause::read(&self.config.state_dir_of(cluster), now);
-            own.or_else(|| Pause::read(&self.config.state, now)).map(|pause| pause.to_string())
-        };
-        cluster.paused.clone().or_else(from_file)
-    }
-
-    fn refresh_pauses(&self) {
-        let now = records::now();
-        for cluster in &self.config.clusters {
-            let paused = self.pause_reason(cluster, now);
-            self.shared.with_cluster(&cluster.name, |state| {
-                if state.paused.is_some() && paused.is_none() {
-                    state.resumed_at = Some(now);
-                }
-                state.paused = paused;
-            });
-        }
-    }
-
     /// Logs and sends the alerts that started firing or were resolved.
     fn report_alerts(&mut self, found: &[Alarm], now: Timestamp) {
         let found: BTreeMap<_, _> =
             found.iter().map(|alarm| (alarm.key(), alarm.clone())).collect();
         for (key, alarm) in &found {
-            if !self.firing.contains_key(key) {
+            if self.firing.get(key).is_none_or(|before| before.severity != alarm.severity) {
                 let Alarm { name, subject, summary, remedy, .. } = alarm;
                 let subject =
                     if subject.is_empty() { String::new() } else { format!(" {subject}") };
@@ -394,7 +404,7 @@ impl Supervisor {
                 (self.options.log)(LogLine { level: Level::Info, cluster, job: None, text });
             }
         }
-        self.notifier.notify(&found.values().cloned().collect::<Vec<_>>(), now);
+        self.notifier.notify(&found.values().cloned().collect::<Vec<_>>(), &self.shared, now);
         self.firing = found;
     }
 
@@ -408,6 +418,37 @@ impl Supervisor {
             }
         }
     }
+}
+
+/// Starts the threads of a cluster that need its state directory.
+fn start_backup_threads(
+    context: &Arc<ClusterContext>,
+    threads: &mut Vec<JoinHandle<()>>,
+) -> io::Result<()> {
+    let cluster = &context.cluster;
+    if cluster.has_capture() {
+        threads.push(thread("capture", context, capture::run)?);
+        threads.push(thread("activity", context, activity::run)?);
+    }
+    if !cluster.archives.is_empty() {
+        threads.push(thread("listing", context, inventory::run)?);
+    }
+    if cluster.unattended.is_some() {
+        threads.push(thread("auto-recovery", context, unattended::run)?);
+    }
+    for lane in [Lane::Base, Lane::Snapshot, Lane::Maintenance] {
+        threads.push(thread("jobs", context, move |context| job_worker::run(context, lane))?);
+    }
+    Ok(())
+}
+
+/// The initial state of a cluster whose state directory cannot be created.
+fn degraded_state(cluster: &Cluster, cause: String) -> ClusterState {
+    let mut state =
+        ClusterState { cluster: Some(Arc::new(cluster.clone())), ..ClusterState::default() };
+    state.disk.record_failure(cause, records::now());
+    state.start_error.clone_from(&state.disk.failure);
+    state
 }
 
 /// The initial state of a cluster, rebuilt from the stored job runs.
@@ -449,9 +490,16 @@ fn initial_state(context: &ClusterContext) -> ClusterState {
     }
     ClusterState {
         cluster: Some(Arc::new(cluster.clone())),
-        health: Health::default(),
+        health: Health {
+            known_members: crate::state::known_members::read(&context.directory),
+            ..Health::default()
+        },
+        trends: Arc::default(),
         paused: None,
         resumed_at: None,
+        pause_files: crate::state::PauseFiles::default(),
+        disk: crate::state::disk::DiskStatus::default(),
+        gaps: gaps::load(context),
         capture: cluster.has_capture().then(|| CaptureState::new(now)),
         archives: cluster
             .archives
@@ -459,6 +507,7 @@ fn initial_state(context: &ClusterContext) -> ClusterState {
             .filter(|_| cluster.has_capture())
             .map(|archive| (archive.place.clone(), crate::state::ArchiveState::default()))
             .collect(),
+        activity: Arc::new(activity::load(&context.directory)),
         listings: BTreeMap::new(),
         risks: Vec::new(),
         start_error: None,

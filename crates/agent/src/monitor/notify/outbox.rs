@@ -2,8 +2,9 @@
 //!
 //! Each alert is retried on its own schedule, so a notification that the webhook never accepts delays no other.
 
-use crate::state::alert::AlertKey;
-use serde_json::Value;
+use super::transport::Failure;
+use crate::state::alert::{Alarm, AlertKey, Severity};
+use jiff::Timestamp;
 use std::time::{Duration, Instant};
 
 /// Delay before the first retry. It doubles with each failure, up to [`RETRY_MAX`].
@@ -12,12 +13,17 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 /// How long a resolved alert is retried. A firing alert is retried for as long as it fires.
 const RESOLVED_EXPIRY: Duration = Duration::from_secs(24 * 3600);
 
+/// Identity of an alert at a webhook. It has a severity if the receiver tells alerts apart by it.
+pub(super) type AlertId = (AlertKey, Option<Severity>);
+
 /// One request to a webhook.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Notification {
-    pub alert: AlertKey,
+    pub id: AlertId,
+    pub alarm: Alarm,
     pub is_resolved: bool,
-    pub body: Value,
+    /// Time at which the alert was in this state.
+    pub at: Timestamp,
 }
 
 /// The undelivered notifications of one alert.
@@ -28,76 +34,104 @@ struct Pending {
     earlier: Option<Notification>,
     /// When `latest` was added.
     added: Instant,
-    /// Failed attempts since `latest` was added.
+    /// Failed attempts since the alert's state or severity changed.
     failures: u32,
     due: Instant,
 }
 
-/// A delivery problem for the agent log.
+/// The result of an attempt to deliver the current state of an alert.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum DeliveryProblem {
-    /// The first attempt failed. Later failures of the same notification are not reported.
-    Failed { alert: AlertKey, cause: String },
-    /// The notification was dropped after [`RESOLVED_EXPIRY`].
-    Expired { alert: AlertKey, cause: String },
+pub(super) enum Attempt {
+    Delivered(Notification),
+    /// The notification will be retried.
+    Failed {
+        alert: AlertKey,
+        cause: String,
+        is_first: bool,
+    },
+    /// The resolution failed, and was dropped after [`RESOLVED_EXPIRY`].
+    Expired {
+        resolution: Notification,
+        cause: String,
+    },
 }
 
 /// The undelivered notifications of one webhook, with one entry per alert.
 #[derive(Default)]
-pub(super) struct Outbox(Vec<Pending>);
+pub(super) struct Outbox {
+    pending: Vec<Pending>,
+    /// End of the last `Retry-After`, which applies to all alerts.
+    not_before: Option<Instant>,
+}
 
 impl Outbox {
-    /// Adds a notification, which is due at once. It replaces an undelivered one of the same alert and state.
+    /// Adds a notification. It replaces an undelivered one of the same alert and state, and is due
+    /// at once unless it only repeats that one.
     pub(super) fn add(&mut self, latest: Notification, now: Instant) {
-        let same_alert = self.0.iter().position(|pending| pending.latest.alert == latest.alert);
-        let earlier = same_alert.map(|index| self.0.remove(index)).and_then(|pending| {
-            let state_changed = pending.latest.is_resolved != latest.is_resolved;
-            if state_changed { Some(pending.latest) } else { pending.earlier }
-        });
-        self.0.push(Pending { latest, earlier, added: now, failures: 0, due: now });
+        let mut earlier = None;
+        if let Some(index) = self.pending.iter().position(|it| it.latest.id == latest.id) {
+            let before = &mut self.pending[index].latest;
+            let is_same_state = before.is_resolved == latest.is_resolved;
+            if is_same_state && before.alarm.severity == latest.alarm.severity {
+                *before = latest;
+                return;
+            }
+            let before = self.pending.remove(index);
+            earlier = if is_same_state { before.earlier } else { Some(before.latest) };
+        }
+        self.pending.push(Pending { latest, earlier, added: now, failures: 0, due: now });
     }
 
     /// When the next attempt is due; `None` if everything was delivered.
     pub(super) fn next_due(&self) -> Option<Instant> {
-        self.0.iter().map(|pending| pending.due).min()
+        let due = self.pending.iter().map(|pending| pending.due).min()?;
+        Some(self.not_before.map_or(due, |not_before| due.max(not_before)))
     }
 
     /// Makes one attempt for one alert that is due. New notifications go before retries.
     pub(super) fn attempt(
         &mut self,
         now: Instant,
-        mut send: impl FnMut(&Notification) -> Result<(), String>,
-    ) -> Option<DeliveryProblem> {
-        let due = self.0.iter_mut().enumerate().filter(|(_, pending)| pending.due <= now);
+        mut send: impl FnMut(&Notification) -> Result<(), Failure>,
+    ) -> Option<Attempt> {
+        self.next_due().filter(|due| *due <= now)?;
+        let due = self.pending.iter_mut().enumerate().filter(|(_, pending)| pending.due <= now);
         let (index, pending) = due.min_by_key(|(_, it)| (it.failures > 0, it.due))?;
-        pending.earlier.take_if(|earlier| send(earlier).is_ok());
-        let Err(cause) = send(&pending.latest) else {
+        let result = match pending.earlier.as_ref().map(&mut send) {
+            Some(Err(failure)) if failure.retry_after.is_some() => Err(failure),
+            earlier_result => {
+                pending.earlier.take_if(|_| earlier_result == Some(Ok(())));
+                send(&pending.latest)
+            }
+        };
+        let Err(Failure { cause, retry_after }) = result else {
             // Drop an undelivered earlier state too, because it would be wrong if sent after the
             // current one.
-            self.0.remove(index);
-            return None;
+            return Some(Attempt::Delivered(self.pending.remove(index).latest));
         };
-        let alert = pending.latest.alert.clone();
+        self.not_before = retry_after.map(|delay| now + delay);
         if pending.latest.is_resolved && now.duration_since(pending.added) >= RESOLVED_EXPIRY {
-            self.0.remove(index);
-            return Some(DeliveryProblem::Expired { alert, cause });
+            return Some(Attempt::Expired { resolution: self.pending.remove(index).latest, cause });
         }
         let delay = RETRY_MIN.saturating_mul(2_u32.saturating_pow(pending.failures));
         pending.due = now + delay.min(RETRY_MAX);
         pending.failures = pending.failures.saturating_add(1);
-        (pending.failures == 1).then_some(DeliveryProblem::Failed { alert, cause })
+        let alert = pending.latest.alarm.key();
+        Some(Attempt::Failed { alert, cause, is_first: pending.failures == 1 })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::monitor::notify::tracker::tests::{alarm, at};
 
     /// An outbox on a simulated clock. `+a` is alert `a` firing, `-a` is `a` resolved.
     struct Fixture {
         outbox: Outbox,
         now: Instant,
-        problems: Vec<DeliveryProblem>,
+        /// The attempts that are logged.
+        problems: Vec<Attempt>,
     }
 
     impl Fixture {
@@ -109,9 +143,10 @@ mod tests {
         }
 
         fn add(&mut self, text: &str) {
-            let alert = ("JobFailed", "prod".to_owned(), text[1..].to_owned());
+            let alarm = Alarm { summary: text.to_owned(), ..alarm(&text[1..2]) };
             let is_resolved = text.starts_with('-');
-            self.outbox.add(Notification { alert, is_resolved, body: text.into() }, self.now);
+            let id = (alarm.key(), None);
+            self.outbox.add(Notification { id, alarm, is_resolved, at: at(0) }, self.now);
         }
 
         /// Runs for this many seconds, and returns what the webhook accepted.
@@ -120,9 +155,16 @@ mod tests {
             let mut accepted = Vec::new();
             while let Some(due) = self.outbox.next_due().filter(|due| *due <= end) {
                 self.now = self.now.max(due);
-                self.problems.extend(self.outbox.attempt(self.now, |notification| {
-                    let text = notification.body.as_str().unwrap();
-                    accepts(text).then(|| accepted.push(text.to_owned())).ok_or("500".to_owned())
+                let attempt = self.outbox.attempt(self.now, |notification| {
+                    let text = &notification.alarm.summary;
+                    let result = accepts(text).then(|| accepted.push(text.clone()));
+                    result.ok_or_else(|| "500".to_owned().into())
+                });
+                self.problems.extend(attempt.filter(|attempt| {
+                    matches!(
+                        attempt,
+                        Attempt::Failed { is_first: true, .. } | Attempt::Expired { .. }
+                    )
                 }));
             }
             self.now = end;
@@ -165,13 +207,29 @@ mod tests {
     }
 
     #[test]
+    fn a_repetition_replaces_the_queued_notification_without_another_warning() {
+        let mut fixture = Fixture::with(&["+a old"]);
+        fixture.run(60, |_| false);
+        fixture.add("+a new");
+        fixture.run(60, |_| false);
+        assert_eq!(fixture.run(30, |_| true), ["+a new"]);
+        assert_eq!(fixture.problems.len(), 1);
+    }
+
+    #[test]
+    fn retry_after_delays_every_alert() {
+        let mut fixture = Fixture::with(&["+a", "+b"]);
+        let retry_after = Some(Duration::from_secs(45));
+        fixture.outbox.attempt(fixture.now, |_| Err(Failure { cause: String::new(), retry_after }));
+        assert!(fixture.run(44, |_| true).is_empty());
+        assert_eq!(fixture.run(1, |_| true), ["+b", "+a"]);
+    }
+
+    #[test]
     fn a_resolved_alert_expires_after_a_day() {
         let mut fixture = Fixture::with(&["+a", "-a"]);
         fixture.run(DAY + 30, |_| false);
-        assert!(matches!(
-            fixture.problems[..],
-            [DeliveryProblem::Failed { .. }, DeliveryProblem::Expired { .. }]
-        ));
+        assert!(matches!(fixture.problems[..], [Attempt::Failed { .. }, Attempt::Expired { .. }]));
         assert_eq!(fixture.outbox.next_due(), None);
     }
 }

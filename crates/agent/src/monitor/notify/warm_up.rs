@@ -1,0 +1,101 @@
+//! After a restart or a reload, the agent needs time to find a problem again. Until then, the
+//! absence of an alert does not mean that it is resolved.
+
+use crate::jobs::records::Outcome;
+use crate::state::alert::Alarm;
+use crate::state::{AgentState, ClusterState, JobState};
+use jiff::{SignedDuration, Timestamp};
+
+/// Time after a cluster's start for which any alert may be missing if no evidence is defined for it.
+const WARM_UP_DEFAULT: SignedDuration = SignedDuration::from_secs(15);
+/// Time after a cluster's start at which the absence of an alert is conclusive without evidence.
+const WARM_UP_MAX: SignedDuration = SignedDuration::from_mins(10);
+
+/// Whether `alarm`, which is not firing, may still hold because the agent has not checked it yet.
+pub(super) fn is_undecided(alarm: &Alarm, agent: &AgentState, now: Timestamp) -> bool {
+    let Some(state) = agent.clusters.get(&alarm.cluster) else { return false };
+    let job = state.jobs.get(&alarm.subject);
+    let has_not_succeeded = |job: &JobState| job.last_success.is_none_or(|at| at <= alarm.since);
+    let is_job_unresolved = match alarm.name {
+        "JobFailed" => job.is_some_and(|job| job.failing.is_some()),
+        "JobOverdue" => job.is_some_and(has_not_succeeded),
+        _ => false,
+    };
+    if is_job_unresolved && state.paused.is_some() {
+        return true;
+    }
+    let started = state.jobs.values().filter_map(|job| job.since).min();
+    let age = now.duration_since(started.unwrap_or(agent.started_at)).abs();
+    let lacks_evidence = || lacks_evidence(alarm, state).unwrap_or(age < WARM_UP_DEFAULT);
+    age < WARM_UP_MAX && (is_job_unresolved || lacks_evidence())
+}
+
+/// Whether the check behind `alarm` has no result yet. `None` if the state does not tell.
+fn lacks_evidence(alarm: &Alarm, state: &ClusterState) -> Option<bool> {
+    let (capture, archive) = (state.capture.as_ref(), state.archives.get(&alarm.subject));
+    let config = state.cluster.as_ref();
+    let is_unchecked =
+        config.is_some_and(|it| it.check.enabled) && state.health.checked_at.is_none();
+    Some(match alarm.name {
+        "Paused" | "NotGuarded" | "JobFailed" | "JobOverdue" => false,
+        "NotChecked" | "RecoveryWanted" => is_unchecked,
+        "NoQuorum" | "MemberUnwell" | "ClusterUnwell" => {
+            // The problem was found again, but has not reached the failure threshold.
+            let is_found = state.health.problems.keys().any(|(name, member)| {
+                alarm.name == name || alarm.subject == format!("{member} {name}").trim_start()
+            });
+            is_unchecked || is_found
+        }
+        "NotFollowed" => capture.is_some_and(|it| it.last_contact.is_none()),
+        "MembersDiffer" => capture.is_some_and(|it| it.last_hash_check.is_none()),
+        "ArchiveBehind" => {
+            archive.is_some_and(|it| it.complete_at.is_none() && !it.status.stands_by)
+        }
+        "BaseFailed" | "BaseContradicts" => archive.is_some_and(|it| it.bases == 0),
+        "BroughtBack" => {
+            config.is_some_and(|it| it.unattended.is_some()) && state.auto_recovery.is_none()
+        }
+        "CertificateExpires" => state.jobs.iter().any(|(name, job)| {
+            let has_run = job.run_counts.get(Outcome::Done.name()).is_some_and(|runs| *runs > 0);
+            name.starts_with("files-") && job.certificates.is_empty() && !has_run
+        }),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::monitor::notify::tracker::tests::{alarm, at};
+    use crate::state::CaptureState;
+    use crate::state::health::HealthThresholds;
+    use rekindle_protocol::health::{Finding, HealthReport};
+
+    fn is_held(name: &'static str, subject: &str, state: &ClusterState, second: i64) -> bool {
+        let mut agent = AgentState::new(at(0));
+        agent.clusters.insert("prod".to_owned(), state.clone());
+        is_undecided(&Alarm { name, ..alarm(subject) }, &agent, at(second))
+    }
+
+    #[test]
+    fn an_alert_is_held_until_its_check_has_a_result() {
+        let capture = Some(CaptureState::new(at(0)));
+        let mut state = ClusterState { capture, ..ClusterState::default() };
+        assert!(is_held("NotFollowed", "", &state, 59));
+        assert!(!is_held("NotFollowed", "", &state, 600));
+        state.capture.as_mut().unwrap().last_contact = Some(at(1));
+        assert!(!is_held("NotFollowed", "", &state, 1));
+        assert!(!is_undecided(&alarm("removed"), &AgentState::new(at(0)), at(0)));
+    }
+
+    #[test]
+    fn a_problem_below_the_failure_threshold_is_not_resolved() {
+        let (name, member) = ("Down".to_owned(), Some("m1".to_owned()));
+        let findings = vec![Finding { name, member, ..Finding::default() }];
+        let report = HealthReport { findings, ..HealthReport::default() };
+        let mut state = ClusterState::default();
+        state.health.apply_report(report, at(1), HealthThresholds { failure: 3, success: 2 });
+        assert!(is_held("MemberUnwell", "m1 Down", &state, 30));
+        assert!(!is_held("MemberUnwell", "m2 Down", &state, 30));
+    }
+}
