@@ -109,6 +109,12 @@ const RECIPES: &[Recipe] = &[
         },
     },
     Recipe {
+        name: "alertmanager",
+        binaries: &["usr/bin/prometheus-alertmanager"],
+        for_tests: false,
+        source: Source::DebianTree { packages: &["prometheus-alertmanager"], series: "0.25.*" },
+    },
+    Recipe {
         name: "axe-core",
         binaries: &["axe.min.js"],
         for_tests: false,

@@ -1,4 +1,7 @@
-//! Checks the Prometheus alerting rules and the Grafana dashboard's queries with promtool.
+//! Checks the Prometheus alerting rules and the Grafana dashboard's queries with promtool, and the
+//! agent's notifications with Alertmanager.
+
+mod alertmanager;
 
 use std::fs;
 use std::process::{Command as Process, ExitCode};
@@ -11,13 +14,16 @@ use crate::{Command, checkout, tools};
 
 pub const COMMAND: Command = Command {
     name: "alerts",
-    summary: "Check and test the alerting rules and the Grafana dashboard in dist",
+    summary: "Test the alerting rules, the Grafana dashboard and delivery to Alertmanager",
     help: "
 Usage: cargo xtask alerts
 
 Uses promtool to check the rules in dist/prometheus, run their tests, and parse every query in
 dist/grafana/rekindle.json. If promtool is missing, it is built first (`cargo xtask tools promtool`),
-which takes a few minutes.",
+which takes a few minutes.
+
+Then runs the agent against Debian's Alertmanager on loopback, for about two minutes: a redirect, an
+escalation, a restart of Alertmanager, and an alert that ends while the agent is stopped.",
     run,
 };
 
@@ -52,6 +58,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
             return Ok(ExitCode::FAILURE);
         }
     }
+    alertmanager::run()?;
     Ok(ExitCode::SUCCESS)
 }
 
