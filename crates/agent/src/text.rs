@@ -2,6 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use rekindle_os::exec::shell_quote;
+pub use rekindle_os::text::format_bytes as bytes;
 
 /// Formats a time relative to `now`, such as "5 min ago". Must match `ages` in `http/script.js`.
 #[must_use]
@@ -61,20 +62,6 @@ pub fn group_digits(number: i64) -> String {
     out
 }
 
-/// Formats a size in the largest binary unit that gives a value of at least 1.
-#[must_use]
-pub fn bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-    let (mut shown, mut unit) = (bytes as f64, "B");
-    for next in UNITS {
-        if shown < 1024.0 {
-            break;
-        }
-        (shown, unit) = (shown / 1024.0, next);
-    }
-    if unit == "B" { format!("{bytes} B") } else { format!("{shown:.1} {unit}") }
-}
-
 /// Joins arguments into a command line, with shell quoting if needed.
 #[must_use]
 pub fn command_line<T: AsRef<str>>(args: &[T]) -> String {
@@ -95,7 +82,7 @@ mod tests {
             [group_digits(1_234_567), group_digits(-12), group_digits(123)],
             ["1,234,567", "-12", "123"]
         );
-        assert_eq!([bytes(1023), bytes(1536), bytes(5 << 40)], ["1023 B", "1.5 KiB", "5.0 TiB"]);
+        assert_eq!([bytes(1023), bytes(1536), bytes(5 << 40)], ["1.0 kB", "1.5 kB", "5.5 TB"]);
         assert_eq!(format_rfc3339(at(0)), "1970-01-12T13:46:40Z");
         assert_eq!(format_elapsed(SignedDuration::from_millis(4_250)), "4.2 s");
     }

@@ -197,7 +197,7 @@ pub enum Error {
         place: String,
     },
     /// The host files exceed the size limit.
-    #[error("the host files exceed the size limit of {} MiB", max >> 20)]
+    #[error("the host files exceed the size limit of {max} bytes")]
     FilesTooLarge {
         /// The size limit for host files in bytes.
         max: usize,

@@ -192,7 +192,7 @@ impl<R: Read> DeltaReader<R> {
                 Some(Err(error)) if !error.is_eof() => error.to_string(),
                 _ if self.is_eof => "the delta snapshot is truncated".to_owned(),
                 _ if content.len() > CHANGE_BYTES_MAX => {
-                    "the change exceeds the size limit of 256 MiB".to_owned()
+                    "the change exceeds the size limit of 268 MB".to_owned()
                 }
                 _ => {
                     self.fill()?;

@@ -1,6 +1,8 @@
 //! Formats sizes, numbers and tables for people.
 
 use comfy_table::{CellAlignment, LineStyle, Table, presets};
+use rekindle_os::text::escape_controls_in_lines;
+pub use rekindle_os::text::format_bytes;
 
 /// A table as etcdutl draws it.
 pub fn table(header: &[&str], rows: &[Vec<String>]) -> String {
@@ -9,7 +11,7 @@ pub fn table(header: &[&str], rows: &[Vec<String>]) -> String {
     let style = presets::ASCII_FULL_CONDENSED.header_separator(rule);
     table.load_style(style).set_header(header.iter().copied());
     for row in rows {
-        table.add_row(row);
+        table.add_row(row.iter().map(|cell| escape_controls_in_lines(cell).into_owned()));
     }
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
@@ -30,22 +32,6 @@ pub fn key_value_lines(rows: &[(&str, String)]) -> String {
     text
 }
 
-/// Formats a size as etcd's tools do: powers of 1000, with two significant digits.
-pub fn format_bytes(count: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    if count < 10 {
-        return format!("{count} B");
-    }
-    let (mut value, mut unit) = (count as f64, 0);
-    while value >= 1000.0 && unit + 1 < UNITS.len() {
-        value /= 1000.0;
-        unit += 1;
-    }
-    let rounded = (value * 10.0 + 0.5).floor() / 10.0;
-    let digits = usize::from(rounded < 10.0);
-    format!("{rounded:.digits$} {}", UNITS[unit])
-}
-
 /// Formats a number with thousands separators.
 pub fn group_digits(number: impl ToString) -> String {
     let digits = number.to_string();
@@ -62,23 +48,6 @@ pub fn group_digits(number: impl ToString) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn bytes_as_etcdutl_prints_them() {
-        for (count, want) in [
-            (0, "0 B"),
-            (9, "9 B"),
-            (82, "82 B"),
-            (999, "999 B"),
-            (1000, "1.0 kB"),
-            (20480, "20 kB"),
-            (25001, "25 kB"),
-            (2_100_000, "2.1 MB"),
-            (1_645_887_488, "1.6 GB"),
-        ] {
-            assert_eq!(format_bytes(count), want);
-        }
-    }
 
     #[test]
     fn numbers_are_grouped() {

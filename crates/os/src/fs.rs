@@ -21,8 +21,8 @@ pub const SMALL_FILE_BYTES_MAX: u64 = 4 << 20;
 pub fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if input.take(SMALL_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > SMALL_FILE_BYTES_MAX {
-        let limit = SMALL_FILE_BYTES_MAX >> 20;
-        let message = format!("the file is larger than the limit of {limit} MiB");
+        let limit = crate::text::format_bytes(SMALL_FILE_BYTES_MAX);
+        let message = format!("the file is larger than the limit of {limit}");
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     Ok(bytes)

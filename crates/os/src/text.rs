@@ -1,4 +1,4 @@
-//! Escapes text from etcd or from users for terminals and logs.
+//! Escapes text from etcd or from users for terminals and logs, and formats sizes.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -51,9 +51,43 @@ fn escape(text: &str, stays: impl Fn(char) -> bool) -> Cow<'_, str> {
     Cow::Owned(escaped)
 }
 
+/// Formats a size as etcd's tools do: powers of 1000, with two significant digits.
+#[must_use]
+pub fn format_bytes(count: u64) -> String {
+    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    if count < 10 {
+        return format!("{count} B");
+    }
+    let (mut value, mut unit) = (count as f64, 0);
+    while value >= 1000.0 && unit + 1 < UNITS.len() {
+        value /= 1000.0;
+        unit += 1;
+    }
+    let rounded = (value * 10.0 + 0.5).floor() / 10.0;
+    let digits = usize::from(rounded < 10.0);
+    format!("{rounded:.digits$} {}", UNITS[unit])
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bytes_as_etcdutl_prints_them() {
+        for (count, want) in [
+            (0, "0 B"),
+            (9, "9 B"),
+            (82, "82 B"),
+            (999, "999 B"),
+            (1000, "1.0 kB"),
+            (20480, "20 kB"),
+            (25001, "25 kB"),
+            (2_100_000, "2.1 MB"),
+            (1_645_887_488, "1.6 GB"),
+        ] {
+            assert_eq!(format_bytes(count), want);
+        }
+    }
 
     #[test]
     fn escapes_what_a_terminal_would_interpret() {

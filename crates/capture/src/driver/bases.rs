@@ -222,11 +222,11 @@ impl SnapshotWorker {
         match free >= need {
             true => Ok(()),
             false => Err(format!(
-                "not enough free space in {}: {} MiB is free, and the snapshot may need {} MiB; \
+                "not enough free space in {}: {} is free, and the snapshot may need {}; \
                  free some space, or choose another directory with --spool",
                 self.spool.display(),
-                free >> 20,
-                need >> 20
+                rekindle_os::text::format_bytes(free),
+                rekindle_os::text::format_bytes(need)
             )),
         }
     }

@@ -153,8 +153,8 @@ impl FileCollector<'_> {
 
 fn too_large_message(path: &str) -> String {
     format!(
-        "the host files exceed the limit of {} MiB at {path}: select fewer paths",
-        MAX_FILES_BYTES >> 20
+        "the host files exceed the limit of {} at {path}: select fewer paths",
+        crate::text::format_bytes(MAX_FILES_BYTES as u64)
     )
 }
 

@@ -99,7 +99,7 @@ impl Host {
 fn read_limited(path: &Path) -> io::Result<String> {
     let found = fs::metadata(path)?;
     if !found.is_file() || found.len() > MAX_FILE_BYTES {
-        return Err(io::Error::other("not a regular file of at most 1 MiB"));
+        return Err(io::Error::other("not a regular file of at most 1.0 MB"));
     }
     let mut bytes = Vec::new();
     File::open(path)?.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;

@@ -127,8 +127,8 @@ pub(crate) fn available_space(spool: &Spool) -> Result<u64, Failure> {
 /// decompressed.
 pub(crate) fn too_large_error(name: &str, max_bytes: u64) -> Failure {
     if max_bytes == MAX_UNPACKED_BYTES {
-        let limit = MAX_UNPACKED_BYTES >> 30;
-        return Failure::refused(format!("{name} is larger than {limit} GiB when unpacked"))
+        let limit = text::format_bytes(MAX_UNPACKED_BYTES);
+        return Failure::refused(format!("{name} is larger than {limit} when unpacked"))
             .remedy("unpack the snapshot into a file, and specify that file");
     }
     let message = format!(
