@@ -81,6 +81,19 @@ impl<'a> HistoryReader<'a> {
         to: Revision,
         key: &[u8],
     ) -> Result<KeyVersions, Error> {
+        self.archive.versions(&self.ancestry(timeline, base, to)?, key)
+    }
+
+    /// The timelines that [`Self::versions`] searches, each with its last relevant revision.
+    ///
+    /// # Errors
+    /// Fails if a timeline's parent cannot be read.
+    pub fn ancestry(
+        &self,
+        timeline: TimelineId,
+        base: &Base,
+        to: Revision,
+    ) -> Result<Vec<(TimelineId, Revision)>, Error> {
         // A base backup may refer to the data of a timeline whose own base backups were pruned.
         let shared = base.parts.iter().map(|part| (part.timeline, part.last.revision.min(to)));
         let mut pending: Vec<_> = shared.chain([(timeline, to)]).collect();
@@ -95,7 +108,7 @@ impl<'a> HistoryReader<'a> {
                 None => self.archive.parent_of(timeline)?.map(|(it, fork)| (it, fork.min(to))),
             });
         }
-        self.archive.versions(&Vec::from_iter(limits), key)
+        Ok(Vec::from_iter(limits))
     }
 
     /// Calls `visit` for each record after revision `after` up to `to`, in order. Returns false

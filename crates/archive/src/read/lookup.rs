@@ -14,6 +14,7 @@ use crate::format::base::Base;
 use crate::format::block::BlockEntry;
 use crate::format::filter::{self, KeyHash};
 use crate::format::header::Moment;
+use crate::format::segment::SegmentMeta;
 use crate::format::{FormatError, TimelineId};
 use crate::names;
 use crate::plan::cover::{SegmentEntry, superseded};
@@ -209,7 +210,7 @@ impl Archive {
 
     /// The packs and segments of a timeline, except erased objects and segments contained in a
     /// merged one.
-    fn record_objects(
+    pub(super) fn record_objects(
         &self,
         timeline: TimelineId,
     ) -> Result<(Vec<ListedObject>, Vec<SegmentEntry>), Error> {
@@ -372,18 +373,27 @@ fn collect_versions(
     }
     let meta = opened.segment_meta()?;
     for (key, value) in hits {
-        let when = match meta.times.time_of(key.revision) {
-            Some(instant) if meta.unobserved_range_end(key.revision).is_some() => {
-                WriteTime::NotAfter(instant.at)
-            }
-            Some(instant) if instant.is_estimated => WriteTime::Estimated(instant.at),
-            Some(instant) => WriteTime::Observed(instant.at),
-            None => WriteTime::NotAfter(opened.header.facts.state_at),
-        };
+        let when = write_time(opened, &meta, key.revision);
         let known = found.entry(key).or_insert_with(|| (value, when));
         known.1 = known.1.more_precise(when);
     }
     Ok(())
+}
+
+/// The time of a revision in an object with the metadata `meta`.
+pub(super) fn write_time(
+    opened: &IndexedObject,
+    meta: &SegmentMeta,
+    revision: Revision,
+) -> WriteTime {
+    match meta.times.time_of(revision) {
+        Some(instant) if meta.unobserved_range_end(revision).is_some() => {
+            WriteTime::NotAfter(instant.at)
+        }
+        Some(instant) if instant.is_estimated => WriteTime::Estimated(instant.at),
+        Some(instant) => WriteTime::Observed(instant.at),
+        None => WriteTime::NotAfter(opened.header.facts.state_at),
+    }
 }
 
 impl WriteTime {

@@ -12,6 +12,7 @@ pub(crate) mod frame;
 pub(crate) mod log_tail;
 pub(crate) mod lookup;
 pub(crate) mod past_revision;
+mod scan;
 pub(crate) mod survey;
 
 use crate::buffer_pool::BufferPool;

@@ -211,9 +211,22 @@ fn check_deleted(followed: &Followed) {
     let archive = followed.archive();
     let output = get(&archive);
     let said = String::from_utf8(output.stderr).unwrap();
-    let point = said.split_once("ARCHIVE@").and_then(|(_, it)| it.split(' ').next());
-    let point = point.unwrap_or_else(|| panic!("{said}"));
-    assert_eq!(get(&format!("{archive}@{point}")).stdout, b"x");
+    let command = said.split('`').nth(1).unwrap_or_else(|| panic!("{said}"));
+    assert_eq!(done(command.split(' ').skip(1)), "x");
+
+    // The deletion is dated, and the suggested source still has the key.
+    let found = followed.json(&["history", &archive, "doom", "--prefix"]);
+    let changes = found["changes"].as_array().unwrap();
+    let total = |name: &str| changes.iter().map(|it| it[name].as_u64().unwrap()).sum::<u64>();
+    assert_eq!((total("created"), total("deleted")), (1, 1), "{found}");
+    let deletion = changes.last().unwrap();
+    assert!(deletion["first"]["time"].is_string(), "{found}");
+    assert_eq!(get(deletion["sourceBefore"].as_str().unwrap()).stdout, b"x");
+    let [diff, put_back] = [0, 1].map(|index| deletion["commands"][index].as_str().unwrap());
+    done(diff.split(' ').skip(1));
+    let endpoints = format!("--endpoints={}", followed.cluster.client_urls().join(","));
+    let plan = done(put_back.split(' ').skip(1).chain([endpoints.as_str()]));
+    assert!(plan.contains("create  doomed"), "{plan}");
 }
 
 fn encoded(key: &str) -> String {

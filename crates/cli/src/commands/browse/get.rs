@@ -16,6 +16,7 @@ use rekindle_ops::browse::objects::{self, KubernetesOptions, ResourceArg};
 use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
 use rekindle_ops::browse::render::{base64, key_bytes};
 use rekindle_ops::browse::selector::SelectorOptions;
+use rekindle_ops::browse::suggest::SourceCommands;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::text::format_bytes;
@@ -71,11 +72,18 @@ pub(crate) enum ValueFormat {
 pub(crate) fn run(context: &Context, args: &GetArgs) -> Result<(), Failure> {
     let access = BrowseOptions::from(&args.access);
     access.check_connect_flags(&[&args.source])?;
+    let commands = SourceCommands {
+        source: args.source.clone(),
+        store: (&args.store).into(),
+        access: access.clone(),
+        kubernetes: (&args.kubernetes).into(),
+        context: context.clone(),
+    };
     if args.what.is_empty() && !SelectorOptions::from(&args.filter).is_set() {
-        return Err(Failure::usage("no key or object was specified").remedy(
-            "pass a key, or objects such as `deploy/web -n shop`; `rekindle keys` lists the \
-             available keys",
-        ));
+        return Err(Failure::usage("no key or object was specified").remedy(format!(
+            "pass a key, or objects such as `deploy/web -n shop`; `{}` lists the available keys",
+            commands.list_keys()
+        )));
     }
     let kubernetes = KubernetesOptions::from(&args.kubernetes);
     let get = GetCommand {
@@ -84,6 +92,7 @@ pub(crate) fn run(context: &Context, args: &GetArgs) -> Result<(), Failure> {
         decoder: kubernetes.decoder()?,
         secrets: kubernetes.secrets(),
         args,
+        commands,
     };
     ignore_early_stop(get.run())
 }
@@ -96,6 +105,7 @@ type Entries = BTreeMap<Box<[u8]>, Entry>;
 
 struct GetCommand<'a> {
     args: &'a GetArgs,
+    commands: SourceCommands,
     filter: SelectorOptions,
     source: &'a BrowseSource,
     decoder: Decoder,
@@ -153,14 +163,20 @@ impl GetCommand<'_> {
         let deleted = match &self.args.what[..] {
             [typed] => {
                 let namespace = self.filter.namespace.as_deref();
-                history::deletion_remedy(typed, namespace, self.source, &self.decoder)
+                history::deletion_remedy(
+                    typed,
+                    namespace,
+                    self.source,
+                    (&self.decoder, &self.commands),
+                )
             }
             _ => None,
         };
         deleted.unwrap_or_else(|| {
-            "list the keys with `rekindle keys`, or check with `rekindle history` whether the key \
-             was deleted; use -n for another namespace, or -A for all namespaces"
-                .to_owned()
+            format!(
+                "list the keys with `{}`; use -n for another namespace, or -A for all namespaces",
+                self.commands.list_keys()
+            )
         })
     }
 

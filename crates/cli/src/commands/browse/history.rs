@@ -4,6 +4,8 @@ use super::flags::{KubernetesArgs, SourceArgs};
 use crate::args::{OutputArgs, StoreArgs};
 use crate::output::{Format, LineWriter};
 use clap::Args as ClapArgs;
+use rekindle_archive::format::TimelineId;
+use rekindle_archive::format::header::ObjectFacts;
 use rekindle_archive::{HistoryReader, Listing, LogRange, WriteTime};
 use rekindle_browse::{
     FieldChange, KeyHistory, KeyVersion, StoredValue, printable, printable_json,
@@ -14,12 +16,13 @@ use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
 use rekindle_ops::browse::objects::{self, KubernetesOptions};
 use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
 use rekindle_ops::browse::render::{change_json, format_change, format_lease, key_bytes};
+use rekindle_ops::browse::suggest::{SourceCommands, with_key};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::source::ArchivePoint;
 use rekindle_ops::text::format_bytes;
 use rekindle_ops::time::format_time;
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -43,6 +46,10 @@ pub(crate) struct HistoryArgs {
     pub source: PathBuf,
     /// Key, or a Kubernetes object as RESOURCE/NAME
     pub key: OsString,
+    /// Summarise the changes to all keys that start with KEY, to find when they were deleted. With
+    /// -n, KEY is a resource type, or '' for the whole namespace
+    #[arg(long)]
+    pub prefix: bool,
     /// Namespace of the object [default: default]
     #[arg(short, long, value_name = "NAME", help_heading = "Kubernetes")]
     pub namespace: Option<String>,
@@ -56,15 +63,34 @@ pub(crate) struct HistoryArgs {
     pub output: OutputArgs,
 }
 
+impl HistoryArgs {
+    /// Builds commands that read the same source.
+    pub(super) fn commands(&self, context: &Context) -> SourceCommands {
+        SourceCommands {
+            source: self.source.clone(),
+            store: (&self.store).into(),
+            access: (&self.access).into(),
+            kubernetes: (&self.kubernetes).into(),
+            context: context.clone(),
+        }
+    }
+}
+
 /// The versions of a key, their known times, and any errors that make the list incomplete or
 /// ambiguous.
 #[derive(Default)]
-struct HistoryReport {
+pub(super) struct HistoryReport {
     versions: Vec<KeyVersion>,
     times: BTreeMap<RecordKey, WriteTime>,
-    errors: Vec<rekindle_archive::Error>,
+    pub errors: Vec<rekindle_archive::Error>,
     /// Revisions before the restore point that the archive lacks, in order.
-    gaps: Vec<LogRange>,
+    pub gaps: Vec<LogRange>,
+    /// The timelines that lead to the restore point, each with its last relevant revision.
+    pub timelines: Vec<(TimelineId, Revision)>,
+    /// The base backups of those timelines, oldest first.
+    bases: Vec<ObjectFacts>,
+    /// The archive's location.
+    location: String,
     /// The archive's other histories, newest first.
     others: Vec<OtherHistory>,
     /// The revisions after which a timeline is only assumed to continue the previous one.
@@ -89,6 +115,9 @@ pub(crate) fn run(context: &Context, args: &HistoryArgs) -> Result<(), Failure> 
         )
         .remedy("use an archive or a snapshot of the cluster as the source"));
     }
+    if args.prefix {
+        return super::prefix_history::run(context, args, &source);
+    }
     let argument = key_bytes(&args.key);
     let decoder = KubernetesOptions::from(&args.kubernetes).decoder()?;
     let object = object_key(&args.key, args.namespace.as_deref(), &source, &decoder)?;
@@ -103,30 +132,11 @@ pub(crate) fn run(context: &Context, args: &HistoryArgs) -> Result<(), Failure> 
         }
         _ => (argument.to_vec(), read_history(&source, argument)?),
     };
-    for error in &key_history.errors {
-        eprintln!("warning: the history may be incomplete or incorrect: {error}");
-    }
-    for revision in &key_history.unconfirmed_after {
-        context.info(format!(
-            "note: continuous backup restarted after revision {revision}, and the archive has too \
-             little data to confirm that the cluster was not rolled back in between"
-        ));
-    }
-    let others = other_histories_remedy(context, args, &key_history.others);
-    if key_history.versions.is_empty() {
-        let mut what = format!("no versions of {} found", printable(&key));
-        key_history.gaps.iter().for_each(|gap| what += &format!("; {}", format_gap(gap)));
-        let remedy = others.unwrap_or("list the available keys with `rekindle keys`".to_owned());
-        return Err(Failure::new(Code::NotFound, what).remedy(remedy));
-    }
+    let what = format!("no versions of {} found", printable(&key));
+    let missing = key_history.versions.is_empty().then(|| Failure::new(Code::NotFound, what));
+    key_history.check_found(context, args, missing)?;
     ignore_early_stop(print_history(args, &decoder, &key, &key_history))?;
-    if let Some(others) = others {
-        context.info(format!("note: {others}"));
-    }
-    match key_history.errors.into_iter().next() {
-        Some(error) => Err(error.into()),
-        None => Ok(()),
-    }
+    key_history.finish(context, args)
 }
 
 /// Returns the commands that show the key in the archive's other histories, if there are any.
@@ -135,40 +145,26 @@ fn other_histories_remedy(
     args: &HistoryArgs,
     others: &[OtherHistory],
 ) -> Option<String> {
-    let store = &args.store;
-    let values = [
-        ("--namespace", args.namespace.as_ref().map(OsString::from)),
-        ("--endpoint-url", store.endpoint_url.as_ref().map(OsString::from)),
-        ("--region", store.region.as_ref().map(OsString::from)),
-        ("--store-cacert", store.store_ca.as_ref().map(OsString::from)),
-        (
-            "--etcd-prefix",
-            Some((&args.kubernetes.etcd_prefix).into()).filter(|it| it != "/registry"),
-        ),
-    ];
-    let identities = args.access.keys.identities.iter().map(|it| ("--identity", Some(it.into())));
-    let mut words = vec![args.key.clone()];
-    for (flag, value) in values.into_iter().chain(identities) {
-        words.extend(value.into_iter().flat_map(|value| [flag.into(), value]));
-    }
-    words.extend(store.virtual_host_style.then(|| "--virtual-host-style".into()));
-    words.extend(context.child_args());
-    let words: Vec<_> = words.iter().map(|word| shell_quote(&word.to_string_lossy())).collect();
-    let command = |source: &str| format!("rekindle history {source} {}", words.join(" "));
-    describe_other_histories(others, command)
+    describe_other_histories(others, |source| {
+        let command = ShellCommand::rekindle("history")
+            .location(source)
+            .optional_flag("--namespace", args.namespace.as_ref())
+            .args(args.prefix.then_some("--prefix"));
+        with_key(args.commands(context).with_decoding(command), args.key.display())
+    })
 }
 
-/// Advises to search the other histories. `command` formats a source as the text to show for it.
+/// Advises to search the other histories. `command` returns the command that reads a source.
 fn describe_other_histories(
     others: &[OtherHistory],
-    command: impl Fn(&str) -> String,
+    command: impl Fn(&str) -> ShellCommand,
 ) -> Option<String> {
     let describe = |other: &OtherHistory| {
-        format!("`{}` (last base backup {})", command(&shell_quote(&other.source)), other.saved_at)
+        format!("`{}` (last base backup {})", command(&other.source), other.saved_at)
     };
     let mut shown: Vec<_> = others.iter().take(MAX_HISTORIES_SHOWN).map(describe).collect();
     if others.len() > shown.len() {
-        shown.push("another timeline from `rekindle archive list`".to_owned());
+        shown.push("another timeline of the archive".to_owned());
     }
     (!shown.is_empty()).then(|| {
         format!(
@@ -185,9 +181,14 @@ pub(super) fn deletion_remedy(
     argument: &OsString,
     namespace: Option<&str>,
     source: &BrowseSource,
-    decoder: &Decoder,
+    (decoder, commands): (&Decoder, &SourceCommands),
 ) -> Option<String> {
     source.archived()?;
+    let get = |source: &str| {
+        let command =
+            ShellCommand::rekindle("get").location(source).optional_flag("--namespace", namespace);
+        with_key(commands.with_decoding(command), argument.display())
+    };
     let object = object_key(argument, namespace, source, decoder).ok()?;
     let keys = object.into_iter().chain([key_bytes(argument).to_vec()]);
     let mut key_history = HistoryReport::default();
@@ -198,13 +199,14 @@ pub(super) fn deletion_remedy(
         }
     }
     let Some(newest) = key_history.versions.last() else {
-        return describe_other_histories(&key_history.others, str::to_owned);
+        return describe_other_histories(&key_history.others, get);
     };
     let written = newest.record_key.revision;
     let gap = key_history.gaps.iter().find(|gap| gap.first > written);
     if let Some(gap) = gap.filter(|_| newest.entry.is_some()) {
         return Some(format!(
-            "use ARCHIVE@{written} as the source: the key existed at that revision, and {}",
+            "run `{}`: the key existed at revision {written}, and {}",
+            get(&key_history.source_at(written)?),
             format_gap(gap)
         ));
     }
@@ -213,10 +215,9 @@ pub(super) fn deletion_remedy(
         Some(when) => format!(", {}", format_when(Some(*when))),
         None => String::new(),
     };
-    let (revision, before) = (last.revision, last.revision.get() - 1);
-    Some(format!(
-        "use ARCHIVE@{before} as the source: the key was deleted at revision {revision}{at}"
-    ))
+    let revision = last.revision;
+    let command = get(&key_history.source_at(Revision::new(revision.get() - 1)?)?);
+    Some(format!("run `{command}`: the key was deleted at revision {revision}{at}"))
 }
 
 /// Returns the etcd key of the object that `typed` names, if it names one.
@@ -267,7 +268,7 @@ fn read_history(source: &BrowseSource, key: &[u8]) -> Result<HistoryReport, Fail
 
 impl HistoryReport {
     /// A report without versions, which says what the history of `point` does not cover.
-    fn of_point(
+    pub(super) fn of_point(
         point: &ArchivePoint,
         reader: &HistoryReader<'_>,
         listing: &Listing,
@@ -286,11 +287,84 @@ impl HistoryReport {
         let links = timelines.iter().rev().filter_map(|timeline| histories.link(*timeline));
         let unconfirmed = links.filter(|link| !link.is_confirmed).map(|link| link.previous_end);
         let (others, unconfirmed_after) = (others.collect(), unconfirmed.collect());
-        Ok(Self { gaps, others, unconfirmed_after, ..Self::default() })
+        let timelines = reader.ancestry(own, &point.base, point.revision())?;
+        let bases = listing.bases.iter().map(|base| &base.header.facts);
+        let bases = bases.filter(|facts| timelines.iter().any(|(id, _)| *id == facts.timeline));
+        let (bases, location) = (bases.cloned().collect(), point.archive.store().location().into());
+        Ok(Self { gaps, timelines, bases, location, others, unconfirmed_after, ..Self::default() })
+    }
+
+    /// The gap that contains a revision.
+    pub(super) fn gap_at(&self, revision: Revision) -> Option<&LogRange> {
+        self.gaps.iter().find(|gap| (gap.first..=gap.last).contains(&revision))
+    }
+
+    /// The source argument for this history's last restore point at or before `revision`.
+    pub(super) fn source_at(&self, revision: Revision) -> Option<String> {
+        let revision = match self.gap_at(revision) {
+            Some(gap) => Revision::new(gap.first.get() - 1)?,
+            None => revision,
+        };
+        let reaches = |facts: &&ObjectFacts| {
+            facts.compact <= Some(revision)
+                && self.timelines.iter().any(|(id, to)| *id == facts.timeline && revision <= *to)
+        };
+        let bases = || self.bases.iter().filter(reaches);
+        let base = bases().rfind(|facts| facts.last <= revision).or_else(|| bases().next())?;
+        Some(match self.others.is_empty() {
+            true => format!("{}@{revision}", self.location),
+            false => format!("{}@{}:{revision}", self.location, base.timeline),
+        })
+    }
+
+    /// Warns of doubts about the history. Fails with `missing`, the error for an empty result.
+    pub(super) fn check_found(
+        &self,
+        context: &Context,
+        args: &HistoryArgs,
+        missing: Option<Failure>,
+    ) -> Result<(), Failure> {
+        for error in &self.errors {
+            eprintln!("warning: the history may be incomplete or incorrect: {error}");
+        }
+        for revision in &self.unconfirmed_after {
+            context.info(format!(
+                "note: continuous backup restarted after revision {revision}, and the archive has \
+                 too little data to confirm that the cluster was not rolled back in between"
+            ));
+        }
+        let Some(mut failure) = missing else { return Ok(()) };
+        self.gaps.iter().for_each(|gap| failure.message += &format!("; {}", format_gap(gap)));
+        let remedy = other_histories_remedy(context, args, &self.others).unwrap_or_else(|| {
+            let mut text =
+                format!("list the available keys with `{}`", args.commands(context).list_keys());
+            if !args.prefix {
+                text += ", or add --prefix to search all keys that start with this one";
+            }
+            text
+        });
+        Err(failure.remedy(remedy))
+    }
+
+    /// Names the histories that were not searched, and fails if an object could not be read.
+    pub(super) fn finish(self, context: &Context, args: &HistoryArgs) -> Result<(), Failure> {
+        if let Some(others) = other_histories_remedy(context, args, &self.others) {
+            context.info(format!("note: {others}"));
+        }
+        self.errors.into_iter().next().map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    /// The gaps and the other histories, as a JSON object.
+    pub(super) fn json(&self) -> Value {
+        let range = |gap: &LogRange| json!({"first": gap.first.get(), "last": gap.last.get()});
+        json!({
+            "gaps": self.gaps.iter().map(range).collect::<Value>(),
+            "otherHistories": self.others.iter().map(|it| &*it.source).collect::<Value>(),
+        })
     }
 }
 
-fn format_gap(gap: &LogRange) -> String {
+pub(super) fn format_gap(gap: &LogRange) -> String {
     format!("revisions {} to {} were not captured, or were pruned", gap.first, gap.last)
 }
 
@@ -349,12 +423,12 @@ fn print_history(
     }
     gaps.try_for_each(|gap| lines.write_line(&gap_row(gap)))?;
     if format == Format::Json {
-        let range = |gap: &LogRange| json!({"first": gap.first.get(), "last": gap.last.get()});
+        let coverage = key_history.json();
         let json = json!({
             "key": printable(key),
             "versions": json,
-            "gaps": key_history.gaps.iter().map(range).collect::<Value>(),
-            "otherHistories": key_history.others.iter().map(|it| &*it.source).collect::<Value>(),
+            "gaps": coverage["gaps"],
+            "otherHistories": coverage["otherHistories"],
         });
         lines.write_line(&printable_json(&json.to_string()))?;
     }
@@ -372,7 +446,7 @@ fn format_row(
     format!("{revision:>12}  {time:<31} {version:>8} {size:>7} {lease:>16}  {what}")
 }
 
-fn format_when(when: Option<WriteTime>) -> String {
+pub(super) fn format_when(when: Option<WriteTime>) -> String {
     match when {
         Some(WriteTime::Observed(at)) => format_time(at),
         Some(WriteTime::Estimated(at)) => format!("about {}", format_time(at)),
@@ -415,16 +489,22 @@ fn print_version_rows(
     }
 }
 
-fn version_json(version: &KeyVersion, when: Option<WriteTime>, changes: &[FieldChange]) -> Value {
+/// Returns the `time` and `timeIs` fields of JSON output.
+pub(super) fn time_json(when: Option<WriteTime>) -> (Option<String>, &'static str) {
     let (at, is) = match when {
         Some(WriteTime::Observed(at)) => (Some(at), "seen"),
         Some(WriteTime::Estimated(at)) => (Some(at), "reckoned"),
         Some(WriteTime::NotAfter(at)) => (Some(at), "notAfter"),
         None => (None, "unknown"),
     };
+    (at.map(format_time), is)
+}
+
+fn version_json(version: &KeyVersion, when: Option<WriteTime>, changes: &[FieldChange]) -> Value {
+    let (time, is) = time_json(when);
     let mut json = json!({
         "revision": version.record_key.revision.get(),
-        "time": at.map(format_time),
+        "time": time,
         "timeIs": is,
         "deleted": version.entry.is_none(),
     });

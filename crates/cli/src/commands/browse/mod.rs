@@ -6,6 +6,7 @@ pub(crate) mod get;
 pub(crate) mod history;
 pub(crate) mod keys;
 mod list;
+mod prefix_history;
 mod tree;
 
 pub(crate) use diff::DiffArgs;

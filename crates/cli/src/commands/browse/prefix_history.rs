@@ -1,0 +1,228 @@
+//! `rekindle history --prefix`: prints when the keys under a prefix were written and deleted.
+
+use super::history::{HistoryArgs, HistoryReport, format_gap, format_when, time_json};
+use crate::output::{Format, LineWriter};
+use rekindle_archive::{HistoryReader, LogRange};
+use rekindle_browse::{KeyFilter, Selection, printable, printable_json};
+use rekindle_etcd::Revision;
+use rekindle_ops::browse::activity::{Activity, Burst, ChangePoint};
+use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
+use rekindle_ops::browse::objects::{self, KubernetesOptions};
+use rekindle_ops::browse::open::BrowseSource;
+use rekindle_ops::browse::render::key_bytes;
+use rekindle_ops::browse::selector::SelectorOptions;
+use rekindle_ops::browse::suggest::{SourceCommands, with_key};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::text::group_digits;
+use rekindle_os::command::ShellCommand;
+use rekindle_protocol::exit::Code;
+use serde_json::{Value, json};
+
+/// The changes under a prefix.
+struct PrefixHistory<'a> {
+    args: &'a HistoryArgs,
+    commands: SourceCommands,
+    /// The objects that `--namespace` selects.
+    selection: Option<Selection>,
+    bursts: Vec<Burst>,
+    coverage: HistoryReport,
+}
+
+pub(super) fn run(
+    context: &Context,
+    args: &HistoryArgs,
+    source: &BrowseSource,
+) -> Result<(), Failure> {
+    let selection = select_objects(args, source)?;
+    let is_wanted = |key: &[u8]| match &selection {
+        Some(selection) => selection.match_key(key).is_some(),
+        None => key.starts_with(key_bytes(&args.key)),
+    };
+    let (mut activity, mut coverage) = (Activity::default(), HistoryReport::default());
+    if let Some(point) = source.archived() {
+        let listing = point.archive.list()?;
+        let reader = HistoryReader::new(&point.archive, &listing)?;
+        coverage = HistoryReport::of_point(point, &reader, &listing)?;
+        coverage.errors =
+            point.archive.scan_versions(&coverage.timelines, is_wanted, |key, kv, when| {
+                activity.add(key, kv, Some(when));
+            })?;
+    } else {
+        ignore_early_stop(source.for_each_version(&mut |key, kv| {
+            if is_wanted(kv.key) {
+                activity.add(key, kv, None);
+            }
+            Ok(())
+        }))?;
+    }
+    let (commands, bursts) = (args.commands(context), activity.finish());
+    let history = PrefixHistory { args, commands, selection, bursts, coverage };
+    let what = match &args.namespace {
+        Some(namespace) => {
+            format!("no changes found in namespace {}", printable(namespace.as_bytes()))
+        }
+        None => format!("no changes found under {}", printable(key_bytes(&args.key))),
+    };
+    let missing = history.bursts.is_empty().then(|| Failure::new(Code::NotFound, what));
+    history.coverage.check_found(context, args, missing)?;
+    ignore_early_stop(history.print())?;
+    history.coverage.finish(context, args)
+}
+
+/// Returns the objects that the arguments select, if a namespace was given.
+fn select_objects(args: &HistoryArgs, source: &BrowseSource) -> Result<Option<Selection>, Failure> {
+    if args.namespace.is_none() {
+        return Ok(None);
+    }
+    let decoder = KubernetesOptions::from(&args.kubernetes).decoder()?;
+    let targets = match objects::parse_resource_args(std::slice::from_ref(&args.key)) {
+        _ if args.key.is_empty() => Some(Vec::new()),
+        Some(names) => objects::resolve_targets_with_crds(&names, source, &decoder)?,
+        None => None,
+    };
+    let targets = targets.ok_or_else(|| {
+        Failure::usage(format!("unknown resource type {}", printable(key_bytes(&args.key))))
+            .remedy("give a type such as deploy, or '' for all types; for a key prefix, remove -n")
+    })?;
+    let options = SelectorOptions { namespace: args.namespace.clone(), ..Default::default() };
+    options.selection(targets, &decoder).map(Some)
+}
+
+impl PrefixHistory<'_> {
+    fn print(&self) -> Result<(), Halt> {
+        let mut lines = LineWriter::new();
+        match self.args.output.format() {
+            Format::Table => self.print_table(&mut lines)?,
+            Format::Json => lines.write_line(&printable_json(&self.json().to_string()))?,
+            format => {
+                for burst in &self.bursts {
+                    lines.write_line(&format_values(burst, format))?;
+                }
+            }
+        }
+        lines.flush()
+    }
+
+    fn print_table(&self, lines: &mut LineWriter) -> Result<(), Halt> {
+        let row = |[revisions, from, to, created, modified, deleted]: [&str; 6]| {
+            format!("{revisions:>21}  {from:<31} {to:<31} {created:>9} {modified:>9} {deleted:>9}")
+        };
+        lines.write_line(&row(["REVISIONS", "FROM", "TO", "CREATED", "MODIFIED", "DELETED"]))?;
+        let gap_row = |gap: &LogRange| format!("{:>21}  gap: {}", "-", format_gap(gap));
+        let mut gaps = self.coverage.gaps.iter().peekable();
+        for burst in &self.bursts {
+            let (first, last) = (burst.first.revision, burst.last.revision);
+            while let Some(gap) = gaps.next_if(|gap| gap.first <= first) {
+                lines.write_line(&gap_row(gap))?;
+            }
+            let (revisions, to) = match first == last {
+                true => (first.to_string(), "-".to_owned()),
+                false => (format!("{first}-{last}"), format_when(burst.last.time)),
+            };
+            let [created, modified, deleted] = [burst.created, burst.modified, burst.deleted]
+                .map(|count| if count == 0 { "-".to_owned() } else { group_digits(count) });
+            let from = format_when(burst.first.time);
+            lines.write_line(&row([&revisions, &from, &to, &created, &modified, &deleted]))?;
+        }
+        gaps.try_for_each(|gap| lines.write_line(&gap_row(gap)))?;
+        let deletions = || self.bursts.iter().filter(|burst| burst.deleted > 0);
+        let largest = deletions().max_by_key(|burst| (burst.peak, burst.deleted));
+        let newest = deletions().next_back().filter(|burst| Some(*burst) != largest);
+        for (title, burst) in [("Largest", largest), ("Latest", newest)] {
+            let Some(burst) = burst else { continue };
+            lines.write_line(&self.describe_deletion(title, burst))?;
+        }
+        Ok(())
+    }
+
+    fn describe_deletion(&self, title: &str, burst: &Burst) -> String {
+        let mut text = format!(
+            "\n{title} deletion: {} key(s), starting at revision {}",
+            group_digits(burst.deleted),
+            burst.first.revision
+        );
+        if burst.first.time.is_some() {
+            text += &format!(" ({})", format_when(burst.first.time));
+        }
+        match self.suggestions(burst) {
+            Some((_, [diff, undo])) => format!(
+                "{text}\nShow what changed:\n  {diff}\nPlan the restore from just before it:\n  {undo}"
+            ),
+            None => {
+                format!("{text}\nTo restore these keys, use a backup from before that revision.")
+            }
+        }
+    }
+
+    /// Returns the last restore point before a burst, the command that shows the burst's changes,
+    /// and the command that plans to undo them.
+    fn suggestions(&self, burst: &Burst) -> Option<(String, [ShellCommand; 2])> {
+        let previous = Revision::new(burst.first.revision.get() - 1)?;
+        let before = self.coverage.source_at(previous)?;
+        let gap = self.coverage.gap_at(burst.last.revision);
+        let end = gap.map_or(Some(burst.last.revision), |gap| gap.last.later(1));
+        let after = end.and_then(|end| self.coverage.source_at(end))?;
+        let key = self.args.key.to_str()?;
+        let prefix = match self.selection.as_ref().map(Selection::key_filter) {
+            None => key.to_owned(),
+            Some(KeyFilter::Prefixes(all)) if all.len() == 1 => printable(&all[0]),
+            Some(_) => self.args.kubernetes.etcd_prefix.clone(),
+        };
+        let diff = ShellCommand::rekindle("diff").location(&before).location(after);
+        let diff = with_key(self.commands.with_decoding(diff.arg("--summary")), prefix);
+        let plan =
+            |subcommand| ShellCommand::rekindle(subcommand).location(&before).arg("--dry-run");
+        let put_back = self.commands.with_decoding(plan("put-back"));
+        let undo = match &self.args.namespace {
+            Some(namespace) => {
+                put_back.flag("--namespace", namespace).args((!key.is_empty()).then_some(key))
+            }
+            None if key.is_empty() => self.commands.with_access(plan("restore")),
+            None => with_key(put_back.flag("--as", "raw").arg("--prefix"), key),
+        };
+        Some((before, [diff, undo]))
+    }
+
+    fn json(&self) -> Value {
+        let point = |point: ChangePoint| {
+            let (time, is) = time_json(point.time);
+            json!({"revision": point.revision.get(), "time": time, "timeIs": is})
+        };
+        let change = |burst: &Burst| {
+            let mut json = json!({
+                "first": point(burst.first),
+                "last": point(burst.last),
+                "created": burst.created,
+                "modified": burst.modified,
+                "deleted": burst.deleted,
+            });
+            if let Some((before, commands)) = self.suggestions(burst).filter(|_| burst.deleted > 0)
+            {
+                json["sourceBefore"] = before.into();
+                json["commands"] = commands.iter().map(ToString::to_string).collect();
+            }
+            json
+        };
+        let mut json = self.coverage.json();
+        json["prefix"] = printable(key_bytes(&self.args.key)).into();
+        json["namespace"] = json!(self.args.namespace);
+        json["changes"] = self.bursts.iter().map(change).collect();
+        json
+    }
+}
+
+/// Formats a burst for `-w fields` or `-w simple`.
+fn format_values(burst: &Burst, format: Format) -> String {
+    let Burst { created, modified, deleted, .. } = burst;
+    let (first, last) = (burst.first.revision, burst.last.revision);
+    let (from, to) = (format_when(burst.first.time), format_when(burst.last.time));
+    match format {
+        Format::Fields => format!(
+            "\"FirstRevision\" : {first}\n\"LastRevision\" : {last}\n\"FirstTime\" : \"{from}\"\n\
+             \"LastTime\" : \"{to}\"\n\"Created\" : {created}\n\"Modified\" : {modified}\n\
+             \"Deleted\" : {deleted}"
+        ),
+        _ => format!("{first}, {last}, {from}, {to}, {created}, {modified}, {deleted}"),
+    }
+}
