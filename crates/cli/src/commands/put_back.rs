@@ -45,6 +45,16 @@ pub(crate) struct PutBackArgs {
     /// With --as raw, treat each given key as a prefix.
     #[arg(long)]
     pub prefix: bool,
+    /// Output format of the plan and the result.
+    #[arg(
+        short = 'w',
+        long = "write-out",
+        value_enum,
+        value_name = "FORMAT",
+        default_value = "table",
+        help_heading = "Output"
+    )]
+    pub format: PutBackFormat,
     #[command(flatten)]
     pub filter: SelectorArgs,
     #[command(flatten)]
@@ -65,6 +75,15 @@ pub(crate) enum PutBackMethod {
     Manifest,
     /// Write directly to etcd, bypassing all Kubernetes validation.
     Raw,
+}
+
+/// Output format of `put-back`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum PutBackFormat {
+    /// Human-readable text.
+    Table,
+    /// One JSON object with names and field paths, but no values.
+    Json,
 }
 
 impl From<PutBackMethod> for put_back::PutBackMethod {
@@ -88,6 +107,7 @@ impl From<&PutBackArgs> for PutBackOptions {
             kubeconfig,
             context,
             prefix,
+            format,
             filter,
             kubernetes,
             store,
@@ -102,6 +122,7 @@ impl From<&PutBackArgs> for PutBackOptions {
             kubeconfig: kubeconfig.clone(),
             context: context.clone(),
             prefix: *prefix,
+            json: *format == PutBackFormat::Json,
             filter: filter.into(),
             kubernetes: kubernetes.into(),
             store: store.into(),

@@ -118,8 +118,11 @@ fn restores_only_selected_keys_and_objects() {
     let objects = ["/registry/secrets/shop/s", "/registry/configmaps/shop/sealed"];
     scene.assert_back(&objects, &after);
     let after = scene.records();
-    let (code, said) = scene.put_back(&["cm", "-A", "-l=app=web", "--yes"]);
-    assert!(code == Some(0) && said.contains("2 of 2"), "{said}");
+    let snapshot = scene.snapshot();
+    let result = done(scene.words(&snapshot, &["cm", "-A", "-l=app=web", "--yes", "-w=json"]));
+    let result: Value = serde_json::from_str(&result).unwrap();
+    assert_eq!(result["restored"], 2, "{result}");
+    assert_eq!(result["items"][0]["result"], "restored");
     scene.assert_back(&["/registry/configmaps/shop/m", "/registry/configmaps/bank/m"], &after);
 }
 
@@ -236,8 +239,12 @@ fn restores_objects_through_the_api() {
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
 
+    let plan = done(words.iter().chain(&["--dry-run", "-w=json"]));
+    let plan: Value = serde_json::from_str(&plan).unwrap();
+    assert_eq!((&plan["planned"], &plan["restored"]), (&3.into(), &0.into()));
+    assert_eq!(plan["items"][1]["notRestored"], serde_json::json!(["uid", "resourceVersion"]));
     let (code, said) = put_back();
-    assert_eq!(code, Some(0), "{said}");
+    assert!(code == Some(0) && said.contains("Will not be restored:"), "{said}");
     let shop = "/api/v1/namespaces/shop";
     let (secret, owned) = (format!("{shop}/secrets/owner"), format!("{shop}/configmaps/owned"));
     assert_eq!(kept.lock().unwrap().written, [shop, &secret, &owned], "each after what it needs");

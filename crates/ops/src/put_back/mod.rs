@@ -4,13 +4,16 @@
 //! are skipped and reported. Nothing is deleted, and an interrupted run can be repeated.
 
 mod api;
+mod omissions;
 mod raw;
+mod report;
 
 use crate::browse::halt::ignore_early_stop;
 use crate::browse::objects::{self, KubernetesOptions};
 use crate::browse::open::{BrowseOptions, BrowseSource};
 use crate::browse::render::format_change;
 use crate::browse::selector::SelectorOptions;
+use crate::browse::suggest::SourceCommands;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
@@ -21,6 +24,7 @@ use rekindle_browse::{
 };
 use rekindle_k8s::{Object, ObjectKey, Resource, to_yaml};
 use rekindle_protocol::exit::Code;
+use report::{Item, Outcome, Report};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -45,6 +49,8 @@ pub struct PutBackOptions {
     pub context: Option<String>,
     /// Treat each key as a prefix.
     pub prefix: bool,
+    /// Print the plan and the result as one JSON object.
+    pub json: bool,
     /// Further criteria for the objects.
     pub filter: SelectorOptions,
     /// How objects are decoded.
@@ -55,6 +61,20 @@ pub struct PutBackOptions {
     pub access: BrowseOptions,
     /// Escape control characters in printed manifests, as a terminal requires.
     pub escape_manifests: bool,
+}
+
+impl PutBackOptions {
+    /// Advice for objects or keys that the backup lacks.
+    fn list_remedy(&self, context: &Context) -> String {
+        let commands = SourceCommands {
+            source: self.source.clone(),
+            store: self.store.clone(),
+            access: self.access.clone(),
+            kubernetes: self.kubernetes.clone(),
+            context: context.clone(),
+        };
+        format!("list the contents of the backup with `{}`", commands.list_keys())
+    }
 }
 
 /// Method used to restore the objects.
@@ -74,6 +94,10 @@ pub fn run(context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
         return Err(Failure::usage("no objects to restore were specified").remedy(
             "pass objects such as `deploy/web -n shop`, or only `-n shop` for a whole namespace",
         ));
+    }
+    if options.json && options.way == PutBackMethod::Manifest {
+        return Err(Failure::usage("-w json cannot be combined with --as manifest")
+            .remedy("remove -w json to print manifests, or use --dry-run -w json for the plan"));
     }
     if options.way != PutBackMethod::Raw {
         options.access.check_connect_flags(&[])?;
@@ -146,12 +170,11 @@ impl BackupObjects {
         };
         let mut objects = read_objects(context, source, &selection, &selection.key_filter())?;
         objects.retain(|_, object| selection.matches_labels(Some(object)));
-        ensure_all_in_backup(&selection, objects.keys())?;
+        let remedy = options.list_remedy(context);
+        ensure_all_in_backup(&selection, objects.keys(), &remedy)?;
         if objects.is_empty() {
             return Err(Failure::new(Code::NotFound, "no matching objects found in the backup")
-                .remedy(
-                    "list the objects with `rekindle get`, or select another namespace with -n",
-                ));
+                .remedy(format!("{remedy}, or select another namespace with -n")));
         }
         let mut resources: Vec<Resource> = Resource::built_in().collect();
         resources.extend(objects::custom_resources(source, &selection.decoder)?);
@@ -217,7 +240,7 @@ impl BackupObjects {
             let metadata = value.get_mut("metadata").and_then(Value::as_object_mut);
             metadata.map(|fields| fields.remove("ownerReferences"));
             let text = format!("---\n{}", to_yaml(&value));
-            context.print(&if options.escape_manifests {
+            context.print_data(&if options.escape_manifests {
                 printable_text(text.as_bytes())
             } else {
                 text
@@ -225,7 +248,13 @@ impl BackupObjects {
         };
         let steps = self.request().plan(&BTreeMap::new());
         let checked = ensure_none_skipped(&steps);
+        let item = |step: &ObjectStep| {
+            let omissions = omissions::of_manifest(step, &self.objects[&step.key]);
+            Item::new(format_object_key(&step.key), step.action.clone(), omissions)
+        };
+        let items = steps.iter().map(item).collect();
         steps.into_iter().try_for_each(print)?;
+        Report { context, options, target: String::new(), items }.show_omissions();
         checked
     }
 
@@ -260,18 +289,26 @@ impl BackupObjects {
         let steps = request.plan(&current);
         let (todo, plan) = plan_text(&steps, &current);
         let plan = format!("Plan for {}:\n{plan}", api.server);
+        let item = |step: &ObjectStep| {
+            let (stored, live) = (&self.objects[&step.key], current.get(&step.key));
+            let omissions = omissions::of_step(step, stored, live);
+            Item::new(format_object_key(&step.key), step.action.clone(), omissions)
+        };
+        let items = steps.iter().map(item).collect();
+        let mut report = Report { context, options, target: api.server.clone(), items };
+        report.show_plan(&plan)?;
         if options.dry_run {
-            return context.print(&plan);
+            return report.finish(Ok(()));
         }
-        context.show(&plan);
+        let mut result = Ok(());
         if todo > 0 {
             if !options.yes {
-                context.confirm(&format!("Objects that will be written: {todo}."))?;
+                result = context.confirm(&format!("Objects that will be written: {todo}."));
             }
-            PlanExecutor { api, request, current, written: 0, skipped: Vec::new() }
-                .execute(context, &steps, todo)?;
+            let executor = PlanExecutor { api, request, current, written: 0, skipped: Vec::new() };
+            result = result.and_then(|()| executor.execute(&mut report, &steps, todo));
         }
-        ensure_none_skipped(&steps)
+        report.finish(result.and_then(|()| ensure_none_skipped(&steps)))
     }
 }
 
@@ -311,11 +348,6 @@ fn read_objects(
     Ok(objects)
 }
 
-/// Prints the name of a restored object. A closed standard output does not stop the restore.
-fn print_restored_name(context: &Context, name: &str) {
-    let _ = context.print(&format!("{name}\n"));
-}
-
 /// Formats an object's identity as kubectl arguments.
 fn format_object_key(key: &ObjectKey) -> String {
     let group = key.group.as_ref().map(|group| format!(".{group}")).unwrap_or_default();
@@ -327,6 +359,7 @@ fn format_object_key(key: &ObjectKey) -> String {
 fn ensure_all_in_backup<'a>(
     selection: &Selection,
     objects: impl Iterator<Item = &'a ObjectKey>,
+    remedy: &str,
 ) -> Result<(), Failure> {
     // Several API groups can have a resource with the same name.
     let present: BTreeSet<(&str, &str)> =
@@ -337,17 +370,16 @@ fn ensure_all_in_backup<'a>(
         .filter(|it| !present.contains(it))
         .map(|(resource, name)| printable(format!("{resource}/{name}").as_bytes()))
         .collect();
-    if present.is_empty() { Ok(()) } else { ensure_none_missing(missing) }
+    if present.is_empty() { Ok(()) } else { ensure_none_missing(missing, remedy) }
 }
 
-fn ensure_none_missing(missing: BTreeSet<String>) -> Result<(), Failure> {
+fn ensure_none_missing(missing: BTreeSet<String>, remedy: &str) -> Result<(), Failure> {
     if missing.is_empty() {
         return Ok(());
     }
     let missing: Vec<String> = missing.into_iter().collect();
     let what = format!("{} not found in the backup; nothing was restored", missing.join(", "));
-    Err(Failure::new(Code::NotFound, what)
-        .remedy("list the contents of the backup with `rekindle get` or `rekindle keys`"))
+    Err(Failure::new(Code::NotFound, what).remedy(remedy))
 }
 
 /// Fails if any object was skipped because it is undecodable or still being deleted, so that a
@@ -455,11 +487,11 @@ struct PlanExecutor<'a> {
 impl PlanExecutor<'_> {
     fn execute(
         mut self,
-        context: &Context,
+        report: &mut Report<'_>,
         steps: &[ObjectStep],
         todo: usize,
     ) -> Result<(), Failure> {
-        for step in steps {
+        for (index, step) in steps.iter().enumerate() {
             let written = self.write(step).map_err(|failure| {
                 let progress_note = format!(
                     "restored {} of {todo} objects; run the command again to restore the rest",
@@ -476,21 +508,23 @@ impl PlanExecutor<'_> {
             match written {
                 None => {}
                 Some(WriteOutcome::Done(object)) => {
-                    print_restored_name(context, &name);
+                    report.record(index, Outcome::Restored);
                     self.written += 1;
                     self.current.insert(step.key.clone(), object);
                 }
                 Some(WriteOutcome::Conflict) => {
+                    report.record(index, Outcome::Conflict);
                     self.skipped.push(format!(
                         "{name}: modified in the cluster after the plan was created"
                     ));
                 }
                 Some(WriteOutcome::Rejected(message)) => {
+                    report.record(index, Outcome::Rejected);
                     self.skipped.push(format!("{name}: {message}"));
                 }
             }
         }
-        context.info(format!("restored {} of {todo} objects", self.written));
+        report.context.info(format!("restored {} of {todo} objects", self.written));
         if self.skipped.is_empty() {
             return Ok(());
         }

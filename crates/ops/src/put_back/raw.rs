@@ -1,9 +1,11 @@
 //! Restores keys directly into etcd. Each key has its own transaction, which succeeds only if the
 //! key is unchanged since planning.
 
+use super::omissions::{LEASE, REVISIONS};
+use super::report::{Item, Outcome, Report};
 use super::{
     PutBackOptions, build_selection, ensure_all_in_backup, ensure_none_missing, format_object_key,
-    print_restored_name, skipped_text,
+    skipped_text,
 };
 use crate::access::cluster::{connect, explain};
 use crate::browse::halt::{Halt, ignore_early_stop};
@@ -13,8 +15,8 @@ use crate::browse::render::key_bytes;
 use crate::context::Context;
 use crate::error::Failure;
 use rekindle_browse::{
-    Entry, KeyFilter, Keyspace, Namespaces, RestoreScope, Selection, SkipReason, printable,
-    skip_reason,
+    Entry, KeyFilter, Keyspace, Namespaces, ObjectAction, RestoreScope, Selection, SkipReason,
+    printable, skip_reason,
 };
 use rekindle_client::{Client, Compare, CompareIs, Op, Put, Txn};
 use rekindle_protocol::exit::Code;
@@ -30,15 +32,27 @@ struct KeyWrite {
     mod_revision: i64,
 }
 
+impl KeyWrite {
+    fn item(&self) -> Item {
+        let action = match self.mod_revision {
+            0 => ObjectAction::Create,
+            _ => ObjectAction::Update(Vec::new()),
+        };
+        let lease = (self.backup_entry.lease != 0).then_some(LEASE);
+        Item::new(printable(&self.key), action, lease.into_iter().chain([REVISIONS]).collect())
+    }
+}
+
 pub(super) fn run(
     context: &Context,
     options: &PutBackOptions,
     source: &BrowseSource,
 ) -> Result<(), Failure> {
-    let (backup, current) = read_selected(context, options, source)?;
+    let mut skipped = Vec::new();
+    let (backup, current) = read_selected(context, options, source, &mut skipped)?;
     if backup.is_empty() {
         return Err(Failure::new(Code::NotFound, "no matching keys found in the backup").remedy(
-            "list the keys with `rekindle keys`, or add --prefix to match keys by prefix",
+            format!("{}, or add --prefix to match keys by prefix", options.list_remedy(context)),
         ));
     }
     let steps = plan_writes(backup, &current);
@@ -47,10 +61,8 @@ pub(super) fn run(
         connect(context, &options.access.connect)?.client,
     );
     let client = context.calls()?.wait(client)?.disconnected();
-    let mut plan = match client.members().first() {
-        Some(member) => format!("Plan for {}:\n", member.endpoint()),
-        None => String::new(),
-    };
+    let target = client.members().first().map(|member| member.endpoint().to_string());
+    let mut plan = target.as_ref().map(|it| format!("Plan for {it}:\n")).unwrap_or_default();
     for step in &steps {
         let (message, name) =
             (if step.mod_revision == 0 { "create" } else { "update" }, printable(&step.key));
@@ -64,13 +76,11 @@ pub(super) fn run(
     if steps.is_empty() {
         plan += "nothing to restore\n";
     }
-    if options.dry_run {
-        context.print(&plan)?;
-    } else {
-        context.show(&plan);
-    }
+    let items = steps.iter().map(KeyWrite::item).chain(skipped).collect();
+    let mut report = Report { context, options, target: target.unwrap_or_default(), items };
+    report.show_plan(&plan)?;
     if steps.is_empty() {
-        return Ok(());
+        return report.finish(Ok(()));
     }
     let decoder = options.kubernetes.decoder()?;
     if steps.iter().any(|step| decoder.key(&step.key).is_some()) {
@@ -79,20 +89,23 @@ pub(super) fn run(
                    and their owner references keep the old UIDs",
         );
     }
-    if options.dry_run {
-        return Ok(());
+    let mut result = Ok(());
+    if !options.dry_run {
+        if !options.yes {
+            result = context.confirm(&format!("Keys that will be written: {}.", steps.len()));
+        }
+        result = result.and_then(|()| apply_writes(&mut report, &client, &steps));
     }
-    if !options.yes {
-        context.confirm(&format!("Keys that will be written: {}.", steps.len()))?;
-    }
-    apply_writes(context, &client, &steps)
+    report.finish(result)
 }
 
-/// Returns the selected keys from the backup and from the running cluster.
+/// Returns the selected keys from the backup and from the running cluster. Adds the objects that
+/// are left out to `skipped`.
 fn read_selected(
     context: &Context,
     options: &PutBackOptions,
     source: &BrowseSource,
+    skipped: &mut Vec<Item>,
 ) -> Result<(Entries, Entries), Failure> {
     let typed: BTreeSet<Vec<u8>> = options.what.iter().map(|key| key_bytes(key).to_vec()).collect();
     let are_keys = options.prefix || typed.iter().any(|key| key.starts_with(b"/"));
@@ -107,7 +120,7 @@ fn read_selected(
             .remedy("use `rekindle recover` or `rekindle restore` to restore a whole cluster"));
     }
     if !are_keys && let Some(selection) = build_selection(options, source)? {
-        let objects = read_object_keys(context, options, source, &selection)?;
+        let objects = read_object_keys(context, options, source, &selection, skipped)?;
         // An argument that matches no object may be a key that looks like one, such as job/42.
         if !objects.0.is_empty() || options.filter.is_set() {
             return Ok(objects);
@@ -124,7 +137,10 @@ fn read_selected(
     };
     if !backup.is_empty() {
         let missing = typed.iter().filter(|typed| !exists(typed));
-        ensure_none_missing(missing.map(|typed| printable(typed)).collect())?;
+        ensure_none_missing(
+            missing.map(|typed| printable(typed)).collect(),
+            &options.list_remedy(context),
+        )?;
     }
     let current = read_current(context, options, &backup)?;
     Ok((backup, current))
@@ -149,6 +165,7 @@ fn read_object_keys(
     options: &PutBackOptions,
     source: &BrowseSource,
     selection: &Selection,
+    skipped: &mut Vec<Item>,
 ) -> Result<(Entries, Entries), Failure> {
     let key_filter = selection.key_filter();
     let namespace = match &selection.namespaces {
@@ -171,13 +188,14 @@ fn read_object_keys(
         let why = why.filter(|reason| *reason != SkipReason::Unreadable);
         let is_selected = selection.matches_labels(object.as_ref());
         if let Some(reason) = why.filter(|_| is_selected) {
+            skipped.push(Item::new(printable(key), ObjectAction::Skip(reason), Vec::new()));
             left.entry(reason).or_default().push(format_object_key(&named));
         }
         is_selected && why.is_none()
     });
     context.show(&skipped_text(&left));
     let named: Vec<_> = backup.keys().filter_map(|key| selection.match_key(key)).collect();
-    ensure_all_in_backup(selection, named.iter())?;
+    ensure_all_in_backup(selection, named.iter(), &options.list_remedy(context))?;
     let current = read_current(context, options, &backup)?;
     Ok((backup, current))
 }
@@ -208,10 +226,17 @@ fn plan_writes(backup: Entries, current: &Entries) -> Vec<KeyWrite> {
     backup.into_iter().filter_map(differs).collect()
 }
 
-fn apply_writes(context: &Context, client: &Client, steps: &[KeyWrite]) -> Result<(), Failure> {
+fn apply_writes(
+    report: &mut Report<'_>,
+    client: &Client,
+    steps: &[KeyWrite],
+) -> Result<(), Failure> {
+    let context = report.context;
     let calls = context.calls()?;
     let (mut done, mut changed) = (0, Vec::new());
-    for KeyWrite { key, backup_entry: backup, mod_revision: seen } in steps {
+    for (index, KeyWrite { key, backup_entry: backup, mod_revision: seen }) in
+        steps.iter().enumerate()
+    {
         let value = backup.value.as_deref().unwrap_or_default().to_vec();
         let unchanged = Compare::mod_revision(key.to_vec(), CompareIs::Equal, *seen);
         let txn = Txn::new().when(unchanged).then(Op::Put(Put::new(key.to_vec(), value)));
@@ -227,9 +252,10 @@ fn apply_writes(context: &Context, client: &Client, steps: &[KeyWrite]) -> Resul
             _ => failure.append(&progress_note),
         })?;
         if written.succeeded {
-            print_restored_name(context, &printable(key));
+            report.record(index, Outcome::Restored);
             done += 1;
         } else {
+            report.record(index, Outcome::Conflict);
             changed.push(printable(key));
         }
     }
