@@ -48,7 +48,10 @@ impl Manifest {
         let now = current_manifest_path(path);
         let size = std::fs::metadata(&now).map_err(io)?.len();
         if size > MAX_MANIFEST_BYTES {
-            return Err(invalid_manifest_error(path, "the file is larger than the limit of 1.0 MB"));
+            return Err(invalid_manifest_error(
+                path,
+                "the file is larger than the limit of 1.0 MB",
+            ));
         }
         Self::parse(path, &std::fs::read_to_string(&now).map_err(io)?)
     }
