@@ -62,6 +62,8 @@ pub struct MemberHealth {
     pub id: Option<String>,
     /// The endpoint that was checked.
     pub endpoint: Option<String>,
+    /// URLs for other members. Empty if the endpoint belongs to no listed member.
+    pub peer_urls: Vec<String>,
     /// Whether the member answered a linearizable read.
     pub serves: bool,
     /// Whether the member's health is unknown because this host has no endpoint for it.

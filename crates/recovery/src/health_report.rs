@@ -6,6 +6,7 @@ use crate::health::{
 };
 use rekindle_ops::report::{Output, Tone};
 use rekindle_ops::text;
+use rekindle_os::text::{escape_controls, escape_controls_in_lines};
 use rekindle_protocol::health::{self as json, HealthReport, MemberHealth};
 
 const COLUMNS: [&str; 10] = [
@@ -43,7 +44,19 @@ pub(crate) fn finding_sign(finding: &Finding) -> &'static str {
 
 /// `NAME: ` for a finding about one member, else empty.
 pub(crate) fn member_prefix(finding: &Finding) -> String {
-    finding.member.as_ref().map(|member| format!("{member}: ")).unwrap_or_default()
+    finding
+        .member
+        .as_ref()
+        .map(|member| format!("{}: ", escape_controls(member)))
+        .unwrap_or_default()
+}
+
+/// A finding's description, escaped. Only a list of candidates has lines of its own.
+pub(crate) fn finding_text(finding: &Finding) -> String {
+    match finding.name {
+        "AmbiguousLatest" => escape_controls_in_lines(&finding.what).into_owned(),
+        _ => escape_controls(&finding.what).into_owned(),
+    }
 }
 
 /// The members, findings and verdict of a check. `history` adds which members count as failed.
@@ -75,15 +88,18 @@ pub(crate) fn health_report(
     out.highlight("unreachable", Tone::Bad);
     for finding in findings {
         let (sign, member) = (finding_sign(finding), member_prefix(finding));
-        out.text +=
-            &format!("{sign} {member}{}\n   what to do: {}\n", finding.what, finding.remedy);
+        out.text += &format!(
+            "{sign} {member}{}\n   what to do: {}\n",
+            finding_text(finding),
+            finding.remedy
+        );
     }
     for member in observed.members.iter().filter(|member| member.is_unchecked) {
         out.text += &format!(
             "note: {} was not checked, because it cannot be reached at {} from this host ({}). To check it, add one of its \
              endpoints to --endpoints or to the configuration.\n",
-            member.label(),
-            member.client_urls.join(", "),
+            escape_controls(&member.label()),
+            escape_controls(&member.client_urls.join(", ")),
             member
                 .probes
                 .iter()
@@ -160,7 +176,7 @@ fn member_row(
         (true, false) => "follower",
     };
     vec![
-        member.label(),
+        escape_controls(&member.label()).into_owned(),
         or_dash(best.map(|probe| probe.endpoint.clone())),
         latency,
         or_dash(status.map(|status| status.version.clone())),
@@ -208,7 +224,7 @@ fn finding_json(finding: &Finding) -> json::Finding {
         severity: severity.to_owned(),
         member: finding.member.clone(),
         what: finding.what.clone(),
-        remedy: finding.remedy.to_owned(),
+        remedy: finding.remedy.clone(),
     }
 }
 
@@ -219,6 +235,7 @@ fn member_json(member: &ObservedMember, history: Option<&HealthHistory>) -> Memb
         name: member.name.clone(),
         id: member.id.map(|id| format!("{id:x}")),
         endpoint: best.map(|probe| probe.endpoint.clone()),
+        peer_urls: member.peer_urls.clone(),
         serves: member.is_serving(),
         unchecked: member.is_unchecked,
         votes: member.is_voter,

@@ -116,8 +116,18 @@ impl Browser {
 
     /// Saves a screenshot of the page, cut off at 3,000 pixels.
     pub fn picture(&self, path: &Path) -> Result<()> {
-        let size =
-            self.run("return [innerWidth, Math.min(3000, document.documentElement.scrollHeight)]")?;
+        self.picture_of_height("Math.min(3000, document.documentElement.scrollHeight)", path)
+    }
+
+    /// Saves a screenshot that ends just below the first element that matches `selector`.
+    pub fn picture_down_to(&self, selector: &str, path: &Path) -> Result<()> {
+        let bottom = format!("document.querySelector('{selector}').getBoundingClientRect().bottom");
+        self.picture_of_height(&format!("Math.ceil(scrollY + {bottom}) + 16"), path)
+    }
+
+    /// Saves a screenshot whose height is the value of a JavaScript expression.
+    fn picture_of_height(&self, height: &str, path: &Path) -> Result<()> {
+        let size = self.run(&format!("return [innerWidth, {height}]"))?;
         let clip = json!({ "x": 0, "y": 0, "width": size[0], "height": size[1], "scale": 1 });
         let wanted = json!({ "clip": clip, "captureBeyondViewport": true });
         let taken = self.devtools("Page.captureScreenshot", &wanted)?;

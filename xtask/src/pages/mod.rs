@@ -3,6 +3,7 @@
 
 mod browser;
 pub mod rate;
+mod screenshots;
 
 use std::fs;
 use std::path::Path;
@@ -22,7 +23,7 @@ pub const COMMAND: Command = Command {
     name: "pages",
     summary: "Test every dashboard page in Chromium",
     help: "
-Usage: cargo xtask pages
+Usage: cargo xtask pages [--screenshots]
 
 Serves 200 simulated clusters and visits every page with Chromium, at phone, laptop and desktop widths,
 in the light and dark themes. Screenshots are saved in target/pages. The command fails if:
@@ -31,6 +32,9 @@ in the light and dark themes. Screenshots are saved in target/pages. The command
 - a page exceeds 200 KiB, paints 300 ms later than a blank page, shifts its layout, or overflows
 - the API's p99 latency exceeds 50 ms at 200 requests per second
 - schemathesis gets a response that does not match the OpenAPI description
+
+With --screenshots, it only saves each page in both themes, healthy and in an outage, and the
+README's picture as target/pages/dashboard.png. Copy that picture to docs/.
 
 Requires Debian's chromium and chromium-driver, and installs them if run as root.",
     run,
@@ -49,9 +53,9 @@ const JUMP_MAX: f64 = 0.01;
 /// Timeout for the page to show the result of an action.
 const SHOWS_WITHIN: Duration = Duration::from_secs(30);
 
-/// Screenshot name and path of each page. They cover a healthy cluster, one with an alert, and one
-/// with unreadable archives.
-const PAGES: [(&str, &str); 17] = [
+/// Screenshot name and path of each page. They cover a healthy cluster, one with an alert, one with
+/// unreadable archives, and one in an outage.
+const PAGES: [(&str, &str); 24] = [
     ("fleet", "/"),
     ("well", "/clusters/cluster-001"),
     ("urgent", "/clusters/cluster-030"),
@@ -68,22 +72,56 @@ const PAGES: [(&str, &str); 17] = [
     ("drills", "/clusters/cluster-001/drills"),
     ("members", "/clusters/cluster-001/members"),
     ("storage", "/clusters/cluster-001/storage"),
+    ("outage", "/clusters/cluster-002"),
+    ("outage-points", "/clusters/cluster-002/points"),
+    ("outage-inside", "/clusters/cluster-002/inside?prefix=/registry/"),
+    ("outage-records", "/clusters/cluster-002/records"),
+    ("outage-drills", "/clusters/cluster-002/drills"),
+    ("outage-members", "/clusters/cluster-002/members"),
+    ("outage-storage", "/clusters/cluster-002/storage"),
     ("fault", "/clusters/none"),
+];
+/// Pages in the default configuration, which has no users. None of their links may be refused.
+const NO_USERS_PAGES: [(&str, &str); 2] = [
+    ("no-users-points", "/clusters/cluster-001/points"),
+    ("no-users-inside", "/clusters/cluster-001/inside"),
 ];
 
 fn run(mut args: Parser) -> Result<ExitCode> {
-    if let Some(arg) = args.next()? {
-        return Err(arg.unexpected().into());
+    let mut only_screenshots = false;
+    while let Some(arg) = args.next()? {
+        match arg {
+            lexopt::Arg::Long("screenshots") => only_screenshots = true,
+            _ => return Err(arg.unexpected().into()),
+        }
     }
     packages::install(&PACKAGES)?;
-    let axe = fs::read_to_string(tools::folder("axe-core")?.join("axe.min.js"))?;
     let program = checkout::build_example("rekindle-agent", "fleet")?;
     let interrupt = Interrupt::listen()?;
     let folder = tempfile::tempdir()?;
     let pictures = checkout::root().join("target/pages");
     fs::create_dir_all(&pictures)?;
-    let (agent, url, token) = serve(&program, folder.path(), "200", &interrupt)?;
     let browser = Browser::start(folder.path(), &interrupt)?;
+    let faults = match only_screenshots {
+        true => screenshots::save_all(&browser, &program, folder.path(), &pictures, &interrupt)
+            .map(|()| Vec::new()),
+        false => check_all(&browser, &program, folder.path(), &pictures, &interrupt),
+    }?;
+    println!("screenshots are in {}", pictures.display());
+    faults.iter().for_each(|fault| println!("FAULT {fault}"));
+    Ok(if faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Runs every check, and returns the problems found.
+fn check_all(
+    browser: &Browser,
+    program: &Path,
+    folder: &Path,
+    pictures: &Path,
+    interrupt: &Interrupt,
+) -> Result<Vec<String>> {
+    let axe = fs::read_to_string(tools::folder("axe-core")?.join("axe.min.js"))?;
+    let (agent, url, token) = serve(program, folder, &["200"], interrupt)?;
     browser.look(1024, false)?;
     // Warm up the browser, because its first page load is much slower.
     for _ in 0..2 {
@@ -92,10 +130,10 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     let blank = browser.wait_for(MEASURE)?["paint"].as_f64().unwrap_or_default();
     println!("baseline first paint: {blank:.0} ms; a page may take {PAINT_MS_MAX:.0} ms longer");
     let paint_max = blank + PAINT_MS_MAX;
-    let visit = Visit { browser: &browser, axe: &axe, pictures: &pictures, paint_max };
+    let visit = Visit { browser, axe: &axe, pictures, paint_max };
     browser.open(&url)?;
     let mut faults = visit.page("sign-in")?;
-    sign_in(&browser, &token, &interrupt)?;
+    sign_in(browser, &token, interrupt)?;
     for (name, path) in PAGES {
         interrupt.check()?;
         browser.open(&format!("{url}{path}"))?;
@@ -109,8 +147,8 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     browser.open(&format!("{url}{month}"))?;
     faults.extend(visit.page("points-month")?);
     browser.look(1024, false)?;
-    faults.extend(use_controls(&browser, &url, &interrupt)?);
-    sign_in(&browser, &token, &interrupt)?;
+    faults.extend(use_controls(browser, &url, interrupt)?);
+    sign_in(browser, &token, interrupt)?;
     for path in ["/api/v1/status", "/api/v1/clusters"] {
         let took = rate::slowest_of_most(&url, path, &token)?;
         println!(
@@ -120,19 +158,22 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         faults.extend((took > ANSWER_MAX).then(|| format!("{path}: {took:?}")));
     }
     // Use only clusters with readable archives, because schemathesis treats a 503 as a failure.
-    let (well, its_url, token) = serve(&program, folder.path(), "13", &interrupt)?;
+    let (well, its_url, token) = serve(program, folder, &["13"], interrupt)?;
     faults.extend(conforms(&its_url, &token)?);
     drop(well);
     // An open page must report that the agent has stopped.
     drop(agent);
-    shows(&browser, &interrupt, "#connection", "No connection")?;
-    let (_agent, url, token) = serve(&program, folder.path(), "0", &interrupt)?;
+    shows(browser, interrupt, "#connection", "No connection")?;
+    let (_agent, url, token) = serve(program, folder, &["0"], interrupt)?;
     browser.open(&url)?;
-    sign_in(&browser, &token, &interrupt)?;
+    sign_in(browser, &token, interrupt)?;
     faults.extend(visit.page("none")?);
-    println!("screenshots are in {}", pictures.display());
-    faults.iter().for_each(|fault| println!("FAULT {fault}"));
-    Ok(if faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let (_agent, url, _) = serve(program, folder, &["2", "--no-users"], interrupt)?;
+    for (name, path) in NO_USERS_PAGES {
+        browser.open(&format!("{url}{path}"))?;
+        faults.extend(visit.page(name)?);
+    }
+    Ok(faults)
 }
 
 /// Runs schemathesis with valid and invalid requests against the OpenAPI description. Returns its
@@ -150,16 +191,18 @@ fn conforms(url: &str, token: &str) -> Result<Option<String>> {
     Ok((!said.status.success()).then_some(text))
 }
 
-/// Starts the example server with `count` clusters. Returns the process, its URL and a token.
+/// Starts the example server with the number of clusters and other arguments. Returns the process,
+/// its URL and a token.
 fn serve(
     program: &Path,
     folder: &Path,
-    count: &str,
+    args: &[&str],
     interrupt: &Interrupt,
 ) -> Result<(Background, String, String)> {
     let mut command = Process::new(program);
-    command.args([count, "127.0.0.1:0"]).env("TMPDIR", folder);
-    let mut agent = Background::start(command, &folder.join(format!("fleet-{count}.log")))?;
+    command.args(args).arg("127.0.0.1:0").env("TMPDIR", folder);
+    let mut agent =
+        Background::start(command, &folder.join(format!("fleet-{}.log", args.concat())))?;
     let line = agent.wait_for("http://", interrupt)?;
     let (url, token) = line.split_once("/ ").context("the example server did not print a token")?;
     Ok((agent, url.to_owned(), token.to_owned()))
@@ -255,6 +298,9 @@ fn use_controls(browser: &Browser, url: &str, interrupt: &Interrupt) -> Result<V
     browser.run("document.getElementById('slider').focus()")?;
     browser.press(&LEFT.repeat(50))?;
     check("select a time with the slider", shows(browser, interrupt, ".moment h2", "Restore to"));
+    browser.run("document.querySelector('.deletions a').focus()")?;
+    browser.press(ENTER)?;
+    check("select a deletion", shows(browser, interrupt, ".moment h2", "Restore to revision"));
     browser.open(&format!("{cluster}/records"))?;
     browser.run("document.getElementById('outcome').focus()")?;
     browser.press(&format!("f{TAB}{TAB}{TAB}"))?;

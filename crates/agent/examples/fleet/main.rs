@@ -1,9 +1,11 @@
 //! Serves the dashboard for simulated clusters, for screenshots and measurements. Each cluster has
 //! one restore point per minute for 30 days, and some clusters have alerts.
 //!
-//! Run `cargo run -p rekindle-agent --example fleet -- COUNT [ADDRESS]`. The printed token has all
-//! roles.
+//! Run `cargo run -p rekindle-agent --example fleet -- COUNT [ADDRESS] [--no-users]`. The printed
+//! token has all roles. `cluster-002` has lost its quorum.
 
+mod activity;
+mod cluster_health;
 mod inside;
 
 use jiff::{SignedDuration, Timestamp};
@@ -18,12 +20,13 @@ use rekindle_agent::state::{
 use rekindle_archive::Store;
 use rekindle_config::Config;
 use rekindle_os::child::ChildOutput;
-use rekindle_protocol::health::{HealthReport, MemberHealth};
 use serde_json::json;
 use std::path::Path;
 use std::sync::Arc;
 
 const MINUTES: i64 = 30 * 24 * 60;
+/// The flag that selects the default configuration, in which nobody signs in.
+const NO_USERS: &str = "--no-users";
 const TOKEN: &str = "made-up-0123456789";
 const ACCESS: &str =
     "access: [{name: carol, token: made-up-0123456789, roles: [operate, readSecrets]}]";
@@ -86,7 +89,14 @@ fn remember(state: &Path, cluster: &str) -> Result<(), Box<dyn std::error::Error
     let store = Store::directory(&own)?;
     let drill = json!({ "booted": true, "revision": 5_180_000, "seconds": 6.3, "restoreSeconds": 2.1,
         "verdict": "OK", "level": "drilled", "hash": 3_141_592_653_u32, "probes": [{"prefix": "/registry/pods/", "keys": 90}] });
-    put(&store, &record(cluster, "drill-main", 190, drill))?;
+    for day in 0..30 {
+        let mut run = record(cluster, "drill-main", 190 + 1440 * day, drill.clone());
+        if day == 4 {
+            (run.outcome, run.output) = (Outcome::Failed, None);
+            run.reason = Some("cannot read from object storage: timed out".to_owned());
+        }
+        put(&store, &run)?;
+    }
     let mut failed = record(cluster, "verify-main", 2000, json!({}));
     failed.outcome = Outcome::Failed;
     failed.reason = Some(
@@ -112,6 +122,7 @@ fn cluster(name: &str, points: &Arc<ArchivePoints>) -> ClusterState {
     let mut state = ClusterState {
         cluster: config.ok().flatten().map(Arc::new),
         capture: Some(CaptureState::new(ago(MINUTES))),
+        activity: Arc::clone(&activity::MONTH),
         ..ClusterState::default()
     };
     for place in ["backups", "far"].map(|bucket| format!("s3://{bucket}/{name}")) {
@@ -135,22 +146,7 @@ fn cluster(name: &str, points: &Arc<ArchivePoints>) -> ClusterState {
     state.jobs.insert("drill-main".to_owned(), drill);
     let read = json!({ "verdict": "OK", "level": "read", "restorePointsGood": 43_200 });
     state.jobs.insert("verify-main".to_owned(), job(name, "verify-main", 2000, read));
-    let member = |number: u64| MemberHealth {
-        name: format!("m{number}"),
-        version: Some("3.6.16".to_owned()),
-        serves: true,
-        read_seconds: Some(0.002),
-        revision: Some(5_185_000),
-        raft_index: Some(6_000_000 + number),
-        applied_index: Some(6_000_000),
-        db_size: Some(800 << 20),
-        db_size_in_use: Some(410 << 20),
-        ..MemberHealth::default()
-    };
-    let members = (1..=3).map(member).collect();
-    state.health.report =
-        HealthReport { voters: 3, serving: 3, quorum: 2, members, ..HealthReport::default() };
-    state.health.checked_at = Some(ago(0));
+    cluster_health::make_healthy(&mut state);
     state
 }
 
@@ -189,17 +185,19 @@ fn wrong(agent_state: &mut AgentState, name: &str, kind: usize) {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let mut args = std::env::args().skip(1);
+    let mut args = std::env::args().skip(1).filter(|arg| arg != NO_USERS);
     let count: usize = args.next().as_deref().unwrap_or("200").parse()?;
     let listen = args.next().as_deref().unwrap_or("127.0.0.1:8379").parse()?;
     let points = Arc::new(points());
     let mut agent_state = AgentState::new(ago(MINUTES));
-    agent_state.http = Arc::new(serde_saphyr::from_str(ACCESS)?);
+    if !std::env::args().any(|arg| arg == NO_USERS) {
+        agent_state.http = Arc::new(serde_saphyr::from_str(ACCESS)?);
+    }
     let state = std::env::temp_dir().join(format!("rekindle-fleet-{}", std::process::id()));
     for number in 0..count {
         let name = format!("cluster-{number:03}");
         std::fs::create_dir_all(state.join("clusters").join(&name))?;
-        if number < 2 {
+        if number < 3 {
             remember(&state, &name)?;
         }
         let mut made_up = cluster(&name, &points);
@@ -209,6 +207,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             made_up.listings.values_mut().for_each(|it| {
                 *it = ArchiveListing { failure: denied.clone(), ..ArchiveListing::default() };
             });
+        }
+        if number == 2 {
+            agent_state.alerts.extend(cluster_health::lose_quorum(&name, &mut made_up));
         }
         if number % 23 == 7 {
             wrong(&mut agent_state, &name, number % 3);

@@ -4,7 +4,7 @@ use super::Server;
 use super::member::Member;
 use super::request::ApiRequest;
 use super::response::Reply;
-use super::restore_commands::{Command, RestoreSource};
+use super::restore_commands::{ClusterCommands, Command};
 use crate::jobs::records::{self, Outcome, Record};
 use crate::monitor::overview::{self, ClusterView, Standing};
 use crate::state::alert::Alarm;
@@ -204,6 +204,16 @@ impl Server {
         })
     }
 
+    /// Builds commands for the cluster in the request path. Returns `None` if the agent has not
+    /// started working on the cluster.
+    pub(super) fn suggest<T>(
+        &self,
+        req: &ApiRequest,
+        build: impl FnOnce(ClusterCommands<'_>) -> Option<T>,
+    ) -> Result<Option<T>, Reply> {
+        self.with_cluster(req, |_, state| ClusterCommands::new(self, state).and_then(build))
+    }
+
     /// Returns the requested archive with its listing time and restore points. Defaults to the
     /// archive with the newest restore point.
     pub(super) fn select_archive(
@@ -359,18 +369,17 @@ pub(super) fn moment_view(
     at: Option<Timestamp>,
 ) -> Result<Option<MomentView>, Reply> {
     let Some(restorable) = points.at(at.unwrap_or(Timestamp::MAX)) else { return Ok(None) };
+    let selected = super::activity::selected_deletion(server, req, points)?;
+    let exact = selected.and_then(|it| Some((it.point?, it.deletion.revision_before)));
     let (restorable, commands) = server.with_cluster(req, |_, state| {
         let around = state.capture.as_ref().map(|capture| capture.revisions_around(restorable.at));
-        let members = state.health.report.members.iter().map(|member| member.name.clone());
-        let members: Vec<_> = members.filter(|name| !name.is_empty()).collect();
-        let source = state.cluster.as_ref().map(|cluster| RestoreSource {
-            config: &server.settings.config,
-            cluster,
-            archive,
-            is_encrypted: points.is_encrypted,
-            members: &members,
-        });
-        let commands = source.map(|source| source.commands(at)).unwrap_or_default();
+        let commands = ClusterCommands::new(server, state);
+        if let Some((point, revision)) = exact {
+            let commands = commands.map(|it| it.restore_point(archive, Some(&point)));
+            let restorable = Restorable { revision, revision_max: revision, ..restorable };
+            return (restorable, commands.unwrap_or_default());
+        }
+        let commands = commands.map(|it| it.restore(archive, at)).unwrap_or_default();
         (restorable.narrowed_to(around.unwrap_or_default()), commands)
     })?;
     Ok(Some(MomentView { restorable, commands }))
@@ -394,7 +403,7 @@ pub(super) fn members_view(server: &Server, req: &ApiRequest) -> Result<MembersV
     server.with_cluster(req, |_, state| MembersView {
         at: state.health.checked_at,
         failure: state.health.failure.as_ref().map(|(_, why)| why.clone()),
-        members: state.health.report.members.iter().map(Member::from).collect(),
+        members: Member::all_of(&state.health.report),
         compared: state.capture.as_ref().and_then(|capture| capture.last_hash_check.clone()),
         next: state.health.needed_action.as_ref().map(|(_, next)| next.clone()),
     })

@@ -1,7 +1,7 @@
 //! The part of a member's health that the API and the dashboard show.
 
 use jiff::Timestamp;
-use rekindle_protocol::health::MemberHealth;
+use rekindle_protocol::health::{HealthReport, MemberHealth};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,16 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Member {
     /// Name of the member. Empty if the member has never started.
     pub name: String,
+    /// Member ID, in hexadecimal.
+    pub id: Option<String>,
+    /// The endpoint that was checked.
+    pub endpoint: Option<String>,
+    /// Whether the member is the leader.
+    pub leader: bool,
+    /// Whether the member is a learner, which does not vote.
+    pub learner: bool,
+    /// Error of the status request or of the read.
+    pub error: Option<String>,
     /// etcd version of the member.
     pub version: Option<String>,
     /// Whether the member answered a linearizable read.
@@ -38,10 +48,20 @@ pub(super) struct Member {
     pub clock_ahead_seconds: Option<f64>,
 }
 
-impl From<&MemberHealth> for Member {
-    fn from(member: &MemberHealth) -> Self {
+impl Member {
+    /// Returns the members in a health report.
+    pub(super) fn all_of(report: &HealthReport) -> Vec<Self> {
+        report.members.iter().map(|member| Self::new(member, report)).collect()
+    }
+
+    fn new(member: &MemberHealth, report: &HealthReport) -> Self {
         Self {
             name: member.name.clone(),
+            id: member.id.clone(),
+            endpoint: member.endpoint.clone(),
+            leader: member.id.is_some() && member.id == report.leader,
+            learner: !member.votes && !member.peer_urls.is_empty(),
+            error: member.error.clone(),
             version: member.version.clone(),
             serves: member.serves,
             unchecked: member.unchecked,

@@ -6,6 +6,7 @@
 //! Invariants: an anonymous request never causes a request to a cluster or a storage backend, and
 //! no request restores or deletes anything.
 
+mod activity;
 mod api;
 mod auth;
 mod browse;
@@ -154,6 +155,11 @@ async fn handle(server: &Arc<Server>, peer: &Peer, request: Request) -> Reply {
     let (head, body) = request.into_parts();
     let found = routes::find(&head.method, head.uri.path());
     let needs = found.as_ref().map_or(AccessLevel::Role(Role::View), |(route, _)| route.access);
+    // Without users, a page of backup contents explains how to enable it. The API refuses.
+    let is_page =
+        found.as_ref().is_ok_and(|(route, _)| matches!(route.handler, Handler::BlockingPage(_)));
+    let is_disabled = is_page && needs == AccessLevel::NamedUser && !server.rules().requires_auth();
+    let needs = if is_disabled { AccessLevel::Role(Role::View) } else { needs };
     let principal = match needs {
         AccessLevel::Open => Principal::default(),
         _ => match server.authorize(peer, &head.headers, &head.method, needs, now) {
@@ -166,13 +172,16 @@ async fn handle(server: &Arc<Server>, peer: &Peer, request: Request) -> Reply {
         Err(reply) => return reply,
     };
     let Ok(body) = to_bytes(body, BODY_MAX).await else {
-        return Reply::error(413, "the request body is too large", "send at most 16 KiB");
+        return Reply::error(413, "the request body is too large", "send at most 16 kB");
     };
     let cookie = header_text(&head.headers, "cookie").map(str::to_owned);
     let req = ApiRequest::new(&head.uri, &body, cluster, principal);
     let is_proxied = head.headers.contains_key(header::FORWARDED);
     let req =
         ApiRequest { peer_ip: peer.address, cookie, has_tls: peer.has_tls, is_proxied, ..req };
+    if is_disabled {
+        return pages::browsing_disabled(server, &req).unwrap_or_else(|reply| reply);
+    }
     server.audit(route, &req);
     let request = Request::from_parts(head, body);
     if let Some(reply) = proxy::forward(server, route, &req, request).await {

@@ -1,14 +1,20 @@
-//! Builds the restore commands that the dashboard shows for a cluster, archive and time.
+//! Builds the commands that the dashboard shows, for the current state of a cluster.
 
-use crate::text::{command_line, format_rfc3339};
+use super::Server;
+use crate::state::ClusterState;
+use crate::state::known_members::KnownMember;
+use crate::text::format_rfc3339;
 use jiff::Timestamp;
 use rekindle_config::{Archive, Cluster};
+use rekindle_os::command::ShellCommand;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::path::Path;
 
 /// Placeholder for the private key file, whose path only the user knows.
 const IDENTITY_PLACEHOLDER: &str = "IDENTITY-FILE";
+/// The value of `--host` for the host on which the command runs.
+const LOCAL_HOST: &str = "here";
 
 /// A command line with its description.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -19,114 +25,239 @@ pub(super) struct Command {
     pub command: String,
 }
 
-/// The configured archive that the commands read from.
+/// Builds commands for one cluster. They run on the agent's host.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RestoreSource<'a> {
-    pub config: &'a Path,
-    pub cluster: &'a Cluster,
-    pub archive: &'a Archive,
-    /// Whether the archive is encrypted, so that reading it requires a private key.
-    pub is_encrypted: bool,
-    /// Names of the cluster's members. Empty if unknown.
-    pub members: &'a [String],
+pub(super) struct ClusterCommands<'a> {
+    config: &'a Path,
+    /// Name of the agent's host.
+    host: &'a str,
+    cluster: &'a Cluster,
+    state: &'a ClusterState,
 }
 
-impl RestoreSource<'_> {
-    /// Returns the commands that restore the state at `at`, or the newest restore point if `at` is
-    /// `None`.
-    pub(super) fn commands(&self, at: Option<Timestamp>) -> Vec<Command> {
-        let at = at.map_or_else(|| "latest".to_owned(), format_rfc3339);
-        let point = format!("{}@{at}", self.archive.place);
-        let whole = |does, args: &[&str]| Command { does, command: self.command_line(args) };
-        let hosts = self.host_flags();
-        let mut recover = vec!["recover", &*point];
-        recover.extend(hosts.iter().map(|host| &**host));
-        let look = [&*recover, &["--dry-run"]].concat();
-        vec![
-            whole(
-                "Preview the recovery and the data that would be lost. This changes nothing.",
-                &look,
+impl<'a> ClusterCommands<'a> {
+    /// Returns `None` until the agent starts working on the cluster.
+    pub(super) fn new(server: &'a Server, state: &'a ClusterState) -> Option<Self> {
+        let (config, host) = (&*server.settings.config, &*server.settings.host);
+        Some(Self { config, host, cluster: state.cluster.as_ref()?, state })
+    }
+
+    /// Adds the flags that select the configuration and the cluster.
+    pub(super) fn configured(&self, command: ShellCommand) -> ShellCommand {
+        command.flag("--config", self.config.display()).flag("--config-cluster", &self.cluster.name)
+    }
+
+    /// Adds the flags that a command needs to read `archive`.
+    pub(super) fn reading(&self, archive: &Archive, command: ShellCommand) -> ShellCommand {
+        let listed = self.state.listings.get(&archive.place).and_then(|it| it.points.as_ref());
+        let is_encrypted = listed.is_some_and(|(_, points)| points.is_encrypted);
+        let lacks_key = is_encrypted && archive.identities.is_empty();
+        self.configured(
+            command.optional_flag("--identity", lacks_key.then_some(IDENTITY_PLACEHOLDER)),
+        )
+    }
+
+    /// Returns a subcommand whose only argument is the archive with this name.
+    pub(super) fn on_archive(&self, subcommand: &'static str, name: &str) -> Option<ShellCommand> {
+        let archive = self.cluster.archives.iter().find(|archive| archive.name == name)?;
+        Some(self.reading(archive, ShellCommand::rekindle(subcommand).location(&archive.place)))
+    }
+
+    /// Returns `rekindle recover` for a backup location, with every host of the cluster.
+    pub(super) fn recover(&self, source: Option<&str>) -> ShellCommand {
+        let command =
+            source.into_iter().fold(ShellCommand::rekindle("recover"), ShellCommand::location);
+        let command = command.args(self.hosts().iter().map(|host| format!("--host={host}")));
+        match self.state.health.outage() {
+            Some(_) => command,
+            None => command.arg("--allow-healthy-cluster"),
+        }
+    }
+
+    /// Returns the commands that restore the state at `at`, or the newest state if `at` is `None`.
+    pub(super) fn restore(&self, archive: &Archive, at: Option<Timestamp>) -> Vec<Command> {
+        self.restore_point(archive, at.map(format_rfc3339).as_deref())
+    }
+
+    /// Like [`Self::restore`], for a restore point in the form that follows the `@`.
+    pub(super) fn restore_point(&self, archive: &Archive, at: Option<&str>) -> Vec<Command> {
+        let point = format!("{}@{}", archive.place, at.unwrap_or("latest"));
+        let shown =
+            |does, command| Command { does, command: self.reading(archive, command).to_string() };
+        let on_point = |subcommand| ShellCommand::rekindle(subcommand).location(&point);
+        let is_down = self.state.health.outage().is_some();
+        let (source, does) = match (is_down, at) {
+            // Without a point, `recover` prefers the members' own data if it is newer.
+            (true, None) => (
+                &archive.place,
+                "Recover the cluster from the members' data or from this backup, whichever loses \
+                 less. The command prints its plan and asks for confirmation.",
             ),
-            whole(
-                "Recover the entire cluster. The command prints its plan and asks for \
-                 confirmation.",
-                &recover,
+            (true, Some(_)) => (
+                &point,
+                "Recover the entire cluster to this time, even if a member has newer data. The \
+                 command prints its plan and asks for confirmation.",
             ),
-            whole(
+            (false, _) => (
+                &point,
+                "Roll back the entire cluster. --allow-healthy-cluster lets the command stop a \
+                 cluster that is serving requests and discard every later write. The command \
+                 prints its plan and asks for confirmation.",
+            ),
+        };
+        // `@latest` alone would keep the data of a running cluster.
+        let from = (!is_down && at.is_none()).then_some("backup");
+        let recover = self.recover(Some(source)).optional_flag("--from", from);
+        let preview = "Preview the recovery and the data that would be lost. This changes nothing.";
+        let mut commands =
+            vec![shown(preview, recover.clone().arg("--dry-run")), shown(does, recover)];
+        if !is_down {
+            commands.push(shown(
                 "Restore deleted Kubernetes objects: an entire namespace, or only named objects \
                  such as deploy/web. Other objects are not changed.",
-                &["put-back", &point, "--namespace", "NAMESPACE"],
-            ),
-            whole(
-                "Restore one member's data directory, from which etcd can start.",
-                &["restore", &point, "--data-dir", "DIRECTORY"],
-            ),
-            whole(
-                "Export this restore point as a snapshot file, for etcdutl or for inspection.",
-                &["archive", "export", &point, "snapshot.db"],
-            ),
-        ]
+                on_point("put-back").flag("--namespace", "NAMESPACE"),
+            ));
+        }
+        commands.push(shown(
+            "Restore one member's data directory, from which etcd can start.",
+            on_point("restore").flag("--data-dir", "restored.etcd"),
+        ));
+        commands.push(shown(
+            "Export this restore point as a snapshot file, for etcdutl or for inspection.",
+            on_point("archive export").arg("snapshot.db"),
+        ));
+        commands
     }
 
-    /// Formats a shell command, adding the flags needed to open the archive.
-    pub(super) fn command_line(&self, args: &[&str]) -> String {
-        let (config, name) = (self.config.display().to_string(), &*self.cluster.name);
-        let mut args: Vec<_> = ["rekindle"].iter().chain(args).copied().collect();
-        if self.is_encrypted && self.archive.identities.is_empty() {
-            args.extend(["--identity", IDENTITY_PLACEHOLDER]);
-        }
-        args.extend(["--config", &config, "--config-cluster", name]);
-        command_line(&args)
+    /// Returns the `--host` value of each member. Empty if the only member runs on this host.
+    fn hosts(&self) -> Vec<String> {
+        let members = self.members();
+        let address = |member: &KnownMember| ssh_host(member.peer_urls.first()?).map(str::to_owned);
+        let host = |member: &KnownMember| {
+            let own = address(member);
+            let is_shared = members.iter().filter(|other| address(other) == own).count() > 1;
+            let is_loopback = matches!(own.as_deref(), Some("localhost" | "127.0.0.1" | "::1"));
+            match own {
+                _ if self.is_local(member) || (is_loopback && !is_shared) => LOCAL_HOST.to_owned(),
+                // A shared address does not identify a member, but an ssh alias can.
+                _ if is_shared && is_host_name(&member.name) => member.name.clone(),
+                own => own.unwrap_or_else(|| "HOST".to_owned()),
+            }
+        };
+        let hosts: Vec<_> = members.iter().map(host).collect();
+        if hosts == [LOCAL_HOST] { Vec::new() } else { hosts }
     }
 
-    /// Returns `--host` flags with placeholders, because only the user knows the members' SSH host
-    /// names.
-    fn host_flags(&self) -> Vec<String> {
-        if self.members.len() < 2 {
-            return Vec::new();
+    /// The last known members, or else those that the configuration implies.
+    fn members(&self) -> Vec<KnownMember> {
+        let known = &self.state.health.known_members;
+        let member = |name: &str, urls: &[String]| KnownMember {
+            name: name.to_owned(),
+            peer_urls: urls.to_vec(),
+        };
+        match &self.cluster.unattended {
+            _ if !known.is_empty() => known.clone(),
+            Some(recovery) => {
+                recovery.hosts.iter().map(|it| member(&it.name, &it.peer_urls)).collect()
+            }
+            None => self.cluster.endpoints.chunks(1).map(|endpoint| member("", endpoint)).collect(),
         }
-        let others = self.members.iter().skip(1).map(|name| format!("--host=HOST-OF-{name}"));
-        std::iter::once("--host=here".to_owned()).chain(others).collect()
     }
+
+    fn is_local(&self, member: &KnownMember) -> bool {
+        match &self.cluster.member {
+            Some(local) => member.peer_urls.iter().any(|url| local.peer_urls.contains(url)),
+            // kubeadm names each member after its host.
+            None => member.name == self.host,
+        }
+    }
+}
+
+/// Extracts the host from a URL or endpoint, in the form that ssh accepts.
+fn ssh_host(url: &str) -> Option<&str> {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let host = match rest.strip_prefix('[') {
+        Some(rest) => rest.split(']').next(),
+        None => rest.split([':', '/']).next(),
+    };
+    host.filter(|host| is_host_name(host))
+}
+
+/// Whether ssh reads `text` as a host, and not as an option or a user.
+fn is_host_name(text: &str) -> bool {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || ".-_:".contains(letter);
+    !text.is_empty() && !text.starts_with('-') && text.chars().all(is_allowed)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::ArchiveListing;
+    use crate::state::restore_points::ArchivePoints;
     use rekindle_config::Config;
+    use rekindle_protocol::health::Finding;
+    use std::sync::Arc;
+
+    /// Returns the commands for an encrypted archive and members with these names and peer URLs.
+    fn commands(members: &[(&str, &str)], is_down: bool, at: &str) -> Vec<String> {
+        let yaml = "clusters:\n- {name: prod, endpoints: ['a:1', 'b:1'], archives: [{place: '/my backup'}]}\n";
+        let cluster = &Config::parse(yaml).unwrap().clusters[0];
+        let mut state = ClusterState::default();
+        let points = ArchivePoints { is_encrypted: true, ..ArchivePoints::default() };
+        let points = Some((Timestamp::UNIX_EPOCH, Arc::new(points)));
+        state.listings.insert(
+            "/my backup".to_owned(),
+            ArchiveListing { points, ..ArchiveListing::default() },
+        );
+        for (name, url) in members {
+            let (name, peer_urls) = ((*name).to_owned(), vec![(*url).to_owned()]);
+            state.health.known_members.push(KnownMember { name, peer_urls });
+        }
+        let lost = Finding { name: "NoQuorum".to_owned(), ..Finding::default() };
+        state.health.report.findings.extend(is_down.then_some(lost));
+        let commands =
+            ClusterCommands { config: Path::new("/c.yaml"), host: "cp1", cluster, state: &state };
+        let commands = commands.restore(&cluster.archives[0], at.parse().ok());
+        commands.into_iter().map(|shown| shown.command).collect()
+    }
 
     #[test]
-    fn commands_name_cluster_and_archive() {
-        let yaml =
-            "clusters:\n- {name: prod, endpoints: ['h:1'], archives: [{place: '/my backup'}]}\n";
-        let config = Config::parse(yaml).unwrap();
-        let cluster = &config.clusters[0];
-        let members = ["m1", "m2"].map(str::to_owned);
-        let source = RestoreSource {
-            config: Path::new("/etc/rekindle/config.yaml"),
-            cluster,
-            archive: &cluster.archives[0],
-            is_encrypted: true,
-            members: &members,
-        };
-        let rendered = source.commands("2026-11-20T10:00:00.5Z".parse().ok());
-        let rendered: Vec<_> = rendered.iter().map(|it| &*it.command).collect();
-        let also =
-            "--identity IDENTITY-FILE --config /etc/rekindle/config.yaml --config-cluster prod";
-        let point = "'/my backup@2026-11-20T10:00:00Z'";
-        let recover =
-            "rekindle recover '/my backup@2026-11-20T10:00:00Z' --host=here --host=HOST-OF-m2";
+    fn commands_fit_the_state_of_the_cluster() {
+        let members = [("cp1", "https://10.0.0.1:2380"), ("cp2", "https://[fd00::2]:2380")];
+        let also = "--identity IDENTITY-FILE --config /c.yaml --config-cluster prod";
+        let (point, hosts) = ("'/my backup@2026-11-20T10:00:00Z'", "--host=here --host=fd00::2");
         assert_eq!(
-            rendered,
+            commands(&members, false, "2026-11-20T10:00:00.5Z"),
             [
-                format!("{recover} --dry-run {also}"),
-                format!("{recover} {also}"),
-                format!("rekindle put-back {point} --namespace NAMESPACE {also}"),
-                format!("rekindle restore {point} --data-dir DIRECTORY {also}"),
                 format!(
-                    "rekindle archive export '/my backup@2026-11-20T10:00:00Z' snapshot.db {also}"
+                    "rekindle recover {point} {hosts} --allow-healthy-cluster --dry-run {also}"
                 ),
+                format!("rekindle recover {point} {hosts} --allow-healthy-cluster {also}"),
+                format!("rekindle put-back {point} --namespace NAMESPACE {also}"),
+                format!("rekindle restore {point} --data-dir restored.etcd {also}"),
+                format!("rekindle archive export {point} snapshot.db {also}"),
             ]
+        );
+        assert!(commands(&members, false, "")[1].contains(" --from backup "));
+        let down = commands(&members, true, "");
+        assert_eq!(down[1], format!("rekindle recover '/my backup' {hosts} {also}"));
+        assert!(!down.concat().contains("put-back"));
+    }
+
+    #[test]
+    fn every_member_has_a_host() {
+        let check = |members: &[(&str, &str)], want: &[&str]| {
+            let command = commands(members, true, "").remove(1);
+            let hosts: Vec<_> =
+                command.split(' ').filter_map(|it| it.strip_prefix("--host=")).collect();
+            assert_eq!(hosts, want, "{members:?}");
+        };
+        check(&[], &["a", "b"]);
+        check(&[("default", "http://localhost:2380")], &[]);
+        check(&[("far", "http://far.example:2380")], &["far.example"]);
+        check(
+            &[("m0", "http://h:1"), ("-m1", "http://h:2"), ("m2", "http://-h:3")],
+            &["m0", "h", "HOST"],
         );
     }
 }

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 #[path = "../../examples/fleet/inside.rs"]
 mod inside;
+mod timeline;
 mod tls;
 
 /// A running test server, with its state and captured log lines.
@@ -214,6 +215,14 @@ fn local_anonymous_client_may_only_view() {
             AccessLevel::Role(Role::View) | AccessLevel::Open | AccessLevel::Anonymous => {
                 [200, 303]
             }
+            AccessLevel::NamedUser if !route.path.starts_with("/api/") => {
+                assert!(body.contains("Add a user to see inside backups"), "{body}");
+                assert!(
+                    !body.contains("/registry/configmaps") && !body.contains("colour"),
+                    "{body}"
+                );
+                [200, 200]
+            }
             AccessLevel::Role(_) | AccessLevel::NamedUser => [403, 403],
         };
         assert!(want.contains(&status), "{}: {status} {body}", route.path);
@@ -223,6 +232,30 @@ fn local_anonymous_client_may_only_view() {
     }
     let (status, ..) = send_request(&served, "DELETE", "/clusters/prod", &[], "");
     assert_eq!(status, 405);
+}
+
+#[test]
+fn an_outage_is_one_card_with_the_cause_and_a_command() {
+    let served = serve("{}");
+    let report = serde_json::json!({
+        "members": [
+            {"name": "a", "id": "a1", "peerUrls": ["http://10.0.0.1:2380"], "dbSize": 50, "dbSizeQuota": 200},
+            {"name": "b", "id": "b2", "peerUrls": ["http://10.0.0.2:2380"], "error": "refused"},
+        ],
+        "findings": [{"name": "NoQuorum", "what": "the quorum is lost"}],
+    });
+    let thresholds = crate::state::health::HealthThresholds { failure: 1, success: 1 };
+    served.shared.with_cluster("prod", |state| {
+        state.health.apply_report(serde_json::from_value(report).unwrap(), now(), thresholds);
+    });
+    for path in ["/clusters/prod", "/clusters/prod/members"] {
+        let page = send_request(&served, "GET", path, &[], "").2;
+        let first = page.split("<section").nth(1).unwrap();
+        for want in ["The quorum is lost", "--host=10.0.0.1", "--host=10.0.0.2", "--dry-run"] {
+            assert!(first.contains(want), "{want}: {first}");
+        }
+        assert!(path.ends_with("prod") || (page.contains("b2") && page.contains("25%")), "{page}");
+    }
 }
 
 /// Invalid parameters return a 4xx status, never a server error.

@@ -1,5 +1,6 @@
 //! Tracks the health of a cluster's members across repeated runs of `rekindle check`.
 
+use super::known_members::{self, KnownMember};
 use jiff::Timestamp;
 use rekindle_protocol::health::{Finding, HealthReport, Next};
 use std::collections::BTreeMap;
@@ -42,6 +43,8 @@ pub struct Health {
     pub needed_action: Option<(Timestamp, Next)>,
     /// Reason why an automatic repair was skipped or failed.
     pub repair_blocker: Option<String>,
+    /// The last known member list. A check that finds no list does not clear it.
+    pub known_members: Vec<KnownMember>,
 }
 
 impl Health {
@@ -93,7 +96,17 @@ impl Health {
         if self.needed_action.is_none() {
             self.repair_blocker = None;
         }
+        let listed = known_members::listed_in(&report);
+        if !listed.is_empty() {
+            self.known_members = listed;
+        }
         (self.report, self.checked_at, self.failure) = (report, Some(now), None);
+    }
+
+    /// The cause of the outage, if the last completed check found no member that serves requests.
+    pub(crate) fn outage(&self) -> Option<&Finding> {
+        let is_cause = |finding: &&Finding| matches!(&*finding.name, "NoQuorum" | "Unreached");
+        self.report.findings.iter().find(is_cause)
     }
 
     /// Records that the health check could not run.

@@ -3,6 +3,7 @@
 
 mod away;
 mod check;
+mod dashboard;
 mod defragment;
 mod discovery;
 mod drills;
@@ -20,5 +21,6 @@ mod samples;
 mod schedules;
 mod several;
 mod snapshots;
+mod supervision;
 mod terminal;
 mod told;

@@ -3,18 +3,19 @@
 
 use super::parts::{absolute_time, command, table};
 use super::{Page, Part};
+use crate::http::Server;
 use crate::http::browse::{
     ArchiveBrowser, Change, Difference, Differences, History, Key, Keys, Prefix, Prefixes, Sum,
     Version, parse_object_key, parse_output,
 };
 use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
-use crate::http::{Server, restore_commands};
 use crate::text::{bytes, format_rfc3339, group_digits};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use maud::{Markup, html};
 use rekindle_config::Role;
+use rekindle_os::command::ShellCommand;
 use serde_json::Value;
 
 /// Maximum number of keys listed in a comparison. The totals still cover all keys.
@@ -87,6 +88,36 @@ pub(in crate::http) fn differences(server: &Server, request: &ApiRequest) -> Res
         @if from.is_some() { (found.or_else(inline_error)?) } @else { p { "Choose the start time of the comparison." } }
     };
     Ok(page(request, "Changes", html))
+}
+
+/// Explains how to enable the pages that read backups, which only configured users may see.
+pub(in crate::http) fn browsing_disabled(
+    server: &Server,
+    request: &ApiRequest,
+) -> Result<Reply, Reply> {
+    if server.settings.remote_agents.is_none() {
+        server.with_cluster(request, |_, _| ())?;
+    }
+    let html = html! {
+        section .verdict .unknown {
+            h1 { "Add a user to see inside backups" }
+            p { "Backup contents, changes, and the plans of restores and prunes are shown only to \
+                 users who sign in, because any process on this host can open the dashboard. No \
+                 user is configured." }
+            h2 { "1. Create a token" }
+            (command(&ShellCommand::new("openssl").args(["rand", "-hex", "24"])))
+            h2 { "2. Add a user to " code { (server.settings.config.display()) } }
+            pre tabindex="0" { "http:\n  access:\n  - {name: admin, token: TOKEN}" }
+            p { "To keep the token out of the configuration, write it to a file and use "
+                code { "token: 'file:PATH'" } ". An encrypted archive also needs its private key in "
+                code { "identities" } "." }
+            h2 { "3. Reload the agent, then sign in with the token" }
+            (command(&ShellCommand::new("systemctl").args(["reload", "rekindle"])))
+            p { "Without systemd, send SIGHUP to the agent. From then on, the whole dashboard and \
+                 its API require a token." }
+        }
+    };
+    Ok(super::render_page(server, request, page(request, "Backup contents", html)))
 }
 
 fn page(request: &ApiRequest, what: &str, html: Markup) -> Page {
@@ -234,19 +265,10 @@ fn put_back_command(
     let group = object.group.map(|group| format!(".{group}")).unwrap_or_default();
     let name = format!("{}{group}/{}", object.resource, object.name);
     let source = browser.source("at")?;
-    let namespace = object.namespace.iter().flat_map(|it| ["-n", it]);
-    let args: Vec<_> = ["put-back", &*source, &*name].into_iter().chain(namespace).collect();
-    let typed = server.with_cluster(browser.request, |_, state| {
-        let cluster = state.cluster.as_ref()?;
-        let source = restore_commands::RestoreSource {
-            config: &server.settings.config,
-            cluster,
-            archive: &browser.archive,
-            is_encrypted: state.restore_points(&browser.archive.place)?.1.is_encrypted,
-            members: &[],
-        };
-        Some(source.command_line(&args))
-    })?;
+    let put_back = ShellCommand::rekindle("put-back").location(source).location(name);
+    let put_back = put_back.optional_flag("-n", object.namespace);
+    let typed =
+        server.suggest(browser.request, |it| Some(it.reading(&browser.archive, put_back)))?;
     Ok(html! { @if let Some(typed) = typed {
         h2 { "Restore this version" }
         p .quiet { "The command prints its plan and asks for confirmation." }

@@ -1,8 +1,10 @@
 //! The Overview and Members pages of a cluster.
 
 use super::super::{Server, api};
-use super::parts::{absolute_time, age, alert_list, command, status_class, table};
-use super::{Page, Part};
+use super::parts::{
+    absolute_time, advice, age, alert_list, capitalize, command, status_class, table,
+};
+use super::{Page, Part, outage, trends};
 use crate::http::member::Member;
 use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
@@ -12,6 +14,8 @@ use crate::text::{bytes, group_digits};
 use jiff::Timestamp;
 use maud::{Markup, html};
 use rekindle_config::Role;
+use rekindle_os::command::ShellCommand;
+use std::sync::Arc;
 
 /// Names of the alerts that the Members page shows.
 const MEMBER_ALERTS: [&str; 6] =
@@ -21,12 +25,20 @@ const MEMBER_ALERTS: [&str; 6] =
 pub(in super::super) fn cluster(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
     let (view, jobs) = (api::cluster_view(server, request)?, api::job_views(server, request)?);
     let rendered_at = request.rendered_at;
+    let (verdict, alarms) = match outage::card(server, request, &view)? {
+        Some(card) => (card, outage::collapsed_alerts(&view.alarms, rendered_at)),
+        None => (verdict(&view, rendered_at), alert_list(&view.alarms, rendered_at)),
+    };
+    let series = server.with_cluster(request, |_, state| Arc::clone(&state.trends))?;
+    let backup_now = ShellCommand::rekindle("agent backup-now --wait");
+    let backup_now = server.suggest(request, |it| Some(it.configured(backup_now)))?;
     let parts = vec![
-        Part { id: "verdict", html: verdict(&view, rendered_at) },
-        Part { id: "alarms", html: alert_list(&view.alarms, rendered_at) },
+        Part { id: "verdict", html: verdict },
+        Part { id: "alarms", html: alarms },
+        Part { id: "trends", html: trends::charts(&series, request.now) },
         Part { id: "destinations", html: destinations(&view, rendered_at) },
         Part { id: "proofs", html: verifications_section(&view.proofs, rendered_at) },
-        Part { id: "jobs", html: jobs_table(&jobs, &view, request) },
+        Part { id: "jobs", html: jobs_table(&jobs, &view, request, backup_now) },
     ];
     Ok(Page { title: view.name, tab: Some(""), parts })
 }
@@ -116,7 +128,12 @@ fn verifications_section(proofs: &[Proof], rendered_at: Timestamp) -> Markup {
     }
 }
 
-fn jobs_table(jobs: &[api::JobView], view: &ClusterView, request: &ApiRequest) -> Markup {
+fn jobs_table(
+    jobs: &[api::JobView],
+    view: &ClusterView,
+    request: &ApiRequest,
+    backup_now: Option<ShellCommand>,
+) -> Markup {
     let (rendered_at, may) = (request.rendered_at, request.principal.has_role(Role::Operate));
     let head = ["Job", "Next run", "Last success", "Status"];
     let state = |job: &api::JobView| match (job.running, job.outcome) {
@@ -149,8 +166,10 @@ fn jobs_table(jobs: &[api::JobView], view: &ClusterView, request: &ApiRequest) -
     html! {
         (table("Scheduled jobs", &head, jobs.iter().map(row).collect()))
         @if let Some(job) = wanted { p role="status" { strong { (job.name) " was queued." } " The job history will show the result." } }
-        @if !may { p .quiet { "To take a backup before an upgrade, run this command on the \
-                               agent's host: " code { "rekindle agent backup-now --wait --config-cluster " (view.name) } } }
+        @if let Some(backup_now) = backup_now.filter(|_| !may) {
+            p .quiet { "To take a backup before an upgrade, run this command on the agent's host:" }
+            (command(&backup_now))
+        }
     }
 }
 
@@ -165,11 +184,18 @@ pub(in super::super) fn run(server: &Server, request: &ApiRequest) -> Result<Rep
 pub(in super::super) fn members(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
     let view = api::members_view(server, request)?;
     let findings = api::cluster_view(server, request)?;
+    let card = outage::card(server, request, &findings)?;
     let mut wrong = findings.alarms;
     wrong.retain(|alarm| MEMBER_ALERTS.contains(&alarm.name));
+    let alarms = match card {
+        Some(_) => outage::collapsed_alerts(&wrong, request.rendered_at),
+        None => alert_list(&wrong, request.rendered_at),
+    };
+    let next = view.next.as_ref().and_then(|next| next.command.as_deref());
     let told = html! {
+        @if let Some(card) = &card { (card) }
         section {
-            h1 { "Members" }
+            @if card.is_none() { h1 { "Members" } }
             @match (view.at, &view.failure) {
                 (_, Some(why)) => p .wrong { "Cannot check the health of the members: " (why) },
                 (Some(at), None) => p .quiet { "Last health check: " (age(at, request.rendered_at)) },
@@ -179,50 +205,68 @@ pub(in super::super) fn members(server: &Server, request: &ApiRequest) -> Result
             @if let Some((at, said)) = &view.compared {
                 p { "Last consistency check (HashKV): " (said) ", " (age(*at, request.rendered_at)) "." }
             }
-            @if let Some(next) = view.next.as_ref().and_then(|next| next.command.as_deref()) {
-                p { "Recommended action:" }
-                (command(next))
+            @if let Some(next) = next.filter(|_| card.is_none()) {
+                p { strong { "Next action: " } (advice(&capitalize(next))) }
             }
         }
     };
     let head = [
-        "Name",
+        "Name and ID",
+        "Endpoint",
         "Status",
-        "etcd version",
+        "Version",
         "Revision",
-        "Unapplied entries",
-        "Database size",
-        "Size in use",
+        "Quota use",
         "Read latency",
         "Certificate expiry",
     ];
     let rows = view.members.iter().map(|it| member_row(it, request.rendered_at)).collect();
     let parts = vec![
         Part { id: "told", html: told },
-        Part { id: "alarms", html: alert_list(&wrong, request.rendered_at) },
+        Part { id: "alarms", html: alarms },
         Part { id: "members", html: table("Member status", &head, rows) },
     ];
     Ok(Page { title: format!("Members of {}", findings.name), tab: Some("/members"), parts })
 }
 
 fn member_row(member: &Member, rendered_at: Timestamp) -> Vec<Markup> {
-    let size = |size: Option<u64>| size.map_or("–".to_owned(), bytes);
     let behind = member.raft_index.zip(member.applied_index);
-    let behind =
-        behind.and_then(|(last, applied)| i64::try_from(last.saturating_sub(applied)).ok());
-    let in_use = member.db_size_in_use.zip(member.db_size.filter(|size| *size > 0));
+    let behind = behind.map(|(last, applied)| last.saturating_sub(applied));
     vec![
-        html! { strong { @if member.name.is_empty() { "not started" } @else { (member.name) } } },
-        html! { @if member.serves { span .state .well { "Healthy" } } @else if member.unchecked { span .state .unknown { "Not checked" } } @else { span .state .bad { "Unhealthy" } } },
-        html! { (member.version.as_deref().unwrap_or("–")) },
-        html! { (member.revision.map_or("–".to_owned(), group_digits)) },
-        html! { (behind.map_or("–".to_owned(), group_digits)) },
-        html! { (size(member.db_size)) @if let Some(quota) = member.db_size_quota { " of " (bytes(quota)) } },
-        html! { @match in_use {
-            Some((used, all)) => { meter min="0" max=(all) value=(used) aria-label="Size in use" {} " " (bytes(used)) }
-            None => "–",
-        } },
+        html! {
+            strong { @if member.name.is_empty() { "not started" } @else { (member.name) } }
+            @if member.leader { " " span .state .unknown { "Leader" } }
+            @if member.learner { " " span .state .unknown { "Learner" } }
+            @if let Some(id) = &member.id { div { code .short { (id) } } }
+        },
+        html! { @match &member.endpoint { Some(endpoint) => code { (endpoint) }, None => "–" } },
+        html! {
+            @if member.serves { span .state .well { "Healthy" } } @else if member.unchecked { span .state .unknown { "Not checked" } } @else { span .state .bad { "Unhealthy" } }
+            @if let Some(error) = &member.error { div .quiet { (error) } }
+        },
+        html! { span .short { (member.version.as_deref().unwrap_or("–")) } },
+        html! {
+            span .short { (member.revision.map_or("–".to_owned(), group_digits)) }
+            @if let Some(behind) = behind.filter(|behind| *behind > 0) { div .quiet { "unapplied entries: " (behind) } }
+        },
+        quota_use(member),
         html! { (member.read_seconds.map_or("–".to_owned(), |it| format!("{:.0} ms", it * 1000.0))) },
         html! { @match member.certificate_expires { Some(at) => (age(at, rendered_at)), None => "–" } },
     ]
+}
+
+/// Renders the database size against the quota. etcd counts the whole file, including free pages.
+fn quota_use(member: &Member) -> Markup {
+    let Some(size) = member.db_size else { return html! { "–" } };
+    html! {
+        @match member.db_size_quota.filter(|quota| *quota > 0) {
+            Some(quota) => {
+                @let percent = size.saturating_mul(100) / quota;
+                span .short { meter min="0" max="100" low="80" high="95" optimum="0" value=(percent) aria-label="Quota use" {} " " (percent) "%" }
+                div .quiet { (bytes(size)) " of " (bytes(quota)) }
+            }
+            None => { (bytes(size)) div .quiet { "quota unknown or disabled" } }
+        }
+        @if let Some(used) = member.db_size_in_use { div .quiet { (bytes(used)) " in use" } }
+    }
 }

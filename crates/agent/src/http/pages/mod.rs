@@ -1,16 +1,20 @@
 //! Server-rendered dashboard pages. `style.css` styles them and `script.js` adds live updates. All
 //! content is available without JavaScript.
 
+mod activity;
 mod browse;
+mod chart;
 mod cluster;
 mod fleet;
+mod outage;
 mod parts;
 mod plans;
 mod records;
 mod storage;
 mod timeline;
+mod trends;
 
-pub(super) use browse::{browse, differences, value};
+pub(super) use browse::{browse, browsing_disabled, differences, value};
 pub(super) use cluster::{cluster, members, run};
 pub(super) use fleet::index;
 pub(super) use plans::{prune_plan, restore_plan};

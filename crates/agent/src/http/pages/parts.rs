@@ -5,6 +5,8 @@ use crate::state::alert::{Alarm, Severity};
 use crate::text::{format_age, format_rfc3339, format_utc};
 use jiff::Timestamp;
 use maud::{Markup, html};
+use rekindle_os::command::ShellCommand;
+use std::fmt::Display;
 
 /// Renders a relative time such as "5 min ago", which `script.js` keeps current.
 pub(super) fn age(at: Timestamp, rendered_at: Timestamp) -> Markup {
@@ -46,7 +48,8 @@ pub(super) fn table(caption: &str, head: &[&str], rows: Vec<Vec<Markup>>) -> Mar
 
 /// Renders a command with a copy button. `script.js` shows the button only if the clipboard is
 /// available.
-pub(super) fn command(command: &str) -> Markup {
+pub(super) fn command(command: &(impl Display + ?Sized)) -> Markup {
+    let command = command.to_string();
     html! {
         div .command {
             // One span per word prevents line breaks inside a word.
@@ -59,6 +62,25 @@ pub(super) fn command(command: &str) -> Markup {
     }
 }
 
+/// Renders the command that a job ran, if it ran one.
+pub(super) fn recorded_command(words: &[String]) -> Markup {
+    html! { @if let [program, args @ ..] = words { (command(&ShellCommand::new(program).args(args))) } }
+}
+
+/// Renders advice, with the text between backticks as code. Text whose backticks may be part of a
+/// quoted argument is left as it is.
+pub(super) fn advice(text: &str) -> Markup {
+    let pieces: Vec<_> = text.split('`').collect();
+    let mut commands = pieces.iter().skip(1).step_by(2);
+    let is_whole = |code: &&str| code.matches('\'').count().is_multiple_of(2);
+    if pieces.len().is_multiple_of(2) || !commands.all(is_whole) {
+        return html! { (text) };
+    }
+    html! { @for (number, piece) in pieces.iter().enumerate() {
+        @if number.is_multiple_of(2) { (piece) } @else { code { (piece) } }
+    } }
+}
+
 /// Renders alerts with their remedies.
 pub(super) fn alert_list(alarms: &[Alarm], rendered_at: Timestamp) -> Markup {
     html! {
@@ -68,7 +90,7 @@ pub(super) fn alert_list(alarms: &[Alarm], rendered_at: Timestamp) -> Markup {
                     @let is_bad = alarm.severity == Severity::Critical;
                     article .bad[is_bad] .warn[!is_bad] {
                         h2 { (capitalize(&alarm.summary)) }
-                        p .todo { strong { "What to do: " } (alarm.remedy) }
+                        p .todo { strong { "What to do: " } (advice(&alarm.remedy)) }
                         p .quiet {
                             (if is_bad { "Critical" } else { "Warning" }) ", " (alarm.name)
                             @if !alarm.subject.is_empty() { " " (alarm.subject) }

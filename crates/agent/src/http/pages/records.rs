@@ -1,13 +1,14 @@
 //! The Job history and Drills pages.
 
 use super::super::{Server, api};
-use super::parts::{absolute_time, command, table};
+use super::parts::{absolute_time, command, recorded_command, table};
 use super::{Page, Part};
 use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
 use crate::jobs::records::{Outcome, Record};
-use crate::text::{bytes, command_line as typed, format_elapsed, format_rfc3339};
+use crate::text::{bytes, format_elapsed, format_rfc3339};
 use maud::{Markup, html};
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::jobs::DrillOutput;
 
 /// Default number of job runs per page.
@@ -20,6 +21,8 @@ pub(in super::super) fn records(server: &Server, request: &ApiRequest) -> Result
     let view = server.query_records(request, PAGE_SIZE)?;
     let name = request.cluster.clone().unwrap_or_default();
     let names: Vec<_> = jobs.iter().map(|job| &*job.name).collect();
+    let all_hosts =
+        server.suggest(request, |it| Some(it.configured(ShellCommand::rekindle("records"))))?;
     let older = view.records.last().filter(|_| view.more).map(|last| last.slot);
     let html = html! {
         section {
@@ -32,9 +35,8 @@ pub(in super::super) fn records(server: &Server, request: &ApiRequest) -> Result
                 a .button href={ "/api/v1/clusters/" (name) "/records.csv" (query_with(request, "limit", "")) } { "Download as CSV" }
             }
             p .quiet { "This page lists the job runs of this host and the runs that other agents \
-                        reported, by default for the last 31 days. To list the runs of all hosts, \
-                        use "
-                code { "rekindle records ARCHIVE" } "." }
+                        reported, by default for the last 31 days. This command lists the runs of all hosts:" }
+            @if let Some(all_hosts) = &all_hosts { (command(all_hosts)) }
         }
     };
     let parts = vec![Part { id: "records", html }];
@@ -93,7 +95,7 @@ fn list(records: &[Record]) -> Markup {
                 summary { (record.reason.as_deref().and_then(|why| why.lines().next()).unwrap_or("Show details")) }
                 @for line in record.reason.iter().flat_map(|why| why.lines()).skip(1) { p { (line) } }
                 p .quiet { "Ran on host " (record.host) " from " (absolute_time(record.began)) " to " (absolute_time(record.ended)) }
-                @if !record.command.is_empty() { (command(&typed(&record.command))) }
+                (recorded_command(&record.command))
             } },
         ]
     };
@@ -114,6 +116,16 @@ pub(in super::super) fn drills(server: &Server, request: &ApiRequest) -> Result<
     request.fields.insert(0, ("job".to_owned(), "drill-".to_owned()));
     let view = server.query_records(&request, PAGE_SIZE)?;
     let name = request.cluster.clone().unwrap_or_default();
+    let destinations = api::cluster_view(server, &request)?.destinations;
+    let drill_now =
+        server.suggest(&request, |commands| {
+            destinations.iter().find_map(|it| match it.is_archive {
+                true => commands.on_archive("drill", &it.name),
+                false => Some(commands.configured(
+                    ShellCommand::rekindle("drill").location(&it.newest.as_ref()?.place),
+                )),
+            })
+        })?;
     let html = html! {
         section {
             h1 { "Drills" }
@@ -123,7 +135,7 @@ pub(in super::super) fn drills(server: &Server, request: &ApiRequest) -> Result<
                 p { strong { "No drill has run in the last 31 days." } " Only a drill verifies that a backup \
                                                                         can really be restored. To run one now, \
                                                                         use this command on the agent's host:" }
-                (command(&typed(&["rekindle", "drill", "ARCHIVE", "--config", &server.settings.config.display().to_string(), "--config-cluster", &name])))
+                @if let Some(drill_now) = &drill_now { (command(drill_now)) }
                 p { "To schedule drills, add " code { "drill: {}" } " to the archive in the configuration." }
             }
             @for record in &view.records { (drill(record)) }
@@ -139,7 +151,7 @@ fn drill(record: &Record) -> Markup {
             h2 { (absolute_time(record.began)) " " (outcome(record.outcome)) }
             @if let Some(why) = &record.reason { p .wrong { (why) } }
             @for report in record.drills() { (drill_report(&report)) }
-            details { summary { "Command" } (command(&typed(&record.command))) }
+            @if !record.command.is_empty() { details { summary { "Command" } (recorded_command(&record.command)) } }
         }
     }
 }

@@ -2,15 +2,19 @@
 
 use super::super::Server;
 use super::super::api::{self, Day, StorageView};
+use super::chart::{TimeAxis, Unit, chart};
 use super::parts::{command, table};
 use super::{Page, Part};
 use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
-use crate::text::{bytes, command_line as typed, group_digits};
+use crate::text::{bytes, group_digits};
+use jiff::Timestamp;
 use maud::{Markup, html};
+use rekindle_os::command::ShellCommand;
 
 /// Number of days in the chart and the table.
 const DAYS: usize = 31;
+const DAY_SECONDS: i64 = 86_400;
 
 pub(in super::super) fn storage(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {
     let views = api::storage_views(server, request)?;
@@ -19,23 +23,15 @@ pub(in super::super) fn storage(server: &Server, request: &ApiRequest) -> Result
         h1 { "Storage" }
         @if views.is_empty() { p { "No archive has been listed yet. If an archive is unreachable, \
                                     the Overview page shows the error." } }
-        @for view in &views { (archive(view, &name, &server.settings.config.display().to_string())) }
+        @for view in &views {
+            (archive(view, server.suggest(request, |it| it.on_archive("archive stats", &view.archive))?))
+        }
     };
     let parts = vec![Part { id: "storage", html }];
     Ok(Page { title: format!("Storage of {name}"), tab: Some("/storage"), parts })
 }
 
-fn archive(view: &StorageView, cluster: &str, config: &str) -> Markup {
-    let stats = [
-        "rekindle",
-        "archive",
-        "stats",
-        &view.place,
-        "--config",
-        config,
-        "--config-cluster",
-        cluster,
-    ];
+fn archive(view: &StorageView, stats: Option<ShellCommand>) -> Markup {
     let stored = &view.stored;
     let kinds = [
         ("Base backup data", stored.packs),
@@ -58,52 +54,29 @@ fn archive(view: &StorageView, cluster: &str, config: &str) -> Markup {
             p { a .button href={ "prune-plan?archive=" (view.archive) } { "Preview the next prune" } }
             details { summary { "Daily usage" } (daily_table(&view.days)) }
             h3 { "Show unused data and storage usage by age" }
-            (command(&typed(&stats)))
+            @if let Some(stats) = &stats { (command(stats)) }
         }
     }
 }
 
-/// Height of the chart, in SVG units.
-const HEIGHT: u64 = 100;
-
-/// Renders a bar per day for the stored and unused bytes, with a line for the cluster's data size.
+/// Renders the stored bytes, the unused bytes and the cluster's data size of each day.
 fn usage_chart(days: &[Day]) -> Markup {
-    let days = recent_days(days);
-    let largest = days.iter().map(|day| day.size.max(day.stored.unwrap_or(0))).max();
-    let most = largest.unwrap_or(0).max(1);
-    let height = |bytes: u64| u128::from(bytes) * u128::from(HEIGHT) / u128::from(most);
-    let bar = |class: &str, number: usize, of: u64, high: u128| {
-        let top = u128::from(HEIGHT) - height(of);
-        html! { rect class=(class) x=(number * 10 + 1) y=(top) width="8" height=(high) {} }
+    let series = |value: fn(&Day) -> Option<u64>| -> Vec<_> {
+        let point = |day: &Day| {
+            let midnight: Timestamp = format!("{}T00:00:00Z", day.day).parse().ok()?;
+            Some((midnight.as_second(), value(day)?))
+        };
+        recent_days(days).iter().filter_map(point).collect()
     };
-    let (width, now) = (days.len().max(1) * 10, days.last());
-    let about = now.map(|day| {
-        let stored = day.stored.map(|stored| format!(", {} stored", bytes(stored)));
-        let dead = day.dead.map(|dead| format!(", {} unused", bytes(dead)));
-        format!(
-            "{}: {}{}",
-            day.day,
-            bytes(day.size),
-            [stored, dead].map(Option::unwrap_or_default).concat()
-        )
-    });
-    html! {
-        @if days.len() > 1 {
-            h3 { "Last " (days.len()) " days" }
-            svg .days viewBox={ "0 0 " (width) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=[about] {
-                @for (number, day) in days.iter().enumerate() {
-                    @if let Some(stored) = day.stored { (bar("span", number, stored, height(stored))) }
-                    @if let Some(dead) = day.dead { (bar("dead", number, dead, height(dead))) }
-                    (bar("size", number, day.size, 2))
-                }
-            }
-            ul .legend {
-                li { i .span {} " Stored size" }
-                li { i .dead {} " Data that no restore point uses (estimate)" }
-                li { i .size {} " Cluster data size before compression" }
-            }
-        }
-    }
+    let size = series(|day| Some(day.size));
+    let [(from, _), .., (to, _)] = *size else { return html! {} };
+    let (stored, unused) = (series(|day| day.stored), series(|day| day.dead));
+    let lines = [
+        ("Stored size", &*stored),
+        ("Data that no restore point uses (estimate)", &*unused),
+        ("Cluster data size before compression", &*size),
+    ];
+    chart("Archive size per day", Unit::Bytes, TimeAxis { from, to, step: DAY_SECONDS }, &lines)
 }
 
 fn recent_days(days: &[Day]) -> &[Day] {
