@@ -8,9 +8,11 @@ use clap::{Args as ClapArgs, ValueEnum};
 use jiff::Timestamp;
 use parking_lot::RwLock;
 use rekindle_agent::log::{Level, LogLine};
+use rekindle_browse::printable_json;
 use rekindle_ops::access::cluster::env_var;
 use rekindle_ops::error::Failure;
 use rekindle_ops::report::Tone;
+use rekindle_os::text::{escape_controls, escape_controls_in_lines};
 use rekindle_protocol::diagnostics::{
     self, Diagnostic, ERROR_PREFIX, LEVEL_VARIABLE, LogLevel, LogMessage, WARNING_PREFIX,
 };
@@ -127,7 +129,7 @@ pub(crate) fn log(line: LogLine) {
 pub(crate) fn failure(failure: &Failure) {
     let mode = mode();
     if mode == Mode::Child || (mode == Mode::HostStep && !std::io::stderr().is_terminal()) {
-        write(&format!("{}\n", Diagnostic::Failure(failure.into()).to_json()));
+        write(&(printable_json(&Diagnostic::Failure(failure.into()).to_json()) + "\n"));
     }
     if mode != Mode::Child {
         print(&failure.to_string());
@@ -136,9 +138,10 @@ pub(crate) fn failure(failure: &Failure) {
 
 /// Implements `eprint!`: writes text for people, in colour on a terminal.
 pub(crate) fn print(text: &str) {
+    let text = escape_controls_in_lines(text);
     match color::is_enabled(&std::io::stderr()) {
-        true => write(&color::highlight(text, &[])),
-        false => write(text),
+        true => write(&color::highlight(&text, &[])),
+        false => write(&text),
     }
 }
 
@@ -239,21 +242,24 @@ impl Fields {
         let json_level = if label == "ALERT" { "alarm" } else { label };
         match (mode, level) {
             (Mode::Child, _) => Diagnostic::Log(LogMessage { level, message: text }).to_json(),
-            (Mode::Service(LogFormat::Json), _) => json!({
-                "time": now, "level": json_level, "cluster": cluster, "job": job,
-                "text": text,
-            })
-            .to_string(),
+            (Mode::Service(LogFormat::Json), _) => {
+                let line = json!({
+                    "time": now, "level": json_level, "cluster": cluster, "job": job,
+                    "text": text,
+                });
+                printable_json(&line.to_string())
+            }
             (Mode::Service(LogFormat::Text), _) | (_, LogLevel::Debug | LogLevel::Trace) => {
                 let about = [cluster, job].into_iter().flatten().collect::<Vec<_>>().join(" ");
                 let colon = if about.is_empty() { "" } else { ": " };
                 let text = text.lines().map(str::trim).collect::<Vec<_>>().join("; ");
                 let time = now.strftime("%Y-%m-%dT%H:%M:%S%.3fZ");
+                let (about, text) = (escape_controls(&about), escape_controls_in_lines(&text));
                 format!("{time} {} {about}{colon}{text}", paint(label))
             }
-            (_, LogLevel::Error) => paint(ERROR_PREFIX) + &text,
-            (_, LogLevel::Warn) => paint(WARNING_PREFIX) + &text,
-            (_, LogLevel::Info) => text,
+            (_, LogLevel::Error) => paint(ERROR_PREFIX) + escape_controls_in_lines(&text).as_ref(),
+            (_, LogLevel::Warn) => paint(WARNING_PREFIX) + escape_controls_in_lines(&text).as_ref(),
+            (_, LogLevel::Info) => escape_controls_in_lines(&text).into_owned(),
         }
     }
 }
@@ -279,6 +285,19 @@ pub(crate) fn redact_secrets(text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn control_characters_are_escaped_in_every_format() {
+        for mode in
+            [Mode::Foreground, Mode::Service(LogFormat::Text), Mode::Service(LogFormat::Json)]
+        {
+            let text = "m\x1b[2J\u{9b}\r\u{202e}";
+            let fields =
+                Fields { message: text.into(), job: Some(text.into()), ..Fields::default() };
+            let line = fields.render(LogLevel::Warn, mode, Timestamp::UNIX_EPOCH, false);
+            assert!(line.chars().all(rekindle_os::text::is_printable), "{line:?}");
+        }
+    }
 
     #[test]
     fn etcds_level_names_are_accepted() {

@@ -31,12 +31,15 @@ mod manual;
 mod output;
 mod progress;
 mod screen;
+#[cfg(test)]
+mod suggested;
 mod terminal;
 
 use command_line::ParseError;
 use commands::{Args, Command};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_os::text::escape_controls_in_lines;
 use rekindle_protocol::exit::Code;
 use std::ffi::OsString;
 use std::path::Path;
@@ -59,9 +62,13 @@ fn main() -> ExitCode {
         Err(ParseError::Clap(error)) => {
             // clap returns help and version as errors too.
             let code = if error.use_stderr() { Code::Usage as u8 } else { 0 };
-            match logging::redact_secrets(&error.to_string()) {
-                Some(text) => eprint!("{text}"),
-                None => _ = error.print(),
+            let text = error.to_string();
+            // Only clap's own printing has colours, but it neither redacts nor escapes.
+            match logging::redact_secrets(&text).is_some()
+                || escape_controls_in_lines(&text) != text
+            {
+                true => eprint!("{text}"),
+                false => _ = error.print(),
             }
             return ExitCode::from(code);
         }
@@ -102,7 +109,8 @@ fn run(args: Args) -> Result<(), Failure> {
         rekindle_os::panics::on_uncaught(exit_after_panic);
     }
     let (config, cluster) = (config.as_deref(), config_cluster.as_deref());
-    let context = Context::new(Arc::new(Terminal));
+    let context =
+        Context::new(Arc::new(Terminal)).with_access_flags(command_line::add_access_flags);
     let context = match (&command, config) {
         // `init` creates the configuration, and the others work with all of its clusters.
         (Command::Init(_) | Command::Agent(_) | Command::Top(_), _) => context,
@@ -112,7 +120,7 @@ fn run(args: Args) -> Result<(), Failure> {
         }
         (_, None) => context,
     };
-    dispatch(&context, command, config, cluster)
+    dispatch(&context, command, config, cluster).map_err(|failure| context.name_archive(failure))
 }
 
 /// Runs a command. `config` and `cluster` are the values of `--config` and `--config-cluster`.

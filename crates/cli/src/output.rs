@@ -2,9 +2,11 @@
 
 use crate::color;
 use clap::ValueEnum;
+use rekindle_browse::printable_json;
 use rekindle_ops::browse::halt::Halt;
 use rekindle_ops::error::Failure;
 use rekindle_ops::report::Output;
+use rekindle_os::text::{escape_controls, escape_controls_in_lines};
 use rekindle_protocol::exit::Code;
 use serde_json::Value;
 use std::io::{BufWriter, IsTerminal, Write};
@@ -26,9 +28,13 @@ pub(crate) enum Format {
 /// Prints a result to standard output.
 pub(crate) fn print_report(report: &Output, format: Format) -> Result<(), Failure> {
     if format == Format::Table && color::is_enabled(&std::io::stdout()) {
-        return print(&color::highlight(&report.text, &report.highlights));
+        let text = escape_controls_in_lines(&report.text);
+        return print_verbatim(&color::highlight(&text, &report.highlights));
     }
-    print(&format_report(report, format))
+    match format {
+        Format::Json => print_json(&format_report(report, format)),
+        _ => print(&format_report(report, format)),
+    }
 }
 
 /// Formats a result without colours.
@@ -38,14 +44,34 @@ pub(crate) fn format_report(report: &Output, format: Format) -> String {
         Format::Simple => format!("{}\n", report.simple),
         Format::Json => format!("{}\n", Value::Object(report.json.clone())),
         Format::Fields => {
-            let line = |(name, value): &(String, String)| format!("\"{name}\" : {value}\n");
+            let line = |(name, value): &(String, String)| {
+                format!("\"{name}\" : {}\n", escape_controls(value))
+            };
             report.fields.iter().map(line).collect()
         }
     }
 }
 
-/// Prints to standard output. A closed pipe is not an error.
+/// Prints text for people to standard output, with control characters escaped.
 pub(crate) fn print(text: &str) -> Result<(), Failure> {
+    print_verbatim(&escape_controls_in_lines(text))
+}
+
+/// Prints text that a program may read, such as YAML. It is escaped only on a terminal.
+pub(crate) fn print_data(text: &str) -> Result<(), Failure> {
+    if std::io::stdout().is_terminal() { print(text) } else { print_verbatim(text) }
+}
+
+/// Prints JSON. On a terminal, unprintable characters become `\u` escapes.
+pub(crate) fn print_json(json: &str) -> Result<(), Failure> {
+    match std::io::stdout().is_terminal() {
+        true => print_verbatim(&printable_json(json)),
+        false => print_verbatim(json),
+    }
+}
+
+/// Prints to standard output without escaping. A closed pipe is not an error.
+pub(crate) fn print_verbatim(text: &str) -> Result<(), Failure> {
     match std::io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
             Err(Failure::new(Code::Failed, format!("writing to standard output: {error}")))

@@ -4,6 +4,7 @@ use crate::color;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use rekindle_archive::Traffic;
 use rekindle_ops::text::format_bytes;
+use rekindle_os::text::escape_controls;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::Thread;
@@ -89,7 +90,8 @@ fn show(
         Some(_) => "{prefix} [{bar:20}] {decimal_bytes}/{decimal_total_bytes} {eta} {wide_msg}",
         None => "{prefix} {spinner} {decimal_bytes} {elapsed} {wide_msg}",
     };
-    let bar = add_bar(total, template).map(|bar| bar.with_prefix(what.to_owned()));
+    let bar =
+        add_bar(total, template).map(|bar| bar.with_prefix(escape_controls(what).into_owned()));
     let mut last_line = started;
     while !done.load(Ordering::Acquire) {
         let now = position().min(total.unwrap_or(u64::MAX));

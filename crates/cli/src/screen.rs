@@ -1,6 +1,6 @@
 //! Full-screen mode for `top`. The terminal is restored when [`Screen`] is dropped.
 
-use crate::output::print;
+use crate::output::print_verbatim;
 use rekindle_ops::error::Failure;
 use rekindle_protocol::exit::Code;
 use rustix::process::getpgrp;
@@ -49,14 +49,14 @@ impl Screen {
                 quit.store(true, Ordering::Relaxed);
             });
         }
-        print(ENTER)?;
+        print_verbatim(ENTER)?;
         Ok(screen)
     }
 }
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        let _ = print(LEAVE);
+        let _ = print_verbatim(LEAVE);
         if let Some(original) = &self.original {
             let _ = tcsetattr(stdin(), OptionalActions::Flush, original);
         }

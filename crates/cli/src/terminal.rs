@@ -4,6 +4,7 @@ use crate::progress::{transferring, watching};
 use rekindle_ops::calls::STOP_POLL_INTERVAL;
 use rekindle_ops::error::Failure;
 use rekindle_ops::ui::{Progress, Ui};
+use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::fs::File;
@@ -22,6 +23,10 @@ pub(crate) struct Terminal;
 impl Ui for Terminal {
     fn print(&self, text: &str) -> Result<(), Failure> {
         crate::output::print(text)
+    }
+
+    fn print_data(&self, text: &str) -> Result<(), Failure> {
+        crate::output::print_data(text)
     }
 
     fn binary_input(&self) -> Result<Box<dyn Read + Send>, Failure> {
@@ -67,7 +72,9 @@ impl Ui for Terminal {
             return Ok(None);
         }
         let failed = |error| Failure::new(Code::Failed, format!("reading the password: {error}"));
-        rpassword::prompt_password(format!("Password for {user}: ")).map(Some).map_err(failed)
+        rpassword::prompt_password(format!("Password for {}: ", escape_controls(user)))
+            .map(Some)
+            .map_err(failed)
     }
 
     fn progress(&self, progress: Progress<'_>, work: &mut dyn FnMut()) {

@@ -36,6 +36,8 @@ pub enum Error {
     /// A restore was interrupted while it exchanged the directories.
     #[error("an earlier restore was interrupted and is unfinished; its progress is recorded in {}", journal.display())]
     Unfinished {
+        /// The data directory.
+        data_dir: PathBuf,
         /// Its journal.
         journal: PathBuf,
     },
@@ -92,6 +94,8 @@ pub enum Error {
     /// Exchanging the directories failed, and so did undoing it.
     #[error("{error}; the rollback also failed: {undo}")]
     Stuck {
+        /// The data directory.
+        data_dir: PathBuf,
         /// What failed first.
         error: Box<Error>,
         /// What failed then.

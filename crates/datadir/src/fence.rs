@@ -15,6 +15,7 @@
 use crate::disk::{Disk, Lock};
 use crate::error::{At, Error};
 use crate::paths::{Place, WalPlace, make_parents, parent};
+use rekindle_os::command::ShellCommand;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -147,9 +148,11 @@ impl<'a> Fence<'a> {
     pub fn put(&self, disk: &dyn Disk, why: &str) -> Result<(), Error> {
         let aside = self.set_aside();
         let aside = aside.display();
+        let recover =
+            ShellCommand::rekindle("recover").location(&aside).arg("--allow-healthy-cluster");
         let text = format!(
             "{TEXT}{}\n{why}\nThe previous data was moved to {aside}. To restore the entire \
-             cluster from that data, run: rekindle recover {aside} --allow-healthy-cluster\n",
+             cluster from that data, run: {recover}\n",
             self.id
         );
         let path = self.place.swapped.clone();

@@ -12,6 +12,7 @@ use crate::swap::{self, Blocker, Leg, Move, check_unlocked};
 use rekindle_bolt::{Damage, Layout, ReadAt};
 use rekindle_etcd::Member;
 use rekindle_etcd::restore::{Content, Plan, PlannedFile, Root, Source, directory, rebuild};
+use rekindle_os::command::quote_for_display;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -77,7 +78,7 @@ pub fn check_target(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
         if let Some(journal) = Journal::read(disk, &path)? {
             check_idle(disk, place, &journal)?;
             if matches!(journal.state, State::Swapping { .. }) {
-                return Err(Error::Unfinished { journal: path });
+                return Err(Error::Unfinished { data_dir: place.data_dir.clone(), journal: path });
             }
         }
     }
@@ -576,7 +577,11 @@ impl Site<'_> {
             .and_then(|()| Journal::remove(disk, &path));
         match undone {
             Ok(()) => Err(error),
-            Err(undo) => Err(Error::Stuck { error: Box::new(error), undo: Box::new(undo) }),
+            Err(undo) => Err(Error::Stuck {
+                data_dir: self.place.data_dir.clone(),
+                error: Box::new(error),
+                undo: Box::new(undo),
+            }),
         }
     }
 
@@ -591,7 +596,7 @@ impl Site<'_> {
              --resume --data-dir {data}\nor roll it back with\nrekindle restore --rollback \
              --data-dir {data}\nThe restore journal is {}\n",
             journal.display(),
-            data = self.place.data_dir.display(),
+            data = quote_for_display(&self.place.data_dir.to_string_lossy()),
         );
         for path in [&path, &probe] {
             // A crash before the journal named it has left one.

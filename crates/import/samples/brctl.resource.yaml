@@ -11,7 +11,7 @@ spec:
     endpoints:
       - "https://10.0.0.1:2379"
       - "https://10.0.0.2:2379"
-    # kubectl create secret generic etcd-tls --from-file=ca.crt="/etc/etcd/ca.crt" --from-file=tls.crt="/etc/etcd/client.crt" --from-file=tls.key="/etc/etcd/client.key"
+    # kubectl create secret generic etcd-tls --from-file=ca.crt=/etc/etcd/ca.crt --from-file=tls.crt=/etc/etcd/client.crt --from-file=tls.key=/etc/etcd/client.key
     tlsSecretRef: {name: etcd-tls}
   capture:
     flushInterval: "20s"

@@ -12,7 +12,7 @@ spec:
   etcd:
     endpoints:
       - "https://10.0.0.1:2379"
-    # kubectl create secret generic etcd-tls --from-file=ca.crt="/pki/ca.crt" --from-file=tls.crt="/pki/c.crt" --from-file=tls.key="/pki/c.key"
+    # kubectl create secret generic etcd-tls --from-file=ca.crt=/pki/ca.crt --from-file=tls.crt=/pki/c.crt --from-file=tls.key=/pki/c.key
     tlsSecretRef: {name: etcd-tls}
   schedule: "15 2 * * *"
   # The local directory "/backup" cannot be used for an external etcd cluster. Set a bucket in remoteStorage.

@@ -16,7 +16,7 @@ spec:
     s3:
       bucket: "backups"
       endpoint: "https://s3.example:9000"
-      # kubectl create secret generic store-ca --from-file=ca.crt="/etc/rancher/rke2/s3-ca.crt"
+      # kubectl create secret generic store-ca --from-file=ca.crt=/etc/rancher/rke2/s3-ca.crt
       caSecretRef:
         name: "store-ca"
       # kubectl create secret generic etcd-backups --from-literal=ACCESS_KEY=... --from-literal=SECRET_KEY=...

@@ -7,12 +7,14 @@ use crate::ui::{Progress, Ui};
 use rekindle_archive::Store;
 use rekindle_archive::format::Fingerprint;
 use rekindle_config::{Archive, Cluster, Config};
+use rekindle_os::command::ShellCommand;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fmt::{self, Display};
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// The user interface, and the configuration given with `--config`. Cheap to clone.
 ///
@@ -21,6 +23,10 @@ use std::sync::atomic::AtomicBool;
 pub struct Context {
     ui: Arc<dyn Ui>,
     selection: Option<Arc<Selection>>,
+    /// Completes a suggested command; see [`Context::suggest`].
+    add_access_flags: fn(ShellCommand) -> ShellCommand,
+    /// Locations of the archives that were opened with this context or its clones.
+    archives: Arc<Mutex<BTreeSet<String>>>,
 }
 
 /// A configuration and the cluster that was selected from it.
@@ -40,7 +46,44 @@ impl fmt::Debug for Context {
 impl Context {
     /// A context without a configuration.
     pub fn new(ui: Arc<dyn Ui>) -> Self {
-        Self { ui, selection: None }
+        Self { ui, selection: None, add_access_flags: |command| command, archives: Arc::default() }
+    }
+
+    /// Sets the function with which [`Context::suggest`] completes a command.
+    #[must_use]
+    pub fn with_access_flags(self, add_access_flags: fn(ShellCommand) -> ShellCommand) -> Self {
+        Self { add_access_flags, ..self }
+    }
+
+    /// Adds the flags with which the user reached the cluster and the storage, such as `--config`
+    /// or `--identity`, to a `rekindle` command that is meant for this host.
+    pub fn suggest(&self, command: ShellCommand) -> ShellCommand {
+        (self.add_access_flags)(command)
+    }
+
+    /// Records an archive for [`Context::name_archive`].
+    pub(crate) fn record_archive(&self, location: &str) {
+        self.archives.lock().unwrap_or_else(PoisonError::into_inner).insert(location.to_owned());
+    }
+
+    /// Completes the commands in a remedy that have the placeholder `ARCHIVE`, because the code
+    /// that failed did not know the location. Does nothing unless exactly one archive was opened.
+    #[must_use]
+    pub fn name_archive(&self, mut failure: Failure) -> Failure {
+        let archives = self.archives.lock().unwrap_or_else(PoisonError::into_inner);
+        let only = archives.first().filter(|_| archives.len() == 1);
+        let (Some(location), Some(remedy)) = (only, &mut failure.remedy) else { return failure };
+        for subcommand in
+            ["archive list", "archive verify", "archive repair", "archive rekey", "save"]
+        {
+            let command = ShellCommand::rekindle(subcommand);
+            let placeholder = format!("{command} ARCHIVE");
+            if remedy.contains(&placeholder) {
+                let complete = self.suggest(command.location(location));
+                *remedy = remedy.replace(&placeholder, &complete.to_string());
+            }
+        }
+        failure
     }
 
     /// The same user interface with the configuration at `path`. `cluster` selects one of several.
@@ -51,7 +94,7 @@ impl Context {
         let config = configured::read(path)?;
         let cluster = configured::select_cluster(&config, path, cluster)?.name.clone();
         let selection = Selection { path: path.to_owned(), config, cluster };
-        Ok(Self { ui: Arc::clone(&self.ui), selection: Some(Arc::new(selection)) })
+        Ok(Self { selection: Some(Arc::new(selection)), ..self.clone() })
     }
 
     /// The selected cluster.
@@ -91,6 +134,11 @@ impl Context {
     /// See [`Ui::print`].
     pub fn print(&self, text: &str) -> Result<(), Failure> {
         self.ui.print(text)
+    }
+
+    /// See [`Ui::print_data`].
+    pub fn print_data(&self, text: &str) -> Result<(), Failure> {
+        self.ui.print_data(text)
     }
 
     /// See [`Ui::binary_input`].

@@ -11,6 +11,7 @@ use crate::time::format_time;
 use rekindle_bolt::Usage;
 use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::{AlarmKind, Boots, BucketUse, Error, Facts, KeyCount, Line, Member, Status};
+use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::path::PathBuf;
@@ -532,7 +533,8 @@ fn fact_lines(facts: &Facts) -> Vec<(&'static str, String)> {
     }
     let member = |member: &Member| {
         let learner = if member.is_learner { " (learner)" } else { "" };
-        format!("{} {} {}{learner}", member.id, member.name, member.peer_urls.join(","))
+        let line = format!("{} {} {}{learner}", member.id, member.name, member.peer_urls.join(","));
+        escape_controls(&line).into_owned()
     };
     let members: Vec<_> = facts.members.iter().map(member).collect();
     if !members.is_empty() {

@@ -27,6 +27,14 @@ pub trait Ui: Send + Sync {
     /// The output cannot be written. A closed pipe is not an error.
     fn print(&self, text: &str) -> Result<(), Failure>;
 
+    /// Like [`Ui::print`], for JSON or YAML that a program may read: a pipe receives it unescaped.
+    ///
+    /// # Errors
+    /// The output cannot be written.
+    fn print_data(&self, text: &str) -> Result<(), Failure> {
+        self.print(text)
+    }
+
     /// Takes standard input to read a snapshot from. Questions are then answered elsewhere.
     ///
     /// # Errors

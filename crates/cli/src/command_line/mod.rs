@@ -1,5 +1,6 @@
 //! Parses the command line. It accepts etcdctl's grammar in addition to what [`Args`] defines.
 
+mod access_flags;
 mod configured_archive;
 mod help;
 mod ignored;
@@ -10,6 +11,7 @@ mod tokens;
 use crate::commands::Args;
 use clap::{Command, CommandFactory, FromArgMatches};
 use rekindle_ops::error::Failure;
+use rekindle_os::command::ShellCommand;
 use std::ffi::OsString;
 #[cfg(test)]
 pub(crate) use tests::check_syntax;
@@ -27,6 +29,12 @@ pub(crate) enum ParseError {
 /// The command line as it is documented: the source of help, man pages and completions.
 pub(crate) fn definition() -> Command {
     help::add_to(Args::command())
+}
+
+/// Completes a suggested command with the access flags of this process.
+pub(crate) fn add_access_flags(command: ShellCommand) -> ShellCommand {
+    let arguments = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
+    access_flags::add(definition(), command, &arguments.collect::<Vec<_>>())
 }
 
 /// Parses the program name and its arguments.

@@ -50,7 +50,7 @@ pub(crate) fn run(context: &Context, args: &ConvertArgs) -> Result<(), Failure> 
             context.warn(format!("correct the converted configuration: {problem}"));
         }
     }
-    context.print(&converted)
+    context.print_data(&converted)
 }
 
 /// Finds the values that were carried over, but that `agent --check` rejects on any host.

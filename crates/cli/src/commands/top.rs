@@ -2,18 +2,18 @@
 //! dashboard's first page.
 
 use crate::color;
-use crate::output::print;
+use crate::output::{print, print_verbatim};
 use crate::screen::{Screen, quit_flag};
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
 use rekindle_agent::monitor::overview::{Standing, headline};
 use rekindle_agent::text::{format_age, format_utc};
-use rekindle_browse::printable_text;
 use rekindle_config::parse_duration;
 use rekindle_ops::calls::CallRunner;
 use rekindle_ops::configured;
 use rekindle_ops::error::Failure;
 use rekindle_ops::report::Tone;
+use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use reqwest::{Certificate, Client, StatusCode};
 use serde::Deserialize;
@@ -108,12 +108,12 @@ pub(crate) fn run(args: &TopArgs, config: Option<&Path>) -> Result<(), Failure> 
             *first = format!(
                 "\x1b[7mNo response from the agent since {} UTC: {}\x1b[0m",
                 format_utc(*since),
-                failure.message
+                escape_controls(&failure.message)
             );
         }
         // Overwriting each line and erasing its remainder avoids flicker.
         let shown: String = lines.iter().map(|line| format!("{line}\x1b[K\r\n")).collect();
-        print(&format!("\x1b[H{}\x1b[J", shown.trim_end()))?;
+        print_verbatim(&format!("\x1b[H{}\x1b[J", shown.trim_end()))?;
         let asked = calls.wait(async {
             tokio::time::sleep(args.every).await;
             Ok::<_, Failure>(agent.fetch_clusters().await)
@@ -295,8 +295,9 @@ fn render_screen(clusters: &[ClusterSummary], now: Timestamp, size: TerminalSize
     if clusters.len() > room {
         lines.push(format!("and {} more", clusters.len() - room));
     }
-    let cut =
-        |line: String| line.chars().take(size.columns).collect::<String>().trim_end().to_owned();
+    let cut = |line: String| {
+        escape_controls(&line).chars().take(size.columns).collect::<String>().trim_end().to_owned()
+    };
     lines.into_iter().map(cut).collect()
 }
 
@@ -309,7 +310,7 @@ impl ClusterSummary {
             None if self.newest.is_none() => failure().unwrap_or_default(),
             None => "",
         };
-        let text = printable_text(first.as_bytes()).replace('\n', " ");
+        let text = escape_controls(&first.replace('\n', " ")).into_owned();
         match self.alarms.len() {
             0 | 1 => text,
             all => format!("{text} (and {} more)", all - 1),

@@ -17,6 +17,7 @@ mod others;
 mod pages;
 mod peers;
 mod points;
+mod printed;
 mod revisions;
 mod sealed;
 mod snapshots;

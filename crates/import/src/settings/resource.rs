@@ -2,6 +2,7 @@
 
 use super::render::{header, write_field, write_line, write_list, yaml_quote};
 use super::{Bucket, Cluster, Job, OutputForm, Settings, indexed_name};
+use rekindle_os::command::quote_for_display;
 
 /// Writes one `EtcdBackupConfiguration` per job. `kubectl explain ebc.spec` describes the fields.
 pub(super) fn to_yaml(settings: &[Settings]) -> String {
@@ -74,7 +75,7 @@ fn write_etcd(text: &mut String, cluster: &Cluster) -> bool {
     let files =
         [("ca.crt", &cluster.cacert), ("tls.crt", &cluster.cert), ("tls.key", &cluster.key)];
     let files = files.iter().filter_map(|(name, path)| {
-        Some(format!(" --from-file={name}={}", yaml_quote(path.as_deref()?)))
+        Some(format!(" --from-file={name}={}", quote_for_display(path.as_deref()?)))
     });
     let files: String = files.collect();
     if !files.is_empty() {
@@ -155,7 +156,7 @@ fn write_remote(text: &mut String, scheme: &str, bucket: &str, directory: &str, 
                 6,
                 &format!(
                     "# kubectl create secret generic store-ca --from-file=ca.crt={}",
-                    yaml_quote(ca)
+                    quote_for_display(ca)
                 ),
             );
         }

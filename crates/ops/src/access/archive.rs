@@ -24,6 +24,7 @@ pub fn open_archive_at(
     store: &StorageOptions,
 ) -> Result<Archive, Failure> {
     let store = store.open(context, &Location::parse(location)?)?;
+    context.record_archive(store.location());
     Archive::open(store.clone()).map_err(|error| match error {
         Error::NoArchive { place: location }
             if Archive::has_timelines(&store).is_ok_and(|has| has) =>
@@ -31,7 +32,7 @@ pub fn open_archive_at(
             let message = format!("{location} contains backups, but its archive.json is missing");
             Failure::new(Code::NotFound, message).remedy(
                 "copy archive.json from a copy of the archive, then run rekindle archive repair \
-                 to restore other missing objects",
+                 ARCHIVE --from COPY to restore other missing objects",
             )
         }
         error => error.into(),
@@ -66,7 +67,8 @@ pub fn try_open_archive(
             Err(error) => return Err(Failure::io("opening", path, &error)),
         }
     }
-    match Archive::open(store.open(context, &location)?) {
+    let opened = Archive::open(store.open(context, &location)?);
+    match opened.inspect(|archive| context.record_archive(archive.store().location())) {
         Ok(archive) => Ok(Some(archive)),
         Err(Error::NoArchive { .. }) => Ok(None),
         Err(error) => Err(error.into()),

@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{ReadKeyOptions, WriteKeyOptions};
 use rekindle_archive::{Archive, Error, Identity, KeyError, Recipient, Signer, SigningKey, Store};
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
@@ -173,8 +174,8 @@ fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
                 path.display()
             );
             return Err(Failure::refused(message).remedy(format!(
-                "run `chmod 600 {}`; if another user may have read the key, replace the key",
-                path.display()
+                "run `{}`; if another user may have read the key, replace the key",
+                ShellCommand::new("chmod").arg("600").location(path.display())
             )));
         }
         Ok(())

@@ -17,6 +17,7 @@ use crate::text;
 use plan::{DefragmentThresholds, ensure_healthy, plan, unused_bytes};
 use rekindle_capture::snapshot::{Candidate, query_statuses};
 use rekindle_client::{Client, Member, Status};
+use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{DefragmentOutput, MemberSpace};
 use std::num::NonZeroU64;
@@ -109,7 +110,8 @@ async fn connect_all_members(context: &Context, given: Client) -> Result<Client,
     let list = client.member_list().await?;
     client.one_endpoint_each(&list).await.map_err(|missing| {
         if missing.iter().all(|member| list.own_urls(member).next().is_none()) {
-            let names: Vec<_> = missing.iter().map(|member| member.name.as_str()).collect();
+            let names: Vec<_> =
+                missing.iter().map(|member| escape_controls(&member.name)).collect();
             return refusal(format!(
                 "members that share a client URL are not reachable from here: {}",
                 names.join(", ")
@@ -120,7 +122,11 @@ async fn connect_all_members(context: &Context, given: Client) -> Result<Client,
             );
         }
         let missing = missing.iter().map(|member| {
-            format!("member {} is unreachable at {}", member.name, member.client_urls.join(", "))
+            format!(
+                "member {} is unreachable at {}",
+                escape_controls(&member.name),
+                member.client_urls.join(", ")
+            )
         });
         refusal(missing.collect::<Vec<_>>().join("; ")).remedy(
             "start the members that are down; if their advertised URLs are unreachable from this \

@@ -238,8 +238,8 @@ fn ensure_passed(
     if !results.hash_matches {
         let message = "HashKV mismatch: the restored data differs from the backup".to_owned();
         return Err(Failure::new(Code::BadData, message).remedy(
-            "run rekindle archive verify --level proven to find the cause, and keep your other \
-             backups",
+            "run rekindle archive verify ARCHIVE --level proven to find the cause, and keep your \
+             other backups",
         ));
     }
     if let Some(Err(error)) = &results.write_result {

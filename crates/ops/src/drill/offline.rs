@@ -93,6 +93,7 @@ fn compare_with_witness(
          restored data has {got}"
     );
     Err(Failure::new(Code::BadData, message).remedy(
-        "run rekindle archive verify --level proven to find the cause, and keep your other backups",
+        "run rekindle archive verify ARCHIVE --level proven to find the cause, and keep your \
+         other backups",
     ))
 }

@@ -130,7 +130,8 @@ impl EtcdProcess {
         );
         Err(Failure::new(Code::BadData, message).remedy(
             "check that --etcd matches the cluster's version. If it does, this restore point is \
-             unusable: keep your other backups, and run rekindle archive verify --level proven",
+             unusable: keep your other backups, and run rekindle archive verify ARCHIVE --level \
+             proven",
         ))
     }
 }

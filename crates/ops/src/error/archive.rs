@@ -3,11 +3,12 @@
 use super::Failure;
 use rekindle_archive::format::Generation;
 use rekindle_archive::{Error, KeyUnavailableReason, RekeyError, StoreError, StoreErrorKind};
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 
 const UPGRADE_REMEDY: &str = "upgrade rekindle; the archive is not corrupt";
-const OTHER_POINT_REMEDY: &str = "choose another restore point from `rekindle archive list`, or recover the object from a copy \
-     of the archive";
+const OTHER_POINT_REMEDY: &str = "choose another restore point from `rekindle archive list \
+     ARCHIVE`, or recover the object from a copy of the archive";
 
 impl From<StoreError> for Failure {
     fn from(fault: StoreError) -> Self {
@@ -119,7 +120,8 @@ impl From<Error> for Failure {
             Error::InvalidSnapshot(error) => error.into(),
             Error::Interrupted => Self::interrupted(),
             Error::NoArchive { place } => Self::new(Code::NotFound, message).remedy(format!(
-                "check the path, or create the archive with `rekindle archive init {place}`"
+                "check the path, or create the archive with `{}`",
+                ShellCommand::rekindle("archive init").location(place)
             )),
             Error::ArchiveExists { .. } | Error::NotEmpty { .. } => Self::refused(message)
                 .remedy("choose a location that is empty or does not exist yet"),
@@ -234,15 +236,15 @@ fn explain_key_error(error: &Error) -> Option<(Code, &'static str)> {
         Error::NotEncrypted { .. } | Error::Unsigned { .. } | Error::WrongSignature { .. } => (
             Code::BadData,
             "investigate who wrote this object, and choose another restore point from `rekindle \
-             archive list`",
+             archive list ARCHIVE`",
         ),
         Error::NoSigningKey { .. } => {
             (Code::Usage, "specify the signing key file with --signing-key or REKINDLE_SIGNING_KEY")
         }
         Error::UntrustedSigningKey { .. } => (
             Code::Refused,
-            "use another signing key, or authorize this key with `rekindle archive rekey \
-             --add-signer`",
+            "use another signing key, or authorize this key with `rekindle archive rekey ARCHIVE \
+             --add-signer KEY`",
         ),
         Error::NoRecipients => (
             Code::Usage,
@@ -252,9 +254,10 @@ fn explain_key_error(error: &Error) -> Option<(Code, &'static str)> {
         Error::Rekey(RekeyError::Unencrypted) => {
             (Code::Refused, "create a new, encrypted archive with --recipient or --generate-keys")
         }
-        Error::Rekey(RekeyError::ConcurrentChange) => {
-            (Code::Transient, "review the plan again with `rekindle archive rekey --dry-run`")
-        }
+        Error::Rekey(RekeyError::ConcurrentChange) => (
+            Code::Transient,
+            "review the plan again with `rekindle archive rekey ARCHIVE --dry-run`",
+        ),
         Error::Rekey(_) => (Code::Usage, "see `rekindle archive rekey --help`"),
         _ => return None,
     })

@@ -7,6 +7,7 @@ pub(crate) use archive::host_files_failure;
 pub use cluster::explain;
 
 use rekindle_etcd::restore::RebuildError;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::diagnostics::{
     CommandFailure, ERROR_PREFIX, REMEDY_PREFIX, TRANSIENT_LINE, UNCHANGED_SUFFIX,
 };
@@ -130,6 +131,13 @@ impl fmt::Display for Failure {
     }
 }
 
+/// The commands that finish and that undo an interrupted restore.
+fn resume_and_rollback(data_dir: &Path) -> [ShellCommand; 2] {
+    ["--resume", "--rollback"].map(|action| {
+        ShellCommand::rekindle("restore").arg(action).flag("--data-dir", data_dir.display())
+    })
+}
+
 impl From<&Failure> for CommandFailure {
     fn from(failure: &Failure) -> Self {
         let Failure { code, message, remedy, unchanged } = failure.clone();
@@ -217,10 +225,12 @@ impl From<rekindle_datadir::Error> for Failure {
             rekindle_datadir::Error::AtWork { .. } => {
                 Self::new(Code::Transient, message).remedy("wait for the other process to finish")
             }
-            rekindle_datadir::Error::Unfinished { .. } => Self::refused(message).remedy(
-                "finish the restore with `rekindle restore --resume`, or undo it with `rekindle \
-                 restore --rollback`",
-            ),
+            rekindle_datadir::Error::Unfinished { data_dir, .. } => {
+                let [resume, rollback] = resume_and_rollback(&data_dir);
+                Self::refused(message).remedy(format!(
+                    "finish the restore with `{resume}`, or undo it with `{rollback}`"
+                ))
+            }
             rekindle_datadir::Error::NothingTo { .. } => Self::new(Code::NotFound, message),
             rekindle_datadir::Error::Journal { .. } => Self::new(Code::BadData, message),
             rekindle_datadir::Error::InTheWay { .. } => Self::refused(message)
@@ -240,11 +250,13 @@ impl From<rekindle_datadir::Error> for Failure {
             rekindle_datadir::Error::NotAFile { .. } => Self::usage(message).remedy(
                 "specify a file name inside the directory, for example DIR/etcd-%Y%m%dT%H%M%SZ.db",
             ),
-            rekindle_datadir::Error::Stuck { .. } => Self::new(Code::Failed, message).remedy(
-                "fix the file system error, then run `rekindle restore --resume` or `rekindle \
-                 restore --rollback`. The old data directory is intact, and etcd cannot start \
-                 until then",
-            ),
+            rekindle_datadir::Error::Stuck { data_dir, .. } => {
+                let [resume, rollback] = resume_and_rollback(&data_dir);
+                Self::new(Code::Failed, message).remedy(format!(
+                    "fix the file system error, then run `{resume}` or `{rollback}`. The old data \
+                     directory is intact, and etcd cannot start until then"
+                ))
+            }
             rekindle_datadir::Error::Interrupted => Self::interrupted(),
             _ => Self::new(Code::Failed, message),
         }

@@ -52,8 +52,9 @@ pub fn restore(context: &Context, options: &RestoreFilesOptions) -> Result<Outco
     let (found, unreadable) = archive.list_host_files()?;
     for name in &unreadable {
         context.warn(format!(
-            "archive object {name} is corrupt; run rekindle archive verify for \
-                   details, or rekindle archive repair to restore it from a copy"
+            "archive object {name} is corrupt; run rekindle archive verify ARCHIVE for \
+                   details, or rekindle archive repair ARCHIVE --from COPY to restore it from a \
+                   copy"
         ));
     }
     let Some(host) = &options.host else {
@@ -77,8 +78,8 @@ pub fn restore(context: &Context, options: &RestoreFilesOptions) -> Result<Outco
             format_time(entry.saved_at)
         );
         return Err(Failure::new(Code::BadData, message).remedy(format!(
-            "repair the archive from a copy with rekindle archive repair, or use the older backup \
-             with --to-time {}",
+            "repair the archive from a copy with rekindle archive repair ARCHIVE --from COPY, or \
+             use the older backup with --to-time {}",
             format_time(entry.saved_at)
         )));
     }
@@ -103,7 +104,7 @@ fn ensure_all_readable(unreadable: &[String]) -> Result<(), Failure> {
             Code::BadData,
             format!("corrupt backups of host files found: {count}"),
         )
-        .remedy("repair the archive from a copy with rekindle archive repair")),
+        .remedy("repair the archive from a copy with rekindle archive repair ARCHIVE --from COPY")),
     }
 }
 

@@ -16,6 +16,7 @@ use rekindle_archive::format::header::{Moment, ObjectFacts};
 use rekindle_archive::{Archive, Location, Store};
 use rekindle_etcd::{ClusterId, MemberId};
 use rekindle_import::{Codec, KOPS_META, TarContents, TarKind, time_from_name, untar};
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
 use std::io::{BufReader, Read};
@@ -370,7 +371,9 @@ impl ImportedSnapshots {
             lines.push(("cluster", clusters.into_iter().collect::<Vec<_>>().join(", ")));
         }
         if self.file_sets > 0 {
-            let how = format!("rekindle restore-files {} --host {OPENSHIFT_HOST}", options.archive);
+            let how = ShellCommand::rekindle("restore-files")
+                .location(&options.archive)
+                .flag("--host", OPENSHIFT_HOST);
             lines.push((
                 "host files",
                 format!(

@@ -15,7 +15,7 @@ use crate::preflight::{check_dashboard, check_etcd};
 use crate::storage_check::ensure_empty;
 use rekindle_archive::{Archive, Error, Identity, Location, Recipient};
 use rekindle_config::{Cluster, Config, EffectiveRetention};
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rustix::process::geteuid;
 use std::os::unix::fs::MetadataExt;
@@ -172,9 +172,11 @@ impl SetupPlan {
                 "archive {place} already exists and is not encrypted to the public key {key} (--recipient)"
             ))
             .remedy(format!(
-                "add the public key to the archive: rekindle archive rekey {} --add {key} --identity {}",
-                shell_quote(&place.to_string()),
-                shell_quote(&path.to_string_lossy())
+                "add the public key to the archive: {}",
+                ShellCommand::rekindle("archive rekey")
+                    .location(place)
+                    .flag("--add", key)
+                    .flag("--identity", path.display())
             )));
         }
         self.takes_backup = KeyPin::check(spool, archive, None)?.is_new();
@@ -235,10 +237,12 @@ fn plan_config(settings: &ConfigValues<'_>) -> Result<(PlannedFile, Config), Fai
     if Config::parse(&String::from_utf8_lossy(&found)).is_ok_and(|found| found == config) {
         return Ok((file.into_existing(), config));
     }
-    let path = shell_quote(&path.to_string_lossy());
+    let path = path.display();
+    let check =
+        ShellCommand::rekindle("agent").flag("--config", &path).args(["--check", "--strict"]);
     Err(Failure::refused(format!("configuration {path} already exists with different settings")).remedy(format!(
         "rename the file, or pass another path with --write-config. To keep the existing settings, test \
-         them with rekindle agent --config {path} --check --strict"
+         them with {check}"
     )))
 }
 

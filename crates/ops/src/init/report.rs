@@ -5,7 +5,7 @@ use super::files::{PRIVATE_MODE, PlannedFile};
 use super::plan::SetupPlan;
 use crate::report::Output;
 use crate::text::key_value_lines;
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::ShellCommand;
 use serde_json::{Value, json};
 use std::path::Path;
 
@@ -106,7 +106,7 @@ fn result_text(plan: &SetupPlan, outcome: &SetupOutcome) -> String {
         text += "   Or in the foreground:\n";
     }
     text + &format!(
-        "     rekindle agent --config {}\n",
-        shell_quote(&plan.paths.config.to_string_lossy())
+        "     {}\n",
+        ShellCommand::rekindle("agent").flag("--config", plan.paths.config.display())
     )
 }

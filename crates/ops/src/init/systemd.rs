@@ -6,7 +6,7 @@
 use super::DEFAULT_CONFIG_PATH;
 use super::files::{PUBLIC_MODE, PlannedFile};
 use super::paths::{SYSTEM_STATE_DIR, SetupPaths};
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::ShellCommand;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -65,17 +65,21 @@ pub(super) fn plan_service(
     access: &ServiceAccess<'_>,
     installed: &InstalledService,
 ) -> ServiceSetup {
-    let shell = |path: &Path| shell_quote(&path.to_string_lossy());
-    let list = |paths: &[&Path]| paths.iter().map(|it| shell(it)).collect::<Vec<_>>().join(" ");
+    let run = |program: &str, flags: &[&str], paths: &[&Path]| {
+        ShellCommand::new(program)
+            .args(flags)
+            .args(paths.iter().map(|path| path.display()))
+            .to_string()
+    };
     let (mut files, mut commands) = (Vec::new(), Vec::new());
     if !installed.has_user {
         commands.push("useradd --system --user-group rekindle".to_owned());
     }
-    commands.push(format!("chown rekindle: {}", list(&access.secrets)));
-    commands.push(format!("chown -R rekindle: {}", list(&access.writable())));
+    commands.push(run("chown", &["rekindle:"], &access.secrets));
+    commands.push(run("chown", &["-R", "rekindle:"], &access.writable()));
     let program = installed.unit_program.as_deref().unwrap_or(Path::new(UNIT_PROGRAM));
     if installed.unit_program.is_none() && program != installed.program {
-        commands.push(format!("install {} {UNIT_PROGRAM}", shell(&installed.program)));
+        commands.push(run("install", &[], &[&installed.program, Path::new(UNIT_PROGRAM)]));
     }
     let unit = installed.unit_program.is_none().then(|| UNIT.to_owned());
     for (name, purpose, target, text) in [
@@ -89,7 +93,8 @@ pub(super) fn plan_service(
     ] {
         let Some(text) = text else { continue };
         let path = access.paths.config.with_file_name(name);
-        commands.push(format!("install -D -m 644 {} /etc/systemd/system/{target}", shell(&path)));
+        let target = Path::new("/etc/systemd/system").join(target);
+        commands.push(run("install", &["-D", "-m", "644"], &[&path, &target]));
         files.push(PlannedFile::new(path, purpose, PUBLIC_MODE, text.as_bytes()));
     }
     commands

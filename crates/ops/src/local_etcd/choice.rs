@@ -6,7 +6,7 @@ use super::model::{LocalEtcd, Supervisor};
 use super::settings::SettingSource;
 use super::url::Url;
 use crate::error::Failure;
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::quote_for_display;
 
 /// The URL that etcdctl connects to by default.
 const DEFAULT_URL: Url<'static> = Url { scheme: "http", host: "127.0.0.1", port: 2379 };
@@ -85,7 +85,7 @@ pub(super) fn describe(etcd: &LocalEtcd) -> String {
     let details = [etcd.description()].into_iter().chain(etcd.client.endpoints.clone());
     let details = details.collect::<Vec<_>>().join(", ");
     match etcd.selector_value() {
-        Some(value) => format!("--local-etcd={} ({details})", shell_quote(&value)),
+        Some(value) => format!("--local-etcd={} ({details})", quote_for_display(&value)),
         None => details,
     }
 }

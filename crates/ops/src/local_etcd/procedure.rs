@@ -11,7 +11,7 @@
 //! | `{root}` | The distribution's own data directory |
 //! | `{version}` | etcd's version |
 
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::{ShellCommand, quote_for_display};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
@@ -43,8 +43,8 @@ pub struct ProcedureValues {
     pub archive: String,
     /// The restore point, as written after `@`.
     pub point: String,
-    /// The archive's storage and key flags, shell-quoted, each after a space.
-    pub access_flags: String,
+    /// The archive's storage and key flags, not quoted.
+    pub access_flags: Vec<String>,
     /// The name under which the host files were saved.
     pub host: String,
     /// etcd's version.
@@ -77,18 +77,18 @@ impl Procedure {
 
     fn render(&self, steps: &[Step], values: &ProcedureValues) -> String {
         let ProcedureValues { archive, point, access_flags, host, version, data_dir } = values;
-        let (source, host) = (shell_quote(&format!("{archive}@{point}")), shell_quote(host));
+        let export =
+            ShellCommand::rekindle("archive export").location(format!("{archive}@{point}"));
+        let files = ShellCommand::rekindle("restore-files").location(archive);
+        let access = access_flags.iter().flat_map(|it| [" ".to_owned(), quote_for_display(it)]);
         let root = self.root_of(data_dir.as_deref());
         let placeholders = [
-            ("{export}", format!("rekindle archive export {source}")),
-            (
-                "{restore-files}",
-                format!("rekindle restore-files {} --host={host}", shell_quote(archive)),
-            ),
-            ("{access}", access_flags.clone()),
+            ("{export}", export.to_string()),
+            ("{restore-files}", files.arg(format!("--host={host}")).to_string()),
+            ("{access}", access.collect()),
             ("{bump}", BUMP_FLAGS.to_owned()),
-            ("{root}", shell_quote(&root.to_string_lossy())),
-            ("{version}", shell_quote(version)),
+            ("{root}", quote_for_display(&root.to_string_lossy())),
+            ("{version}", quote_for_display(version)),
         ];
         let mut text = format!("{}\n\n", self.preface);
         for (number, (instruction, commands)) in (1..).zip(steps) {
@@ -496,7 +496,7 @@ mod tests {
         ProcedureValues {
             archive: "/srv/it's {root}".to_owned(),
             point: "42".to_owned(),
-            access_flags: " --identity=key.txt".to_owned(),
+            access_flags: vec!["--identity=key.txt".to_owned()],
             host: "node-1".to_owned(),
             version: "3.5.21".to_owned(),
             data_dir: None,

@@ -12,7 +12,7 @@ use super::unit::{self, Program, Unit};
 use super::{client, config_file, env_file, static_pod};
 use crate::error::Failure;
 use rekindle_config::static_pod::current_manifest_path;
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::path::Path;
 
@@ -110,7 +110,7 @@ fn moved_manifest_error(path: &str) -> Failure {
     Failure::refused(format!(
         "etcd's manifest was moved to {path}, so the kubelet cannot start etcd"
     ))
-    .remedy(format!("move it back: mv {} {KUBEADM_PATH}", shell_quote(path)))
+    .remedy(format!("move it back: {}", ShellCommand::new("mv").location(path).arg(KUBEADM_PATH)))
 }
 
 /// Reads the first of a distribution's manifests and configuration files that exists.

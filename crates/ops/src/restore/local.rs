@@ -9,7 +9,7 @@ use crate::local_etcd::{LocalEtcd, Purpose, Selector, Supervisor};
 use crate::local_etcd::{discover, distributions_on_host, selected};
 use rekindle_config::static_pod::current_manifest_path;
 use rekindle_datadir::Place;
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -133,9 +133,9 @@ pub(super) fn chown_to_unit_user(
     show.args(["show", "--property=User,Group,DynamicUser", unit]);
     let Some(owner) = unit_owner(&run(&mut show).map_err(failure)?) else { return Ok(()) };
     run(Command::new("chown").args(["-R", &owner]).args(directories)).map(drop).map_err(|reason| {
-        let paths: Vec<_> =
-            directories.iter().map(|path| shell_quote(&path.to_string_lossy())).collect();
-        failure(reason).remedy(format!("run as root: chown -R {owner} {}", paths.join(" ")))
+        let paths = directories.iter().map(|path| path.display());
+        let chown = ShellCommand::new("chown").arg("-R").arg(&owner).args(paths);
+        failure(reason).remedy(format!("run as root: {chown}"))
     })
 }
 

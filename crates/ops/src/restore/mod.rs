@@ -34,6 +34,7 @@ use rekindle_capture::archive_journals;
 use rekindle_datadir::{Place, RealDisk, check_resume, plan_roll_back, resume, roll_back};
 use rekindle_etcd::Changed;
 use rekindle_etcd::restore::SourceFacts;
+use rekindle_os::command::ShellCommand;
 use report::PlanFormatter;
 pub use report::format_key_sample;
 pub use rosters::{distinct_voters, rosters};
@@ -190,13 +191,16 @@ fn warn_if_journal_is_newer(context: &Context, options: &RestoreOptions, source:
     let unarchived = journals.filter(is_newer).max_by_key(|journal| journal.last);
     let unarchived = unarchived.filter(|_| base.describe_later_changes().is_none());
     if let Some(newest) = &unarchived {
+        let capture = ShellCommand::rekindle("capture")
+            .flag("--archive", base.archive.store().location())
+            .optional_flag("--spool", options.spool.as_ref().map(|path| path.display()));
         context.warn(format!(
             "this host's journal has changes up to revision {} ({}) that were not yet \
-             uploaded to the archive. To include them, run rekindle capture --archive {} before \
+             uploaded to the archive. To include them, run {} before \
              you restore. That command works even if the cluster is down",
             newest.last,
             format_time(newest.state_at),
-            base.archive.store().location()
+            context.suggest(capture)
         ));
     }
     // Very recent changes may still be uploading, and need no confirmation.

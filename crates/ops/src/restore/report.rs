@@ -13,6 +13,8 @@ use crate::time::format_time;
 use rekindle_datadir::{Ended, Place, Restored, Target, Undo};
 use rekindle_etcd::restore::{AlarmFate, BumpRequest, LeaseFate, Plan, UNKNOWN_LEASE_S};
 use rekindle_etcd::{Changed, Facts, Revision};
+use rekindle_os::command::{ShellCommand, quote_for_display};
+use rekindle_os::text::escape_controls;
 use std::collections::BTreeSet;
 
 /// Maximum number of key names listed for each kind of change.
@@ -175,7 +177,8 @@ impl PlanFormatter<'_> {
 
     fn member_lines(&self) -> String {
         let member = |member: &rekindle_etcd::Member| {
-            format!("{} {} {}", member.id, member.name, member.peer_urls.join(","))
+            let line = format!("{} {} {}", member.id, member.name, member.peer_urls.join(","));
+            escape_controls(&line).into_owned()
         };
         self.plan.cluster.members.iter().map(member).collect::<Vec<_>>().join("\n")
     }
@@ -184,8 +187,11 @@ impl PlanFormatter<'_> {
         let mut lines = Vec::new();
         for (target, replaced) in self.targets.iter().zip(self.replaced) {
             let place = &target.place;
-            let mut line =
-                format!("{} for member {}", place.data_dir.display(), target.member.name);
+            let mut line = format!(
+                "{} for member {}",
+                place.data_dir.display(),
+                escape_controls(&target.member.name)
+            );
             if let Some(wal) = &place.wal {
                 line += &format!(", with the WAL in {}", wal.wal_dir.display());
             }
@@ -220,8 +226,9 @@ impl PlanFormatter<'_> {
             warnings.push(format!(
                 "{data_dir} is at revision {seen}, which is newer than this backup (revision {}). \
                  If etcd can still start on that directory, you can keep the newer data; check it \
-                 with rekindle status {data_dir}",
-                plan.revision
+                 with {}",
+                plan.revision,
+                ShellCommand::rekindle("status").location(&data_dir)
             ));
         }
         if reuses_ids(self.facts, plan) {
@@ -280,9 +287,9 @@ impl PlanFormatter<'_> {
                 BTreeSet::from_iter(&new.peer_urls) == BTreeSet::from_iter(&member.peer_urls)
             });
             match (member.name.is_empty() || is_placeholder(&member.name), same) {
-                (true, Some(same)) => same.name.clone(),
+                (true, Some(same)) => escape_controls(&same.name).into_owned(),
                 (true, None) => member.peer_urls.join(","),
-                (false, _) => member.name.clone(),
+                (false, _) => escape_controls(&member.name).into_owned(),
             }
         };
         let names = |members: &[rekindle_etcd::Member]| {
@@ -371,7 +378,11 @@ pub fn result_text(
         text::format_bytes(restored.size)
     )];
     for (target, aside) in targets.iter().zip(&restored.set_aside) {
-        lines.push(format!("{}: {}", target.member.name, target.place.data_dir.display()));
+        lines.push(format!(
+            "{}: {}",
+            escape_controls(&target.member.name),
+            target.place.data_dir.display()
+        ));
         if let Some(aside) = aside {
             let back = rollback_command(&target.place);
             lines.push(format!(
@@ -406,7 +417,10 @@ pub fn result_text(
         let point = match &source.kind {
             // A relative time or `latest` could select a different restore point on each host.
             SourceKind::Base(base) => {
-                format!("{} (use this exact restore point)", base.exact_argument())
+                format!(
+                    "{} (use this exact restore point)",
+                    quote_for_display(&base.exact_argument())
+                )
             }
             _ => "the same source".to_owned(),
         };
@@ -422,13 +436,11 @@ pub fn result_text(
 }
 
 /// The command that rolls back a restore of `place`.
-fn rollback_command(place: &Place) -> String {
-    let mut command =
-        format!("rekindle restore --rollback --data-dir {}", place.data_dir.display());
-    if let Some(wal) = &place.wal {
-        command += &format!(" --wal-dir {}", wal.wal_dir.display());
-    }
-    command
+fn rollback_command(place: &Place) -> ShellCommand {
+    ShellCommand::rekindle("restore")
+        .arg("--rollback")
+        .flag("--data-dir", place.data_dir.display())
+        .optional_flag("--wal-dir", place.wal.as_ref().map(|wal| wal.wal_dir.display()))
 }
 
 /// Formats the plan of `--resume`.

@@ -10,7 +10,7 @@ use crate::source::point::PointSpec;
 use crate::source::{Source, SourceKind};
 use rekindle_archive::format::header::Moment;
 use rekindle_etcd::{InitialCluster, Member, Url};
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::quote_for_display;
 
 /// Prefix of the placeholder name for a member whose name is missing from a backup (etcd 3.5.1 to
 /// 3.5.19). etcd replaces the placeholder with its own `--name` at its first start.
@@ -104,7 +104,7 @@ fn ensure_lists_all_members(
     Err(failure.remedy(format!(
         "run this command on every host with --initial-cluster={} or, for a different set of \
          members, with a list of those",
-        shell_quote(&members.join(","))
+        quote_for_display(&members.join(","))
     )))
 }
 

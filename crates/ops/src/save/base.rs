@@ -16,7 +16,7 @@ use rekindle_archive::{
     Archive, BaseComparison, BaseRequest, ContinuityNotice, ContinuityOptions, Error, LogRange,
     PublishedBase, RecordCounts, SnapshotOrigin, WriteProgress, prepare_base,
 };
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::BaseOutput;
 use serde_json::Value;
@@ -145,9 +145,9 @@ fn print_notice(context: &Context, location: &str, notice: ContinuityNotice) {
         ContinuityNotice::Unconfirmed(timeline) => context.info(format!(
             "this host cannot compare the snapshot with the change log of timeline {timeline}, so \
              the backup continues in a new timeline. If the cluster was not restored or rolled \
-             back, commands that read the archive join the timelines. To check, run `rekindle \
-             archive list {}` with the private key",
-            shell_quote(location)
+             back, commands that read the archive join the timelines. To check, run `{}` \
+             with the private key",
+            context.suggest(ShellCommand::rekindle("archive list").location(location))
         )),
         ContinuityNotice::Diverged(timeline) => context.warn(format!(
             "the cluster's data differs from timeline {timeline}, so this base backup starts a new \

@@ -8,6 +8,7 @@ use rekindle_archive::{
     Archive, BaseEntry, FindingKind, PointResult as RestorePoint, Verdict, Verification,
     VerificationLevel, VerifyProgress, VerifyRequest,
 };
+use rekindle_os::command::{ShellCommand, quote_for_display};
 use rekindle_protocol::exit::Code;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -24,7 +25,7 @@ pub fn suggest_intact_point(
     }
     match verify_listed(context, archive, base) {
         Ok(verdict) if verdict.has(FindingKind::Lost) => {
-            let remedy = intact_point_remedy(&verdict, base, archive);
+            let remedy = intact_point_remedy(context, &verdict, base, archive);
             failure.remedy(remedy)
         }
         // No better advice is available.
@@ -45,7 +46,12 @@ fn verify_listed(
     Ok(context.with_progress("searching for intact restore points", None, position, verify)?)
 }
 
-fn intact_point_remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -> String {
+fn intact_point_remedy(
+    context: &Context,
+    verdict: &Verdict,
+    base: &BaseEntry,
+    archive: &Archive,
+) -> String {
     let location = archive.store().location();
     let cluster = base.header.facts.cluster;
     let of_cluster = || {
@@ -54,7 +60,8 @@ fn intact_point_remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -
     };
     let intact: Vec<_> = of_cluster().filter(|point| point.level.is_some()).collect();
     let repair =
-        format!("repair the archive from a copy: rekindle archive repair {location} --from OTHER");
+        ShellCommand::rekindle("archive repair").location(location).flag("--from", "OTHER");
+    let repair = format!("repair the archive from a copy: {}", context.suggest(repair));
     // Prefer an earlier restore point: a later one may contain the mistake that the user wants to
     // undo.
     let is_before =
@@ -63,16 +70,16 @@ fn intact_point_remedy(verdict: &Verdict, base: &BaseEntry, archive: &Archive) -
         return format!("{repair}; cluster {cluster} has no other intact restore point");
     };
     let (facts, name) = (&nearest.entry.header.facts, nearest.entry.name.rsplit('/').next());
-    let name = name.unwrap_or_default();
+    let point = quote_for_display(&format!("{location}@{}", name.unwrap_or_default()));
     let following = archive.log_after(&nearest.entry).map(|following| following.last());
     let later_hint = match following.ok().filter(|last| *last > facts.last) {
         Some(last) => {
-            format!(". To restore a later revision (up to {last}), use {location}@{name}:REVISION")
+            format!(". To restore a later revision (up to {last}), use {point}:REVISION")
         }
         None => String::new(),
     };
     format!(
-        "restore {location}@{name}, the nearest intact restore point: {} of the cluster's {} other \
+        "restore {point}, the nearest intact restore point: {} of the cluster's {} other \
          restore points are intact, and this one is revision {} from {}{later_hint}. Alternatively, \
          {repair}",
         group_digits(intact.len()),

@@ -206,7 +206,8 @@ fn newest_comparable_base<'a>(
             );
             Err(Failure::refused(message).remedy(
                 "add --accept-auth-from point to restore the users of this restore point anyway, \
-                 or repair the archive from a copy with rekindle archive repair",
+                 or repair the archive from a copy with rekindle archive repair ARCHIVE --from \
+                 COPY",
             ))
         }
         _ => Ok(None),

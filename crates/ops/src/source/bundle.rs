@@ -16,7 +16,7 @@ use rekindle_import::{
     BundleSelection, Database, SelectError, UnpackError, Unpacked, is_packed, is_zip, peek, unpack,
     unpack_stream,
 };
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::quote_for_display;
 use rekindle_protocol::exit::Code;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
@@ -174,7 +174,7 @@ fn report_selection(context: &Context, selection: &BundleSelection, path: &Path,
 /// One line for each database, with the argument that selects it.
 fn list_databases(path: &Path, databases: &[Database]) -> String {
     let line = |database: &Database| {
-        let source = shell_quote(&format!("{}#{}", path.display(), database.name));
+        let source = quote_for_display(&format!("{}#{}", path.display(), database.name));
         let kind = if database.is_snapshot() { "snapshot" } else { "no SHA-256" };
         format!("\n  {source}  ({kind}, {})", text::format_bytes(database.bytes))
     };

@@ -9,7 +9,7 @@ use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::{ObjectFacts, TimelineId};
 use rekindle_archive::{Archive, BaseEntry, Error, Histories, Listing};
 use rekindle_etcd::{ClusterId, Revision};
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::quote_for_display;
 use std::collections::BTreeMap;
 
 /// Minimum time without a backup, in milliseconds, after which a cluster counts as retired while
@@ -21,7 +21,7 @@ const PROBABLY_STOPPED_AFTER_MS: i64 = 3_600_000;
 const MAX_COUNT_SCAN_BYTES: u64 = 16 << 20;
 /// The remedy of a refusal that [`list_candidates`] has not completed.
 const SELECT_REMEDY: &str = "select a restore point with ARCHIVE@CLUSTER:POINT or \
-     ARCHIVE@TIMELINE:POINT; rekindle archive list shows the IDs";
+     ARCHIVE@TIMELINE:POINT; rekindle archive list ARCHIVE shows the IDs";
 
 /// The period during which an archive has backups of one cluster or history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -229,7 +229,7 @@ impl<'a> Candidates<'a> {
             PointSpec::Time(time) if candidate.span.first_seen <= *time => format_time(*time),
             _ => "latest".to_owned(),
         };
-        shell_quote(&format!("{}@{id}:{point}", self.archive.store().location()))
+        quote_for_display(&format!("{}@{id}:{point}", self.archive.store().location()))
     }
 
     fn describe(&self, candidate: &Candidate) -> String {

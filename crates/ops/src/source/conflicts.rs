@@ -4,6 +4,7 @@ use super::point::{PointSpec, ResolvedPoint};
 use crate::context::Context;
 use crate::error::Failure;
 use rekindle_archive::{Archive, BaseEntry, Listing};
+use rekindle_os::command::quote_for_display;
 
 /// Compares a restore point with the base backups of its timeline.
 ///
@@ -35,11 +36,13 @@ pub(super) fn check_one_history(
     }
     let (location, facts) = (archive.store().location(), &conflict.base.header.facts);
     let revision = if facts.compact < Some(to) { to.min(facts.last) } else { facts.last };
+    let conflicting =
+        quote_for_display(&format!("{location}@{}:{revision}", file_name(&conflict.base)));
+    let selected = quote_for_display(&format!("{location}@{pinned}"));
     Err(Failure::refused(message).remedy(format!(
         "choose which history to restore, and remove other restore point flags. Use \
-         {location}@{}:{revision} to restore revision {revision} from the conflicting base backup. \
-         Use {location}@{pinned} to restore the originally selected data despite the conflict",
-        file_name(&conflict.base)
+         {conflicting} to restore revision {revision} from the conflicting base backup. \
+         Use {selected} to restore the originally selected data despite the conflict"
     )))
 }
 

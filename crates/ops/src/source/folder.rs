@@ -10,7 +10,7 @@ use rekindle_archive::format::header::Moment;
 use rekindle_datadir::FileSource;
 use rekindle_etcd::{Backend, Error};
 use rekindle_import::{BackupLayout, KOPS_META, kops_time, time_from_name};
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::quote_for_display;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
@@ -47,7 +47,7 @@ pub(crate) fn list_backups(
     let clusters: BTreeSet<_> =
         backups.iter().map(|name| name.rsplitn(3, '/').nth(2).unwrap_or_default()).collect();
     if clusters.len() > 1 {
-        let line = |cluster: &&str| format!("\n  {}", shell_quote(&join(folder, cluster)));
+        let line = |cluster: &&str| format!("\n  {}", quote_for_display(&join(folder, cluster)));
         let message = format!("{folder} contains the backups of more than one etcd cluster");
         return Err(Failure::refused(message).remedy(format!(
             "specify one of these folders (kOps keeps Kubernetes objects in main, and only events \

@@ -5,7 +5,7 @@ use crate::error::Failure;
 use rekindle_bolt::{Db, ReadAt};
 use rekindle_etcd::digest::{DIGEST_BYTES, SnapshotDigest};
 use rekindle_etcd::header::{HEAD_BYTES, LeadingBytes};
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::quote_for_display;
 use rekindle_protocol::exit::Code;
 use std::os::unix::fs::MetadataExt;
 
@@ -116,7 +116,7 @@ impl Source {
             return format!("remove them by piping the unpacked snapshot through: {filter}");
         }
         let path = self.path.display().to_string();
-        let trimmed = shell_quote(&format!("{path}.trimmed"));
-        format!("write a copy without them: {filter} {} > {trimmed}", shell_quote(&path))
+        let trimmed = quote_for_display(&format!("{path}.trimmed"));
+        format!("write a copy without them: {filter} {} > {trimmed}", quote_for_display(&path))
     }
 }

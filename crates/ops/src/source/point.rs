@@ -93,7 +93,7 @@ impl PointSpec {
         let Some(timeline) = &options.timeline else { return Ok(point) };
         let timeline = TimelineId::parse(timeline).ok_or_else(|| {
             Failure::usage(format!("invalid timeline ID for --timeline: {timeline}"))
-                .remedy("use an ID of 32 hexadecimal digits from rekindle archive list")
+                .remedy("use an ID of 32 hexadecimal digits from rekindle archive list ARCHIVE")
         })?;
         Ok(Some(Self::InTimeline(timeline, Box::new(point.unwrap_or(Self::Latest)))))
     }

@@ -101,7 +101,7 @@ impl PointSpec {
                 .remedy("include the date, for example ARCHIVE@2026-11-20T10:00"));
         }
         Err(Failure::new(Code::NotFound, missing)
-            .remedy("run rekindle archive list to see the cluster IDs"))
+            .remedy("run rekindle archive list ARCHIVE to see the cluster IDs"))
     }
 
     fn resolve_in_cluster(
@@ -168,7 +168,7 @@ impl PointSpec {
                     following.last()
                 );
                 return Err(Failure::new(Code::NotFound, message)
-                    .remedy("run rekindle archive list to see the restore points"));
+                    .remedy("run rekindle archive list ARCHIVE to see the restore points"));
             }
         };
         Ok(ResolvedPoint {
@@ -230,8 +230,8 @@ impl PointSpec {
         let first = bases_in_scope(listing, self).map(|base| base.header.facts.state_at).min();
         resolved.ok_or_else(|| match first.map(format_time) {
             Some(first) => self.no_base_error().remedy(format!(
-                "choose a time after the first base backup ({first}); rekindle archive list shows \
-                 the restore points"
+                "choose a time after the first base backup ({first}); rekindle archive list \
+                 ARCHIVE shows the restore points"
             )),
             None => self.no_base_error(),
         })
@@ -352,8 +352,8 @@ impl PointSpec {
                     None => String::new(),
                 };
                 Err(Failure::new(Code::NotFound, message + &near).remedy(
-                    "run rekindle archive list to see the restore points; a base backup also \
-                     contains the earlier revisions that etcd had not compacted",
+                    "run rekindle archive list ARCHIVE to see the restore points; a base backup \
+                     also contains the earlier revisions that etcd had not compacted",
                 ))
             }
             _ => Err(ambiguous_revision_error(revision)),
@@ -419,7 +419,7 @@ impl PointSpec {
             }
         };
         Failure::new(Code::NotFound, message)
-            .remedy("run rekindle archive list to see the restore points")
+            .remedy("run rekindle archive list ARCHIVE to see the restore points")
     }
 
     /// Selects the base backup for this point. Refuses if the cluster is ambiguous, or if an
@@ -433,7 +433,7 @@ impl PointSpec {
         let name = newest.name.rsplit('/').next().unwrap_or_default();
         let by_name = format!(
             "select a base backup by name, for example ARCHIVE@{name}; to include its change log, \
-             add :latest, :REVISION or :TIME. rekindle archive list -w json shows the names"
+             add :latest, :REVISION or :TIME. rekindle archive list ARCHIVE -w json shows the names"
         );
         let unreadable: Vec<_> = match self.unscoped() {
             Self::Revision(revision) => listing.unreadable_at(*revision).collect(),

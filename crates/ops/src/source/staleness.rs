@@ -10,6 +10,7 @@ use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, BaseEntry, Listing};
 use rekindle_etcd::Revision;
+use rekindle_os::command::quote_for_display;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeMap;
 
@@ -34,11 +35,11 @@ pub(super) fn ensure_no_later_data_missing(
         "backup data after revision {last} is missing: the archive previously contained this \
          cluster up to at least revision {had}"
     );
-    let left = point_argument(archive, entry, last);
+    let left = quote_for_display(&point_argument(archive, entry, last));
     Err(Failure::new(Code::BadData, message).remedy(format!(
-        "run rekindle archive verify to find the missing objects, then rekindle archive repair \
-         --from COPY to restore them. Alternatively, use {left}, the newest remaining restore \
-         point"
+        "run rekindle archive verify ARCHIVE to find the missing objects, then rekindle archive \
+         repair ARCHIVE --from COPY to restore them. Alternatively, use {left}, the newest \
+         remaining restore point"
     )))
 }
 
@@ -52,9 +53,10 @@ pub(super) fn remedy_before_corruption(
     let following = archive.log_after(entry).ok().filter(|_| failure.code == Code::BadData)?;
     let before =
         point_argument(archive, entry, following.last_before_named_segment(&failure.message)?);
+    let before = quote_for_display(&before);
     Some(format!(
         "use {before}, the newest restore point before the corrupt data, or repair the archive \
-         with rekindle archive repair --from COPY"
+         with rekindle archive repair ARCHIVE --from COPY"
     ))
 }
 
@@ -126,7 +128,8 @@ pub(super) fn longer_timeline_error(
     ));
     if histories.newest_of(timeline) == histories.newest_of(own.timeline) {
         // Both timelines may be one history, but that cannot be confirmed.
-        let longer = format!("{}@{timeline}:latest", archive.store().location());
+        let longer =
+            quote_for_display(&format!("{}@{timeline}:latest", archive.store().location()));
         return Ok(Some(failure.remedy(format!("use {longer} to get the later changes"))));
     }
     Ok(Some(candidates.explain(failure, scope)?))

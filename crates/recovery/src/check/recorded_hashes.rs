@@ -9,6 +9,7 @@ use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::time::{format_time, now};
+use rekindle_os::text::escape_controls;
 use rekindle_protocol::health;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -42,7 +43,7 @@ pub(super) fn add_recorded_hashes(
         json.witness = Some(hash.map(RecordedHash::json));
         let text =
             hash.map_or("no HashKV is recorded for this member".to_owned(), RecordedHash::text);
-        report.output.text += &format!("{}: {text}\n", member.label());
+        report.output.text += &format!("{}: {text}\n", escape_controls(&member.label()));
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ pub(crate) use static_pod::{KubeletState, held_manifests, kubelet_state};
 pub(crate) use unit::is_missing;
 
 use rekindle_config::static_pod::held_path;
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::ShellCommand;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -276,8 +276,11 @@ impl ServiceManager {
         match self {
             Self::Command { start, stop } => (stop.clone(), start.clone()),
             Self::Systemd { unit } => (
-                format!("systemctl stop {unit}, with a drop-in that blocks restarts"),
-                format!("systemctl start {unit}"),
+                format!(
+                    "{}, with a drop-in that blocks restarts",
+                    ShellCommand::new("systemctl").arg("stop").arg(unit)
+                ),
+                ShellCommand::new("systemctl").arg("start").arg(unit).to_string(),
             ),
             Self::StaticPod { manifest } => {
                 let held = held_path(manifest);
@@ -297,7 +300,7 @@ impl ServiceManager {
 /// A unit's state, if it is known, and the command that shows its log.
 pub(crate) fn log_advice(unit: &str, state: Option<String>) -> String {
     let state = state.map(|state| state + "; ").unwrap_or_default();
-    format!("{state}for etcd's log, run `journalctl -u {}`", shell_quote(unit))
+    format!("{state}for etcd's log, run `{}`", ShellCommand::new("journalctl").flag("-u", unit))
 }
 
 fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> HostError {

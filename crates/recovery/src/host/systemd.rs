@@ -6,6 +6,7 @@ use super::unit::{PROPERTIES, Unit};
 use super::{HostError, START_STOP_TIMEOUT, StartSettings, command, edited_files, io_error};
 use rekindle_ops::local_etcd::properties::Properties;
 use rekindle_ops::local_etcd::read_unit;
+use rekindle_os::command::ShellCommand;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -195,7 +196,11 @@ pub(super) fn chown_to_etcd(unit: &str, directory: &Path) -> Result<(), HostErro
     let mut command = Command::new("chown");
     // With an empty group, `chown` uses the user's login group.
     command.arg("-R").arg(format!("{user}:{group}")).arg(directory);
-    let text = format!("chown -R {user}:{group} {}", directory.display());
+    let text = ShellCommand::new("chown")
+        .arg("-R")
+        .arg(format!("{user}:{group}"))
+        .location(directory.display())
+        .to_string();
     command::run(command, &text, START_STOP_TIMEOUT).map(drop)
 }
 

@@ -154,5 +154,5 @@ pub fn run_step(
 fn print_reply(context: &Context, reply: &impl Serialize) -> Result<(), Failure> {
     let line = serde_json::to_string(reply);
     let line = line.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
-    context.print(&format!("{line}\n"))
+    context.print_data(&format!("{line}\n"))
 }

@@ -28,6 +28,7 @@ use rekindle_ops::local_etcd::manifest::USE_COMMANDS_REMEDY;
 use rekindle_ops::local_etcd::process::etcd_processes;
 use rekindle_ops::local_etcd::{LocalEtcd, read_unit};
 use rekindle_ops::restore::real_path;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -217,8 +218,8 @@ impl From<HostError> for Failure {
             HostError::Unsupported(message) => Self::refused(message).remedy(USE_COMMANDS_REMEDY),
             HostError::CannotStart { ref unit, .. } => {
                 Self::refused(error.to_string()).remedy(format!(
-                    "fix the unit (see `systemctl cat {unit}`), or give --start-command and \
-                 --stop-command"
+                    "fix the unit (see `{}`), or give --start-command and --stop-command",
+                    ShellCommand::new("systemctl").arg("cat").arg(unit)
                 ))
             }
             _ => failure,

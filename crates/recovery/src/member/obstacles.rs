@@ -5,7 +5,7 @@ use crate::host::{KubeletState, ServiceManager, StartSettings, is_missing, kubel
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::local_etcd::manifest::{Manifest, stray_etcd_manifests, stray_manifests};
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::ShellCommand;
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -83,7 +83,8 @@ impl LocalMember {
             let of_etcd = stray_etcd_manifests(manifest);
             for path in stray_manifests(manifest) {
                 let message = format!("stray manifest: the kubelet also runs {}", path.display());
-                let remedy = format!("run `mv {} ~/`", shell_quote(&path.to_string_lossy()));
+                let remedy =
+                    format!("run `{} ~/`", ShellCommand::new("mv").location(path.display()));
                 add(message, &remedy, of_etcd.contains(&path));
             }
             let state = kubelet_state();

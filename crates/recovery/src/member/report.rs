@@ -84,7 +84,9 @@ pub struct HostReport {
 impl HostReport {
     /// etcd's systemd unit. It is taken from the start action, which every release reports.
     pub(crate) fn unit(&self) -> Option<&str> {
-        self.starts.strip_prefix("systemctl start ").filter(|unit| !unit.contains(' '))
+        let unit = self.starts.strip_prefix("systemctl start ").filter(|unit| !unit.contains(' '));
+        // A name with a backslash is quoted.
+        unit.map(|unit| unit.trim_matches('\''))
     }
 }
 

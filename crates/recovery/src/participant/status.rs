@@ -5,6 +5,7 @@ use crate::plan::unattended::{Escalation, LedgerView, OwnState, Step};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::unattended::{Phase, STATUS_FILE, Standing};
 use std::collections::BTreeSet;
@@ -151,10 +152,13 @@ impl StatusPublisher {
     /// either off, or serving without this host.
     fn alert_missing_hosts(&mut self, missing: &BTreeSet<String>, own: &OwnState<String>) {
         let names: Vec<_> = missing.iter().map(String::as_str).collect();
+        let declare = ShellCommand::rekindle("recover")
+            .flag("--declare-dead", names.join(","))
+            .flag("--reason", "TEXT");
         let mut remedy = format!(
             "make sure that `rekindle agent` is running on those hosts. If they are permanently \
-             off, run `rekindle recover --declare-dead {} --reason TEXT`",
-            names.join(",")
+             off, run `{}`",
+            self.context.suggest(declare)
         );
         if own.data.is_none() {
             remedy += &format!(

@@ -483,8 +483,8 @@ impl Participant<'_> {
                 "the data restored on this host differs from the data restored on the other hosts",
             )
             .remedy(
-                "run `rekindle archive verify` to check the archive for corruption. etcd was \
-                     not started on this host",
+                "run `rekindle archive verify ARCHIVE` to check the archive for corruption. etcd \
+                     was not started on this host",
             ));
         }
         let fence = self.fence_id(epoch);

@@ -5,7 +5,7 @@ use super::{Recovery, host_facts};
 use crate::member::{HostReport, MemberDataReport, VoterSets, VotersAt};
 use crate::plan::recover::{Voter, can_form_quorum, omitted_voters, startable_hosts};
 use rekindle_ops::error::Failure;
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::quote_for_display;
 use std::collections::BTreeSet;
 
 impl Recovery<'_> {
@@ -96,8 +96,10 @@ impl Recovery<'_> {
                       needs their peer URLs or IDs",
             );
         }
-        let flags: Vec<_> =
-            names.iter().map(|name| format!("--exclude-member {}", shell_quote(name))).collect();
+        let flags: Vec<_> = names
+            .iter()
+            .map(|name| format!("--exclude-member {}", quote_for_display(name)))
+            .collect();
         failure.remedy(format!(
             "add the hosts of these members with --host. If those hosts are permanently switched \
              off, add {}",

@@ -6,7 +6,7 @@ use crate::member::HostReport;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::restore::RestoreOptions;
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::quote_for_display;
 
 /// The options for restoring `backup` with the compaction and quota that the user asked for.
 pub(super) fn restore_options(options: &RecoverOptions, backup: &RecoveryBackup) -> RestoreOptions {
@@ -64,6 +64,6 @@ pub(super) fn compact_without_restore(hosts: &[HostReport]) -> Failure {
     )
     .remedy(format!(
         "add --from={} to restore all members from that member's data, or remove --compact",
-        shell_quote(name)
+        quote_for_display(name)
     ))
 }

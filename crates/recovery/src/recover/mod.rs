@@ -36,6 +36,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::restore::{RESTART_ADVICE, RestoreOptions};
 use rekindle_ops::time;
+use rekindle_os::command::quote_for_display;
 use rekindle_protocol::exit::Code;
 use source::RecoveryBackup;
 use std::sync::OnceLock;
@@ -646,8 +647,9 @@ fn no_source_failure(reason: NoSource, reports: &[HostReport]) -> Failure {
                  which may be newer than the backup"
             ))
             .remedy(format!(
-                "add `--from {name}` to restore that member's data including its WAL, or `--from \
-                 backup` to restore the backup"
+                "add `--from {}` to restore that member's data including its WAL, or `--from \
+                 backup` to restore the backup",
+                quote_for_display(name)
             ))
         }
         NoSource::NoData => Failure::refused(

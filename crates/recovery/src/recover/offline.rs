@@ -6,6 +6,8 @@ use rekindle_etcd::InitialCluster;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::restore::{RestoreOptions, restore};
+use rekindle_os::command::{ShellCommand, quote_for_display};
+use rekindle_os::text::escape_controls;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
@@ -68,11 +70,11 @@ fn instructions(
     name: &str,
     initial_cluster: &str,
 ) -> String {
-    let data = options.member.data_dir.as_deref().unwrap_or(Path::new(DEFAULT_DATA_DIR)).display();
-    let wal = options.member.wal_dir.as_deref().map(Path::display);
+    let (data, wal) = quoted_directories(options);
     let mut text = format!(
-        "# Commands for the host of {name}. Finish each step on all hosts before you start the \
-         next.\n# Existing data is moved aside, and nothing is deleted.\n"
+        "# Commands for the host of {}. Finish each step on all hosts before you start the \
+         next.\n# Existing data is moved aside, and nothing is deleted.\n",
+        escape_controls(name)
     );
     let mut add = |head: &str, lines: &[String]| {
         let _ = writeln!(text, "\n# {head}");
@@ -101,7 +103,10 @@ fn instructions(
     let from = directory.join(name).join("member");
     add(
         "3. Copy the restored data to this host. Run this on the host where it was restored:",
-        &[format!("rsync -a {} root@HOST:{data}/", from.display())],
+        &[format!(
+            "{} root@HOST:{data}/",
+            ShellCommand::new("rsync").arg("-a").location(from.display())
+        )],
     );
     let mut ownership = vec![format!("chown -R --reference={data} {data}/member")];
     if let Some(wal) = wal {
@@ -115,8 +120,8 @@ fn instructions(
     add(
         "4. If etcd's unit or manifest sets these flags, they must have these values:",
         &[
-            format!("--name={name}"),
-            format!("--initial-cluster={initial_cluster}"),
+            format!("--name={}", quote_for_display(name)),
+            format!("--initial-cluster={}", quote_for_display(initial_cluster)),
             "--initial-cluster-state=existing".to_owned(),
         ],
     );
@@ -138,9 +143,15 @@ fn instructions(
     text
 }
 
+/// The data directory and the WAL directory as shell words, to which a script can append a path.
+fn quoted_directories(options: &RecoverOptions) -> (String, Option<String>) {
+    let quote = |path: &Path| quote_for_display(&path.to_string_lossy());
+    let data = options.member.data_dir.as_deref().unwrap_or(Path::new(DEFAULT_DATA_DIR));
+    (quote(data), options.member.wal_dir.as_deref().map(quote))
+}
+
 fn move_aside_commands(options: &RecoverOptions) -> Vec<String> {
-    let data = options.member.data_dir.as_deref().unwrap_or(Path::new(DEFAULT_DATA_DIR)).display();
-    let wal = options.member.wal_dir.as_deref().map(Path::display);
+    let (data, wal) = quoted_directories(options);
     // Stay inside the data directory, which may be a mount point.
     let aside = format!("{data}/member.before");
     let mut set_aside = vec![

@@ -12,6 +12,7 @@ use rekindle_ops::restore::format_key_sample;
 use rekindle_ops::text;
 use rekindle_ops::text::group_digits;
 use rekindle_ops::time::now;
+use rekindle_os::text::escape_controls;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -61,7 +62,7 @@ impl RecoveryPlanText<'_> {
             let _ = writeln!(
                 text,
                 "  {} ({}, {}): {}",
-                report.name,
+                escape_controls(&report.name),
                 host.name(),
                 report.data_dir.display(),
                 format_host_state(report)

@@ -10,6 +10,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ConnectOptions, LockMode, ReadKeyOptions, StorageOptions};
 use rekindle_ops::restore::RestoreOptions;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::exec::shell_quote;
 use rekindle_protocol::diagnostics::{Decoder, Diagnostic};
 use rekindle_protocol::exit::Code;
@@ -172,11 +173,13 @@ impl Transport {
         let why = last_line.unwrap_or_else(|| status.to_string());
         match (&self.route, status.code()) {
             // Exit code 255 means that ssh itself failed.
-            (Route::Ssh { .. }, Some(255)) => Err(Failure { code: Code::Transient, ..failed(why) }
-                .remedy(format!(
-                    "check that ssh can connect to {} without a password",
-                    self.name()
-                ))),
+            (Route::Ssh { ssh, target, .. }, Some(255)) => {
+                Err(Failure { code: Code::Transient, ..failed(why) }.remedy(format!(
+                    "check that ssh can connect to {} without a password: {}",
+                    self.name(),
+                    ShellCommand::new(&ssh[0]).args(&ssh[1..]).arg(target).arg("true")
+                )))
+            }
             _ => Err(failed(why)),
         }
     }

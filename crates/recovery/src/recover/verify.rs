@@ -5,6 +5,7 @@ use crate::health::{ObservedCluster, ObservedMember};
 use crate::member::StagedSummary;
 use rekindle_client::Member;
 use rekindle_ops::error::Failure;
+use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 
 /// The result of verifying the members.
@@ -39,7 +40,9 @@ impl Recovery<'_> {
                 };
             match found {
                 Ok(()) => verification.verified += 1,
-                Err(why) => verification.unverified.push(format!("{}: {why}", member.label())),
+                Err(why) => verification
+                    .unverified
+                    .push(format!("{}: {why}", escape_controls(&member.label()))),
             }
         }
         Ok(verification)

@@ -6,11 +6,13 @@ use rekindle_config::{Cluster, Config};
 use rekindle_ops::drill::find_etcd;
 use rekindle_ops::error::Failure;
 use rekindle_ops::preflight::format_columns;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::pause::Pause;
+use std::path::Path;
 
-pub(super) fn describe(config: &Config, cluster: &Cluster) -> Result<String, Failure> {
+pub(super) fn describe(path: &Path, config: &Config, cluster: &Cluster) -> Result<String, Failure> {
     let mut text = "\n  Schedule\n".to_owned();
-    if let Some((why, remedy)) = pause_reason(config, cluster) {
+    if let Some((why, remedy)) = pause_reason(path, config, cluster) {
         text += &format!("    paused: {why}; to resume: {remedy}\n");
     }
     let continuous = cluster.has_capture().then(|| {
@@ -53,14 +55,18 @@ fn drill_note(cluster: &Cluster, job: &str) -> Option<String> {
 }
 
 /// If a cluster's scheduled jobs are paused, returns the reason and how to resume them.
-pub(super) fn pause_reason(config: &Config, cluster: &Cluster) -> Option<(String, String)> {
+pub(super) fn pause_reason(
+    path: &Path,
+    config: &Config,
+    cluster: &Cluster,
+) -> Option<(String, String)> {
     if let Some(why) = &cluster.paused {
         return Some((why.clone(), "remove the paused key from the configuration".to_owned()));
     }
     let now = Timestamp::now();
     let own = Pause::read(&config.state_dir_of(cluster), now);
-    let own =
-        own.map(|it| (it, format!("rekindle agent resume --config-cluster={}", cluster.name)));
-    let all = || Some((Pause::read(&config.state, now)?, "rekindle agent resume".to_owned()));
-    own.or_else(all).map(|(pause, remedy)| (pause.to_string(), remedy))
+    let resume = || ShellCommand::rekindle("agent resume").flag("--config", path.display());
+    let own = own.map(|it| (it, resume().flag("--config-cluster", &cluster.name)));
+    let all = || Some((Pause::read(&config.state, now)?, resume()));
+    own.or_else(all).map(|(pause, remedy)| (pause.to_string(), remedy.to_string()))
 }

@@ -275,7 +275,7 @@ fn verify_export(
                 known.map_or_else(String::new, |known| format!(", expected {known}"))
             );
             Err(Failure::new(Code::BadData, message)
-                .remedy("run `rekindle archive verify` to find the problem in the archive"))
+                .remedy("run `rekindle archive verify ARCHIVE` to find the problem in the archive"))
         }
     }
 }

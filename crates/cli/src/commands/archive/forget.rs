@@ -182,7 +182,7 @@ fn plan_output(plan: &ForgetPlan) -> Output {
         let line = format!(
             "{count} corrupt object(s) ({bytes}) will also be deleted. No base backup needs them, \
              but their part of the change log will be lost. If you have an intact copy of the \
-             archive, first run: rekindle archive repair --from COPY"
+             archive, first run: rekindle archive repair ARCHIVE --from COPY"
         );
         lines.push(("corrupt", line));
     }

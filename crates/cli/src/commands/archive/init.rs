@@ -14,6 +14,7 @@ use rekindle_ops::options::StorageOptions;
 use rekindle_ops::storage_check::{check_for_archive, ensure_empty};
 use rekindle_ops::text;
 use rekindle_ops::time::now;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -53,7 +54,7 @@ pub(super) fn run(context: &Context, args: &ArchiveInitArgs) -> Result<(), Failu
         warn_of_open_permissions(path);
     }
     print_report(
-        &super::rekey::keys_output(&archive, keys.result_text(&archive)),
+        &super::rekey::keys_output(&archive, keys.result_text(context, &archive)),
         args.output.format.unwrap_or_default(),
     )?;
     if let [_] = &keys.recipients[..] {
@@ -79,8 +80,9 @@ fn warn_of_open_permissions(path: &Path) {
     let mode = std::fs::metadata(path).map_or(0, |found| found.permissions().mode());
     if mode & 0o077 != 0 {
         eprintln!(
-            "warning: other users can access {0}; restrict it with chmod 700 {0}",
-            path.display()
+            "warning: other users can access {}; restrict it with {}",
+            path.display(),
+            ShellCommand::new("chmod").arg("700").location(path.display())
         );
     }
 }
@@ -180,13 +182,14 @@ impl NewKeys {
         let files: Vec<_> =
             self.files.iter().map(|(_, it)| it.path.display().to_string()).collect();
         let files = files.join(", ");
+        let list = ShellCommand::rekindle("archive list").location(location);
         failure
             .append(&format!(
                 "the archive may have been created despite the error, so its new keys are kept in \
                  {files}"
             ))
             .remedy(format!(
-                "run rekindle archive list {location} when the storage is reachable. If the archive \
+                "run {list} when the storage is reachable. If the archive \
                  exists, keep {files} and use the archive. Otherwise remove {files} and run this \
                  command again"
             ))
@@ -206,7 +209,7 @@ impl NewKeys {
         Ok(())
     }
 
-    fn result_text(&self, archive: &Archive) -> String {
+    fn result_text(&self, context: &Context, archive: &Archive) -> String {
         let location = archive.store().location().to_owned();
         let mut rows = vec![("archive", location.clone()), ("id", archive.id().to_string())];
         rows.push(("storage", "passed all compatibility checks".to_owned()));
@@ -234,7 +237,8 @@ impl NewKeys {
                     .to_owned(),
             ));
         }
-        rows.push(("next step", format!("rekindle save {location}")));
+        let save = context.suggest(ShellCommand::rekindle("save").location(&location));
+        rows.push(("next step", save.to_string()));
         text::key_value_lines(&rows)
     }
 }

@@ -175,9 +175,9 @@ fn planning_error(error: Error) -> Failure {
     failure.message = format!("prune failed, and nothing was deleted: {}", failure.message);
     match failure.code {
         Code::BadData => failure.remedy(
-            "repair the archive from a copy with rekindle archive repair. If there is no copy, \
-             delete the unreadable object; a prune may then delete the data that only this object \
-             needs",
+            "repair the archive from a copy with rekindle archive repair ARCHIVE --from COPY. If \
+             there is no copy, delete the unreadable object; a prune may then delete the data \
+             that only this object needs",
         ),
         _ => failure,
     }

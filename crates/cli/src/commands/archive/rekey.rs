@@ -13,6 +13,7 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::report::Output;
 use rekindle_ops::text;
 use rekindle_ops::time::now;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::set_private_umask;
 
 /// Add or remove recipients and signers.
@@ -162,10 +163,12 @@ fn result_text(archive: &Archive, plan: &RekeyPlan) -> String {
         ("fingerprint", fingerprint.to_string()),
     ];
     if plan.new_generation.is_some() {
+        let save =
+            ShellCommand::rekindle("save").location(place).flag("--fingerprint", fingerprint);
         rows.push((
             "next",
             format!(
-                "on each host, run: rekindle save {place} --fingerprint {fingerprint}; \
+                "on each host, run: {save}; \
                      restart each running capture with the same --fingerprint, because it has \
                      stopped writing to the archive"
             ),

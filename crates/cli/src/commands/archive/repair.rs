@@ -18,6 +18,7 @@ use rekindle_ops::options::StorageOptions;
 use rekindle_ops::report::Output;
 use rekindle_ops::text::{self, group_digits};
 use rekindle_ops::time::now;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
@@ -140,9 +141,9 @@ fn report_copy_only_points(archive: &Archive, other: &Archive) -> Result<(), Fai
         let (from, to) = (other.store().location(), archive.store().location());
         eprintln!(
             "{} restore point(s) exist only in the copy. In this archive, they were pruned, lost, \
-             or rewritten by archive forget. To copy back the pruned and lost ones, run: rekindle \
-             archive copy {from} {to}",
-            group_digits(only_there)
+             or rewritten by archive forget. To copy back the pruned and lost ones, run: {}",
+            group_digits(only_there),
+            ShellCommand::rekindle("archive copy").location(from).location(to)
         );
     }
     Ok(())

@@ -48,8 +48,8 @@ pub(super) fn run(context: &Context, args: &StatsArgs) -> Result<(), Failure> {
         count => {
             let message = format!("cannot read {} object(s) in the archive", group_digits(count));
             Err(Failure::new(Code::BadData, message).remedy(
-                "run rekindle archive verify to list these objects and the restore points that \
-                 they affect",
+                "run rekindle archive verify ARCHIVE to list these objects and the restore points \
+                 that they affect",
             ))
         }
     }

@@ -333,8 +333,8 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
             );
             Err(Failure::new(Code::BadData, message).remedy(
                 "repair the archive from a copy with rekindle archive repair ARCHIVE --from \
-                 OTHER, or run rekindle save --full to create a new restore point that does not \
-                 depend on these objects",
+                 OTHER, or run rekindle save ARCHIVE --full to create a new restore point that \
+                 does not depend on these objects",
             ))
         }
         Some(FindingKind::HashMismatch) => {
@@ -350,9 +350,9 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
             let message = "conflicting histories: a timeline contains different data for the same \
                         revisions";
             Err(Failure::new(Code::BadData, message).remedy(
-                "run rekindle save --full to create a restore point of the current cluster. \
-                 Restores of the conflicting revisions are refused, but each base backup is still \
-                 valid by itself",
+                "run rekindle save ARCHIVE --full to create a restore point of the current \
+                 cluster. Restores of the conflicting revisions are refused, but each base backup \
+                 is still valid by itself",
             ))
         }
         Some(_) => {
@@ -365,7 +365,7 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
         }
         None if verdict.points.is_empty() => {
             Err(Failure::new(Code::NotFound, "the archive contains no restore points")
-                .remedy("create the first backup with rekindle save or rekindle capture"))
+                .remedy("create the first backup with rekindle save ARCHIVE"))
         }
         None => Ok(()),
     }

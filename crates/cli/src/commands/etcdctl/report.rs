@@ -7,6 +7,7 @@ use clap::Args as ClapArgs;
 use rekindle_client::Header;
 use rekindle_ops::error::Failure;
 use rekindle_ops::text;
+use rekindle_os::text::escape_controls;
 use serde_json::{Value, json};
 use std::fmt::{Display, Write};
 
@@ -82,10 +83,10 @@ impl EtcdctlReport {
 
     pub(super) fn print(self, format: Format, json: &Value) -> Result<(), Failure> {
         let escape_row =
-            |row: &Vec<String>| row.iter().map(|cell| escape_control_chars(cell)).collect();
+            |row: &Vec<String>| row.iter().map(|cell| escape_controls(cell).into_owned()).collect();
         let rows: Vec<Vec<String>> = self.rows.iter().map(escape_row).collect();
         output::print(&match format {
-            Format::Json => format!("{json}\n"),
+            Format::Json => return output::print_json(&format!("{json}\n")),
             Format::Fields => self.fields,
             Format::Table => text::table(self.columns, &rows),
             Format::Simple => {
@@ -93,7 +94,7 @@ impl EtcdctlReport {
                 self.simple
                     .unwrap_or_else(joined)
                     .iter()
-                    .map(|line| escape_control_chars(line) + "\n")
+                    .map(|line| format!("{}\n", escape_controls(line)))
                     .collect()
             }
         })
@@ -107,10 +108,4 @@ pub(super) fn without_defaults(mut object: Value) -> Value {
         fields.retain(|_, value| !defaults.contains(value));
     }
     object
-}
-
-/// Escapes control characters, so that text from a server cannot control the terminal.
-fn escape_control_chars(text: &str) -> String {
-    let escape = |c: char| if c.is_control() { c.escape_debug().to_string() } else { c.into() };
-    text.chars().map(escape).collect()
 }

@@ -13,6 +13,7 @@ use rekindle_operator::resources::{
 };
 use rekindle_ops::calls::CallRunner;
 use rekindle_ops::error::Failure;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -99,9 +100,12 @@ where
                 let kind = K::kind(&()).to_lowercase();
                 let message = format!("timed out waiting for {name} to finish: {last}");
                 return Err(Failure::new(Code::Transient, message).remedy(format!(
-                    "check the request later (it was not cancelled): kubectl -n {} describe \
-                     {kind} {name}",
-                    args.namespace
+                    "check the request later (it was not cancelled): {}",
+                    ShellCommand::new("kubectl")
+                        .flag("-n", &args.namespace)
+                        .arg("describe")
+                        .arg(kind)
+                        .arg(&name)
                 )));
             }
             Phase::Waiting | Phase::Running => {}
