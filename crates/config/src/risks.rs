@@ -44,8 +44,7 @@ pub fn find_risks(cluster: &Cluster, host_info: HostInfo<'_>) -> Vec<SetupRisk> 
             name: "OneDestination",
             subject: String::new(),
             summary: "all backups are stored on a single disk or in a single bucket".to_owned(),
-            remedy: "add an archive in a second location, or copy the archive with rekindle \
-                     archive copy",
+            remedy: "add an archive in a second location to the configuration",
         });
     }
     for archive in &cluster.archives {

@@ -13,40 +13,40 @@ use rekindle_ops::options::ConnectOptions;
 use std::net::IpAddr;
 
 /// Advice in place of a repair that would work against the distribution.
-pub(crate) const RUNBOOK_REMEDY: &str = "run `rekindle runbook` for the distribution's own \
+pub(crate) const RUNBOOK_REMEDY: &str = "run `{runbook}` for the distribution's own \
      procedure, because the distribution manages etcd's members";
 /// Phrases of advice that does not apply to a distribution's etcd, each with its replacement. The
 /// first match counts.
 const OWNED_REMEDIES: [(&str, &str); 10] = [
     (
-        "rekindle recover COPY",
+        "{recover-copy}",
         "do not start this member. Copy its data directory to a safe location, and add the copy \
-         to the archive with `rekindle archive import`. Then follow `rekindle runbook`",
+         to the archive with `{import}`. Then follow `{runbook}`",
     ),
     (
         "do not restart etcd",
-        "do not restart etcd. Run `rekindle save FILE` while it still responds, then follow \
-         `rekindle runbook`",
+        "do not restart etcd. Run `{save-member}` while it still responds, then follow \
+         `{runbook}`",
     ),
     (
         "missing mount",
         "check for a missing mount (`findmnt`, /etc/fstab). If the data is lost, follow the \
-         distribution's own procedure, which `rekindle runbook` prints",
+         distribution's own procedure, which `{runbook}` prints",
     ),
     (
         "systemctl status etcd",
         "check the endpoints, and the distribution's service and its log on each member's host. \
-         If a member's data is lost, follow `rekindle runbook`",
+         If a member's data is lost, follow `{runbook}`",
     ),
     ("kubeadm certs", "renew the certificate with the distribution's own certificate rotation"),
     (
-        "etcdctl member update",
+        "{member-update}",
         "correct the distribution's configuration, and restart its service to apply the change",
     ),
-    ("member promote", "wait for the distribution to promote the learner, or check its log"),
-    ("rekindle replace", RUNBOOK_REMEDY),
-    ("rekindle recover", RUNBOOK_REMEDY),
-    ("etcdctl member", RUNBOOK_REMEDY),
+    ("{member-promote}", "wait for the distribution to promote the learner, or check its log"),
+    ("{replace", RUNBOOK_REMEDY),
+    ("{recover", RUNBOOK_REMEDY),
+    ("{member-", RUNBOOK_REMEDY),
 ];
 
 /// This host's etcd, if it belongs to the cluster whose members have `peer_urls`.
@@ -139,7 +139,7 @@ pub(crate) fn adapt_remedies(findings: &mut [Finding]) {
     for finding in findings {
         let replacement = OWNED_REMEDIES.iter().find(|(phrase, _)| finding.remedy.contains(phrase));
         if let Some((_, remedy)) = replacement {
-            finding.remedy = remedy;
+            (*remedy).clone_into(&mut finding.remedy);
         }
     }
 }
@@ -177,8 +177,8 @@ mod tests {
         findings.extend(check_data_dir(&orphan, Some((7, &[1])), Some(2)));
         adapt_remedies(&mut findings);
         for Finding { remedy, .. } in findings {
-            assert!(remedy.contains("rekindle runbook"), "{remedy}");
-            assert!(!remedy.contains("rekindle re"), "{remedy}");
+            assert!(remedy.contains("{runbook}"), "{remedy}");
+            assert!(!remedy.contains("{re"), "{remedy}");
         }
     }
 }

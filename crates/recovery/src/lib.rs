@@ -7,6 +7,7 @@
 //!   automatically, together with the other hosts.
 //! - [`check`], [`diagnose`] and [`runbook`] report and change nothing.
 
+pub(crate) mod advice;
 pub mod check;
 pub(crate) mod deployment;
 pub mod diagnose;

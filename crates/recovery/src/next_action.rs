@@ -1,6 +1,8 @@
 //! Recommends the next repair step from repeated health checks and the state of this host's member.
 
+use crate::advice::{Advisor, Topic};
 use crate::deployment::RUNBOOK_REMEDY;
+use crate::doctor::REPLACE_FENCE_PREFIX;
 use crate::health::{
     DebouncedState, Health, HealthHistory, ObservedCluster, ObservedMember, Thresholds,
 };
@@ -13,12 +15,11 @@ use crate::plan::replace::DataDirState;
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_ops::context::Context;
 use rekindle_ops::options::ConnectOptions;
+use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::health::Next;
 use std::collections::BTreeSet;
 
-/// Prefix of the fence IDs that `rekindle replace` creates.
-const REPLACE_FENCE_PREFIX: &str = "replace-";
 /// Restart limit for the repair decision. `check` always reports zero restarts, because the agent
 /// that performs them keeps the count.
 const RESTARTS_MAX: u32 = 1;
@@ -43,7 +44,7 @@ pub(crate) fn recommend(
 ) -> Recommendation {
     if observed.may_serve_undetected() {
         let why = "no member is reachable from this host, but the cluster may still be available. Run \
-             `rekindle check` on another member's host";
+             `{check}` on another member's host";
         return Recommendation {
             decision: RepairDecision::Wait(why),
             is_local: false,
@@ -53,7 +54,7 @@ pub(crate) fn recommend(
     if observed.is_behind_proxy() || observed.has_only_learners() {
         let decision = match health.serving {
             0 => RepairDecision::Wait(
-                "the members are unknown. Run `rekindle check` with the endpoints of voting members",
+                "the members are unknown. Set --endpoints to the client URLs of voting members",
             ),
             _ => RepairDecision::NoAction,
         };
@@ -235,7 +236,7 @@ impl Recommendation {
     }
 
     /// The recommendation as `check` prints it in JSON.
-    pub(crate) fn json(&self) -> Next {
+    pub(crate) fn json(&self, advisor: &Advisor<'_>) -> Next {
         let (decision, why, step) = match &self.decision {
             RepairDecision::NoAction => ("nothing", None, None),
             RepairDecision::Wait(why) => ("wait", Some(*why), None),
@@ -251,65 +252,60 @@ impl Recommendation {
         });
         Next {
             decision: decision.to_owned(),
-            why: why.map(str::to_owned),
+            why: why.map(|why| advisor.fill(why, Topic::default())),
             step: verb.map(str::to_owned),
             member: step.and_then(step_member).map(str::to_owned),
             here: self.is_local,
-            command: step.map(|step| self.command(step)),
+            command: step.map(|step| self.command(advisor, step)),
         }
     }
 
     /// Describes the command for `step` and the host to run it on.
-    fn command(&self, step: &RepairStep) -> String {
-        let on = |name: &str| match self.is_local {
-            true => "on this host: ".to_owned(),
-            false => format!("on the host of {name}: "),
+    fn command(&self, advisor: &Advisor<'_>, step: &RepairStep) -> String {
+        let (template, is_on_its_host) = self.template(step);
+        let member = step_member(step);
+        let host = match member.filter(|_| is_on_its_host) {
+            Some(_) if self.is_local => "on this host: ".to_owned(),
+            Some(name) => format!("on the host of {}: ", escape_controls(name)),
+            None => String::new(),
         };
+        host + &advisor.fill(template, Topic { member, ..Topic::default() })
+    }
+
+    /// The advice for `step`, and whether it applies on the member's own host.
+    fn template(&self, step: &RepairStep) -> (&'static str, bool) {
         match step {
-            RepairStep::Restart(name) if self.is_owned => {
-                format!("{}restart the distribution's service", on(name))
-            }
-            RepairStep::Replace(_)
-            | RepairStep::FinishReplacement(_)
-            | RepairStep::Remove(_)
-            | RepairStep::Recover
-                if self.is_owned =>
-            {
-                RUNBOOK_REMEDY.to_owned()
-            }
-            RepairStep::Restart(name) => {
-                format!("{}restart etcd with its existing data", on(name))
-            }
-            RepairStep::Replace(name) | RepairStep::FinishReplacement(name) => {
-                format!("{}rekindle replace", on(name))
-            }
-            RepairStep::Remove(name) => {
-                format!(
-                    "run `etcdctl member remove ID`, with the ID of {name} from `rekindle check \
-                     -w json`"
-                )
-            }
-            RepairStep::Compare(name) => format!(
-                "run `rekindle save FILE` with only the endpoint of {name}, then `rekindle diff \
-                 ARCHIVE FILE`. Replace the member only if the comparison shows that the member \
-                 is missing data"
+            RepairStep::Restart(_) if self.is_owned => ("restart the distribution's service", true),
+            RepairStep::Restart(_) => ("restart etcd with its existing data", true),
+            RepairStep::Compare(_) => (
+                "run `{save-member}`, then `{diff}`. Replace the member only if the comparison \
+                 shows that the member is missing data",
+                false,
             ),
+            _ if self.is_owned => (RUNBOOK_REMEDY, false),
+            RepairStep::Replace(_) | RepairStep::FinishReplacement(_) => ("{replace}", true),
+            RepairStep::Remove(_) => ("run `{member-remove}`", false),
             RepairStep::Recover => {
-                "run `rekindle recover ARCHIVE --host ...` (add --dry-run to see the data loss \
-                 first)"
-                    .to_owned()
+                ("run `{recover}` (add --dry-run to see the data loss first)", false)
             }
         }
     }
 
     /// Formats the recommendation. Empty if no action is needed.
-    pub(crate) fn text(&self) -> String {
+    pub(crate) fn text(&self, advisor: &Advisor<'_>) -> String {
         match &self.decision {
             RepairDecision::NoAction => String::new(),
-            RepairDecision::Wait(why) => format!("no action yet: {why}\n"),
-            RepairDecision::Execute(step) => format!("next step: {}\n", self.command(step)),
+            RepairDecision::Wait(why) => {
+                format!("no action yet: {}\n", advisor.fill(why, Topic::default()))
+            }
+            RepairDecision::Execute(step) => {
+                format!("next step: {}\n", self.command(advisor, step))
+            }
             RepairDecision::NeedsApproval(why, step) => {
-                format!("your decision is needed: {why}\nsuggested step: {}\n", self.command(step))
+                format!(
+                    "your decision is needed: {why}\nsuggested step: {}\n",
+                    self.command(advisor, step)
+                )
             }
         }
     }
@@ -324,8 +320,9 @@ mod tests {
         for step in [RepairStep::Replace("a".to_owned()), RepairStep::Recover] {
             let decision = RepairDecision::Execute(step);
             let next = Recommendation { decision, is_local: true, is_owned: false };
-            let next = next.left_to_distribution().json();
-            assert_eq!((&*next.decision, next.command.as_deref()), ("ask", Some(RUNBOOK_REMEDY)));
+            let next = next.left_to_distribution();
+            let RepairDecision::NeedsApproval(_, step) = &next.decision else { panic!() };
+            assert_eq!(next.template(step).0, RUNBOOK_REMEDY);
         }
     }
 }

@@ -48,6 +48,8 @@ pub(crate) struct RecoverArgs {
         long,
         value_name = "COMMAND",
         default_value = "rekindle --config /etc/rekindle/config.yaml",
+        // The runbook sets this flag, and a later one corrects it.
+        overrides_with = "remote_command",
         help_heading = "Hosts"
     )]
     pub remote_command: String,

@@ -2,21 +2,25 @@
 
 use crate::harness::{Place, done, rekindle, told};
 use rekindle_testkit::Version;
-use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::etcd::{Cluster, Members, Sites};
 use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
 
 /// Runs the runbook's restore commands as printed, only filling in the placeholders and adding
 /// `--yes`.
 #[test]
 fn runbook_commands_recover_the_cluster() {
-    let cluster = Cluster::start(Version::LATEST, Members(3));
+    let cluster = Cluster::with(Version::LATEST)
+        .on(Sites::new(Members(3)).renamed(2, "m2 $(touch ran)"))
+        .start();
     let place = Place::new();
     let (one, other) = (place.path("one.txt"), place.path("other.txt"));
-    let sealed = place.path("sealed");
+    let sealed = place.path("well sealed");
     done(["archive", "init", &sealed, "--generate-keys", &one, "--generate-keys", &other]);
     let fields = "  archives:
   - {place: HERE/archive}
-  - {name: far, place: HERE/sealed, identities: [HERE/one.txt], hostFiles: {}}
+  - {name: far, place: HERE/well sealed, identities: [HERE/one.txt], hostFiles: {}}
   snapshots:
   - {name: daily, schedule: '@daily', to: [HERE/etcd-%Y.db]}
 ";
@@ -32,7 +36,7 @@ fn runbook_commands_recover_the_cluster() {
         "key fingerprint",
         "/one.txt`\n",
         "systemctl stop rekindle",
-        "/sealed --host=NAME --to=/ --identity=",
+        "/well sealed' --host=HOST --to=/ --identity=",
         "rekindle archive list ",
         "is etcd's data directory",
         "etcd-%Y.db",
@@ -53,15 +57,18 @@ fn runbook_commands_recover_the_cluster() {
     assert!(plain.iter().all(|command| !command.contains("--identity")), "{paper}");
     for number in 0..3 {
         let member = cluster.member(number);
-        let own = format!("--name={} ", member.name());
+        let own = format!("--name={}", member.name());
         let command = commands.iter().find(|command| command.contains(&own)).unwrap();
         let data_dir = format!("--data-dir={}", member.data_dir().display());
-        let words = command.split_whitespace().skip(1);
-        let words = words.map(|word| word.replace("--data-dir=DATA-DIR", &data_dir));
-        let words = words.map(|word| word.replace("@POINT", "@latest"));
+        let line = command.replace("--data-dir=DATA-DIR", &data_dir).replace("@POINT", "@latest");
+        let mut bash = Command::new("/bin/bash");
         // There is no terminal for the confirmation.
-        let words = words.chain(["--yes".to_owned()]);
-        let restored = rekindle(words.collect::<Vec<_>>()).output().unwrap();
+        bash.args(["-c", &format!("{line} --yes")])
+            .current_dir(place.path(""))
+            .stdin(Stdio::null());
+        let path = Path::new(env!("CARGO_BIN_EXE_rekindle")).parent().unwrap();
+        let restored =
+            bash.env_clear().env("REKINDLE_LOCAL_ETCD", "none").env("PATH", path).output().unwrap();
         assert!(restored.status.success(), "{command}: {}", told(&restored));
     }
     // Start the members concurrently, because each becomes ready only with a quorum.

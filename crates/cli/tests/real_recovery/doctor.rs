@@ -1,7 +1,7 @@
 //! Tests of `rekindle doctor`. Each problem is created for real, and a healthy cluster has no
 //! findings.
 
-use crate::harness::{done, rekindle, told};
+use crate::harness::{done, pasted, rekindle, told};
 use rekindle_archive::format::witness::WitnessBody;
 use rekindle_archive::{Archive, MemberHash, Store};
 use rekindle_etcd::MemberId;
@@ -44,6 +44,19 @@ fn finds(words: &[String], name: &str) {
     assert!(found.iter().any(|it| it == name), "{name} is not in {found:?}");
 }
 
+/// Runs the first command in a finding's advice as printed, plus `more`, and expects the finding
+/// to be gone.
+#[track_caller]
+fn advice_clears(words: &[String], name: &str, more: &str) {
+    let output = rekindle(["doctor", "-w=json", "--timeout=3s"]).args(words).output().unwrap();
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let finding = report["findings"].as_array().unwrap().iter().find(|it| it["name"] == name);
+    let remedy = finding.unwrap_or_else(|| panic!("{name}: {report}"))["remedy"].as_str().unwrap();
+    let line = remedy.split('`').nth(1).unwrap();
+    done(pasted(&format!("{line} {more}"), tempfile::tempdir().unwrap().path()));
+    assert!(!doctor(words).1.iter().any(|it| it == name), "{name} remains after {line}");
+}
+
 /// Replaces the certificate file while etcd is running.
 fn lay(files: &CertFiles, other: &CertFiles) {
     fs::copy(&other.cert, &files.cert).unwrap();
@@ -76,7 +89,7 @@ fn reports_each_certificate_problem() {
     fs::write(&server.cert, "nothing").unwrap();
     finds(&words, "NoCertificate");
     fs::set_permissions(&server.key, fs::Permissions::from_mode(0o644)).unwrap();
-    finds(&words, "KeyReadable");
+    advice_clears(&words, "KeyReadable", "");
 }
 
 #[test]
@@ -90,8 +103,7 @@ fn reports_each_host_problem() {
     other[3] = "--initial-advertise-peer-urls=http://127.0.0.1:1".to_owned();
     finds(&other, "Flags");
     fs::set_permissions(&host.data_dir, fs::Permissions::from_mode(0o755)).unwrap();
-    finds(&own, "DataReadable");
-    fs::set_permissions(&host.data_dir, fs::Permissions::from_mode(0o700)).unwrap();
+    advice_clears(&own, "DataReadable", "");
     host.end();
     finds(&own, "Down");
     // Corrupt the start of several B+tree pages.
@@ -134,24 +146,24 @@ fn reports_backup_problems() {
     let hosts = Hosts::start(Version::LATEST, Members(1), false);
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).display().to_string();
-    let config = path("agent.yaml");
+    let (config, archive) = (path("my agent.yaml"), path("my $(backups)"));
     let text = format!(
         "state: {}\nclusters:\n- name: prod\n  endpoints: [{}]\n  archives: [{{place: {}}}]\n",
         path("state"),
         hosts.endpoints(),
-        path("archive")
+        archive
     );
     fs::write(&config, &text).unwrap();
     let own = [format!("--config={config}")];
     finds(&own, "ArchiveAway");
-    done(rekindle(["archive", "init", &path("archive"), "--unencrypted"]));
-    finds(&own, "NoBackup");
+    done(rekindle(["archive", "init", &archive, "--unencrypted"]));
     for number in 0..5 {
         hosts.etcdctl(&["put", "/a", &number.to_string()]);
     }
-    done(rekindle(["save", &path("archive"), "--endpoints", &hosts.endpoints()]));
+    advice_clears(&own, "NoBackup", "");
     let (code, found) = doctor(&own);
     assert_eq!((code, found), (0, vec!["Unproven".to_owned(), "OneDestination".to_owned()]));
+    advice_clears(&own, "Unproven", "");
     // etcd restarts on an empty directory unnoticed.
     let host = hosts.host(0);
     host.lose();
@@ -215,7 +227,7 @@ fn reports_fragmented_database() {
     }
     let revision = hosts.etcdctl_json(&["get", "/a"])["header"]["revision"].to_string();
     hosts.etcdctl(&["compact", "--physical", &revision]);
-    finds(&own, "Fragmented");
+    advice_clears(&own, "Fragmented", "--yes");
 }
 
 #[test]
@@ -259,6 +271,9 @@ fn reports_mismatched_recorded_hashes() {
     let closed = [format!("--config={closed}"), format!("--identity={identity}")];
     assert_eq!(doctor(&closed[..1]).1, ["Encrypted", "Unproven", "OneDestination"]);
     finds(&closed, "WitnessesDiffer");
+    // Both members have left the cluster, so a new base backup settles the mismatch.
+    done(rekindle(["save", &archive, "--endpoints", &hosts.endpoints()]));
+    assert!(!doctor(&closed).1.iter().any(|it| it == "WitnessesDiffer"));
     // `check` shows each member's latest recorded hash.
     let members = hosts.etcdctl_json(&["member", "list"]);
     let id = members["members"][0]["ID"].as_u64().unwrap();
@@ -329,7 +344,8 @@ fn reports_a_copy_of_the_manifest() {
     let sites = rekindle_testkit::etcd::Sites::new(Members(1));
     let site = sites.iter().next().unwrap();
     let directory = tempfile::tempdir().unwrap();
-    let manifest = directory.path().join("etcd.yaml");
+    let manifest = directory.path().join("my manifests/etcd.yaml");
+    fs::create_dir(manifest.parent().unwrap()).unwrap();
     let flags = words(&site.client_url(), "m0", site.data_dir(), &site.peer_url());
     let command = flags[1..].join("', '");
     let pod = format!(
@@ -337,7 +353,8 @@ fn reports_a_copy_of_the_manifest() {
     );
     fs::write(&manifest, &pod).unwrap();
     fs::write(manifest.with_extension("yaml.bak"), &pod).unwrap();
-    finds(&[flags[0].clone(), format!("--from-manifest={}", manifest.display())], "StrayManifest");
+    let own = [flags[0].clone(), format!("--from-manifest={}", manifest.display())];
+    advice_clears(&own, "StrayManifest", "");
 }
 
 /// Every finding must be produced by a test here, or be listed with the reason why it cannot be.

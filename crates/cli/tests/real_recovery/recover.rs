@@ -1,11 +1,12 @@
 //! Tests of `rekindle recover` against real clusters, with a stand-in for ssh.
 
 use crate::harness::{
-    at_a_terminal, done, interrupted_after, killed_after, member, rekindle, told,
+    at_a_terminal, done, interrupted_after, killed_after, member, pasted, rekindle, told,
 };
 use crate::scene::Scene;
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
+use rekindle_testkit::content::program;
 use rekindle_testkit::etcd::{Certificates, Host};
 use rustix::process::Signal;
 use std::fs;
@@ -30,33 +31,31 @@ fn restores_from_archive_after_losing_all_disks() {
         "{}",
         told(&serves)
     );
-    let typed = on_paper(&scene, "m0", ["rekindle recover", "--host"]);
+    let typed = on_paper(&scene, "m0", &[], ["rekindle recover", "--host"]);
     scene.hosts.iter().for_each(Host::lose);
     let planned = scene.run(&["--dry-run", &scene.path("archive")]);
     assert!(told(&planned).contains("will be restored from the backup"), "{}", told(&planned));
     // Run the runbook's command, changing only how hosts are reached and adding `--yes`.
-    let mut names = scene.hosts.iter().map(|host| format!("--host={}", host.name));
-    let typed = typed.into_iter().map(|word| match &*word {
-        "--host=127.0.0.1" => names.next().unwrap(),
-        _ => word,
-    });
-    let mut command = rekindle(typed);
-    command.args(scene.hosts_reached_by()).arg("--yes");
+    let name_host = |line: String, host: &Host| {
+        line.replacen("--host=127.0.0.1", &format!("--host={}", host.name), 1)
+    };
+    let typed = scene.hosts.iter().fold(typed, name_host);
+    let mut command = pasted(&format!("{typed} --yes \"$@\""), scene.path("").as_ref());
+    command.arg("bash").args(scene.hosts_reached_by());
     let text = done(command);
     assert!(text.contains("3 of 3 members"), "{text}");
     assert!(text.contains("3 of 3 members report this HashKV"), "{text}");
     scene.has(10);
 }
 
-/// The arguments of the runbook command that starts with `words[0]` and contains `words[1]`.
+/// The runbook command that starts with `words[0]` and contains `words[1]`.
 #[track_caller]
-fn on_paper(scene: &Scene, name: &str, words: [&str; 2]) -> Vec<String> {
+fn on_paper(scene: &Scene, name: &str, flags: &[&str], words: [&str; 2]) -> String {
     let config = format!("--config={}", scene.path(&format!("{name}.yaml")));
-    let paper = done(rekindle(["runbook", &config]));
+    let paper = done(rekindle([&["runbook", &config], flags].concat()));
     let is_it = |line: &&str| line.starts_with(words[0]) && line.contains(words[1]);
     let line = paper.lines().map(str::trim).find(is_it);
-    let line = line.unwrap_or_else(|| panic!("{words:?}: {paper}"));
-    line.split_whitespace().skip(1).map(str::to_owned).collect()
+    line.unwrap_or_else(|| panic!("{words:?}: {paper}")).to_owned()
 }
 
 /// After a power cut on all hosts, nothing is restored and nothing is lost.
@@ -74,9 +73,22 @@ fn restarts_intact_quorum_without_data_loss() {
             && text.contains("`rekindle replace` on the host of m1"),
         "{text}"
     );
-    let mut replace = rekindle(on_paper(&scene, "m1", ["rekindle replace", "--name=m1 "]));
-    replace.arg("--yes");
-    done(replace);
+    let (lost, directory) = (scene.hosts.host(1), scene.path(""));
+    // The member returns under a name that a shell would expand.
+    let run = Path::new(&lost.start).with_file_name("run");
+    let script = fs::read_to_string(&run).unwrap();
+    let replace = on_paper(&scene, "m1", &[], ["rekindle replace", "--name=m1 "]);
+    done(pasted(&format!("{replace} --yes"), directory.as_ref()));
+    lost.end();
+    program(&run, &script.replace("--name m1 ", "--name 'm $(touch ran)' "));
+    lost.begin();
+    scene.hosts.wait_until_they_serve();
+    // The runbook is printed with only the endpoint of the member that is then lost.
+    let endpoint = format!("--endpoints={}", lost.client_url);
+    let replace = on_paper(&scene, "m1", &[&endpoint], ["rekindle replace", "touch"]);
+    lost.lose();
+    done(pasted(&format!("{replace} --yes"), directory.as_ref()));
+    assert!(!Path::new(&scene.path("ran")).exists());
     scene.has(9);
 }
 

@@ -2,11 +2,13 @@
 
 mod recorded_hashes;
 
+use crate::advice::Advisor;
 use crate::health::{
     Finding, Health, HealthHistory, Membership, ObservedCluster, ScanPolicy, Thresholds, Verdict,
     evaluate, observe_with,
 };
 use crate::health_report::{health_json, health_report, member_prefix};
+use crate::member::MemberOptions;
 use crate::{deployment, next_action, participant};
 use rekindle_client::Client;
 use rekindle_ops::access::cluster::connect;
@@ -14,7 +16,7 @@ use rekindle_ops::access::discovery;
 use rekindle_ops::calls::CallRunner;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::report::Output;
 use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::exit::Code;
@@ -98,14 +100,15 @@ fn build_report(
     history: Option<&HealthHistory>,
 ) -> Report {
     // A healthy cluster needs no advice, so most checks skip the discovery.
-    let is_owned = (health.verdict != Verdict::Healthy || !health.findings.is_empty()) && {
-        let peer_urls = observed.members.iter().flat_map(|member| &member.peer_urls);
-        let etcd = deployment::related_etcd(context, &options.connect, None, peer_urls);
-        deployment::owner(context, &options.connect, etcd.ok().flatten().as_ref()).is_some()
-    };
-    if is_owned {
-        deployment::adapt_remedies(&mut health.findings);
-    }
+    let needs_advice = health.verdict != Verdict::Healthy || !health.findings.is_empty();
+    let (connect, member) = (&options.connect, &MemberOptions::default());
+    let peer_urls = observed.members.iter().flat_map(|member| &member.peer_urls);
+    let etcd = needs_advice.then(|| deployment::related_etcd(context, connect, None, peer_urls));
+    let etcd = etcd.and_then(Result::ok).flatten();
+    let is_owned = needs_advice && deployment::owner(context, connect, etcd.as_ref()).is_some();
+    let (etcd, keys) = (etcd.as_ref(), &ReadKeyOptions::default());
+    let advisor = Advisor { context, connect, observed, etcd, local: None, member, keys };
+    advisor.complete(&mut health.findings, is_owned);
     let mut output = health_report(observed, health, history);
     let mut json = health_json(observed, health, history);
     if let Some(history) = history {
@@ -118,8 +121,8 @@ fn build_report(
             options.thresholds,
         );
         let next = if is_owned { next.left_to_distribution() } else { next };
-        output.text += &next.text();
-        json.next = Some(next.json());
+        output.text += &next.text(&advisor);
+        json.next = Some(next.json(&advisor));
     }
     if let Some(standing) = participant::read_status(context) {
         output.text += &format_recovery_status(&standing);
@@ -240,6 +243,6 @@ impl CheckResult {
             ));
         };
         let member = member_prefix(worst);
-        Err(Failure::new(code, format!("{member}{}", worst.what)).remedy(worst.remedy))
+        Err(Failure::new(code, format!("{member}{}", worst.what)).remedy(&*worst.remedy))
     }
 }

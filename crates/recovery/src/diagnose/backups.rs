@@ -4,8 +4,8 @@ use super::LastVerified;
 use crate::doctor::{ArchiveFacts, check_archive};
 use crate::health::{Finding, ObservedCluster, Severity};
 use jiff::Timestamp;
-use rekindle_archive::Archive;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::{Archive, VerificationLevel};
 use rekindle_config::risks::{HostInfo, find_risks, other_recipients};
 use rekindle_etcd::{ClusterId, Revision};
 use rekindle_ops::access::archive::open_configured;
@@ -26,7 +26,7 @@ use std::path::Path;
 const WITNESSES_READ_MAX: usize = 50;
 
 /// The running cluster, according to the member with the highest revision.
-pub(super) fn live_cluster(observed: &ObservedCluster, at: Timestamp) -> Option<LiveCluster> {
+fn live_cluster(observed: &ObservedCluster, at: Timestamp) -> Option<LiveCluster> {
     let statuses = observed.members.iter().filter_map(|member| member.status());
     let status = statuses.max_by_key(|status| status.header.revision)?;
     let listed = observed.members.iter().filter(|member| member.is_listed());
@@ -42,15 +42,16 @@ pub(super) fn live_cluster(observed: &ObservedCluster, at: Timestamp) -> Option<
 /// Checks the configured archives and the risks in the backup configuration.
 pub(super) fn check_backups(
     context: &Context,
-    live: Option<LiveCluster>,
+    observed: &ObservedCluster,
     now: Timestamp,
     keys: &ReadKeyOptions,
     last_verified: LastVerified<'_>,
 ) -> Vec<Finding> {
     let Some(cluster) = context.cluster() else { return Vec::new() };
+    let live = live_cluster(observed, now);
     let mut findings = Vec::new();
     for archive in &cluster.archives {
-        let facts = inspect_archive(context, archive, &cluster.name, live, keys, last_verified)
+        let facts = inspect_archive(context, archive, observed, live, keys, last_verified)
             .unwrap_or_else(|failure| ArchiveFacts {
                 location: archive.place.clone(),
                 access_error: Some(failure.message),
@@ -67,12 +68,15 @@ pub(super) fn check_backups(
     let others = |archive: &_| other_recipients(archive, || open_configured(archive).ok());
     let host =
         HostInfo { at_rest: at_rest.as_deref(), other_recipients: &others, device_id: &device };
-    findings.extend(find_risks(cluster, host).into_iter().map(|warning| Finding {
-        name: warning.name,
-        severity: Severity::Warning,
-        member: None,
-        what: warning.summary,
-        remedy: warning.remedy,
+    findings.extend(find_risks(cluster, host).into_iter().map(|risk| {
+        let remedy = match risk.name {
+            "IdentitiesOnHost" => {
+                "move recovery-key.txt (created by `rekindle init`) to another host. Or run \
+                 `{rekey}` with a public key whose private key is stored elsewhere"
+            }
+            _ => risk.remedy,
+        };
+        Finding::new((risk.name, Severity::Warning), risk.summary, remedy).about(&risk.subject)
     }));
     findings
 }
@@ -80,7 +84,7 @@ pub(super) fn check_backups(
 fn inspect_archive(
     context: &Context,
     archive: &rekindle_config::Archive,
-    cluster: &str,
+    observed: &ObservedCluster,
     live: Option<LiveCluster>,
     keys: &ReadKeyOptions,
     last_verified: LastVerified<'_>,
@@ -107,6 +111,8 @@ fn inspect_archive(
     facts.ambiguity = current.ambiguity.map(|refusal| refusal.message);
     let without_backup = live.filter(|live| live.id != current.cluster);
     facts.other_cluster = without_backup.map(|live| (live.id, current.cluster));
+    let by_job = context.cluster().and_then(|cluster| last_verified(opened.store(), &cluster.name));
+    facts.verified_at = by_job.max(last_stored_proof(&opened));
     if facts.decrypt_error.is_some() {
         return Ok(facts);
     }
@@ -125,19 +131,39 @@ fn inspect_archive(
         }
         Err(failure) => return Err(failure),
     }
-    facts.hash_mismatch = find_hash_mismatch(&opened)?;
-    facts.verified_at = last_verified(opened.store(), cluster);
+    let last_saved = listing.bases.iter().map(|base| base.header.facts.state_at).max();
+    let is_replaced = |id: u64, at: Moment| {
+        let is_listed = observed.members.iter().any(|member| member.id == Some(id));
+        live.is_some() && observed.list_error.is_none() && !is_listed && last_saved > Some(at)
+    };
+    facts.hash_mismatch = find_hash_mismatch(&opened, is_replaced)?;
     Ok(facts)
 }
 
+/// When a verification last passed at the level `proven`, according to the results that it stores
+/// in the archive. A failure in the same run or a later one cancels it.
+fn last_stored_proof(archive: &Archive) -> Option<Timestamp> {
+    let results = archive.verified().ok()?;
+    let last = |level| results.values().filter(|it| it.level == level).map(|it| it.at).max();
+    let proven = last(Some(VerificationLevel::HashVerified)).filter(|at| Some(*at) > last(None))?;
+    Timestamp::from_millisecond(proven.0).ok()
+}
+
 /// Finds two members whose recent hashes of one revision differ. Returns their IDs and the
-/// revision.
-fn find_hash_mismatch(archive: &Archive) -> Result<Option<(String, String, i64)>, Failure> {
+/// revision. A hash is ignored if `is_replaced` says, from its member and its time, that the member
+/// has left the cluster and a base backup has followed.
+fn find_hash_mismatch(
+    archive: &Archive,
+    is_replaced: impl Fn(u64, Moment) -> bool,
+) -> Result<Option<(String, String, i64)>, Failure> {
     let mut hashes = BTreeMap::new();
     let mut witnesses = archive.witnesses()?;
     let older = witnesses.len().saturating_sub(WITNESSES_READ_MAX);
     for entry in witnesses.split_off(older) {
         let facts = &entry.facts;
+        if is_replaced(facts.member.0, facts.state_at) {
+            continue;
+        }
         // `archive verify` reports unreadable member hashes.
         let Ok(witness) = archive.read_witness(&entry) else { continue };
         let key = (facts.timeline, facts.last, facts.compact);

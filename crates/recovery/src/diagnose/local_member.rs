@@ -52,14 +52,9 @@ pub(super) fn check_host(
 
 /// Reports the directories that were changed in etcd's settings after it had started.
 fn check_changed_directories(mismatches: &[Mismatch]) -> Vec<Finding> {
-    let report = |mismatch: &Mismatch| Finding {
-        name: "Flags",
-        severity: Severity::Urgent,
-        member: None,
-        what: mismatch.message.clone(),
-        remedy: "change the setting back before etcd restarts or, if the change is intended, stop \
-                 etcd and move its files to the new directory",
-    };
+    let remedy = "change the setting back before etcd restarts or, if the change is intended, stop \
+         etcd and move its files to the new directory";
+    let report = |it: &Mismatch| Finding::new(("Flags", Severity::Urgent), &*it.message, remedy);
     mismatches.iter().filter(|mismatch| mismatch.flag.ends_with("-dir")).map(report).collect()
 }
 

@@ -3,11 +3,12 @@
 mod backups;
 mod local_member;
 
-use crate::deployment::{adapt_remedies, named_endpoints, owner, related_etcd};
+use crate::advice::{Advisor, Topic};
+use crate::deployment::{named_endpoints, owner, related_etcd};
 use crate::doctor::{check_fragmentation, check_key_pair, check_stray_manifests};
 use crate::health::{Finding, ObservedCluster, ObservedMember, Severity, evaluate, observe_with};
-use crate::health_report::{finding_sign, highlight_findings, member_prefix};
-use crate::member::MemberOptions;
+use crate::health_report::{finding_sign, finding_text, highlight_findings, member_prefix};
+use crate::member::{LocalMember, MemberOptions};
 use crate::runbook::default_procedure_values;
 use jiff::Timestamp;
 use rekindle_archive::Store;
@@ -16,9 +17,11 @@ use rekindle_ops::access::discovery::cached_members;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::manifest::stray_manifests;
+use rekindle_ops::local_etcd::procedure::Procedure;
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::report::{Output, Tone};
+use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use std::time::Duration;
 
@@ -60,6 +63,8 @@ pub struct Diagnosis {
     findings: Vec<Finding>,
     /// This host's etcd, if it belongs to the cluster.
     etcd: Option<LocalEtcd>,
+    /// This host's member, if its settings were found.
+    local: Option<LocalMember>,
     /// What was not checked, and why.
     notes: Vec<String>,
     /// The recovery procedure of the distribution that owns etcd, or where to find it.
@@ -96,21 +101,21 @@ pub fn diagnose(
     let mut diagnosis = Diagnosis { findings, ..Diagnosis::default() };
     diagnosis.check_this_host(context, options, &observed, now)?;
     let findings = &mut diagnosis.findings;
-    let live = backups::live_cluster(&observed, now);
-    findings.extend(backups::check_backups(context, live, now, &options.keys, last_verified));
+
+    findings.extend(backups::check_backups(context, &observed, now, &options.keys, last_verified));
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-    diagnosis.defer_to_distribution(context, &options.connect, &observed);
+    diagnosis.advise(context, options, &observed);
     Ok(diagnosis)
 }
 
 fn connection_finding(what: String) -> Finding {
     let remedy = "check --endpoints, --cacert, --cert and --key";
-    Finding { name: "Connection", severity: Severity::Urgent, member: None, what, remedy }
+    Finding::new(("Connection", Severity::Urgent), what, remedy)
 }
 
 fn not_checked_note(failure: &Failure) -> String {
     let remedy = failure.remedy.as_ref().map(|remedy| format!("\n   what to do: {remedy}"));
-    let (why, remedy) = (&failure.message, remedy.unwrap_or_default());
+    let (why, remedy) = (escape_controls(&failure.message), remedy.unwrap_or_default());
     format!("this host's member was not checked: {why}{remedy}")
 }
 
@@ -171,23 +176,26 @@ impl Diagnosis {
             Ok(findings) => self.findings.extend(findings),
             Err(failure) => self.notes.push(not_checked_note(&failure)),
         }
+        self.local = local.ok();
         Ok(())
     }
 
-    /// If a distribution owns etcd, puts its procedure in place of Rekindle's recovery commands.
-    fn defer_to_distribution(
-        &mut self,
-        context: &Context,
-        connect: &ConnectOptions,
-        observed: &ObservedCluster,
-    ) {
-        let etcd = self.etcd.as_ref();
-        let Some(procedure) = owner(context, connect, etcd) else { return };
-        adapt_remedies(&mut self.findings);
-        let mut text = format!(
-            "{} manages this etcd. `rekindle runbook` prints its recovery procedure.\n",
-            procedure.name
-        );
+    /// Completes the remedies. If a distribution owns etcd, puts its procedure in place of
+    /// Rekindle's recovery commands.
+    fn advise(&mut self, context: &Context, options: &DoctorOptions, observed: &ObservedCluster) {
+        let DoctorOptions { member, keys, connect, .. } = options;
+        let (etcd, local) = (self.etcd.as_ref(), self.local.as_ref());
+        let advisor = Advisor { context, connect, observed, etcd, local, member, keys };
+        let procedure = owner(context, connect, etcd);
+        advisor.complete(&mut self.findings, procedure.is_some());
+        self.procedure = procedure.map(|procedure| self.procedure_text(&advisor, procedure));
+    }
+
+    fn procedure_text(&self, advisor: &Advisor<'_>, procedure: &Procedure) -> String {
+        let Advisor { context, observed, etcd, .. } = *advisor;
+        let (name, runbook) = (procedure.name, advisor.fill("{runbook}", Topic::default()));
+        let mut text =
+            format!("{name} manages this etcd. `{runbook}` prints its recovery procedure.\n");
         if self.findings.iter().any(|finding| RECOVERY_FINDINGS.contains(&finding.name)) {
             let status = observed.members.iter().find_map(|member| member.status());
             let values =
@@ -200,7 +208,7 @@ impl Diagnosis {
                 text += &procedure.restore_steps(&values);
             }
         }
-        self.procedure = Some(text);
+        text
     }
 
     /// The findings in every output format.
@@ -220,7 +228,7 @@ impl Diagnosis {
         out.highlight("No problems", Tone::Good);
         for finding in findings {
             let (sign, member) = (finding_sign(finding), member_prefix(finding));
-            let Finding { name, what, remedy, .. } = finding;
+            let (name, what, remedy) = (finding.name, finding_text(finding), &finding.remedy);
             out.text += &format!("{sign} {name}: {member}{what}\n   what to do: {remedy}\n");
         }
         out.text.extend(self.notes.iter().map(|note| format!("note: {note}\n")));
@@ -238,7 +246,7 @@ impl Diagnosis {
     pub fn exit_status(&self) -> Result<(), Failure> {
         match self.findings.first().filter(|worst| worst.severity == Severity::Urgent) {
             Some(worst) => {
-                Err(Failure::new(Code::Degraded, worst.what.clone()).remedy(worst.remedy))
+                Err(Failure::new(Code::Degraded, worst.what.clone()).remedy(&*worst.remedy))
             }
             None => Ok(()),
         }

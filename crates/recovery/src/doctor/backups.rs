@@ -1,6 +1,5 @@
 //! Checks that backups exist, are recent and have been verified.
 
-use super::finding;
 use crate::health::{Finding, Severity};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_etcd::ClusterId;
@@ -23,7 +22,7 @@ pub(crate) struct ArchiveFacts {
     pub ambiguity: Option<String>,
     /// The running cluster if it has no backup in the archive, and the cluster that `newest` is of.
     pub other_cluster: Option<(ClusterId, ClusterId)>,
-    /// Time of the last successful full verification, according to the job history.
+    /// Time of the last successful full verification, according to the archive or the job history.
     pub verified_at: Option<Timestamp>,
     /// Two members that reported different hashes, and the revision concerned.
     pub hash_mismatch: Option<(String, String, i64)>,
@@ -43,13 +42,16 @@ pub(crate) fn check_archive(
 ) -> Vec<Finding> {
     let mut found = Vec::new();
     let place = &archive.location;
-    let mut add = |kind, message: String, remedy| found.push(finding(kind, message, remedy));
+    let mut add = |kind, message: String, remedy| {
+        found.push(Finding::new(kind, message, remedy).about(place));
+    };
     if let Some(why) = &archive.access_error {
         let message = format!("cannot access archive {place}: {why}");
         add(
             ("ArchiveAway", Severity::Urgent),
             message,
-            "run `rekindle archive probe ARCHIVE` to diagnose the storage",
+            "run `{probe}` to diagnose the storage. If the archive was never created, \
+                run `{init}`",
         );
         return found;
     }
@@ -60,8 +62,8 @@ pub(crate) fn check_archive(
         add(
             ("Encrypted", Severity::Warning),
             message,
-            "add --identity FILE with a private key of the archive. A host that only saves \
-             backups does not need the key",
+            "run `{doctor-with-key}` with a private key of the archive. A host that \
+                only saves backups does not need the key",
         );
     }
     let Some((_, time)) = archive.newest else {
@@ -69,7 +71,7 @@ pub(crate) fn check_archive(
         add(
             ("NoBackup", Severity::Urgent),
             message,
-            "run `rekindle save` now, and `rekindle agent` for continuous backup",
+            "run `{save}` now, and start the agent for continuous backup",
         );
         return found;
     };
@@ -82,8 +84,8 @@ pub(crate) fn check_archive(
         add(
             ("Stale", Severity::Urgent),
             message,
-            "check that the agent is running (`systemctl status rekindle`), and check its job \
-             history with `rekindle records`",
+            "run `{save}` now. Then check that the agent is running (`systemctl status \
+                rekindle`), and check its job history with `{records}`",
         );
     }
     if archive.verified_at.is_none_or(|proven| now.duration_since(proven) > VERIFY_OVERDUE_AFTER) {
@@ -94,7 +96,7 @@ pub(crate) fn check_archive(
         add(
             ("Unproven", Severity::Warning),
             message,
-            "run `rekindle archive verify ARCHIVE --level proven`. The agent does this weekly if \
+            "run `{verify}`. The agent does this weekly if \
              `verify` is configured",
         );
     }
@@ -105,15 +107,17 @@ pub(crate) fn check_archive(
 fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding> {
     let mut found = Vec::new();
     let place = &archive.location;
-    let mut add = |kind, message: String, remedy| found.push(finding(kind, message, remedy));
+    let mut add = |kind, message: String, remedy| {
+        found.push(Finding::new(kind, message, remedy).about(place));
+    };
     if let Some((one, other, revision)) = &archive.hash_mismatch {
         let message = format!(
             "HashKV mismatch: members {one} and {other} reported different hashes for revision \
              {revision}, as recorded in {place}"
         );
-        let remedy = "run `rekindle check --deep --force-hash-scan` to see whether the members still differ. Find the member \
-             that differs from the archive with `rekindle archive verify ARCHIVE --level proven`, \
-             and run `rekindle replace` on its host";
+        let remedy = "run `{deep-check}` to see whether the members still differ. Find the \
+            member that differs from the archive with `{verify}`, and run \
+            `{replace-elsewhere}` on its host. Then run `{save}`";
         add(("WitnessesDiffer", Severity::Urgent), message, remedy);
     }
     if let Some((revision, farthest)) = revision.zip(archive.expected_revision)
@@ -123,9 +127,10 @@ fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding
             "the cluster's revision went backwards: it is at {revision}, but {place} has \
              revisions up to {farthest}"
         );
-        let remedy = "run `rekindle archive list ARCHIVE` to find a restore point. The cluster was started \
-             empty or restored from older data, so watchers may have seen revisions that no \
-             longer exist";
+        let remedy = "choose a restore point with `{list}`, and restore it with \
+            `{recover-point}`. The cluster was started empty or restored from older \
+            data, so watchers may have seen revisions that no longer exist. To keep \
+            its current data instead, back it up to a new archive";
         add(("WentBack", Severity::Urgent), message, remedy);
     }
     if let Some(((live, archived), (newest, _))) = archive.other_cluster.zip(archive.newest) {
@@ -134,13 +139,13 @@ fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding
              revision {newest} of cluster {archived}"
         );
         let remedy = "if the cluster has the data that you expect, for example after a restore, run \
-             `rekindle save ARCHIVE` or start the agent";
+             `{save}` or start the agent";
         add(("NewCluster", Severity::Warning), message, remedy);
     }
     if let Some(why) = &archive.ambiguity {
         let message = format!("a restore from {place} requires a choice: {why}");
-        let remedy = "give one of these restore points to `rekindle restore` or `rekindle recover`. \
-             Use a separate archive for each cluster that runs at the same time";
+        let remedy = "name one of these restore points when you restore; `{list}` shows them \
+            all. Use a separate archive for each cluster that runs at the same time";
         add(("AmbiguousLatest", Severity::Warning), message, remedy);
     }
     found

@@ -1,6 +1,5 @@
 //! Checks a member's certificate files.
 
-use super::finding;
 use crate::health::{Finding, Severity};
 use jiff::Timestamp;
 use rekindle_client::{is_issued_by, unsupported_algorithm};
@@ -34,18 +33,15 @@ pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     if let Some((key, mode)) = pair.key.as_ref().filter(|(_, mode)| mode & 0o027 != 0) {
         let message =
             format!("private key {key} is accessible to other users (mode {:o})", mode & 0o7777);
-        found.push(finding(
-            ("KeyReadable", Severity::Warning),
-            message,
-            "run `chmod 600` on the key file, and make the user that runs etcd its owner",
-        ));
+        let remedy = "run `{chmod-key}`, and make the user that runs etcd the file's owner";
+        found.push(Finding::new(("KeyReadable", Severity::Warning), message, remedy).about(key));
     }
     let pems = parse_pems(&pair.cert.1);
     let Some(certificate) = pems.first().and_then(|pem| pem.parse_x509().ok()) else {
         let message = format!("no certificate found in {path}");
         let remedy = "check the file, and renew the certificate with `kubeadm certs renew all` or from its \
              issuer";
-        found.push(finding(("NoCertificate", Severity::Urgent), message, remedy));
+        found.push(Finding::new(("NoCertificate", Severity::Urgent), message, remedy));
         return found;
     };
     found.extend(check_validity(path, &certificate, now));
@@ -58,7 +54,7 @@ pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
         // The issuer cannot be checked, and etcd itself may still accept the certificate.
         let message = format!("Rekindle cannot verify certificate {path}: {algorithm}");
         let kind = ("UnsupportedAlgorithm", Severity::Warning);
-        found.push(finding(kind, message, algorithm.remedy()));
+        found.push(Finding::new(kind, message, algorithm.remedy()));
     } else if let Some((authorities, _)) = &pair.ca_bundle {
         let is_current = |ca: &X509Certificate<'_>| check_ca_validity(path, ca, now).is_none();
         // A bundle may hold a renewed CA next to the expired one.
@@ -98,11 +94,11 @@ fn check_validity(
         );
         let remedy = "renew the certificate with `kubeadm certs renew all` or from its issuer. etcd \
              reloads it from disk";
-        return Some(finding(("Expired", Severity::Urgent), message, remedy));
+        return Some(Finding::new(("Expired", Severity::Urgent), message, remedy));
     }
     (now.as_second() < from).then(|| {
         let message = format!("certificate {path} is not valid until {}", format_second(from));
-        finding(
+        Finding::new(
             ("NotYetValid", Severity::Urgent),
             message,
             "check the clock of this host (`timedatectl`) and the clock of the certificate's \
@@ -131,7 +127,7 @@ fn check_ca_validity(path: &str, ca: &X509Certificate<'_>, now: Timestamp) -> Op
          certificate has expired or is not yet valid)",
         ca.subject()
     );
-    Some(finding((name, Severity::Urgent), message, remedy))
+    Some(Finding::new((name, Severity::Urgent), message, remedy))
 }
 
 fn format_second(second: i64) -> String {
@@ -156,7 +152,7 @@ fn check_alt_names(
             missing.join(", "),
             all.join(", ")
         );
-        finding(
+        Finding::new(
             ("HostName", Severity::Urgent),
             message,
             "issue a certificate that has every host name and address of the member's URLs as a \
@@ -209,7 +205,7 @@ fn check_key_usage(
         "certificate {path} lacks the extended key usage {missing} (x509: certificate specifies \
          an incompatible key usage)"
     );
-    Some(finding(
+    Some(Finding::new(
         ("KeyUsage", Severity::Urgent),
         message,
         "issue a certificate with both serverAuth and clientAuth, because a peer is both a server \
@@ -249,7 +245,7 @@ fn unknown_authority(path: &str, certificate: &X509Certificate<'_>, authorities:
     );
     let remedy = "add the issuing CA to the CA bundle of all members and clients, or issue a \
          certificate from a CA that they trust";
-    finding(("Authority", Severity::Urgent), message, remedy)
+    Finding::new(("Authority", Severity::Urgent), message, remedy)
 }
 
 #[cfg(test)]

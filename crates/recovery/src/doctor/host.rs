@@ -1,10 +1,10 @@
 //! Checks the flags, data directory and disk of a member.
 
-use super::finding;
 use crate::health::{Finding, Severity};
-use crate::plan::reconfigure::{KEEP_DATA_REMEDY, describe_if_ahead};
+use crate::plan::reconfigure::describe_if_ahead;
 use crate::plan::unattended;
 use rekindle_client::Status;
+use rekindle_os::text::format_bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,6 +17,9 @@ pub(crate) struct FlagSource {
     /// Flag values by name, without leading dashes.
     pub flags: BTreeMap<String, String>,
 }
+
+/// Prefix of the fence IDs that `rekindle replace` creates.
+pub(crate) const REPLACE_FENCE_PREFIX: &str = "replace-";
 
 /// Flags that must have the same value in every source.
 pub(crate) const MUST_MATCH_FLAGS: [&str; 6] = [
@@ -42,8 +45,8 @@ pub(crate) fn check_flag_sources(claims: &[FlagSource]) -> Vec<Finding> {
             let message =
                 format!("--{flag} mismatch: {value} in {first}, but {differs} in {other}");
             let remedy = "use the same value in both places. Restart etcd to apply changed flags. Use \
-                 `etcdctl member update` to change the member list";
-            found.push(finding(("Flags", Severity::Warning), message, remedy));
+                 `{member-update}` to change the listed peer URLs";
+            found.push(Finding::new(("Flags", Severity::Warning), message, remedy));
         }
     }
     found
@@ -69,8 +72,9 @@ pub(crate) fn check_stray_manifests(strays: &[PathBuf]) -> Vec<Finding> {
             "stray manifest: the kubelet also runs {}, so etcd may start with that file's settings",
             path.display()
         );
-        let remedy = "move the file out of the kubelet's manifest directory";
-        finding(("StrayManifest", Severity::Warning), message, remedy)
+        let remedy = "move the file out of the kubelet's manifest directory: `{move-up}`";
+        Finding::new(("StrayManifest", Severity::Warning), message, remedy)
+            .about(&path.to_string_lossy())
     };
     strays.iter().map(report).collect()
 }
@@ -124,7 +128,7 @@ pub(crate) fn check_data_dir(
 ) -> Vec<Finding> {
     let mut found = check_startup(dir);
     let path = &dir.path;
-    let mut add = |kind, message: String, remedy| found.push(finding(kind, message, remedy));
+    let mut add = |kind, message: String, remedy| found.push(Finding::new(kind, message, remedy));
     if let Some(own) = &dir.incompatible_etcd {
         let message = format!(
             "the data in {path} was written by a newer etcd version. etcd {own} rejects this data \
@@ -133,7 +137,7 @@ pub(crate) fn check_data_dir(
         add(
             ("NewerData", Severity::Urgent),
             message,
-            "install the newer etcd version again. `rekindle status DATA-DIR` lists the versions \
+            "install the newer etcd version again. `{status}` lists the versions \
              that can use this data",
         );
     }
@@ -142,7 +146,7 @@ pub(crate) fn check_data_dir(
         add(
             ("Unfinished", Severity::Urgent),
             message,
-            "run `rekindle restore` with --resume or --rollback",
+            "run `{restore-resume}`, or replace --resume with --rollback",
         );
     }
     if let Some(mode) = dir.mode.filter(|mode| mode & 0o077 != 0) {
@@ -150,27 +154,22 @@ pub(crate) fn check_data_dir(
             "data directory {path} has mode {:o}, so other users may be able to read all keys",
             mode & 0o7777
         );
-        add(("DataReadable", Severity::Warning), message, "run `chmod 700` on the data directory");
+        add(("DataReadable", Severity::Warning), message, "run `{chmod-data}`");
     }
     // A running etcd has opened its files. kubespray runs it as root in another user's directory.
     if let Some(stranger) = dir.foreign_owned_path.as_ref().filter(|_| !dir.is_running) {
         let message = format!(
             "{stranger} and {path} have different owners, so etcd may be unable to open the file"
         );
-        add(
-            ("Owner", Severity::Urgent),
-            message,
-            "run `chown -R` on the data directory with the user that runs etcd",
-        );
+        let remedy = "run `{chown}` if the directory's owner is the user that runs etcd. Otherwise, \
+             make that user the owner of both";
+        found.push(Finding::new(("Owner", Severity::Urgent), message, remedy).about(stranger));
     }
     if let Some(damage) = dir.corruption.as_ref().filter(|_| !dir.is_running) {
         let message = format!("the data in {path} is corrupt or unreadable: {damage}");
-        add(
-            ("Damaged", Severity::Urgent),
-            message,
-            "run `rekindle status DATA-DIR` for details. Then run `rekindle replace` if the other \
-             members have a quorum, or `rekindle recover` if not",
-        );
+        let remedy = "run `{status}` for details. Then run `{replace}` if the other members have a \
+             quorum, or `{recover}` if not";
+        found.push(Finding::new(("Damaged", Severity::Urgent), message, remedy));
     }
     found.extend(check_membership(dir, listed, serving));
     found
@@ -183,7 +182,7 @@ fn check_membership(
 ) -> Vec<Finding> {
     let mut found = Vec::new();
     let path = &dir.path;
-    let mut add = |kind, message: String, remedy| found.push(finding(kind, message, remedy));
+    let mut add = |kind, message: String, remedy| found.push(Finding::new(kind, message, remedy));
     if let (Some((cluster, member)), Some((theirs, members))) = (dir.wal_ids, listed) {
         if cluster != theirs {
             let message = format!(
@@ -193,43 +192,45 @@ fn check_membership(
             add(
                 ("OtherCluster", Severity::Urgent),
                 message,
-                "find out which cluster is correct, then run `rekindle replace` on the hosts of \
-                 the other cluster",
+                "find out which cluster is correct, then run `{replace}` on this host if it \
+                 is that of the endpoints",
             );
         } else if let Some(why) =
             describe_if_ahead(dir.revision, serving).filter(|_| !dir.is_running)
         {
-            add(("KnowsMore", Severity::Urgent), format!("{path}: {why}"), KEEP_DATA_REMEDY);
+            let remedy = "do not replace or start this member. Copy its data directory to a safe \
+                 location (COPY), then run `{recover-copy}` to restore the cluster from that copy";
+            add(("KnowsMore", Severity::Urgent), format!("{path}: {why}"), remedy);
         } else if !members.contains(&member) {
             let message = format!(
                 "the data in {path} belongs to member {member:x}, which was removed from the \
                  cluster"
             );
-            add(("Removed", Severity::Urgent), message, "run `rekindle replace` on this host");
+            add(("Removed", Severity::Urgent), message, "run `{replace}` on this host");
         }
     }
     found
 }
 
+fn fence_finding(path: &str, id: &str) -> Finding {
+    let message = format!("{path} is fenced by operation {id}, so etcd cannot start");
+    let remedy = if id.starts_with(unattended::FENCE_PREFIX) {
+        "do not intervene while the agents recover the cluster. Run `{check}` to see their \
+         progress and whether they need help"
+    } else if id.starts_with(REPLACE_FENCE_PREFIX) {
+        "run `{replace}` to resume the replacement, or add --rollback to roll it back"
+    } else {
+        "run `{recover-resume}` to resume the recovery, with its original source if that was \
+         another one. Add --rollback to roll it back instead"
+    };
+    Finding::new(("Fenced", Severity::Urgent), message, remedy).about(id)
+}
+
 /// Reports conditions that prevent etcd from starting, or make a start unsafe.
 fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
-    let mut found = Vec::new();
     let path = &dir.path;
-    let mut add = |kind, message: String, remedy| found.push(finding(kind, message, remedy));
-    if let Some(id) = &dir.fence {
-        let message = format!("{path} is fenced by operation {id}, so etcd cannot start");
-        let remedy = match id.starts_with(unattended::FENCE_PREFIX) {
-            true => {
-                "do not intervene while the agents recover the cluster. Run `rekindle check` \
-                     to see their progress and whether they need help"
-            }
-            false => {
-                "run the interrupted command again (`rekindle replace` or `rekindle recover \
-                      --resume ID`), or add --rollback to roll it back"
-            }
-        };
-        add(("Fenced", Severity::Urgent), message, remedy);
-    }
+    let mut found = Vec::from_iter(dir.fence.as_deref().map(|id| fence_finding(path, id)));
+    let mut add = |kind, message: String, remedy| found.push(Finding::new(kind, message, remedy));
     if let Some(pid) = dir.orphan_pid {
         let message = format!(
             "etcd (process {pid}) is still running, but its files in {path} were deleted. Its \
@@ -238,8 +239,9 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
         add(
             ("FilesGone", Severity::Urgent),
             message,
-            "do not restart etcd. Run `rekindle save FILE` while it still responds, then \
-             `rekindle replace` or `rekindle recover FILE`",
+            "do not restart etcd. Run `{save-member}` while it still responds. Then run \
+                `{replace}` if the other members have a quorum, or `{recover-saved}` if \
+                not",
         );
     }
     if dir.is_empty && dir.orphan_pid.is_none() && dir.fence.is_none() {
@@ -249,8 +251,8 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
             ("NoData", Severity::Urgent),
             message,
             "check for a missing mount (`findmnt`, /etc/fstab), and do not start etcd on an empty \
-             directory. If the data is lost, run `rekindle replace` if the other members have a \
-             quorum, or `rekindle recover` if not",
+             directory. If the data is lost, run `{replace}` if the other members have a \
+             quorum, or `{recover}` if not",
         );
     }
     if let Some(why) = &dir.write_error {
@@ -262,7 +264,7 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
              etcd will exit at its next write",
         );
     } else if let Some(free) = dir.free_bytes.filter(|free| *free < FREE_BYTES_MIN) {
-        let message = format!("only {} MB is free on the file system of {path}", free / 1_000_000);
+        let message = format!("only {} is free on the file system of {path}", format_bytes(free));
         add(
             ("DiskFull", Severity::Urgent),
             message,
@@ -278,8 +280,8 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
         add(
             ("Held", Severity::Urgent),
             message,
-            "run the interrupted command again (`rekindle replace` or `rekindle recover --resume \
-             ID`), or move the manifests back when etcd is healthy",
+            "run the interrupted replacement or recovery again, or move the manifests \
+                back when etcd is healthy",
         );
     }
     found
@@ -293,9 +295,8 @@ pub(crate) fn check_fragmentation(member: &str, status: &Status) -> Option<Findi
     let free = status.db_size.saturating_sub(status.db_size_in_use);
     let percent = free.saturating_mul(100).checked_div(status.db_size).unwrap_or_default();
     (free >= BYTES_MIN && percent >= 45).then(|| {
-        let message = format!("{percent}% of the database file is unused ({} MiB)", free >> 20);
-        let found =
-            finding(("Fragmented", Severity::Warning), message, "run `rekindle defragment`");
+        let message = format!("{percent}% of the database file is unused ({})", format_bytes(free));
+        let found = Finding::new(("Fragmented", Severity::Warning), message, "run `{defragment}`");
         Finding { member: Some(member.to_owned()), ..found }
     })
 }
@@ -315,7 +316,7 @@ pub(crate) fn check_disk_latency(path: &str, mut durations: Vec<Duration>) -> Op
         durations.len(),
         slow.as_secs_f64() * 1000.0
     );
-    Some(finding(
+    Some(Finding::new(
         ("SlowDisk", Severity::Warning),
         message,
         "give etcd a dedicated SSD, and check which other processes write to this disk (`iotop`)",

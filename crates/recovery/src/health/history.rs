@@ -156,14 +156,11 @@ impl HealthHistory {
         }
         if self.elections.len() >= ELECTIONS_MAX {
             let minutes = ELECTION_WINDOW.as_mins();
-            health.findings.push(Finding {
-                name: "Elections",
-                severity: Severity::Warning,
-                member: None,
-                what: format!("the leader changed {} times in {minutes} min", self.elections.len()),
-                remedy: "check the members' disks, the network between them, and etcd's heartbeat \
-                         interval",
-            });
+            health.findings.push(Finding::new(
+                ("Elections", Severity::Warning),
+                format!("the leader changed {} times in {minutes} min", self.elections.len()),
+                "check the members' disks, the network between them, and etcd's heartbeat interval",
+            ));
         }
     }
 
@@ -215,7 +212,8 @@ mod tests {
                 severity: Severity::Urgent,
                 member: Some("m1".to_owned()),
                 what: String::new(),
-                remedy: "",
+                remedy: String::new(),
+                subject: None,
             };
             let findings = if look == '.' { Vec::new() } else { vec![finding] };
             let verdict = match look {
@@ -284,7 +282,8 @@ mod tests {
                 severity: Severity::Urgent,
                 member: None,
                 what: String::new(),
-                remedy: "",
+                remedy: String::new(),
+                subject: None,
             }],
         };
         let thresholds = Thresholds { failures: 1, successes: 1 };

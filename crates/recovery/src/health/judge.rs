@@ -23,9 +23,9 @@ const CERT_EXPIRY_CRITICAL: SignedDuration = SignedDuration::from_hours(7 * 24);
 const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_secs(3);
 /// Remedy for inconsistent members. Comparing them cannot show which is correct, because a majority
 /// that was emptied agrees with itself.
-const INCONSISTENCY_REMEDY: &str = "do not replace any member yet, because it may have the only complete copy. Save each member \
-     first (`rekindle save FILE --endpoints URL`), then compare with the archive (`rekindle \
-     archive verify --level proven`, `rekindle diff`)";
+const INCONSISTENCY_REMEDY: &str = "do not replace any member yet, because it may have the only complete copy. \
+    Save each member first, as in `{save-member}`. Then compare with the \
+    archive: `{verify}` and `{diff}`";
 /// A linearizable read that takes longer than this causes a warning.
 const SLOW_READ_THRESHOLD: std::time::Duration = std::time::Duration::from_secs(1);
 
@@ -64,8 +64,28 @@ pub struct Finding {
     pub member: Option<String>,
     /// Description of the problem, with its evidence.
     pub what: String,
-    /// Advice for fixing the problem.
-    pub remedy: &'static str,
+    /// Advice for fixing the problem. It names commands in braces until the advisor completes it.
+    pub remedy: String,
+    /// The archive, file or operation ID that the remedy's commands act on.
+    #[serde(skip)]
+    pub subject: Option<String>,
+}
+
+impl Finding {
+    /// A finding that is not specific to a member.
+    pub(crate) fn new(
+        (name, severity): (&'static str, Severity),
+        what: impl Into<String>,
+        remedy: &'static str,
+    ) -> Self {
+        let (what, remedy) = (what.into(), remedy.to_owned());
+        Self { name, severity, member: None, what, remedy, subject: None }
+    }
+
+    /// Sets [`Self::subject`].
+    pub(crate) fn about(self, subject: &str) -> Self {
+        Self { subject: Some(subject.to_owned()), ..self }
+    }
 }
 
 /// The result of a health check.
@@ -151,7 +171,7 @@ impl Evaluator {
         remedy: &'static str,
     ) {
         let (member, message) = (member.map(ObservedMember::label), message.into());
-        self.findings.push(Finding { name, severity, member, what: message, remedy });
+        self.findings.push(Finding { member, ..Finding::new((name, severity), message, remedy) });
     }
 
     fn check_cluster(&mut self, observed: &ObservedCluster, serving: usize, leaders: &[u64]) {
@@ -183,7 +203,7 @@ impl Evaluator {
                     "the quorum is lost: only {answering} of {voters} voting members respond"
                 ),
             };
-            let remedy = "start the members that are down. If their data is lost, run `rekindle doctor` on \
+            let remedy = "start the members that are down. If their data is lost, run `{doctor}` on \
                  each host for the next step";
             self.add_finding(("NoQuorum", Severity::Urgent), None, message, remedy);
         }
@@ -210,7 +230,7 @@ impl Evaluator {
         let Some(best) = member.best_probe() else {
             let message = "the member was added but has not started, so it has no client URL";
             let remedy = "start the member with --initial-cluster-state=existing, or remove it with \
-                 `etcdctl member remove ID`";
+                 `{member-remove}`";
             return self.add_finding(
                 ("NotStarted", Severity::Urgent),
                 Some(member),
@@ -275,7 +295,7 @@ impl Evaluator {
         if status.is_learner {
             let message =
                 "the member is a learner, so it does not vote or count towards the quorum";
-            let remedy = "run `etcdctl member promote ID` when the learner has caught up";
+            let remedy = "run `{member-promote}` when the learner has caught up";
             self.add_finding(("Learner", Severity::Warning), Some(member), message, remedy);
         }
     }
@@ -291,11 +311,11 @@ impl Evaluator {
         let Some(share) = share.filter(|share| *share >= QUOTA_WARNING_PERCENT) else { return };
         let mut message = format!("the database uses {share}% of its quota");
         if probe.is_quota_unknown {
-            message += ", assuming etcd's default of 2 GiB because the member does not report it";
+            message += ", assuming etcd's default of 2.1 GB because the member does not report it";
         }
         let is_critical = share >= QUOTA_CRITICAL_PERCENT && !probe.is_quota_unknown;
         let severity = if is_critical { Severity::Urgent } else { Severity::Warning };
-        let remedy = "run `rekindle defragment` if much of the database is unused. Otherwise, find the \
+        let remedy = "run `{defragment-all}` if much of the database is unused. Otherwise, find the \
              client that writes the most, or raise --quota-backend-bytes";
         self.add_finding(("Quota", severity), Some(member), message, remedy);
     }
@@ -333,8 +353,8 @@ impl Evaluator {
             let (name, remedy) = match kind {
                 "NOSPACE" => (
                     "NoSpace",
-                    "compact the history, then run `rekindle defragment` and `etcdctl alarm \
-                     disarm`. etcd rejects writes until then",
+                    "run `{compact}` to discard the history, then `{defragment-all}` and \
+                        `{alarm-disarm}`. etcd rejects writes until then",
                 ),
                 "CORRUPT" => ("Corrupt", INCONSISTENCY_REMEDY),
                 _ => ("Complains", "check etcd's log on the member's host"),
@@ -447,7 +467,7 @@ impl Evaluator {
                 Some(Err(HashError::NeedsScan)) => {
                     let why = "no hash of a recent compaction is available, and a scan could \
                                block writes for 50 ms or more";
-                    let remedy = "add --force-hash-scan to scan anyway, or rely on continuous \
+                    let remedy = "run `{deep-check}` to scan anyway, or rely on continuous \
                                   backup, which compares each base backup with the change log";
                     // A single member has nothing to be compared with.
                     let is_alone = observed.members.len() == 1;

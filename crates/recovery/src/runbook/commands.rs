@@ -1,13 +1,16 @@
 //! The runbook's sections on `rekindle replace` and `rekindle recover`, and on what a distribution
 //! has in their place.
 
+use super::markdown::{code, plain, script_line};
 use super::source::{ARCHIVE_PLACEHOLDER, ArchiveArgs};
-use super::{POINT_PLACEHOLDER, RunbookFacts, quote_path};
-use crate::deployment::named_endpoints;
-use rekindle_client::MemberInfo;
+use super::{POINT_PLACEHOLDER, RunbookFacts};
+use crate::advice::flags::{
+    access_flags, config_flags, effective_access, endpoints_flag, flag, host_flags, path_flag,
+};
+use rekindle_client::{MemberInfo, Role};
 use rekindle_config::LocalMember;
 use rekindle_ops::local_etcd::procedure::Procedure;
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::ShellCommand;
 use std::fmt::Write;
 
 /// Default name of etcd's systemd unit.
@@ -41,12 +44,9 @@ impl RunbookFacts<'_> {
             procedure.restore_steps(&values)
         );
         for other in self.sources.iter().skip(1) {
-            let ArchiveArgs { store, identity, .. } = other;
-            let (first, place) = (&first.name, other.quoted());
-            let _ = writeln!(
-                text,
-                "If archive {first} is unavailable, use `{place}{store}{identity}`."
-            );
+            let words = ShellCommand::new(&other.location).args(&other.store).args(&other.identity);
+            let (first, words) = (plain(&first.name), code(&words.to_string()));
+            let _ = writeln!(text, "If archive {first} is unavailable, use {words}.");
         }
         format!("{}\n", text.trim_end())
     }
@@ -58,26 +58,35 @@ impl RunbookFacts<'_> {
              the other members have all the data. On the lost member's host, run the command with \
              its name. It shows a plan and asks for confirmation:\n\n"
                 .to_owned();
-        let connection = self.connection_flags();
-        let mut add = |flags: &str| _ = writeln!(text, "    rekindle replace{connection}{flags}");
+        let mut add = |lost: &[String], flags: Vec<String>| {
+            let voters = self.members.iter().filter(|member| member.role == Role::Voter);
+            let urls = voters.flat_map(|member| &member.client_urls);
+            let command = ShellCommand::rekindle("replace")
+                .args(endpoints_flag(self.context, self.connect, urls, lost))
+                .args(access_flags(&effective_access(self.context, self.connect)));
+            let _ = writeln!(text, "    {}", command.args(flags));
+        };
+        let described = |name: &str, urls: &str| {
+            let identity = vec![flag("name", name), flag("initial-advertise-peer-urls", urls)];
+            [identity, self.member_flags()].concat()
+        };
         match self.manifest() {
-            Some(path) => add(&format!(" --from-manifest={}", quote_path(path))),
-            None if self.discovered_unit().is_some() => add(&self.selection_flag()),
-            None if self.members.is_empty() => {
-                add(&format!(
-                    " --name=NAME --initial-advertise-peer-urls=PEER-URL{}",
-                    self.member_flags()
-                ));
+            Some(path) => add(&[], vec![path_flag("from-manifest", path)]),
+            None if self.discovered_unit().is_some() => {
+                add(&[], Vec::from_iter(self.selection_flag()));
             }
+            None if self.members.is_empty() => add(&[], described("NAME", "PEER-URL")),
             None => {
-                for MemberInfo { name, peer_urls, .. } in &self.members {
-                    let (name, urls) = (shell_quote(name), shell_quote(&peer_urls.join(",")));
-                    let host = self.member_flags();
-                    add(&format!(" --name={name} --initial-advertise-peer-urls={urls}{host}"));
+                for MemberInfo { name, peer_urls, client_urls, .. } in &self.members {
+                    add(client_urls, described(name, &peer_urls.join(",")));
                 }
             }
         }
-        let data_dir = self.data_dir();
+        if self.members.is_empty() {
+            text += "\nThe members are unknown: add the client URL of a healthy member to \
+                 `--endpoints`.\n";
+        }
+        let data_dir = code(&self.data_dir());
         let _ = write!(
             text,
             "\nIf the command is interrupted, run it again to resume. To replace the member \
@@ -91,37 +100,23 @@ impl RunbookFacts<'_> {
 
     /// The instructions for recovering all members from one host.
     pub(super) fn recover_section(&self) -> String {
-        let hosts = self.members.iter().filter_map(|member| ssh_host(member.peer_urls.first()?));
-        let mut hosts: String = hosts.map(|host| format!(" --host={host}")).collect();
-        if hosts.is_empty() {
-            hosts = " --host=HOST --host=...".to_owned();
-        }
-        let config_flags: String = self
-            .context
-            .child_args()
-            .iter()
-            .map(|argument| format!(" {}", quote_path(argument.as_ref())))
-            .collect();
+        let peer_urls = self.members.iter().filter_map(|member| member.peer_urls.first());
+        let flags = [self.connection_flags(), host_flags(self.context, peer_urls)].concat();
         let needs = match self.manifest().is_some() || self.discovered_unit().is_some() {
             true => "Rekindle",
-            false => "Rekindle and a configuration with its `member`",
+            false => "Rekindle and a configuration with its `member`, at the same path",
         };
         let mut text = format!(
             "To recover with one command, run it on a host that can reach all members with ssh. \
              Each host needs {needs}. The command inspects every disk, shows what will be lost, \
              and asks for confirmation:\n\n"
         );
-        for ArchiveArgs { location, store, identity, .. } in &self.sources {
-            let place = match self.point {
-                POINT_PLACEHOLDER => shell_quote(location),
-                point => shell_quote(&format!("{location}@{point}")),
-            };
-            let _ = writeln!(
-                text,
-                "    rekindle recover {place}{store}{identity}{config_flags}{hosts}"
-            );
+        let point = Some(self.point).filter(|point| *point != POINT_PLACEHOLDER);
+        for source in &self.sources {
+            let command = source.command("recover", point).args(&source.identity);
+            let _ = writeln!(text, "    {}", command.args(&flags));
         }
-        if self.sources.iter().any(|source| !source.identity.is_empty()) {
+        if self.sources.iter().any(|source| source.identity.is_some()) {
             text += "\nEach host reads the archive itself, so the private key file must exist at the \
                  same path on every host.\n";
         }
@@ -136,72 +131,59 @@ impl RunbookFacts<'_> {
     }
 
     /// The flag that selects the discovered unit, if a search alone might not find it.
-    fn selection_flag(&self) -> String {
+    fn selection_flag(&self) -> Option<String> {
         let configured = self.cluster.is_some_and(|cluster| cluster.local_etcd.is_some());
         let unit =
             self.discovered_unit().filter(|_| configured || self.connect.local_etcd.is_some());
-        unit.map(|unit| format!(" --local-etcd={}", shell_quote(unit))).unwrap_or_default()
+        unit.map(|unit| flag("local-etcd", unit))
     }
 
-    /// The flags that connect to the cluster.
-    fn connection_flags(&self) -> String {
-        let (given, cluster) = (self.connect, self.cluster);
-        let endpoints = named_endpoints(self.context, given);
-        let endpoints = endpoints.map(|list| format!(" --endpoints={}", shell_quote(&list)));
-        let mut flags = endpoints.unwrap_or_default();
-        let files = [
-            ("cacert", given.cacert.as_ref().or_else(|| cluster?.cacert.as_ref())),
-            ("cert", given.cert.as_ref().or_else(|| cluster?.cert.as_ref())),
-            ("key", given.key.as_ref().or_else(|| cluster?.key.as_ref())),
-        ];
-        for (flag, path) in files {
-            flags +=
-                &path.map(|path| format!(" --{flag}={}", quote_path(path))).unwrap_or_default();
+    /// The flags that connect to the cluster from this host.
+    pub(super) fn connection_flags(&self) -> Vec<String> {
+        let given = self.connect;
+        let mut flags = config_flags(self.context);
+        if self.cluster.is_some() {
+            flags.extend(given.endpoints.as_ref().map(|list| flag("endpoints", list)));
+            flags.extend(access_flags(given));
+        } else {
+            flags.extend(endpoints_flag(self.context, given, std::iter::empty(), &[]));
+            flags.extend(access_flags(&effective_access(self.context, given)));
         }
+        flags.extend(given.from_manifest.as_deref().map(|path| path_flag("from-manifest", path)));
+        flags.extend(given.local_etcd.as_ref().and_then(|_| self.selection_flag()));
         flags
     }
 
     /// The commands that stop and start etcd, taken from this host's configuration.
     pub(super) fn stop_start_commands(&self) -> (String, String) {
         let member = self.member();
-        let commands = member.and_then(|member| member.stop.clone().zip(member.start.clone()));
+        if let Some(LocalMember { stop: Some(stop), start: Some(start), .. }) = member {
+            return (script_line(stop), script_line(start));
+        }
         let unit = member.and_then(|member| member.unit.as_deref()).or(self.discovered_unit());
-        let unit = shell_quote(unit.unwrap_or(DEFAULT_UNIT));
-        commands.unwrap_or_else(|| {
-            (format!("systemctl stop {unit}"), format!("systemctl start {unit}"))
-        })
-    }
-
-    /// The flags for the data directory and for starting and stopping etcd, taken from this host's
-    /// configuration.
-    fn member_flags(&self) -> String {
-        let Some(LocalMember { data_dir, wal_dir, unit, start, stop, .. }) = self.member() else {
-            return format!(" --data-dir={} --unit={DEFAULT_UNIT}", self.data_dir());
+        let systemctl = |verb| {
+            ShellCommand::new("systemctl").args([verb, unit.unwrap_or(DEFAULT_UNIT)]).to_string()
         };
-        let mut flags = format!(" --data-dir={}", quote_path(data_dir));
-        flags += &wal_dir
-            .as_ref()
-            .map(|path| format!(" --wal-dir={}", quote_path(path)))
-            .unwrap_or_default();
-        flags
-            + &match (start, stop) {
-                (Some(start), Some(stop)) => {
-                    format!(
-                        " --start-command={} --stop-command={}",
-                        shell_quote(start),
-                        shell_quote(stop)
-                    )
-                }
-                _ => format!(" --unit={}", unit.as_deref().unwrap_or(DEFAULT_UNIT)),
-            }
+        (systemctl("stop"), systemctl("start"))
     }
-}
 
-/// Extracts the host from a URL, in the form that ssh accepts.
-fn ssh_host(url: &str) -> Option<&str> {
-    let (_, rest) = url.split_once("://")?;
-    match rest.strip_prefix('[') {
-        Some(rest) => rest.split(']').next(),
-        None => rest.split([':', '/']).next(),
+    /// The flags for the data and WAL directories, taken from this host's configuration.
+    pub(super) fn directory_flags(&self) -> Vec<String> {
+        let mut flags = vec![flag("data-dir", self.data_dir())];
+        let wal_dir = self.member().and_then(|member| member.wal_dir.as_deref());
+        flags.extend(wal_dir.map(|path| path_flag("wal-dir", path)));
+        flags
+    }
+
+    /// The flags for the directories and for starting and stopping etcd.
+    fn member_flags(&self) -> Vec<String> {
+        let service = match self.member() {
+            Some(LocalMember { start: Some(start), stop: Some(stop), .. }) => {
+                vec![flag("start-command", start), flag("stop-command", stop)]
+            }
+            Some(LocalMember { unit: Some(unit), .. }) => vec![flag("unit", unit)],
+            _ => vec![flag("unit", DEFAULT_UNIT)],
+        };
+        [self.directory_flags(), service].concat()
     }
 }

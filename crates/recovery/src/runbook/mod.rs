@@ -1,30 +1,33 @@
 //! Writes recovery instructions for a configured or discovered cluster.
 
 mod commands;
+mod markdown;
 mod source;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use source::default_procedure_values;
 
+use crate::advice::flags::{absolute, config_flags, endpoints_flag, etcdctl, flag, local_access};
 use crate::deployment::{named_endpoints, owner, related_etcd};
 use jiff::Timestamp;
+use markdown::{code, plain};
 use rekindle_archive::Archive;
 use rekindle_client::MemberInfo;
 use rekindle_config::Cluster;
 use rekindle_etcd::digest::SnapshotDigest;
-use rekindle_ops::access::archive::open_configured;
+use rekindle_ops::access::archive::{open_archive_at, open_configured};
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::procedure::{self, Procedure};
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
-use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
+use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
 use rekindle_ops::source::CurrentBackups;
 use rekindle_ops::text::group_digits;
 use rekindle_ops::time::format_time;
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use source::{ARCHIVE_PLACEHOLDER, ArchiveArgs, split_source};
 use std::fmt::Write;
@@ -35,6 +38,7 @@ use std::path::Path;
 const BLANK: &str = "______________________________";
 /// Placeholders for values that are chosen during the recovery or differ between hosts.
 const DATA_DIR_PLACEHOLDER: &str = "DATA-DIR";
+const HOST_PLACEHOLDER: &str = "HOST";
 const POINT_PLACEHOLDER: &str = "POINT";
 const IDENTITY_PLACEHOLDER: &str = "IDENTITY-FILE";
 /// Directory that holds static pod manifests while their pods must not run.
@@ -71,35 +75,59 @@ fn named_procedure(name: &str) -> Result<&'static Procedure, Failure> {
     })
 }
 
-fn quote_path(path: &Path) -> String {
-    shell_quote(&path.to_string_lossy())
-}
-
-const POST_RECOVERY_SECTION: &str = "
-## After the recovery
-
-- Run `etcdctl endpoint health --cluster` and `etcdctl endpoint hashkv --cluster`. All members must
-  be healthy, with equal hashes.
+const POST_RECOVERY_ITEMS: &str = "
 - Kubernetes: run `kubectl get nodes`. Restart the components that cache cluster state
   (kube-controller-manager, kube-scheduler, kubelets, operators).
-- Start the agents again (`systemctl start rekindle`), and check with `rekindle records` that
-  backups have resumed.
 - Keep the old data (`<data-dir>.before-...`) until you are sure that the recovery is complete.
 ";
 
-/// A configured archive, with the result of opening it.
+/// An archive, with the result of opening it.
 struct RunbookArchive<'a> {
-    archive: &'a rekindle_config::Archive,
+    args: ArchiveArgs,
+    /// `None` if only the command line names the archive.
+    configured: Option<&'a rekindle_config::Archive>,
     opened: Result<Archive, Failure>,
 }
 
 impl<'a> RunbookArchive<'a> {
     fn open(archive: &'a rekindle_config::Archive) -> Self {
-        Self { archive, opened: open_configured(archive) }
+        let opened = open_configured(archive);
+        Self { args: ArchiveArgs::configured(archive, &opened), configured: Some(archive), opened }
+    }
+
+    fn open_at(context: &Context, location: &str) -> Self {
+        let opened = open_archive_at(context, location, &StorageOptions::default());
+        let is_encrypted = opened.as_ref().is_ok_and(Archive::is_encrypted);
+        let identity = is_encrypted.then(|| flag("identity", IDENTITY_PLACEHOLDER));
+        Self {
+            args: ArchiveArgs { identity, ..ArchiveArgs::at(location) },
+            configured: None,
+            opened,
+        }
     }
 
     fn location(&self) -> &str {
-        &self.archive.place
+        &self.args.location
+    }
+
+    /// The section's heading, and its items on the storage.
+    fn storage(&self) -> String {
+        let name = self.configured.map(|it| format!(" {}", plain(&it.name))).unwrap_or_default();
+        let mut text = format!("\n## Archive{name}: {}\n\n", code(self.location()));
+        let store = self.configured.map(|archive| &archive.store);
+        if let Some(url) = store.and_then(|store| store.endpoint_url.as_deref()) {
+            let region = plain(store.and_then(|store| store.region.as_deref()).unwrap_or("none"));
+            let _ = writeln!(text, "- Storage endpoint: {}, region {region}", plain(url));
+        }
+        if self.location().contains("://") {
+            let names: Vec<_> = store.iter().flat_map(|it| it.variables.keys()).cloned().collect();
+            let names = match names.is_empty() {
+                true => "the storage provider's environment variables".to_owned(),
+                false => plain(&names.join(", ")),
+            };
+            let _ = writeln!(text, "- Credentials: {names}. Where they are stored: {BLANK}");
+        }
+        text
     }
 
     /// Why a restore of `latest` would be refused, with the candidates.
@@ -124,24 +152,8 @@ impl<'a> RunbookArchive<'a> {
     }
 
     fn section(&self, context: &Context) -> String {
-        let rekindle_config::Archive { name, place, store, identities, .. } = self.archive;
-        let mut text = format!("\n## Archive {name}: `{place}`\n\n");
+        let mut text = self.storage();
         let mut line = |what: &str| _ = writeln!(text, "- {what}");
-        if let Some(url) = &store.endpoint_url {
-            line(&format!(
-                "Storage endpoint: {url}, region {}",
-                store.region.as_deref().unwrap_or("none")
-            ));
-        }
-        if place.contains("://") {
-            let names: Vec<_> = store.variables.keys().cloned().collect();
-            let names = if names.is_empty() {
-                "the storage provider's environment variables".to_owned()
-            } else {
-                names.join(", ")
-            };
-            line(&format!("Credentials: {names}. Where they are stored: {BLANK}"));
-        }
         let is_encrypted = match &self.opened {
             Ok(opened) => {
                 line(&format!(
@@ -157,18 +169,18 @@ impl<'a> RunbookArchive<'a> {
             Err(failure) => {
                 line(&format!(
                     "**The archive could not be read at the time of printing**: {}",
-                    failure.message
+                    plain(&failure.message)
                 ));
                 line(&format!("Archive ID {BLANK}, key fingerprint {BLANK}"));
                 line(&format!(
                     "Is the archive encrypted (yes or no)? {BLANK}. If yes, you need a private \
-                     key, as described in the next item."
+                     key for `--identity`, as described in the next item."
                 ));
                 true
             }
         };
         if let Some(why) = self.ambiguity(context) {
-            let why = why.replace("\n  ", "\n  - ");
+            let why = why.split("\n  ").map(plain).collect::<Vec<_>>().join("\n  - ");
             line(&format!("**At the time of printing, a restore required a choice**: {why}"));
         }
         if !is_encrypted {
@@ -184,8 +196,8 @@ impl<'a> RunbookArchive<'a> {
             let _ =
                 writeln!(text, "  - the private key for recipient {recipient} is kept at: {BLANK}");
         }
-        for path in identities {
-            let _ = writeln!(text, "  - on this host: `{}`", path.display());
+        for path in self.configured.iter().flat_map(|archive| &archive.identities) {
+            let _ = writeln!(text, "  - on this host: {}", code(&path.to_string_lossy()));
         }
         let _ = writeln!(text, "  - other copies: {BLANK}");
         text
@@ -197,7 +209,7 @@ struct RunbookFacts<'a> {
     context: &'a Context,
     connect: &'a ConnectOptions,
     cluster: Option<&'a Cluster>,
-    /// The configured archives.
+    /// The configured archives, and the one that the command line names.
     archives: Vec<RunbookArchive<'a>>,
     /// The archives that the commands name. Empty if the cluster has only snapshot jobs.
     sources: Vec<ArchiveArgs>,
@@ -213,21 +225,28 @@ struct RunbookFacts<'a> {
 }
 
 impl<'a> RunbookFacts<'a> {
-    /// Opens the configured archives, without inspecting the host or the cluster.
+    /// Opens the archives, without inspecting the host or the cluster.
     fn new(context: &'a Context, options: &'a RunbookOptions) -> Result<Self, Failure> {
         let procedure = options.distribution.as_deref().map(named_procedure).transpose()?;
         let source = options.source.as_deref().map(split_source).transpose()?;
         let (location, point) = source.unwrap_or_default();
         let cluster = context.cluster();
         let configured = cluster.into_iter().flat_map(|cluster| &cluster.archives);
-        let archives: Vec<_> = configured.map(RunbookArchive::open).collect();
-        let sources = archives.iter().map(|it| ArchiveArgs::configured(it.archive, &it.opened));
-        let mut sources: Vec<_> = sources.collect();
-        if let Some(location) = location.or(cluster.is_none().then_some(ARCHIVE_PLACEHOLDER)) {
-            sources.retain(|source| Path::new(&source.location) == Path::new(location));
-            if sources.is_empty() {
-                sources.push(ArchiveArgs::at(location));
-            }
+        let mut archives: Vec<_> = configured.map(RunbookArchive::open).collect();
+        // The commands are run later, in another working directory.
+        let full =
+            |it: &str| if it.contains("://") { it.to_owned() } else { absolute(it.as_ref()) };
+        let location = location.map(full);
+        let is_chosen = |archive: &RunbookArchive<'_>| {
+            location.as_ref().is_none_or(|it| Path::new(it) == Path::new(&full(archive.location())))
+        };
+        if let Some(location) = location.as_ref().filter(|_| !archives.iter().any(is_chosen)) {
+            archives.push(RunbookArchive::open_at(context, location));
+        }
+        let mut sources: Vec<_> =
+            archives.iter().filter(|it| is_chosen(it)).map(|it| it.args.clone()).collect();
+        if sources.is_empty() && cluster.is_none() {
+            sources.push(ArchiveArgs::at(ARCHIVE_PLACEHOLDER));
         }
         Ok(Self {
             context,
@@ -311,7 +330,7 @@ impl<'a> RunbookFacts<'a> {
             text += &source.section(self.context);
         }
         text += &self.snapshots_section();
-        if self.cluster.is_none() {
+        if self.cluster.is_none() && self.archives.is_empty() {
             let _ = write!(
                 text,
                 "\n## Archive\n\n- Path or URL ({ARCHIVE_PLACEHOLDER}): {BLANK}\n- If the archive is encrypted, add \
@@ -323,7 +342,25 @@ impl<'a> RunbookFacts<'a> {
             None => text += &(self.replace_section() + &self.all_members_section()),
         }
         text += &self.host_files_section();
-        text + POST_RECOVERY_SECTION
+        text + &self.post_recovery_section()
+    }
+
+    fn post_recovery_section(&self) -> String {
+        let records = match self.sources.first().filter(|_| self.cluster.is_none()) {
+            Some(source) => source.command("records", None),
+            None => ShellCommand::rekindle("records").args(config_flags(self.context)),
+        };
+        let urls = self.members.iter().flat_map(|member| &member.client_urls);
+        let endpoints = endpoints_flag(self.context, self.connect, urls, &[]);
+        let access = local_access(self.context, self.connect, self.etcd.as_ref());
+        let [health, hashes] = ["health", "hashkv"].map(|check| {
+            etcdctl(endpoints.clone(), &access).args(["endpoint", check, "--cluster"])
+        });
+        format!(
+            "\n## After the recovery\n\n- All members must be healthy, with equal hashes:\n\n      \
+             {health}\n      {hashes}\n\n- Start the agents again (`systemctl start rekindle`), and \
+             check that backups have resumed:\n\n      {records}\n{POST_RECOVERY_ITEMS}"
+        )
     }
 
     /// The facts that could not be queried, which the reader must fill in.
@@ -339,16 +376,17 @@ impl<'a> RunbookFacts<'a> {
     }
 
     fn header(&self, executable: &Executable) -> String {
-        let name = self.cluster.map_or("etcd", |cluster| &cluster.name);
+        let name = plain(self.cluster.map_or("etcd", |cluster| &cluster.name));
         let now = Timestamp::now().strftime("%Y-%m-%d %H:%M UTC");
         let id = self.id.map_or_else(|| BLANK.to_owned(), |id| format!("{id:x}"));
-        let version = self.version.clone().unwrap_or_else(|| BLANK.to_owned());
-        let Executable { path: program, digest } = executable;
+        let version = plain(self.version.as_deref().unwrap_or(BLANK));
+        let (program, digest) = (plain(&executable.path), &executable.digest);
         let mut text = format!("# Disaster recovery runbook for {name}\n\n");
         let missing = self.missing_facts();
         if !missing.is_empty() {
             let missing = missing.join(", ");
             self.context.warn(format!("the runbook is incomplete: could not read {missing}"));
+            let missing = plain(&missing);
             let _ = writeln!(
                 text,
                 "**This runbook is incomplete**: could not read {missing}. Fill in the blanks, or \
@@ -364,7 +402,8 @@ impl<'a> RunbookFacts<'a> {
         );
         for member in &self.members {
             let MemberInfo { name, id, peer_urls, client_urls, .. } = member;
-            let (peers, clients) = (peer_urls.join(" "), client_urls.join(" "));
+            let [name, peers, clients] =
+                [name, &peer_urls.join(" "), &client_urls.join(" ")].map(|it| plain(it));
             let _ = writeln!(text, "| {name} | {id:x} | {peers} | {clients} |");
         }
         if self.members.is_empty() {
@@ -385,16 +424,16 @@ impl<'a> RunbookFacts<'a> {
     }
 
     fn snapshots_section(&self) -> String {
-        let (plain, encrypted): (Vec<_>, Vec<_>) =
+        let (unencrypted, encrypted): (Vec<_>, Vec<_>) =
             self.snapshot_jobs().partition(|job| job.recipients.is_empty());
         let mut text = String::new();
-        if !plain.is_empty() {
+        if !unencrypted.is_empty() {
             text += "\n## Plain snapshots\n\nRestore these with `rekindle restore` or `etcdutl \
                  snapshot restore`. No key is needed.\n\n";
-            plain
+            unencrypted
                 .iter()
                 .flat_map(|job| &job.to)
-                .for_each(|place| _ = writeln!(text, "- `{place}`"));
+                .for_each(|place| _ = writeln!(text, "- {}", code(place)));
         }
         if !encrypted.is_empty() {
             let _ = writeln!(
@@ -404,22 +443,23 @@ impl<'a> RunbookFacts<'a> {
             );
         }
         for job in encrypted {
-            let keys = job.recipients.join(", ");
-            job.to.iter().for_each(|place| _ = writeln!(text, "- `{place}`, encrypted to {keys}"));
+            let keys = plain(&job.recipients.join(", "));
+            job.to
+                .iter()
+                .for_each(|place| _ = writeln!(text, "- {}, encrypted to {keys}", code(place)));
         }
         text
     }
 
-    fn initial_cluster(&self) -> String {
+    fn initial_cluster_flag(&self) -> String {
         let of_member = |member: &MemberInfo| {
             let name = &member.name;
             member.peer_urls.iter().map(move |url| format!("{name}={url}")).collect::<Vec<_>>()
         };
         let all: Vec<_> = self.members.iter().flat_map(of_member).collect();
-        if all.is_empty() {
-            format!("NAME=PEER-URL,...{BLANK}")
-        } else {
-            shell_quote(&all.join(","))
+        match all.is_empty() {
+            true => flag("initial-cluster", format!("NAME=PEER-URL,...{BLANK}")),
+            false => flag("initial-cluster", all.join(",")),
         }
     }
 
@@ -443,26 +483,27 @@ impl<'a> RunbookFacts<'a> {
         }
     }
 
-    /// The data directory as one shell word, or its placeholder.
+    /// The data directory, or its placeholder.
     fn data_dir(&self) -> String {
         let path = self.member().map(|member| member.data_dir.clone());
         let path = path.or_else(|| self.etcd.as_ref()?.path_flag("data-dir"));
-        path.map_or_else(|| DATA_DIR_PLACEHOLDER.to_owned(), |path| quote_path(&path))
+        path.map_or_else(|| DATA_DIR_PLACEHOLDER.to_owned(), |path| absolute(&path))
     }
 
     /// The commands that list the restore points, and the choice among them.
     fn restore_point_choice(&self) -> String {
         let mut text = String::new();
         for source in &self.sources {
-            let _ =
-                writeln!(text, "       rekindle archive list {}{}", source.quoted(), source.store);
+            let _ = writeln!(text, "       {}", source.command("archive list", None));
         }
         let _ = match self.point {
             POINT_PLACEHOLDER => writeln!(
                 text,
                 "\n   {POINT_PLACEHOLDER} below is `latest`, a revision, or a time such as `2026-11-20T10:00:00Z`: {BLANK}"
             ),
-            point => writeln!(text, "\n   The commands below use the restore point `{point}`."),
+            point => {
+                writeln!(text, "\n   The commands below use the restore point {}.", code(point))
+            }
         };
         text
     }
@@ -488,39 +529,37 @@ impl<'a> RunbookFacts<'a> {
     }
 
     fn write_static_pod_steps(&self, text: &mut String, path: &Path) {
-        let directory = quote_path(path.parent().unwrap_or(Path::new("/")));
-        let file = quote_path(path.file_name().unwrap_or_default().as_ref());
-        let path = quote_path(path);
-        let initial = self.initial_cluster();
+        let path = &std::path::PathBuf::from(absolute(path));
+        let stopped = |path: &Path| {
+            Path::new(STOPPED_MANIFESTS_DIR).join(path.file_name().unwrap_or_default())
+        };
+        let mv =
+            |from: &Path, to: &Path| ShellCommand::new("mv").args([from.display(), to.display()]);
+        let api_server = &path.with_file_name("kube-apiserver.yaml");
         let _ = write!(
             text,
-            "       mkdir -p {STOPPED_MANIFESTS_DIR}\n       mv {directory}/kube-apiserver.yaml {path} \
-             {STOPPED_MANIFESTS_DIR}/\n       pgrep -x etcd   # repeat until it prints nothing\n\n4. Restore on \
-             every host:\n\n"
+            "       mkdir -p {STOPPED_MANIFESTS_DIR}\n       {}\n       {}\n       pgrep -x etcd   \
+             # repeat until it prints nothing\n\n4. Restore on every host:\n\n",
+            mv(api_server, &stopped(api_server)),
+            mv(path, &stopped(path)),
         );
-        self.write_restore_commands(
-            text,
-            &[format!(
-                "--from-manifest={STOPPED_MANIFESTS_DIR}/{file} --initial-cluster={initial}"
-            )],
-        );
+        let flags =
+            vec![flag("from-manifest", stopped(path).display()), self.initial_cluster_flag()];
+        self.write_restore_commands(text, &[flags]);
         let _ = write!(
             text,
-            "\n5. On every host, start etcd first and then the API server:\n\n       mv \
-             {STOPPED_MANIFESTS_DIR}/{file} {path}\n       mv {STOPPED_MANIFESTS_DIR}/kube-apiserver.yaml {directory}/\n"
+            "\n5. On every host, start etcd first and then the API server:\n\n       {}\n       {}\n",
+            mv(&stopped(path), path),
+            mv(&stopped(api_server), api_server),
         );
     }
 
     fn write_systemd_steps(&self, text: &mut String) {
-        let (initial, data_dir) = (self.initial_cluster(), self.data_dir());
-        let wal = self.member().and_then(|member| member.wal_dir.as_ref());
-        let wal = wal.map(|path| format!(" --wal-dir={}", quote_path(path))).unwrap_or_default();
         let (stop, start) = self.stop_start_commands();
         let flags = |name: &str, urls: &str| {
-            let (name, urls) = (shell_quote(name), shell_quote(urls));
-            format!(
-                "--name={name} --initial-cluster={initial} --initial-advertise-peer-urls={urls} --data-dir={data_dir}{wal}"
-            )
+            let urls = flag("initial-advertise-peer-urls", urls);
+            [vec![flag("name", name), self.initial_cluster_flag(), urls], self.directory_flags()]
+                .concat()
         };
         let mut all: Vec<_> = self
             .members
@@ -532,7 +571,7 @@ impl<'a> RunbookFacts<'a> {
         }
         let mut step = "On each host, run the command with that member's name";
         if let Some(unit) = self.discovered_unit() {
-            all = vec![format!("--local-etcd={} --initial-cluster={initial}", shell_quote(unit))];
+            all = vec![vec![flag("local-etcd", unit), self.initial_cluster_flag()]];
             step = "Restore on every host";
         }
         let _ = write!(text, "       {stop}\n\n4. {step}:\n\n");
@@ -541,52 +580,48 @@ impl<'a> RunbookFacts<'a> {
     }
 
     /// Writes the restore commands for every archive, because any of them may be the only one left.
-    fn write_restore_commands(&self, text: &mut String, flags: &[String]) {
+    fn write_restore_commands(&self, text: &mut String, members: &[Vec<String>]) {
         let mut all: Vec<_> = self
             .sources
             .iter()
             .map(|source| {
-                let from = shell_quote(&format!("{}@{}", source.location, self.point));
-                (format!("archive {}", source.name), from + &source.store, source.identity.clone())
+                let restore = source.command("restore", Some(self.point));
+                (format!("archive {}", plain(&source.name)), restore, source.identity.clone())
             })
             .collect();
         if all.is_empty() {
             for (name, is_plain) in [("a snapshot", true), ("an encrypted snapshot", false)] {
                 if self.snapshot_jobs().any(|job| job.recipients.is_empty() == is_plain) {
-                    let identity = if is_plain {
-                        String::new()
-                    } else {
-                        format!(" --identity={IDENTITY_PLACEHOLDER}")
-                    };
-                    all.push((name.to_owned(), "SNAPSHOT-FILE".to_owned(), identity));
+                    let identity = (!is_plain).then(|| flag("identity", IDENTITY_PLACEHOLDER));
+                    let restore = ShellCommand::rekindle("restore").arg("SNAPSHOT-FILE");
+                    all.push((name.to_owned(), restore, identity));
                 }
             }
         }
-        for (number, (name, from, identity)) in all.iter().enumerate() {
-            let intro = if number == 0 { "From" } else { "\n   Or, if that is unavailable, from" };
-            let intro = if number == 0 { format!("   {intro}") } else { intro.to_owned() };
+        for (number, (name, restore, identity)) in all.iter().enumerate() {
+            let intro =
+                if number == 0 { "   From" } else { "\n   Or, if that is unavailable, from" };
             let _ = writeln!(text, "{intro} {name}:\n");
-            for flags in flags {
-                let _ = writeln!(text, "       rekindle restore {from} {flags}{identity}");
+            for flags in members {
+                let _ = writeln!(text, "       {}", restore.clone().args(flags).args(identity));
             }
         }
     }
 
     fn host_files_section(&self) -> String {
-        let with_files = self.sources.iter().filter(|source| source.has_host_files);
-        let lines: String = with_files
-            .map(|source| {
-                let (place, store, identity) = (source.quoted(), &source.store, &source.identity);
-                format!("    rekindle restore-files {place}{store} --host=NAME --to=/{identity}\n")
-            })
-            .collect();
+        let mut lines = String::new();
+        for source in self.sources.iter().filter(|source| source.has_host_files) {
+            let command = source.command("restore-files", None).arg(flag("host", HOST_PLACEHOLDER));
+            let _ = writeln!(lines, "    {}", command.arg("--to=/").args(&source.identity));
+        }
         if lines.is_empty() {
             return String::new();
         }
         format!(
-            "\n## A host is lost: restore certificates, manifests and \
-                 configuration\n\n{lines}\nOmit `--host` and `--to` to list the hosts that have \
-                 backups. Use `--diff` instead of `--to` to show the differences.\n"
+            "\n## A host is lost: restore certificates, manifests and configuration\n\n{lines}\n\
+             {HOST_PLACEHOLDER} is the name under which the host saved its files. Omit `--host` and \
+             `--to` to list the hosts that have backups. Use `--diff` instead of `--to` to show \
+             the differences.\n"
         )
     }
 }

@@ -1,6 +1,7 @@
 //! The archives and the restore point that the runbook's commands name.
 
-use super::{IDENTITY_PLACEHOLDER, POINT_PLACEHOLDER, quote_path};
+use super::{HOST_PLACEHOLDER, IDENTITY_PLACEHOLDER, POINT_PLACEHOLDER};
+use crate::advice::flags::{flag, path_flag};
 use rekindle_archive::Archive;
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::context::Context;
@@ -10,7 +11,7 @@ use rekindle_ops::local_etcd::procedure::ProcedureValues;
 use rekindle_ops::local_etcd::{LocalEtcd, distributions_on_host};
 use rekindle_ops::source::PointSpec;
 use rekindle_ops::time::now;
-use rekindle_os::exec::shell_quote;
+use rekindle_os::command::ShellCommand;
 use std::path::Path;
 
 /// Placeholder for the archive if none is known.
@@ -23,10 +24,10 @@ pub(super) struct ArchiveArgs {
     pub name: String,
     /// Path or URL, not quoted.
     pub location: String,
-    /// The storage flags, each after a space.
-    pub store: String,
-    /// The `--identity` flag after a space, unless the archive is known to be unencrypted.
-    pub identity: String,
+    /// The storage flags.
+    pub store: Vec<String>,
+    /// The `--identity` flag, unless the archive is known to be unencrypted.
+    pub identity: Option<String>,
     /// Whether the archive may hold host files.
     pub has_host_files: bool,
     /// The configured name of this host in the archive.
@@ -39,26 +40,24 @@ impl ArchiveArgs {
         archive: &rekindle_config::Archive,
         opened: &Result<Archive, Failure>,
     ) -> Self {
-        let flag = |name: &str, value: Option<String>| {
-            value.map(|value| format!(" --{name}={value}")).unwrap_or_default()
-        };
         let settings = &archive.store;
-        let mut store = flag("endpoint-url", settings.endpoint_url.as_deref().map(shell_quote));
-        store += &flag("region", settings.region.as_deref().map(shell_quote));
-        store += &flag("store-cacert", settings.ca.as_deref().map(quote_path));
-        if settings.virtual_host_style {
-            store += " --virtual-host-style";
-        }
+        let store = [
+            settings.endpoint_url.as_ref().map(|url| flag("endpoint-url", url)),
+            settings.region.as_ref().map(|region| flag("region", region)),
+            settings.ca.as_deref().map(|path| path_flag("store-cacert", path)),
+            settings.virtual_host_style.then(|| "--virtual-host-style".to_owned()),
+            archive.fingerprint.map(|fingerprint| flag("fingerprint", fingerprint)),
+        ];
         let identity = match (opened, archive.identities.first()) {
             (Ok(opened), _) if !opened.is_encrypted() => None,
-            (_, Some(path)) => Some(quote_path(path)),
-            (_, None) => Some(IDENTITY_PLACEHOLDER.to_owned()),
+            (_, Some(path)) => Some(path_flag("identity", path)),
+            (_, None) => Some(flag("identity", IDENTITY_PLACEHOLDER)),
         };
         Self {
             name: archive.name.clone(),
             location: archive.place.clone(),
-            store,
-            identity: flag("identity", identity),
+            store: store.into_iter().flatten().collect(),
+            identity,
             has_host_files: archive.host_files.is_some(),
             host: archive.host_files.as_ref().and_then(|files| files.host.clone()),
         }
@@ -70,9 +69,12 @@ impl ArchiveArgs {
         Self { name, location, has_host_files: true, ..Self::default() }
     }
 
-    /// The location as one shell word.
-    pub(super) fn quoted(&self) -> String {
-        shell_quote(&self.location)
+    /// A command on the archive, or on one of its restore points, with the storage flags.
+    pub(super) fn command(&self, subcommand: &'static str, point: Option<&str>) -> ShellCommand {
+        let point = point.map(|point| format!("@{point}")).unwrap_or_default();
+        ShellCommand::rekindle(subcommand)
+            .location(self.location.clone() + &point)
+            .args(&self.store)
     }
 
     /// The values for a distribution's procedure. `etcd` is this host's etcd, if it is a member.
@@ -87,8 +89,12 @@ impl ArchiveArgs {
         ProcedureValues {
             archive: self.location.clone(),
             point: point.to_owned(),
-            access_flags: format!("{}{}", self.store, self.identity),
-            host: self.host.clone().or_else(own_name).unwrap_or_else(|| "HOST".to_owned()),
+            access_flags: self.store.iter().chain(&self.identity).cloned().collect(),
+            host: self
+                .host
+                .clone()
+                .or_else(own_name)
+                .unwrap_or_else(|| HOST_PLACEHOLDER.to_owned()),
             version: version.unwrap_or("ETCD-VERSION").to_owned(),
             data_dir: etcd.and_then(|etcd| etcd.path_flag("data-dir")),
         }

@@ -59,14 +59,16 @@ fn commands_name_the_members_the_archive_and_the_configuration() {
     let root = directory.path().display();
     let recover = format!(
         "rekindle recover {root}/archive --config {root}/config.yaml --config-cluster prod \
-         --host=a.invalid --host=b.invalid\n"
+         --host=a.invalid --host=b.invalid \
+         '--remote-command=rekindle --config {root}/config.yaml --config-cluster prod'\n"
     );
     let restore = format!(
         "rekindle restore {root}/archive@POINT --name=b \
          --initial-cluster=a=http://a.invalid:2380,b=http://b.invalid:2380 \
          --initial-advertise-peer-urls=http://b.invalid:2380 --data-dir=/srv/etcd\n"
     );
-    for want in [&*recover, &*restore, "systemctl stop db.service", "Not encrypted"] {
+    let replace = "rekindle replace --endpoints=http://b.invalid:2379 --name=a ";
+    for want in [&*recover, &*restore, replace, "systemctl stop db.service", "Not encrypted"] {
         assert!(text.contains(want), "{want}\n{text}");
     }
 }
@@ -117,4 +119,29 @@ fn runbook_requires_a_cluster_or_a_known_distribution() {
         let options = RunbookOptions { source: None, distribution, connect: connect.clone() };
         assert_eq!(runbook(&context, &options).unwrap_err().code, Code::Usage);
     }
+}
+
+#[test]
+fn a_member_name_adds_no_lines_or_markup() {
+    let directory = tempfile::tempdir().unwrap();
+    let hostile = MemberInfo { name: "x|`y`\nreboot\x1b".to_owned(), ..member(1, "a") };
+    let (text, _) = render(directory.path(), vec![hostile]);
+    assert!(!text.contains("\nreboot") && !text.contains('\x1b'), "{text}");
+    assert!(text.contains(r"| x\|\`y\`\x0areboot\x1b | 1 |"), "{text}");
+}
+
+#[test]
+fn an_archive_on_the_command_line_gets_its_section() {
+    let directory = tempfile::tempdir().unwrap();
+    let archive = Archive::init_unencrypted(Store::scratch(directory.path()).unwrap(), now());
+    let (_, context) = RecordingUi::with_context(Answer::No);
+    let options = RunbookOptions {
+        source: Some(directory.path().display().to_string()),
+        distribution: Some("k3s".to_owned()),
+        ..RunbookOptions::default()
+    };
+    let executable = Executable { path: String::new(), digest: String::new() };
+    let text = RunbookFacts::new(&context, &options).unwrap().render(&executable);
+    assert!(text.contains(&format!("Archive ID {}", archive.unwrap().id())), "{text}");
+    assert!(!text.contains("--host=NAME") && !text.contains("ARCHIVE"), "{text}");
 }

@@ -34,6 +34,13 @@ impl Sites {
         Self { dir, sites }
     }
 
+    /// Gives a member another name. Its data directory stays.
+    #[must_use]
+    pub fn renamed(mut self, index: usize, name: &str) -> Self {
+        name.clone_into(&mut self.sites[index].name);
+        self
+    }
+
     /// The directory in which member `NAME` has its data directory `NAME`.
     pub fn dir(&self) -> &Path {
         self.dir.path()
