@@ -1,6 +1,7 @@
 //! Runs `rekindle` commands as child processes.
 
 use crate::exec::find_in_path;
+use crate::watchdog::{Freeze, Watchdog};
 use parking_lot::{Condvar, Mutex};
 use rekindle_protocol::diagnostics::{
     CommandFailure, Decoder, LEVEL_VARIABLE, LogMessage, PARENT_VARIABLE,
@@ -19,6 +20,11 @@ use tracing::level_filters::LevelFilter;
 const TERMINATE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval for polling whether a child has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum time that one poll adds to a command's running time. A longer poll means that this
+/// process was suspended.
+const POLL_DURATION_MAX: Duration = Duration::from_secs(1);
+/// Time without any activity after which a command counts as frozen.
+const INACTIVE_MAX: Duration = Duration::from_secs(600);
 /// Maximum number of bytes kept of a child's standard output.
 pub const OUTPUT_MAX: u64 = 16 << 20;
 
@@ -54,6 +60,15 @@ pub struct Program {
     pub path: PathBuf,
     /// Arguments appended to every command.
     pub extra_args: Vec<String>,
+}
+
+/// The treatment of a frozen process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnFreeze {
+    /// Kill the process.
+    Kill,
+    /// Send SIGCONT, because the process may be changing a member and must finish its step.
+    Continue,
 }
 
 /// The result of a finished command.
@@ -109,10 +124,11 @@ impl Program {
             }
             decoder.finish()
         })?;
-        Ok(RunningChild { child, stdout, stderr_reader: Some(reader) })
+        Ok(RunningChild { child, stdout, stderr_reader: Some(reader), killed_for: None })
     }
 
     /// Runs a command until it exits. Stops it early if `stop` is set or `timeout` has elapsed.
+    /// Kills it if it freezes.
     ///
     /// # Errors
     /// Fails if the process cannot be started or waited for.
@@ -121,6 +137,21 @@ impl Program {
         args: &[String],
         stop: &StopSignal,
         timeout: Duration,
+        on_stderr: impl Fn(LogMessage) + Send + 'static,
+    ) -> io::Result<ChildOutput> {
+        self.run_with(args, stop, timeout, OnFreeze::Kill, on_stderr)
+    }
+
+    /// Like [`Self::run`], with a choice of how a frozen command is treated.
+    ///
+    /// # Errors
+    /// Fails if the process cannot be started or waited for.
+    pub fn run_with(
+        &self,
+        args: &[String],
+        stop: &StopSignal,
+        timeout: Duration,
+        on_freeze: OnFreeze,
         on_stderr: impl Fn(LogMessage) + Send + 'static,
     ) -> io::Result<ChildOutput> {
         let mut running = self.start(args, on_stderr)?;
@@ -133,13 +164,17 @@ impl Program {
             }
             String::from_utf8_lossy(&text).into_owned()
         })?;
-        let began = Instant::now();
+        let (mut polled_at, mut elapsed) = (Instant::now(), Duration::ZERO);
+        let mut watchdog = Watchdog::new(INACTIVE_MAX);
         let mut too_long = false;
         let code = loop {
             if let Some(code) = running.try_wait()? {
                 break code;
             }
-            too_long = began.elapsed() >= timeout;
+            running.handle_freeze(&mut watchdog, || on_freeze);
+            let poll = std::mem::replace(&mut polled_at, Instant::now()).elapsed();
+            elapsed += poll.min(POLL_DURATION_MAX);
+            too_long = elapsed >= timeout;
             if stop.wait(POLL_INTERVAL) || too_long {
                 break running.terminate()?;
             }
@@ -167,6 +202,8 @@ pub struct RunningChild {
     /// The command's standard output, until a reader takes it.
     pub stdout: Option<std::process::ChildStdout>,
     stderr_reader: Option<JoinHandle<Option<CommandFailure>>>,
+    /// The freeze for which the process was killed.
+    killed_for: Option<Freeze>,
 }
 
 impl RunningChild {
@@ -187,6 +224,25 @@ impl RunningChild {
         }
     }
 
+    /// Kills or continues the process if it is frozen. [`Self::failure`] then reports a kill.
+    pub fn handle_freeze(&mut self, watchdog: &mut Watchdog, on_freeze: impl FnOnce() -> OnFreeze) {
+        let pid = self.child.id();
+        let Some(freeze) = watchdog.poll(pid) else { return };
+        match on_freeze() {
+            OnFreeze::Kill => {
+                self.killed_for = Some(freeze);
+                let _ = self.child.kill();
+            }
+            OnFreeze::Continue => {
+                tracing::warn!(
+                    "process {pid} is frozen ({freeze}); sending SIGCONT instead of killing it, \
+                     because it may be changing a member"
+                );
+                self.signal(Signal::CONT);
+            }
+        }
+    }
+
     /// Sends SIGINT, waits for the process to exit, and returns its exit code. Kills it after 30
     /// seconds.
     ///
@@ -194,6 +250,8 @@ impl RunningChild {
     /// Fails if the process cannot be killed or waited for.
     pub fn terminate(&mut self) -> io::Result<Option<i32>> {
         self.signal(Signal::INT);
+        // A stopped process handles no signal.
+        self.signal(Signal::CONT);
         let until = Instant::now() + TERMINATE_TIMEOUT;
         while Instant::now() < until {
             if let Some(code) = self.try_wait()? {
@@ -207,6 +265,11 @@ impl RunningChild {
 
     /// The failure that the command reported. Blocks until the command has closed its standard error.
     pub fn failure(&mut self) -> Option<CommandFailure> {
+        if let Some(freeze) = self.killed_for {
+            return Some(CommandFailure::new(format!(
+                "the process was frozen and was killed: {freeze}"
+            )));
+        }
         self.stderr_reader.take()?.join().ok()?
     }
 }

@@ -10,3 +10,4 @@ pub mod host_lock;
 pub mod panics;
 pub mod priority;
 pub mod text;
+pub mod watchdog;

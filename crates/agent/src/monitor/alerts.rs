@@ -1,14 +1,19 @@
 //! Derives the firing alerts from the [`AgentState`], each with its start time and remedy.
 
+use super::summary::{one_line, sanitize};
 use crate::jobs::records::Outcome;
 use crate::state::alert::{ALERTS, Alarm, Severity};
+use crate::state::gaps::GAP_ALERT_DURATION;
 use crate::state::health::Health;
 use crate::state::{AgentState, CaptureState, ClusterState, JobState};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Config;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::diagnostics::split_remedy;
+use rekindle_protocol::health::Finding;
 use rekindle_protocol::unattended::{Phase, Standing};
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 /// Time without a response from the cluster after which `NotFollowed` fires. Allows for restarts of
@@ -34,27 +39,52 @@ pub fn reference() -> String {
     page
 }
 
+/// The configuration files that suggested commands name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ConfigFiles<'a> {
+    /// The file that the user edits.
+    pub original: &'a Path,
+    /// The agent's copy of the active configuration, for use while the original is invalid.
+    pub copy: &'a Path,
+}
+
 /// Computes all alerts that are firing at `now`.
 #[must_use]
 pub(crate) fn firing_alerts(
     agent_state: &AgentState,
     config: &Config,
+    files: ConfigFiles<'_>,
     now: Timestamp,
 ) -> Vec<Alarm> {
+    let config_path = if agent_state.config_error.is_some() { files.copy } else { files.original };
     let (cluster, alarms) = (String::new(), Vec::new());
-    let mut judge = AlertEvaluator { config, now, cluster, is_muted: false, alerts: alarms };
+    let mut judge =
+        AlertEvaluator { config, config_path, now, cluster, is_muted: false, alerts: alarms };
     if let Some((since, fault)) = &agent_state.config_error {
+        let check =
+            ShellCommand::rekindle("agent --check").flag("--config", files.original.display());
         judge.raise(
             ("ConfigurationBad", Severity::Critical),
             "",
             format!(
                 "the changed configuration is invalid, so the agent still uses the previous \
-                 configuration: {}",
-                fault.lines().map(str::trim).collect::<Vec<_>>().join("; ")
+                 configuration: {fault}"
             ),
-            "run `rekindle agent --config FILE --check` to list the errors",
+            &format!(
+                "run `{check}` to list the errors, correct them, and send SIGHUP to the agent"
+            ),
             *since,
         );
+    }
+    if let Some((since, cause)) =
+        agent_state.clusters.values().filter_map(|it| it.disk.problem(now)).min()
+    {
+        let summary = format!("cannot write to the state directory, so backups may fail: {cause}");
+        let space = ShellCommand::new("df").arg("-h").location(config.state.display());
+        let remedy = format!(
+            "free space on the disk (`{space}` shows its use), or repair the disk or its permissions"
+        );
+        judge.raise(("StateDiskFailing", Severity::Critical), "", summary, &remedy, since);
     }
     for (name, state) in &agent_state.clusters {
         name.clone_into(&mut judge.cluster);
@@ -65,6 +95,8 @@ pub(crate) fn firing_alerts(
 
 struct AlertEvaluator<'a> {
     config: &'a Config,
+    /// The configuration file that suggested commands name.
+    config_path: &'a Path,
     now: Timestamp,
     cluster: String,
     is_muted: bool,
@@ -81,7 +113,8 @@ impl AlertEvaluator<'_> {
         since: Timestamp,
     ) {
         let (cluster, subject, remedy) =
-            (self.cluster.clone(), subject.to_owned(), remedy.to_owned());
+            (self.cluster.clone(), one_line(subject), one_line(remedy));
+        let summary = sanitize(&summary);
         debug_assert!(
             ALERTS.iter().any(|(known, ..)| *known == name),
             "alert {name} is missing from ALARMS"
@@ -91,6 +124,59 @@ impl AlertEvaluator<'_> {
         self.alerts.push(alarm);
     }
 
+    /// A command for the whole agent.
+    fn agent_command(&self, subcommand: &'static str) -> ShellCommand {
+        ShellCommand::rekindle(subcommand).flag("--config", self.config_path.display())
+    }
+
+    /// A command for the current cluster.
+    fn command(&self, subcommand: &'static str) -> ShellCommand {
+        self.agent_command(subcommand).flag("--config-cluster", &self.cluster)
+    }
+
+    /// The steps that end every pause of the current cluster.
+    fn resume_steps(&self, state: &ClusterState) -> String {
+        let is_configured =
+            self.config.cluster(Some(&self.cluster)).is_some_and(|it| it.paused.is_some());
+        let files = state.pause_files;
+        let mut steps = Vec::new();
+        if files.cluster {
+            steps.push(format!("run `{}`", self.command("agent resume")));
+        }
+        if files.agent || !(files.cluster || is_configured) {
+            steps.push(format!("run `{}`", self.agent_command("agent resume")));
+        }
+        if is_configured {
+            steps.push(
+                "remove `paused` from the configuration and send SIGHUP to the agent".to_owned(),
+            );
+        }
+        steps.join(", then ")
+    }
+
+    fn check_gaps(&mut self, state: &ClusterState) {
+        for (place, tracker) in &state.gaps {
+            let recent = tracker
+                .gaps
+                .iter()
+                .filter(|gap| self.now.duration_since(gap.found_at) < GAP_ALERT_DURATION);
+            let Some(since) = recent.clone().map(|gap| gap.found_at).min() else { continue };
+            let ranges: Vec<_> =
+                recent.map(|gap| format!("{} to {}", gap.first, gap.last)).collect();
+            let summary = format!(
+                "the change log in archive {place} has a gap, because etcd compacted revisions \
+                 before they were backed up: revisions {} cannot be restored",
+                ranges.join(", ")
+            );
+            let remedy = format!(
+                "run `{}` to see the restorable ranges. To prevent gaps, keep the agent running, \
+                 or make etcd keep more history",
+                self.command("archive list").location(place)
+            );
+            self.raise(("LogGap", Severity::Warning), place, summary, &remedy, since);
+        }
+    }
+
     fn elapsed_since(&self, at: Timestamp) -> Duration {
         Duration::try_from(self.now.duration_since(at)).unwrap_or_default()
     }
@@ -98,11 +184,11 @@ impl AlertEvaluator<'_> {
     fn check_cluster(&mut self, state: &ClusterState, began: Timestamp) {
         if let Some(reason) = &state.paused {
             let summary = format!("scheduled jobs are paused: {reason}");
-            let remedy = "run `rekindle agent resume`, or remove `paused` from the configuration";
+            let remedy = &self.resume_steps(state);
             self.raise(("Paused", Severity::Warning), "", summary, remedy, self.now);
         }
         if let Some((since, fault)) = &state.start_error {
-            let summary = format!("cannot start backups and monitoring of the cluster: {fault}");
+            let summary = format!("cannot start backups of the cluster: {fault}");
             let remedy = "fix the reported error; the agent retries automatically";
             self.raise(("NotGuarded", Severity::Critical), "", summary, remedy, *since);
         }
@@ -127,6 +213,7 @@ impl AlertEvaluator<'_> {
             .as_ref()
             .is_some_and(|it| [Phase::AtWork, Phase::Asks].contains(&it.phase) || is_over(it));
         self.check_health(&state.health, is_auto_recovering);
+        self.check_gaps(state);
         self.check_certificates(state);
         self.check_snapshot_timelines(state);
         self.is_muted = state.paused.is_some();
@@ -160,16 +247,18 @@ impl AlertEvaluator<'_> {
             let why = capture
                 .failure
                 .as_ref()
-                .map_or("the capture process keeps exiting", |(_, why)| why);
-            let why = why.lines().next().unwrap_or_default();
+                .map_or("the cluster does not respond", |(_, why)| split_remedy(why).0);
             let summary = format!("continuous backup has stopped: {why}");
-            let remedy = "check the agent log, or run `rekindle capture --config FILE` manually to see the \
-                 error";
+            let check = self.agent_command("agent --check");
+            let remedy = &format!("run `{check}` to test the connections to etcd and the storage");
             self.raise(("NotFollowed", Severity::Critical), "", summary, remedy, last_contact);
         }
         if let Some((since, text)) = &capture.hash_mismatch {
-            let remedy = "run `etcdctl endpoint hashkv --cluster`, and replace the member whose hash \
-                 differs";
+            let remedy = &format!(
+                "run `{}`, and replace the member whose hash differs. Each member blocks writes \
+                 during its scan",
+                self.command("check --force-hash-scan")
+            );
             self.raise(("MembersDiffer", Severity::Critical), "", text.clone(), remedy, *since);
         }
         if let Some((since, text)) = &capture.timeline_change
@@ -184,15 +273,26 @@ impl AlertEvaluator<'_> {
             if archive.lag(capture.first_started_at, self.now) >= self.config.alarms.behind.0 {
                 let why = capture.failure.as_ref().filter(|(at, _)| *at >= since);
                 let why = archive.failure.as_ref().or(why);
-                let why = why.map(|(_, why)| format!(": {why}")).unwrap_or_default();
+                let why = match why {
+                    Some((_, why)) => split_remedy(why).0,
+                    None if capture.is_running => {
+                        "continuous backup is running, but has not caught up"
+                    }
+                    None => "the capture process is not running",
+                };
                 let summary =
-                    format!("archive {place} is missing recent changes of the cluster{why}");
-                let remedy = "check the agent log, the storage backend and the cluster's health";
+                    format!("archive {place} is missing recent changes of the cluster: {why}");
+                let check = self.agent_command("agent --check");
+                let remedy =
+                    &format!("run `{check}` to test the connections to etcd and the storage");
                 self.raise(("ArchiveBehind", Severity::Critical), place, summary, remedy, since);
             }
             if let Some((since, text)) = &archive.base_conflict {
-                let remedy = "compare the members with `rekindle hashkv`; until the cause is known, the \
-                     archive or the cluster may have wrong data";
+                let remedy = &format!(
+                    "compare the members with `{}`; until the cause is known, the archive or the \
+                     cluster may have wrong data",
+                    self.command("check --deep")
+                );
                 let kind = ("BaseContradicts", Severity::Critical);
                 self.raise(kind, place, text.clone(), remedy, *since);
             }
@@ -214,13 +314,15 @@ impl AlertEvaluator<'_> {
         };
         let remedy = match (remedy, phase) {
             (Some(remedy), _) => remedy,
-            (None, Phase::AtWork) => {
-                "wait for automatic recovery to finish; `rekindle check` shows the progress"
-            }
-            (None, _) => {
+            (None, Phase::AtWork) => &format!(
+                "wait for automatic recovery to finish; `{}` shows the progress",
+                self.command("check")
+            ),
+            (None, _) => &format!(
                 "fix the reported problem; until then, a failed cluster must be recovered \
-                 manually with `rekindle recover`"
-            }
+                 manually, and `{}` prints the steps",
+                self.command("runbook")
+            ),
         };
         self.raise(("BroughtBack", severity), "", what.clone(), remedy, *since);
     }
@@ -238,12 +340,15 @@ impl AlertEvaluator<'_> {
                 (name, "") => ("ClusterUnwell", name.to_owned()),
                 (name, member) => ("MemberUnwell", format!("{member} {name}")),
             };
-            let (what, remedy) = (seen.finding.what.clone(), &seen.finding.remedy);
+            let (what, remedy) = (with_member_error(&seen.finding, health), &seen.finding.remedy);
             self.raise((kind, severity), &subject, what, remedy, seen.since);
         }
         if let Some((since, next)) = health.needed_action.as_ref().filter(|_| !is_auto_recovering) {
             let repairs = next.decision == "do" && next.here && self.has_auto_repair();
             let why = health.repair_blocker.clone().or_else(|| next.why.clone());
+            let cause = health.report.findings.iter().find(|it| it.member == next.member);
+            let cause = cause.map(|finding| with_member_error(finding, health));
+            let why = why.into_iter().chain(cause).reduce(|why, cause| format!("{why}; {cause}"));
             // A repair that the agent performs automatically needs no alert.
             if !repairs || health.repair_blocker.is_some() {
                 let whose =
@@ -257,8 +362,9 @@ impl AlertEvaluator<'_> {
             }
         }
         if let Some((since, why)) = &health.failure {
-            let summary = format!("cannot check the health of the members: {why}");
-            let remedy = "run `rekindle check --config FILE` for details";
+            let summary =
+                format!("cannot check the health of the members: {}", split_remedy(why).0);
+            let remedy = &format!("run `{}` for details", self.command("check"));
             self.raise(("NotChecked", Severity::Warning), "", summary, remedy, *since);
         }
     }
@@ -284,7 +390,7 @@ impl AlertEvaluator<'_> {
             let severity = if left < soon / 4 { Severity::Critical } else { Severity::Warning };
             let word = if left.is_zero() { "expired" } else { "expires" };
             let summary = format!("certificate {} {word} at {}", found.subject, found.not_after);
-            let remedy = "renew the certificate (`kubeadm certs renew`, or through its issuer), then \
+            let remedy = "renew the certificate with kubeadm or through its issuer, then \
                  restart the services that use it";
             let since = i64::try_from(soon.as_secs())
                 .ok()
@@ -299,7 +405,7 @@ impl AlertEvaluator<'_> {
     fn check_job(&mut self, name: &str, job: &JobState, resumed: Option<Timestamp>) {
         if let Some((since, last)) = &job.failing {
             let reason = last.reason.as_deref().unwrap_or("no error message was printed");
-            let why = reason.lines().next().unwrap_or_default();
+            let why = split_remedy(reason).0;
             let verb = match last.outcome {
                 Outcome::Refused => "was refused",
                 Outcome::Away => "could not reach the cluster or the storage backend",
@@ -313,8 +419,18 @@ impl AlertEvaluator<'_> {
             let own = split_remedy(reason).1.and_then(|remedy| remedy.lines().next());
             let own = own.map(|own| format!("{own}; then ")).unwrap_or_default();
             let remedy = match &*last.command {
-                [] => format!("{own}run `rekindle agent backup-now --wait`"),
-                command => format!("{own}run the job manually: {}", command.join(" ")),
+                [program, args @ ..] => {
+                    format!(
+                        "{own}run the job manually: `{}`",
+                        ShellCommand::new(program).args(args)
+                    )
+                }
+                [] if name == "base" => format!(
+                    "{own}run `{}` on host {}",
+                    self.command("agent backup-now --wait"),
+                    last.host
+                ),
+                [] => format!("{own}read the agent log on host {}", last.host),
             };
             self.raise(("JobFailed", severity), name, summary, &remedy, *since);
         }
@@ -334,10 +450,36 @@ impl AlertEvaluator<'_> {
                      {since}"
                 ),
             };
-            let remedy = "check the job history with `rekindle records`, and check that an agent with this \
-                 job is running";
+            let summary = format!("{summary}; {}", overdue_cause(job));
+            let remedy = &format!(
+                "check the job history with `{}`, and check that an agent with this job is running",
+                self.command("records").flag("--job", name)
+            );
             self.raise(("JobOverdue", Severity::Critical), name, summary, remedy, since);
         }
+    }
+}
+
+/// Describes a finding, with the error of its member. For a lost quorum, that is any member.
+fn with_member_error(finding: &Finding, health: &Health) -> String {
+    let is_affected =
+        |name: &String| finding.name == "NoQuorum" || finding.member.as_ref() == Some(name);
+    let mut members = health.report.members.iter().filter(|member| is_affected(&member.name));
+    match members.find_map(|member| Some((&member.name, member.error.as_ref()?))) {
+        Some((name, error)) if !finding.what.contains(error) => {
+            format!("{} ({name}: {error})", finding.what)
+        }
+        _ => finding.what.clone(),
+    }
+}
+
+/// Explains why a job has not succeeded.
+fn overdue_cause(job: &JobState) -> String {
+    let last_error = job.last_run.as_ref().and_then(|run| run.reason.as_deref());
+    match (job.running_since, last_error) {
+        (_, Some(reason)) => format!("its last error was: {}", split_remedy(reason).0),
+        (Some(since), None) => format!("it has been running since {since}"),
+        (None, None) => "no later run has finished on any agent".to_owned(),
     }
 }
 
@@ -350,6 +492,34 @@ mod tests {
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(1_000_000 + second).unwrap()
+    }
+
+    fn files() -> ConfigFiles<'static> {
+        ConfigFiles { original: Path::new("/my etc/c.yaml"), copy: Path::new("/state/c.yaml") }
+    }
+
+    #[test]
+    fn alerts_give_the_cause_and_a_complete_command() {
+        let mut agent_state = AgentState::new(at(0));
+        let mut state =
+            ClusterState { paused: Some("a\x1b\nb".to_owned()), ..ClusterState::default() };
+        state.pause_files.cluster = true;
+        state.disk.busy_since = Some(at(0));
+        let mut overdue = job(None);
+        let reason = Some("access denied\nwhat to do: retry".to_owned());
+        overdue.apply_record(Record { reason, ..record(Outcome::Failed, 1) }, true);
+        state.jobs.insert("j".to_owned(), overdue);
+        agent_state.clusters.insert("a".to_owned(), state);
+        let found = firing_alerts(&agent_state, &config(), files(), at(999));
+        let [disk, paused, overdue] = &found[..] else { panic!("{found:?}") };
+        assert_eq!(disk.name, "StateDiskFailing");
+        assert_eq!(paused.summary, r"scheduled jobs are paused: a\x1b; b");
+        let resume = "run `rekindle agent resume --config '/my etc/c.yaml' --config-cluster a`";
+        assert_eq!(paused.remedy, resume);
+        assert!(overdue.summary.ends_with("last error was: access denied"), "{overdue:?}");
+        agent_state.config_error = Some((at(1), "line 3".to_owned()));
+        let found = firing_alerts(&agent_state, &config(), files(), at(999));
+        assert!(found[0].remedy.contains("/my etc/") && found[3].remedy.contains("/state/"));
     }
 
     fn config() -> Config {
@@ -372,7 +542,7 @@ mod tests {
         state.archives.insert("/a".to_owned(), complete);
         change(&mut state);
         agent_state.clusters.insert("a".to_owned(), state);
-        let found = firing_alerts(&agent_state, &config(), at(now));
+        let found = firing_alerts(&agent_state, &config(), files(), at(now));
         let names: Vec<_> = found.iter().map(|alarm| alarm.name).collect();
         assert_eq!(names, want);
         let is_paused = names.contains(&"Paused");
@@ -503,7 +673,7 @@ mod tests {
             let certificates = &mut state.jobs.get_mut("files-main").unwrap().certificates;
             certificates[0].not_after = at(now + 20 * 86_400);
             agent_state.clusters.insert("a".to_owned(), state);
-            firing_alerts(&agent_state, &config(), at(now))[0].severity
+            firing_alerts(&agent_state, &config(), files(), at(now))[0].severity
         };
         assert_eq!((severity(8), severity(7)), (Severity::Warning, Severity::Critical));
         check(expires(29), now, &[]);
@@ -551,7 +721,7 @@ mod tests {
     fn agent_problems_raise_alerts() {
         let mut agent_state = AgentState::new(at(0));
         agent_state.config_error = Some((at(1), "line 3".to_owned()));
-        let found = firing_alerts(&agent_state, &config(), at(2));
+        let found = firing_alerts(&agent_state, &config(), files(), at(2));
         assert_eq!((found.len(), found[0].name), (1, "ConfigurationBad"));
         assert_eq!(found[0].key(), ("ConfigurationBad", String::new(), String::new()));
     }

@@ -4,3 +4,4 @@ pub mod alerts;
 pub mod metrics;
 pub mod notify;
 pub mod overview;
+mod summary;

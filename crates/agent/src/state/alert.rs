@@ -19,6 +19,19 @@ pub const ALERTS: &[(&str, &str, &str)] = &[
          another host writes to the archive.",
     ),
     (
+        "LogGap",
+        "warning",
+        "Revisions cannot be restored from an archive, because etcd compacted them before they \
+         were backed up. Fires for one day, or until the archive has them. Pruned revisions are \
+         not a gap.",
+    ),
+    (
+        "StateDiskFailing",
+        "critical",
+        "The state directory is full, read-only or failing, or has not responded for a minute. \
+         Health checks and alerts continue. Resolves when writes succeed.",
+    ),
+    (
         "MembersDiffer",
         "critical",
         "Members reported different HashKV values for the same revision. Resolves when they agree.",

@@ -58,7 +58,7 @@ pub struct ClusterState {
     /// Reason for the pause, while scheduled jobs are paused.
     pub paused: Option<String>,
     /// The pauses that `rekindle agent pause` has set.
-    pub pause_files: PauseFiles,
+    pub pause_files: disk::PauseFiles,
     /// Condition of the disk that holds the cluster's state directory.
     pub disk: disk::DiskStatus,
     /// Recent gaps in the change log of each archive, by configured URL.
@@ -85,15 +85,6 @@ pub struct ClusterState {
     pub auto_recovery: Option<Standing>,
     /// Time series for the dashboard's charts.
     pub trends: Arc<trends::Trends>,
-}
-
-/// The pause files that apply to a cluster. Each is removed by its own command.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct PauseFiles {
-    /// Whether this cluster alone is paused.
-    pub cluster: bool,
-    /// Whether all clusters of the agent are paused.
-    pub agent: bool,
 }
 
 /// Cached listing of an archive's restore points and storage usage.

@@ -40,6 +40,7 @@ impl ClusterContext {
     /// alerts.
     pub(super) fn relay(&self, job: Option<&str>, LogMessage { level, message }: LogMessage) {
         let cluster = self.cluster.name.as_str();
+        let message = rekindle_os::text::escape_controls_in_lines(&message);
         match level {
             LogLevel::Error | LogLevel::Warn => self.log(Level::Warning, job, message),
             LogLevel::Info => self.log(Level::Info, job, message),

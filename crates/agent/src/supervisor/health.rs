@@ -2,12 +2,16 @@
 
 use super::context::ClusterContext;
 use super::record_sync;
+use super::state_dir::scratch_directory;
 use crate::jobs::records::{self, JobRun, Outcome, Record, now};
 use crate::log::Level;
 use crate::state::health::HealthThresholds;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Store, StoreError};
+use rekindle_os::child::OnFreeze;
+use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::health::{HealthReport, Next, STATE_FILE};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,9 +29,10 @@ const JOB: &str = "repair";
 
 pub(super) fn run(context: &Arc<ClusterContext>) {
     let mut repairer = Repairer { context, restarts: Vec::new(), last_failure: None };
+    let mut history = HistoryFile::default();
     loop {
         let (began, check) = (Instant::now(), &context.cluster.check);
-        let next = run_check(context);
+        let next = run_check(context, &mut history);
         next.iter().for_each(|next| repairer.repair_if_allowed(next));
         // With automatic repair, check more often while a problem is unconfirmed, so that the
         // repair starts sooner.
@@ -40,34 +45,79 @@ pub(super) fn run(context: &Arc<ClusterContext>) {
     }
 }
 
-fn run_check(context: &ClusterContext) -> Option<Next> {
-    let check = &context.cluster.check;
-    let args = [
-        "check".to_owned(),
-        format!("--state={}", context.directory.join(STATE_FILE).display()),
-        format!("--failure-threshold={}", check.fails_after),
-        format!("--success-threshold={}", check.well_after),
-    ];
-    let ended = context.program.run(&args, &context.stop, CHECK_TIMEOUT, |_| ());
+/// Chooses the file in which `rekindle check` keeps its results. While the state disk fails, that
+/// is a temporary file.
+#[derive(Default)]
+struct HistoryFile {
+    scratch: Option<tempfile::TempDir>,
+    /// The file's contents after the last check, which move with it.
+    contents: Option<Vec<u8>>,
+}
+
+impl HistoryFile {
+    /// Returns `None` if no directory is writable.
+    fn path(&mut self, context: &ClusterContext) -> Option<PathBuf> {
+        let is_failing = context.with_state(|state| state.disk.problem(now()).is_some());
+        let has_moved = is_failing != self.scratch.is_some();
+        if has_moved {
+            self.scratch = if is_failing { Some(scratch_directory().ok()?) } else { None };
+        }
+        let directory = self.scratch.as_ref().map_or(&*context.directory, tempfile::TempDir::path);
+        let path = directory.join(STATE_FILE);
+        if let Some(contents) = self.contents.as_ref().filter(|_| has_moved) {
+            let _ = write_atomic(&path, contents, 0o600, Durability::Cached);
+        }
+        Some(path)
+    }
+}
+
+fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next> {
+    let mut path = history.path(context);
+    let mut result = check_once(context, path.as_deref());
+    let state_file = context.directory.join(STATE_FILE).display().to_string();
+    if let Some(cause) = result.as_ref().err().filter(|cause| cause.contains(&state_file)) {
+        context.with_state(|state| state.disk.record_failure(cause.clone(), now()));
+        path = history.path(context);
+        result = check_once(context, path.as_deref());
+    }
     if context.stop.is_set() {
         return None;
     }
-    let message = match ended {
-        Ok(ended) => match serde_json::from_str::<HealthReport>(ended.stdout.trim()) {
-            Ok(report) => {
-                let thresholds =
-                    HealthThresholds { failure: check.fails_after, success: check.well_after };
-                let next = report.next.clone().unwrap_or_default();
-                context.with_state(|state| state.health.apply_report(report, now(), thresholds));
-                return Some(next);
+    match result {
+        Ok(report) => {
+            let check = &context.cluster.check;
+            let thresholds =
+                HealthThresholds { failure: check.fails_after, success: check.well_after };
+            let next = report.next.clone().unwrap_or_default();
+            context.with_state(|state| state.health.apply_report(report, now(), thresholds));
+            history.contents = path.and_then(|path| std::fs::read(path).ok());
+            Some(next)
+        }
+        Err(cause) => {
+            let before = context.with_state(|state| state.health.failure.clone());
+            if before.is_none_or(|(_, before)| before != cause) {
+                context.log(Level::Warning, None, format!("health check failed: {cause}"));
             }
-            Err(_) if ended.timed_out => "`rekindle check` timed out".to_owned(),
-            Err(error) => ended.failure.map_or_else(|| error.to_string(), |it| it.reason()),
-        },
-        Err(error) => format!("cannot start `rekindle check`: {error}"),
-    };
-    context.with_state(|state| state.health.record_failure(message, now()));
-    None
+            context.with_state(|state| state.health.record_failure(cause, now()));
+            None
+        }
+    }
+}
+
+fn check_once(context: &ClusterContext, history: Option<&Path>) -> Result<HealthReport, String> {
+    let check = &context.cluster.check;
+    let mut args = vec!["check".to_owned()];
+    args.extend(history.map(|path| format!("--state={}", path.display())));
+    args.push(format!("--failure-threshold={}", check.fails_after));
+    args.push(format!("--success-threshold={}", check.well_after));
+    let ended = context.program.run(&args, &context.stop, CHECK_TIMEOUT, |_| ());
+    let ended = ended.map_err(|error| format!("cannot start `rekindle check`: {error}"))?;
+    serde_json::from_str(ended.stdout.trim()).map_err(|error| match &ended.failure {
+        _ if ended.timed_out => "`rekindle check` timed out".to_owned(),
+        Some(failure) => failure.reason(),
+        None if ended.code.is_none() => "the process was killed by a signal".to_owned(),
+        None => error.to_string(),
+    })
 }
 
 struct Repairer<'a> {
@@ -172,7 +222,8 @@ impl Repairer<'_> {
         let program = context.program.without_output_flag();
         let log_context = Arc::clone(context);
         let on_message = move |message| log_context.relay(Some(JOB), message);
-        let ended = program.run(&args, &context.stop, REPAIR_TIMEOUT, on_message);
+        let ended =
+            program.run_with(&args, &context.stop, REPAIR_TIMEOUT, OnFreeze::Continue, on_message);
         let (outcome, why) = match ended {
             Ok(ended) if ended.code == Some(0) => (Outcome::Done, None),
             Ok(_) if context.stop.is_set() => (Outcome::Interrupted, None),

@@ -2,10 +2,12 @@
 //! dashboard never waits for storage.
 
 use super::context::ClusterContext;
-use super::restarts::{Restarts, by_timeline};
+use super::gaps;
+use super::restarts::{BasesByTimeline, Restarts, by_timeline};
 use crate::jobs::records::now;
 use crate::jobs::{Job, Lane};
 use crate::state::ArchiveListing;
+use crate::state::gaps::Extent;
 use crate::state::restore_points::{ArchivePoints, BasePoint, Span, Stored};
 use crate::state::usage::{DayUse, UsageHistory};
 use jiff::Timestamp;
@@ -38,7 +40,8 @@ pub(super) fn run(context: &Arc<ClusterContext>) {
         for archive in &context.cluster.archives {
             let looked = looked.entry(&archive.place).or_default();
             follow_log(context, &archive.place, looked);
-            let changes = change_counter(context, &archive.place);
+            let changes = change_counter(context, &archive.place)
+                .saturating_add(gaps::needs_listing(context, &archive.place).into());
             if looked.is_due(changes, Instant::now()) {
                 let began = Instant::now();
                 refresh_listing(context, archive, looked, &mut usage);
@@ -138,6 +141,8 @@ struct ListingCache {
     /// range is not read again.
     range_ends: BTreeMap<(TimelineId, i64), Timestamp>,
     restarts: Restarts,
+    /// The oldest revision that each base backup can restore, by [`BasePoint::id`].
+    first_revisions: BTreeMap<u64, i64>,
     /// `None` for a directory, and while the archive has no base backup or cannot be listed.
     log: Option<FollowedLog>,
 }
@@ -158,9 +163,14 @@ fn refresh_listing(
     looked: &mut ListingCache,
     usage: &mut UsageHistory,
 ) {
+    let written = gaps::written(context, &archive.place);
     let opened = context.archives.open(archive);
     let found = opened.as_ref().map_err(Clone::clone).and_then(|opened| {
         list_restore_points(opened, looked).map_err(|error| error.to_string().replace('\n', "; "))
+    });
+    let found = found.map(|(points, histories)| {
+        gaps::update(context, archive, histories, written);
+        points
     });
     let (is_listed, now) = (found.is_ok(), now());
     looked.log.take_if(|_| !is_listed || !is_bucket(&archive.place));
@@ -208,12 +218,12 @@ fn record_usage(
     });
 }
 
-/// Lists an archive's restore points. Only base backups that are new since the last listing are
+/// Lists an archive's restore points, and the extents of each history. Only base backups that are new since the last listing are
 /// read.
 fn list_restore_points(
     archive: &Archive,
     looked: &mut ListingCache,
-) -> Result<ArchivePoints, Error> {
+) -> Result<(ArchivePoints, Vec<Vec<Extent>>), Error> {
     let survey = archive.survey()?;
     let mut stored = Stored::default();
     survey.objects.iter().for_each(|found| stored.add(&found.name, found.bytes));
@@ -229,12 +239,19 @@ fn list_restore_points(
     let new = names.iter().filter(|(id, _)| !known.contains(id)).map(|(_, found)| found.clone());
     let new = archive.read_base_headers(new.collect())?;
     bases.extend(new.bases.iter().map(point_of));
+    looked.first_revisions.retain(|id, _| names.contains_key(id));
+    for base in &new.bases {
+        let first = base.header.facts.compact.unwrap_or_default().get();
+        looked.first_revisions.insert(id_of(&base.name), first);
+    }
     bases.sort_by_key(|base| (base.at, base.revision));
     let timelines = by_timeline(&bases, &names);
     looked.restarts.refresh(archive, &timelines, &names)?;
     let mut ends = BTreeMap::new();
     let mut spans = Vec::new();
-    for range in survey.log_ranges() {
+    let log = survey.log_ranges();
+    let histories = extents(looked, &timelines, &log);
+    for range in log {
         let own = timelines.get(&range.timeline);
         let Some((first, last)) = own.and_then(|own| within(own, &range)) else { continue };
         let revision = range.last.get().max(last.revision);
@@ -256,7 +273,28 @@ fn list_restore_points(
     });
     let (unreadable, sealed) = (new.unreadable.len(), archive.is_encrypted());
     let bases = Arc::new(bases);
-    Ok(ArchivePoints { bases, spans, stored, unreadable, is_encrypted: sealed })
+    Ok((ArchivePoints { bases, spans, stored, unreadable, is_encrypted: sealed }, histories))
+}
+
+/// The revisions that the base backups and the change log contain, by history.
+fn extents(
+    cache: &ListingCache,
+    timelines: &BasesByTimeline,
+    log: &[LogRange],
+) -> Vec<Vec<Extent>> {
+    let mut extents = Vec::new();
+    for range in log {
+        let (first, last) = (range.first.get(), range.last.get());
+        extents.push((range.timeline, Extent { first, last, base_at: None }));
+    }
+    for (timeline, bases) in timelines {
+        for base in bases {
+            let first = cache.first_revisions.get(&base.id).copied().unwrap_or_default();
+            extents
+                .push((*timeline, Extent { first, last: base.revision, base_at: Some(base.at) }));
+        }
+    }
+    cache.restarts.by_history(extents)
 }
 
 /// Returns the first and last base backup from which the change log `range` continues.

@@ -9,6 +9,8 @@ use crate::jobs::{Coordination, Job, JobWork, Lane};
 use crate::log::Level;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Archive, Store};
+use rekindle_os::child::OnFreeze;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::priority::lower_priority;
 use rekindle_protocol::capture::CaptureLine;
 use rekindle_protocol::jobs::{CapturedBase, CapturedBasesOutput, append_output};
@@ -60,6 +62,9 @@ pub(super) fn run(context: &Arc<ClusterContext>, lane: Lane) {
     while !context.stop.wait(POLL_INTERVAL) {
         if lane == Lane::Maintenance {
             worker.record_sync.run_due(context);
+        }
+        if lane == Lane::Base {
+            super::capture::save_unrequested_bases(context);
         }
         worker.serve_request(lane);
         if worker.rescheduled_at.elapsed() >= RESCHEDULE_INTERVAL {
@@ -356,9 +361,11 @@ impl<'a> JobWorker<'a> {
                     self.context.log(Level::Info, None, text);
                 }
                 Err(error) => {
+                    let save = ShellCommand::rekindle("save --full").location(place);
+                    let save = save.args(self.context.program.without_output_flag().extra_args);
                     let text = format!(
                         "the next base backup in {place} may depend on missing or corrupt objects \
-                         ({error}); to write a full backup, run `rekindle save --full {place}`"
+                         ({error}); to write a full backup, run `{save}`"
                     );
                     self.context.log(Level::Warning, None, text);
                 }
@@ -399,7 +406,13 @@ impl<'a> JobWorker<'a> {
         };
         let mut output: Option<Value> = None;
         let mut ran = Vec::new();
-        if let Some(why) = self.context.with_state(|state| state.prune_blocker(job, now())) {
+        let config_args = self.context.program.without_output_flag().extra_args;
+        // etcd continues a defragmentation whose client was killed, so a retry could block a second
+        // member.
+        let on_freeze = if job.is_exclusive { OnFreeze::Continue } else { OnFreeze::Kill };
+        if let Some(why) =
+            self.context.with_state(|state| state.prune_blocker(job, &config_args, now()))
+        {
             let command = commands.first().map(|words| typed(words)).unwrap_or_default();
             return Record { command, reason: Some(why), ..new(Outcome::Refused) };
         }
@@ -407,10 +420,11 @@ impl<'a> JobWorker<'a> {
             ran = typed(words);
             let (context, name) = (Arc::clone(self.context), job.name.clone());
             let on_message = move |message| context.relay(Some(&name), message);
-            let ended = match self.context.program.run(
+            let ended = match self.context.program.run_with(
                 words,
                 &self.context.stop,
                 JOB_TIMEOUT,
+                on_freeze,
                 on_message,
             ) {
                 Ok(ended) => ended,

@@ -497,7 +497,7 @@ fn initial_state(context: &ClusterContext) -> ClusterState {
         trends: Arc::default(),
         paused: None,
         resumed_at: None,
-        pause_files: crate::state::PauseFiles::default(),
+        pause_files: crate::state::disk::PauseFiles::default(),
         disk: crate::state::disk::DiskStatus::default(),
         gaps: gaps::load(context),
         capture: cluster.has_capture().then(|| CaptureState::new(now)),

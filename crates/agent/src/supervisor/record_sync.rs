@@ -45,6 +45,12 @@ impl RecordStore {
             retention,
         })
     }
+
+    /// Creates a job history in memory, for a cluster without a state directory.
+    pub(super) fn in_memory(retention: HistoryRetention) -> Result<Self, StoreError> {
+        let (local, remote) = (Store::memory()?, Store::memory()?);
+        Ok(Self { local, remote, pending: PendingRecords::default(), retention })
+    }
 }
 
 /// For each archive URL, the earliest scheduled time whose job runs the archive may not have.

@@ -3,7 +3,8 @@
 use super::context::ClusterContext;
 use crate::log::Level;
 use rekindle_os::backoff::Backoff;
-use rekindle_os::child::{Program, RunningChild};
+use rekindle_os::child::{OnFreeze, Program, RunningChild};
+use rekindle_os::watchdog::Watchdog;
 use rekindle_protocol::diagnostics::CommandFailure;
 use std::io::{BufRead, BufReader};
 use std::sync::Arc;
@@ -17,6 +18,8 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// A process that ran for this long resets the restart delay.
 const STABLE_UPTIME: Duration = Duration::from_secs(60);
+/// Time without any activity after which the process counts as frozen.
+const INACTIVE_MAX: Duration = Duration::from_secs(120);
 
 /// A long-running `rekindle` command.
 pub(super) trait SupervisedProcess {
@@ -36,6 +39,16 @@ pub(super) trait SupervisedProcess {
 
     /// Called for each line of standard output.
     fn on_line(&self, line: &str);
+
+    /// Whether a line is a report that the process repeats for as long as it works.
+    fn is_periodic(&self, _line: &str) -> bool {
+        false
+    }
+
+    /// The treatment of the process if it is frozen now.
+    fn on_freeze(&self) -> OnFreeze {
+        OnFreeze::Kill
+    }
 
     /// Called regularly while the process runs, so that it can be signalled.
     fn on_poll(&self, _running: &RunningChild) {}
@@ -113,6 +126,7 @@ fn forward_output(
     running: &mut RunningChild,
     output: &Receiver<String>,
 ) -> Option<Option<i32>> {
+    let mut watchdog = Watchdog::new(INACTIVE_MAX);
     loop {
         if context.stop.is_set() {
             return None;
@@ -121,8 +135,12 @@ fn forward_output(
         if let Ok(Some(code)) = running.try_wait() {
             return Some(code);
         }
+        running.handle_freeze(&mut watchdog, || command.on_freeze());
         match output.recv_timeout(POLL_INTERVAL) {
-            Ok(line) => command.on_line(&line),
+            Ok(line) => {
+                watchdog.record_output(command.is_periodic(&line));
+                command.on_line(&line);
+            }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => _ = context.stop.wait(POLL_INTERVAL),
         }

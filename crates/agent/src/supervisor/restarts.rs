@@ -51,6 +51,17 @@ impl Restarts {
         Ok(())
     }
 
+    /// Groups values by the history to which their timeline belongs.
+    pub(super) fn by_history<T>(&self, values: Vec<(TimelineId, T)>) -> Vec<Vec<T>> {
+        let (mut newest, mut groups) = (BTreeMap::new(), BTreeMap::<_, Vec<T>>::new());
+        for (timeline, value) in values {
+            let history =
+                newest.entry(timeline).or_insert_with(|| self.histories.newest_of(timeline));
+            groups.entry(*history).or_default().push(value);
+        }
+        groups.into_values().collect()
+    }
+
     /// Joins the spans of timelines that continue each other without a gap. The result is sorted.
     pub(super) fn join(
         &self,

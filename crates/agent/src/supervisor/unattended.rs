@@ -3,7 +3,7 @@
 use super::context::ClusterContext;
 use super::respawn::{self, SupervisedProcess};
 use crate::jobs::records::now;
-use rekindle_os::child::Program;
+use rekindle_os::child::{OnFreeze, Program};
 use rekindle_protocol::diagnostics::CommandFailure;
 use rekindle_protocol::unattended::{Phase, Standing};
 use std::sync::Arc;
@@ -37,6 +37,13 @@ impl SupervisedProcess for AutoRecoveryProcess<'_> {
                 state.auto_recovery = Some(standing);
             }
         });
+    }
+
+    fn on_freeze(&self) -> OnFreeze {
+        match self.0.with_state(|state| Some(state.auto_recovery.as_ref()?.phase)) {
+            Some(Phase::AtWork) => OnFreeze::Continue,
+            _ => OnFreeze::Kill,
+        }
     }
 
     fn on_line(&self, line: &str) {

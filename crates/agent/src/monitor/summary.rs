@@ -1,0 +1,52 @@
+//! Makes text from errors, etcd and users safe to send in an alert.
+
+use rekindle_os::text::escape_controls;
+
+/// Maximum length of a summary, in characters.
+const SUMMARY_CHARS_MAX: usize = 1000;
+const PRIVATE_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
+
+/// Joins the lines of `text`, and escapes unprintable characters.
+pub(super) fn one_line(text: &str) -> String {
+    let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+    escape_controls(&lines.join("; ")).into_owned()
+}
+
+/// Like [`one_line`], but also limits the length, and removes private keys and the credentials and
+/// queries of URLs.
+pub(super) fn sanitize(text: &str) -> String {
+    let mut text = one_line(text).split(' ').map(redact).collect::<Vec<_>>().join(" ");
+    if let Some((end, _)) = text.char_indices().nth(SUMMARY_CHARS_MAX) {
+        text.truncate(end);
+        text.push('…');
+    }
+    text
+}
+
+fn redact(word: &str) -> String {
+    if let Some(start) = word.to_ascii_uppercase().find(PRIVATE_KEY_PREFIX) {
+        return format!("{}{PRIVATE_KEY_PREFIX}…", word.get(..start).unwrap_or_default());
+    }
+    let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
+    let (rest, query) = rest.split_once('?').map_or((rest, ""), |(rest, _)| (rest, "?…"));
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let host = authority.rsplit('@').next().unwrap_or_default();
+    format!("{scheme}://{host}{path}{query}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_summary_is_one_line_without_secrets() {
+        for (text, want) in [
+            ("denied\n  by m\x1b[2J\n", r"denied; by m\x1b[2J"),
+            ("GET https://me:pw@h/a@b?sig=1 failed", "GET https://h/a@b?… failed"),
+            ("key=age-secret-key-1ABC is bad", "key=AGE-SECRET-KEY-… is bad"),
+        ] {
+            assert_eq!(sanitize(text), want);
+        }
+        assert_eq!(sanitize(&"ü".repeat(5000)).chars().count(), SUMMARY_CHARS_MAX + 1);
+    }
+}
