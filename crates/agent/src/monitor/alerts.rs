@@ -348,7 +348,7 @@ impl AlertEvaluator<'_> {
             let why = health.repair_blocker.clone().or_else(|| next.why.clone());
             let cause = health.report.findings.iter().find(|it| it.member == next.member);
             let cause = cause.map(|finding| with_member_error(finding, health));
-            let why = why.into_iter().chain(cause).reduce(|why, cause| format!("{why}; {cause}"));
+            let why = why.into_iter().chain(cause).reduce(join_cause);
             // A repair that the agent performs automatically needs no alert.
             if !repairs || health.repair_blocker.is_some() {
                 let whose =
@@ -473,6 +473,18 @@ fn with_member_error(finding: &Finding, health: &Health) -> String {
     }
 }
 
+/// Appends a cause to a reason, without repeating the words that both start with.
+fn join_cause(reason: String, cause: String) -> String {
+    match cause.split_once(": ") {
+        Some((start, detail)) if reason.starts_with(start) => {
+            format!("{start} ({detail}){}", reason.strip_prefix(start).unwrap_or_default())
+        }
+        _ if reason.contains(&cause) => reason,
+        _ if cause.starts_with(&reason) => cause,
+        _ => format!("{reason}; {cause}"),
+    }
+}
+
 /// Explains why a job has not succeeded.
 fn overdue_cause(job: &JobState) -> String {
     let last_error = job.last_run.as_ref().and_then(|run| run.reason.as_deref());
@@ -520,6 +532,18 @@ mod tests {
         agent_state.config_error = Some((at(1), "line 3".to_owned()));
         let found = firing_alerts(&agent_state, &config(), files(), at(999));
         assert!(found[0].remedy.contains("/my etc/") && found[3].remedy.contains("/state/"));
+    }
+
+    #[test]
+    fn a_cause_does_not_repeat_the_reason() {
+        for (reason, cause, want) in [
+            ("lost", "lost: 1 of 3", "lost (1 of 3)"),
+            ("lost, and no backup exists", "lost: 1 of 3", "lost (1 of 3), and no backup exists"),
+            ("lost", "lost", "lost"),
+            ("paused", "down: refused", "paused; down: refused"),
+        ] {
+            assert_eq!(join_cause(reason.to_owned(), cause.to_owned()), want);
+        }
     }
 
     fn config() -> Config {

@@ -95,13 +95,13 @@ mod tests {
     #[test]
     fn a_series_is_bounded_and_keeps_a_month_of_peaks() {
         let (mut series, spike) = (Series::default(), 8 * DAY + 2 * FINE_STEP);
-        for second in (0..40 * DAY).step_by(600) {
+        for second in (0..40 * DAY).step_by(300) {
             series.record(at(second), if second == spike { 99 } else { 1 });
         }
         assert_eq!(series.points().len(), POINTS_MAX);
         assert!(series.points().contains(&(8 * DAY, 99)));
         // A clock that steps back leaves the series sorted.
-        series.record(at(39 * DAY + FINE_STEP), 5);
+        series.record(at(38 * DAY + FINE_STEP), 5);
         assert!(series.points().is_sorted());
     }
 

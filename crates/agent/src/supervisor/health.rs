@@ -10,6 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Store, StoreError};
 use rekindle_os::child::OnFreeze;
 use rekindle_os::fs::{Durability, write_atomic};
+use rekindle_protocol::diagnostics::split_remedy;
 use rekindle_protocol::health::{HealthReport, Next, STATE_FILE};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +30,7 @@ const JOB: &str = "repair";
 
 pub(super) fn run(context: &Arc<ClusterContext>) {
     let mut repairer = Repairer { context, restarts: Vec::new(), last_failure: None };
-    let mut history = HistoryFile::default();
+    let mut history = HistoryFile::load(&context.directory);
     loop {
         let (began, check) = (Instant::now(), &context.cluster.check);
         let next = run_check(context, &mut history);
@@ -47,7 +48,6 @@ pub(super) fn run(context: &Arc<ClusterContext>) {
 
 /// Chooses the file in which `rekindle check` keeps its results. While the state disk fails, that
 /// is a temporary file.
-#[derive(Default)]
 struct HistoryFile {
     scratch: Option<tempfile::TempDir>,
     /// The file's contents after the last check, which move with it.
@@ -55,6 +55,12 @@ struct HistoryFile {
 }
 
 impl HistoryFile {
+    /// Starts with the results of the agent's previous run, which a full disk can still provide.
+    /// Without them, a confirmed problem would count as unconfirmed, and its alert would resolve.
+    fn load(directory: &Path) -> Self {
+        Self { scratch: None, contents: std::fs::read(directory.join(STATE_FILE)).ok() }
+    }
+
     /// Returns `None` if no directory is writable.
     fn path(&mut self, context: &ClusterContext) -> Option<PathBuf> {
         let is_failing = context.with_state(|state| state.disk.problem(now()).is_some());
@@ -76,7 +82,8 @@ fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next
     let mut result = check_once(context, path.as_deref());
     let state_file = context.directory.join(STATE_FILE).display().to_string();
     if let Some(cause) = result.as_ref().err().filter(|cause| cause.contains(&state_file)) {
-        context.with_state(|state| state.disk.record_failure(cause.clone(), now()));
+        let cause = split_remedy(cause).0.to_owned();
+        context.with_state(|state| state.disk.record_failure(cause, now()));
         path = history.path(context);
         result = check_once(context, path.as_deref());
     }

@@ -388,11 +388,15 @@ impl Supervisor {
         let found: BTreeMap<_, _> =
             found.iter().map(|alarm| (alarm.key(), alarm.clone())).collect();
         for (key, alarm) in &found {
-            if self.firing.get(key).is_none_or(|before| before.severity != alarm.severity) {
+            let before = self.firing.get(key).map(|before| before.severity.name());
+            let severity = alarm.severity.name();
+            if before != Some(severity) {
                 let Alarm { name, subject, summary, remedy, .. } = alarm;
                 let subject =
                     if subject.is_empty() { String::new() } else { format!(" {subject}") };
-                let text = format!("{name}{subject}: {summary}. What to do: {remedy}");
+                let change = before.map(|before| format!(" (now {severity}, was {before})"));
+                let change = change.unwrap_or_default();
+                let text = format!("{name}{subject}{change}: {summary}. What to do: {remedy}");
                 let cluster = Some(alarm.cluster.clone()).filter(|name| !name.is_empty());
                 (self.options.log)(LogLine { level: Level::Alert, cluster, job: None, text });
             }

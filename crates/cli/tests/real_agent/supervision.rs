@@ -18,14 +18,14 @@ fn follow_advice(line: &str) {
 #[test]
 fn a_gap_raises_an_alert_that_survives_a_restart() {
     let (cluster, place) = (Cluster::start(Version::LATEST, Members(1)), Place::new());
-    let fields = "  archives: [{place: HERE/archive}]\n  capture: {flushInterval: 1s}\n";
-    let config = place.configure("it's mine", &cluster, "", fields);
+    let archive = place.path("archive");
+    let fields = format!("  archives: [{{place: {archive}}}]\n  capture: {{flushInterval: 1s}}\n");
+    let config = place.configure("it's mine", &cluster, "", &fields);
     let mut agent = Guarding::start(&config);
     let address = agent.address();
     let runs = "rekindle_job_success_time_seconds{cluster=\"prod\",job_name=\"base\"}";
     Guarding::wait_for_metric(&address, runs);
     cluster.etcdctl(["put", "a", "1"]);
-    let archive = place.path("archive");
     let written = format!("rekindle_archive_revision{{cluster=\"prod\",archive=\"{archive}\"}} 2");
     Guarding::wait_for_metric(&address, &written);
     agent.stop();

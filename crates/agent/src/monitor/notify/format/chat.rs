@@ -118,8 +118,9 @@ pub(super) fn text(alarm: &Alarm, resolved: bool) -> Value {
     let Alarm { name, cluster, subject, summary, remedy, .. } = alarm;
     let about: Vec<_> = [&**cluster, &**subject].into_iter().filter(|it| !it.is_empty()).collect();
     let about = break_mentions(&about.join(", "));
+    let about = if about.is_empty() { about } else { format!(" ({about})") };
     if resolved {
-        return json!({ "text": format!("Resolved: {name} ({about})") });
+        return json!({ "text": format!("Resolved: {name}{about}") });
     }
     let remedy = split_remedy(remedy).into_iter().map(|part| match part {
         Part::Text(text) => break_mentions(&text),
@@ -128,7 +129,7 @@ pub(super) fn text(alarm: &Alarm, resolved: bool) -> Value {
         Part::Code(code) => format!("`{}`", code.replace('<', "&lt;")),
     });
     let (summary, remedy) = (break_mentions(summary), remedy.collect::<String>());
-    json!({ "text": format!("{name} ({about}): {summary}. What to do: {remedy}") })
+    json!({ "text": format!("{name}{about}: {summary}. What to do: {remedy}") })
 }
 
 /// Disables mentions and labelled links. These services share no escape character, so a zero-width

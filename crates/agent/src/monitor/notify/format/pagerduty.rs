@@ -40,12 +40,11 @@ pub(super) fn event(alarm: &Alarm, resolved: bool, host: &str) -> Value {
     })
 }
 
-/// Identifies the incident. All agents of a cluster use the same key, so an outage pages once. An
-/// alert about an agent itself is specific to its host.
+/// Identifies the incident. The key includes the host, so that one agent never resolves an incident
+/// whose alert is still firing on another.
 ///
 /// The key must not change between versions, or open incidents would never resolve.
 fn dedup_key(alarm: &Alarm, host: &str) -> String {
-    let host = if alarm.cluster.is_empty() { host } else { "" };
     let identity = [&*alarm.cluster, host, &*alarm.subject].join("\0");
     format!("rekindle-{}-{}", alarm.name, blake3::hash(identity.as_bytes()).to_hex())
 }

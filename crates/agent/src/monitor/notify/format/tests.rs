@@ -132,7 +132,8 @@ fn dedup_key_depends_only_on_the_alerts_identity() {
     let first = alarm("daily", "failed", "");
     let later =
         Alarm { severity: Severity::Warning, since: Timestamp::MAX, ..alarm("daily", "b", "c") };
-    assert_eq!(key(&first, false, "a"), key(&later, true, "b"));
+    assert_eq!(key(&first, false, "a"), key(&later, true, "a"));
+    assert_ne!(key(&first, false, "a"), key(&first, true, "b"));
     assert_ne!(key(&first, false, "a"), key(&alarm("hourly", "failed", ""), false, "a"));
     let about_agent = Alarm { cluster: String::new(), ..first };
     assert_ne!(key(&about_agent, false, "a"), key(&about_agent, false, "b"));
@@ -195,4 +196,8 @@ fn released_formats_keep_their_fields() {
     let text = |resolved| body(WebhookFormat::Text, &alarm, resolved, Timestamp::UNIX_EPOCH);
     assert_eq!(text(false)["text"], "JobFailed (prod, daily): it failed. What to do: fix it");
     assert_eq!(text(true)["text"], "Resolved: JobFailed (prod, daily)");
+    let bare = Alarm { cluster: String::new(), ..self::alarm("", "it failed", "fix it") };
+    let text = |resolved| body(WebhookFormat::Text, &bare, resolved, Timestamp::UNIX_EPOCH);
+    assert_eq!(text(false)["text"], "JobFailed: it failed. What to do: fix it");
+    assert_eq!(text(true)["text"], "Resolved: JobFailed");
 }
