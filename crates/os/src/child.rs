@@ -60,6 +60,8 @@ pub struct Program {
     pub path: PathBuf,
     /// Arguments appended to every command.
     pub extra_args: Vec<String>,
+    /// Environment variables that every command receives.
+    pub env: Vec<(&'static str, PathBuf)>,
 }
 
 /// The treatment of a frozen process.
@@ -89,7 +91,7 @@ impl Program {
     #[must_use]
     pub fn without_output_flag(&self) -> Self {
         let also = self.extra_args.iter().filter(|it| !it.starts_with("--write-out")).cloned();
-        Self { path: self.path.clone(), extra_args: also.collect() }
+        Self { path: self.path.clone(), extra_args: also.collect(), env: self.env.clone() }
     }
 
     /// Starts a command, and passes each of its log messages to `on_stderr`.
@@ -102,7 +104,7 @@ impl Program {
         on_stderr: impl Fn(LogMessage) + Send + 'static,
     ) -> io::Result<RunningChild> {
         let mut command = Command::new(&self.path);
-        command.args(args).args(&self.extra_args);
+        command.args(args).args(&self.extra_args).envs(self.env.iter().cloned());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         // In its own process group the child does not get Ctrl-C directly. The agent forwards it.
         command.process_group(0);
@@ -286,7 +288,7 @@ mod tests {
     use super::*;
 
     fn shell() -> Program {
-        Program { path: "/bin/sh".into(), extra_args: Vec::new() }
+        Program { path: "/bin/sh".into(), extra_args: Vec::new(), env: Vec::new() }
     }
 
     fn shell_args(script: &str) -> Vec<String> {

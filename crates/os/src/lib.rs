@@ -7,6 +7,7 @@ pub mod command;
 pub mod exec;
 pub mod fs;
 pub mod host_lock;
+pub mod hosts;
 pub mod panics;
 pub mod priority;
 pub mod text;

@@ -151,6 +151,7 @@ mod tests {
         let shell = Program {
             path: "/bin/sh".into(),
             extra_args: vec!["-c".to_owned(), "kill -STOP $$".to_owned()],
+            env: Vec::new(),
         };
         for (on_freeze, want) in [(OnFreeze::Kill, None), (OnFreeze::Continue, Some(0))] {
             let mut child = shell.start(&[], |_| ()).unwrap();

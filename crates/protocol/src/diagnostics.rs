@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 /// Environment variable with which a parent requests JSON lines. Its value is the parent's process
 /// ID, so that scripts and other descendants that inherit it still get text.
 pub const PARENT_VARIABLE: &str = "REKINDLE_PARENT_PID";
+/// Environment variable with the path of the user's configuration file, which suggested commands
+/// name in place of the agent's copy.
+pub const ORIGINAL_CONFIG_VARIABLE: &str = "REKINDLE_ORIGINAL_CONFIG";
 /// Environment variable that sets the log level.
 pub const LEVEL_VARIABLE: &str = "REKINDLE_LOG_LEVEL";
 

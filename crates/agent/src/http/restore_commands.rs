@@ -7,14 +7,13 @@ use crate::text::format_rfc3339;
 use jiff::Timestamp;
 use rekindle_config::{Archive, Cluster};
 use rekindle_os::command::ShellCommand;
+use rekindle_os::hosts::{MemberHost, host_values};
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::path::Path;
 
 /// Placeholder for the private key file, whose path only the user knows.
 const IDENTITY_PLACEHOLDER: &str = "IDENTITY-FILE";
-/// The value of `--host` for the host on which the command runs.
-const LOCAL_HOST: &str = "here";
 
 /// A command line with its description.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
@@ -119,8 +118,10 @@ impl<'a> ClusterCommands<'a> {
             ));
         }
         commands.push(shown(
-            "Restore one member's data directory, from which etcd can start.",
-            on_point("restore").flag("--data-dir", "restored.etcd"),
+            "Restore a scratch copy for inspection: the data directory of a new, separate cluster \
+             with one member. The existing cluster is not changed. Start the copy on another host \
+             or on other ports.",
+            on_point("restore").flag("--data-dir", "restored.etcd").arg("--allow-live-peers"),
         ));
         commands.push(shown(
             "Export this restore point as a snapshot file, for etcdutl or for inspection.",
@@ -132,20 +133,12 @@ impl<'a> ClusterCommands<'a> {
     /// Returns the `--host` value of each member. Empty if the only member runs on this host.
     fn hosts(&self) -> Vec<String> {
         let members = self.members();
-        let address = |member: &KnownMember| ssh_host(member.peer_urls.first()?).map(str::to_owned);
-        let host = |member: &KnownMember| {
-            let own = address(member);
-            let is_shared = members.iter().filter(|other| address(other) == own).count() > 1;
-            let is_loopback = matches!(own.as_deref(), Some("localhost" | "127.0.0.1" | "::1"));
-            match own {
-                _ if self.is_local(member) || (is_loopback && !is_shared) => LOCAL_HOST.to_owned(),
-                // A shared address does not identify a member, but an ssh alias can.
-                _ if is_shared && is_host_name(&member.name) => member.name.clone(),
-                own => own.unwrap_or_else(|| "HOST".to_owned()),
-            }
-        };
-        let hosts: Vec<_> = members.iter().map(host).collect();
-        if hosts == [LOCAL_HOST] { Vec::new() } else { hosts }
+        let hosts = members.iter().map(|member| MemberHost {
+            name: &member.name,
+            urls: &member.peer_urls,
+            is_local: self.is_local(member),
+        });
+        host_values(&hosts.collect::<Vec<_>>())
     }
 
     /// The last known members, or else those that the configuration implies.
@@ -171,22 +164,6 @@ impl<'a> ClusterCommands<'a> {
             None => member.name == self.host,
         }
     }
-}
-
-/// Extracts the host from a URL or endpoint, in the form that ssh accepts.
-fn ssh_host(url: &str) -> Option<&str> {
-    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let host = match rest.strip_prefix('[') {
-        Some(rest) => rest.split(']').next(),
-        None => rest.split([':', '/']).next(),
-    };
-    host.filter(|host| is_host_name(host))
-}
-
-/// Whether ssh reads `text` as a host, and not as an option or a user.
-fn is_host_name(text: &str) -> bool {
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || ".-_:".contains(letter);
-    !text.is_empty() && !text.starts_with('-') && text.chars().all(is_allowed)
 }
 
 #[cfg(test)]
@@ -234,7 +211,9 @@ mod tests {
                 ),
                 format!("rekindle recover {point} {hosts} --allow-healthy-cluster {also}"),
                 format!("rekindle put-back {point} --namespace NAMESPACE {also}"),
-                format!("rekindle restore {point} --data-dir restored.etcd {also}"),
+                format!(
+                    "rekindle restore {point} --data-dir restored.etcd --allow-live-peers {also}"
+                ),
                 format!("rekindle archive export {point} snapshot.db {also}"),
             ]
         );

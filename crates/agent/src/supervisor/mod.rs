@@ -36,6 +36,7 @@ use record_sync::RecordStore;
 use rekindle_config::{Cluster, Config};
 use rekindle_os::child::{Program, StopSignal};
 use rekindle_os::text::escape_controls_in_lines;
+use rekindle_protocol::diagnostics::ORIGINAL_CONFIG_VARIABLE;
 use state_dir::{StateDir, make_cluster_directory};
 use std::collections::BTreeMap;
 use std::io;
@@ -260,9 +261,14 @@ impl Supervisor {
             cluster.name.clone(),
             "--write-out=json".to_owned(),
         ];
+        let env = vec![(ORIGINAL_CONFIG_VARIABLE, self.options.config_path.clone())];
         let context = ClusterContext {
             jobs,
-            program: Program { path: self.options.program.clone(), extra_args: extra_args.into() },
+            program: Program {
+                path: self.options.program.clone(),
+                extra_args: extra_args.into(),
+                env,
+            },
             agent: self.identity.clone(),
             records,
             archives: ArchiveOpener::new(

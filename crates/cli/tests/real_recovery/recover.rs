@@ -36,10 +36,6 @@ fn restores_from_archive_after_losing_all_disks() {
     let planned = scene.run(&["--dry-run", &scene.path("archive")]);
     assert!(told(&planned).contains("will be restored from the backup"), "{}", told(&planned));
     // Run the runbook's command, changing only how hosts are reached and adding `--yes`.
-    let name_host = |line: String, host: &Host| {
-        line.replacen("--host=127.0.0.1", &format!("--host={}", host.name), 1)
-    };
-    let typed = scene.hosts.iter().fold(typed, name_host);
     let mut command = pasted(&format!("{typed} --yes \"$@\""), scene.path("").as_ref());
     command.arg("bash").args(scene.hosts_reached_by());
     let text = done(command);

@@ -2,11 +2,14 @@
 
 use crate::deployment::named_endpoints;
 use crate::member::MemberOptions;
+use rekindle_config::LocalMember;
 use rekindle_ops::access::cluster::{env_var, etcdctl_var};
 use rekindle_ops::context::Context;
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::options::ConnectOptions;
 use rekindle_os::command::ShellCommand;
+use rekindle_os::hosts::{LOCAL_HOST, MemberHost, host_values, is_loopback};
+use rekindle_protocol::diagnostics::ORIGINAL_CONFIG_VARIABLE;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
@@ -30,7 +33,11 @@ pub(crate) fn config_flags(context: &Context) -> Vec<String> {
     let mut flags: Vec<_> =
         context.child_args().iter().map(|it| it.to_string_lossy().into_owned()).collect();
     if let Some(path) = flags.get_mut(1) {
-        *path = absolute(Path::new(path));
+        // The agent passes its private copy, which is named only if the user's file is unusable.
+        let cluster = context.cluster().map(|cluster| &*cluster.name);
+        let original = std::env::var_os(ORIGINAL_CONFIG_VARIABLE).map(PathBuf::from);
+        let original = original.filter(|file| context.with_config(file, cluster).is_ok());
+        *path = absolute(original.as_deref().unwrap_or(Path::new(path)));
     }
     flags
 }
@@ -121,30 +128,38 @@ pub(crate) fn endpoints_flag<'a>(
     (!endpoints.is_empty()).then(|| flag("endpoints", endpoints.join(",")))
 }
 
-/// The flags with which `recover` reaches the hosts that have these peer URLs, one for each member.
+/// The configured member, if the configuration implies that the cluster has no other: there is at
+/// most one endpoint, and no other host could reach the member.
+pub(crate) fn sole_member(context: &Context) -> Option<&LocalMember> {
+    let cluster = context.cluster().filter(|cluster| cluster.endpoints.len() <= 1)?;
+    cluster.member.as_ref().filter(|member| member.peer_urls.iter().all(|url| is_loopback(url)))
+}
+
+/// The flags with which `recover` on this host reaches the members with these names and peer URLs.
 pub(crate) fn host_flags<'a>(
     context: &Context,
-    peer_urls: impl Iterator<Item = &'a String>,
+    members: impl Iterator<Item = (&'a String, &'a Vec<String>)>,
 ) -> Vec<String> {
-    let mut flags: Vec<_> =
-        peer_urls.map(|url| flag("host", ssh_host(url).unwrap_or("HOST"))).collect();
-    if flags.is_empty() {
-        flags = ["HOST-1", "HOST-2", "HOST-3"].map(|host| flag("host", host)).into();
-    }
-    if context.cluster().is_some_and(|cluster| cluster.member.is_some()) {
+    let local = context.cluster().and_then(|cluster| cluster.member.as_ref());
+    let members: Vec<_> = members
+        .filter(|(_, urls)| !urls.is_empty())
+        .map(|(name, urls)| {
+            let is_local =
+                local.is_some_and(|it| it.peer_urls.iter().any(|url| urls.contains(url)));
+            MemberHost { name, urls, is_local }
+        })
+        .collect();
+    let hosts = if members.is_empty() && sole_member(context).is_none() {
+        let first = if local.is_some() { LOCAL_HOST } else { "HOST-1" };
+        [first, "HOST-2", "HOST-3"].map(str::to_owned).to_vec()
+    } else {
+        host_values(&members)
+    };
+    let mut flags: Vec<_> = hosts.iter().map(|host| flag("host", host)).collect();
+    if local.is_some() && !flags.is_empty() {
         // The remote shell removes the inner quotes, and the user's shell the outer ones.
         let remote = ShellCommand::new("rekindle").args(config_flags(context));
         flags.push(flag("remote-command", remote));
     }
     flags
-}
-
-/// Extracts the host from a URL, in the form that ssh accepts and cannot read as an option.
-fn ssh_host(url: &str) -> Option<&str> {
-    let (_, rest) = url.split_once("://")?;
-    let host = match rest.strip_prefix('[') {
-        Some(rest) => rest.split(']').next(),
-        None => rest.split([':', '/']).next(),
-    };
-    host.filter(|host| !host.is_empty() && !host.starts_with('-'))
 }

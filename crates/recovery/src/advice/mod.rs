@@ -126,8 +126,8 @@ impl Advisor<'_> {
             if self.local.is_some() && matches!(&**members, [only] if only.is_listed()) {
                 return command.args(member_flags(self.member));
             }
-            let peer_urls = members.iter().filter_map(|member| member.peer_urls.first());
-            command.args(host_flags(self.context, peer_urls))
+            let members = members.iter().map(|member| (&member.name, &member.peer_urls));
+            command.args(host_flags(self.context, members))
         };
         let from = |source: String| recover().location(source);
         Some(match name {

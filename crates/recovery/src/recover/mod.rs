@@ -37,6 +37,7 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::restore::{RESTART_ADVICE, RestoreOptions};
 use rekindle_ops::time;
 use rekindle_os::command::quote_for_display;
+use rekindle_os::hosts::LOCAL_HOST;
 use rekindle_protocol::exit::Code;
 use source::RecoveryBackup;
 use std::sync::OnceLock;
@@ -130,7 +131,7 @@ fn with_local_member(
     options: &RecoverOptions,
 ) -> Result<RecoverOptions, Failure> {
     let mut options = options.clone();
-    if options.hosts.is_empty() || options.hosts.iter().any(|host| host == transport::LOCAL_HOST) {
+    if options.hosts.is_empty() || options.hosts.iter().any(|host| host == LOCAL_HOST) {
         let local = options.member.resolve(context, &options.connect, "recover")?;
         local.print_source(context);
         options.connect = local.connect_options(context, &options.connect);

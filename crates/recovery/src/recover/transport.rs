@@ -12,6 +12,7 @@ use rekindle_ops::options::{ConnectOptions, LockMode, ReadKeyOptions, StorageOpt
 use rekindle_ops::restore::RestoreOptions;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::exec::shell_quote;
+use rekindle_os::hosts::LOCAL_HOST;
 use rekindle_protocol::diagnostics::{Decoder, Diagnostic};
 use rekindle_protocol::exit::Code;
 use serde::de::DeserializeOwned;
@@ -23,9 +24,6 @@ use std::time::Duration;
 
 /// The source argument of `on-host stage` that stands for the received database.
 pub const RECEIVED_SOURCE: &str = "-";
-
-/// The value of `--host` that stands for this host.
-pub(super) const LOCAL_HOST: &str = "here";
 
 /// Runs steps on one host.
 #[derive(Clone, Debug)]

@@ -6,11 +6,13 @@ use super::source::{ARCHIVE_PLACEHOLDER, ArchiveArgs};
 use super::{POINT_PLACEHOLDER, RunbookFacts};
 use crate::advice::flags::{
     access_flags, config_flags, effective_access, endpoints_flag, flag, host_flags, path_flag,
+    sole_member,
 };
 use rekindle_client::{MemberInfo, Role};
 use rekindle_config::LocalMember;
 use rekindle_ops::local_etcd::procedure::Procedure;
 use rekindle_os::command::ShellCommand;
+use rekindle_os::hosts::LOCAL_HOST;
 use std::fmt::Write;
 
 /// Default name of etcd's systemd unit.
@@ -75,7 +77,11 @@ impl RunbookFacts<'_> {
             None if self.discovered_unit().is_some() => {
                 add(&[], Vec::from_iter(self.selection_flag()));
             }
-            None if self.members.is_empty() => add(&[], described("NAME", "PEER-URL")),
+            None if self.members.is_empty() => {
+                for (name, urls) in self.assumed_members() {
+                    add(&[], described(&name, &urls.join(",")));
+                }
+            }
             None => {
                 for MemberInfo { name, peer_urls, client_urls, .. } in &self.members {
                     add(client_urls, described(name, &peer_urls.join(",")));
@@ -100,14 +106,23 @@ impl RunbookFacts<'_> {
 
     /// The instructions for recovering all members from one host.
     pub(super) fn recover_section(&self) -> String {
-        let peer_urls = self.members.iter().filter_map(|member| member.peer_urls.first());
-        let flags = [self.connection_flags(), host_flags(self.context, peer_urls)].concat();
+        let members = self.members.iter().map(|member| (&member.name, &member.peer_urls));
+        let hosts = host_flags(self.context, members);
+        let place = if hosts.is_empty() {
+            "the member's host"
+        } else if hosts.contains(&flag("host", LOCAL_HOST)) {
+            "the host that printed this runbook, which must reach the other members with ssh. On \
+             any other host, replace `here` with that host's address"
+        } else {
+            "a host that can reach all members with ssh"
+        };
+        let flags = [self.connection_flags(), hosts].concat();
         let needs = match self.manifest().is_some() || self.discovered_unit().is_some() {
             true => "Rekindle",
             false => "Rekindle and a configuration with its `member`, at the same path",
         };
         let mut text = format!(
-            "To recover with one command, run it on a host that can reach all members with ssh. \
+            "To recover with one command, run it on {place}. \
              Each host needs {needs}. The command inspects every disk, shows what will be lost, \
              and asks for confirmation:\n\n"
         );
@@ -128,6 +143,14 @@ impl RunbookFacts<'_> {
              command, restore host by host:\n\n"
         );
         text
+    }
+
+    /// The names and peer URLs to print if the member list is unknown: the configured member, and
+    /// placeholders if there may be others.
+    pub(super) fn assumed_members(&self) -> Vec<(String, Vec<String>)> {
+        let own = self.member().map(|member| (member.name.clone(), member.peer_urls.clone()));
+        let others = ("NAME".to_owned(), vec!["PEER-URL".to_owned()]);
+        own.into_iter().chain(sole_member(self.context).is_none().then_some(others)).collect()
     }
 
     /// The flag that selects the discovered unit, if a search alone might not find it.

@@ -8,7 +8,9 @@ mod tests;
 
 pub(crate) use source::default_procedure_values;
 
-use crate::advice::flags::{absolute, config_flags, endpoints_flag, etcdctl, flag, local_access};
+use crate::advice::flags::{
+    absolute, config_flags, endpoints_flag, etcdctl, flag, local_access, sole_member,
+};
 use crate::deployment::{named_endpoints, owner, related_etcd};
 use jiff::Timestamp;
 use markdown::{code, plain};
@@ -457,10 +459,15 @@ impl<'a> RunbookFacts<'a> {
             member.peer_urls.iter().map(move |url| format!("{name}={url}")).collect::<Vec<_>>()
         };
         let all: Vec<_> = self.members.iter().flat_map(of_member).collect();
-        match all.is_empty() {
-            true => flag("initial-cluster", format!("NAME=PEER-URL,...{BLANK}")),
-            false => flag("initial-cluster", all.join(",")),
+        if !all.is_empty() {
+            return flag("initial-cluster", all.join(","));
         }
+        let mut assumed = Vec::new();
+        for (name, urls) in self.assumed_members() {
+            assumed.extend(urls.iter().map(|url| format!("{name}={url}")));
+        }
+        assumed.extend(sole_member(self.context).is_none().then(|| format!("...{BLANK}")));
+        flag("initial-cluster", assumed.join(","))
     }
 
     /// The configuration's description of this host's member.
@@ -567,7 +574,8 @@ impl<'a> RunbookFacts<'a> {
             .map(|member| flags(&member.name, &member.peer_urls.join(",")))
             .collect();
         if all.is_empty() {
-            all.push(flags("NAME", "PEER-URL"));
+            let assumed = self.assumed_members();
+            all.extend(assumed.iter().map(|(name, urls)| flags(name, &urls.join(","))));
         }
         let mut step = "On each host, run the command with that member's name";
         if let Some(unit) = self.discovered_unit() {

@@ -59,7 +59,7 @@ fn commands_name_the_members_the_archive_and_the_configuration() {
     let root = directory.path().display();
     let recover = format!(
         "rekindle recover {root}/archive --config {root}/config.yaml --config-cluster prod \
-         --host=a.invalid --host=b.invalid \
+         --host=here --host=b.invalid \
          '--remote-command=rekindle --config {root}/config.yaml --config-cluster prod'\n"
     );
     let restore = format!(
@@ -84,6 +84,26 @@ fn missing_facts_become_placeholders_and_one_warning() {
     assert_eq!(events, [UiEvent::Warning(warning)]);
     for want in ["**This runbook is incomplete**", "--name=NAME", "--identity=IDENTITY-FILE"] {
         assert!(text.contains(want), "{want}\n{text}");
+    }
+}
+
+#[test]
+fn an_outage_runbook_uses_the_configured_member() {
+    let directory = tempfile::tempdir().unwrap();
+    let (text, _) = render(directory.path(), Vec::new());
+    for want in ["--host=here --host=HOST-2", "--name=a ", "=a=http://a.invalid:2380,NAME="] {
+        assert!(text.contains(want), "{want}\n{text}");
+    }
+    let path = directory.path().join("config.yaml");
+    let config = std::fs::read_to_string(&path).unwrap().replace("a.invalid", "localhost");
+    std::fs::write(&path, config).unwrap();
+    let (_, context) = RecordingUi::with_context(Answer::No);
+    let (context, options) = (context.with_config(&path, None).unwrap(), RunbookOptions::default());
+    let executable = Executable { path: String::new(), digest: String::new() };
+    let text = RunbookFacts::new(&context, &options).unwrap().render(&executable);
+    assert!(text.contains("--name=a --initial-cluster=a=http://localhost:2380 "), "{text}");
+    for unwanted in ["--name=NAME", "PEER-URL", "--host=", "--remote-command"] {
+        assert!(!text.contains(unwanted), "{unwanted}\n{text}");
     }
 }
 

@@ -323,7 +323,7 @@ fn run_daemon(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), F
     });
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let open: OpenArchive = Arc::new(open_pinned);
-    let own = Program { path: program.clone(), extra_args: Vec::new() };
+    let own = Program { path: program.clone(), extra_args: Vec::new(), env: Vec::new() };
     let run: http::CommandRunner =
         Arc::new(move |words| own.run(words, &StopSignal::default(), BROWSE_TIMEOUT, |_| ()));
     let agent = AgentOptions {
