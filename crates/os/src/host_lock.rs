@@ -13,7 +13,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 const SLOTS: usize = 32;
 
 /// A held lock, which is released when it is dropped. If this process may not create Unix sockets,
-/// locking always succeeds and excludes nobody.
+/// locking always succeeds and excludes no process.
 #[derive(Debug)]
 pub struct HostLock {
     _sockets: Vec<UnixDatagram>,

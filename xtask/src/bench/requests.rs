@@ -101,7 +101,7 @@ struct Reading {
     objects: Objects,
 }
 
-/// One etcd, its captures, and a MinIO that serves only them.
+/// One etcd, its captures, and a MinIO of their own.
 struct Deployment {
     writer: Background,
     standbys: Vec<Background>,

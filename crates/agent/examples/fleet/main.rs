@@ -25,7 +25,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 const MINUTES: i64 = 30 * 24 * 60;
-/// The flag that selects the default configuration, in which nobody signs in.
+/// The flag that selects the default configuration, which has no users.
 const NO_USERS: &str = "--no-users";
 const TOKEN: &str = "made-up-0123456789";
 const ACCESS: &str =

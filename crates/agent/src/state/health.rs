@@ -103,7 +103,7 @@ impl Health {
         (self.report, self.checked_at, self.failure) = (report, Some(now), None);
     }
 
-    /// The cause of the outage, if the last completed check found no member that serves requests.
+    /// The cause of the outage, if the last completed check found no healthy member.
     pub(crate) fn outage(&self) -> Option<&Finding> {
         let is_cause = |finding: &&Finding| matches!(&*finding.name, "NoQuorum" | "Unreached");
         self.report.findings.iter().find(is_cause)

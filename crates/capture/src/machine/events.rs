@@ -356,7 +356,7 @@ pub enum Action {
     DropSnapshot,
     /// Request each member's HashKV.
     RequestHashes {
-        /// Revisions of the compactions whose remembered hashes are wanted, newest first.
+        /// Revisions of the compactions to request remembered hashes for, newest first.
         compactions: Vec<Revision>,
     },
     /// Store the member hashes in an archive. They are known to belong to its timeline.

@@ -224,7 +224,7 @@ impl Advisor<'_> {
         named.map(|list| flag("endpoints", list))
     }
 
-    /// The endpoints of the voting members that serve. If none does, all known endpoints.
+    /// The endpoints of the healthy voting members. If there are none, all known endpoints.
     fn serving_endpoints(&self) -> Option<String> {
         let members = &self.observed.members;
         let serving = members.iter().filter(|it| it.is_voter && it.is_serving());
