@@ -1,6 +1,11 @@
-//! File permissions, reads of small files, and atomic file writes.
+//! File permissions, reads of small files, atomic file writes, and calls that network file systems
+//! answer differently from local ones.
 
-use std::fs::{File, Permissions};
+use crate::directory::{Directory, Owner, PartialFile, split};
+use rustix::io::Errno;
+use std::ffi::OsStr;
+use std::fs::{File, Metadata, Permissions};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -60,8 +65,9 @@ pub enum Durability {
 
 /// Replaces the file at `path` so that readers see the old or the new contents, never a mixture.
 ///
-/// The file gets `mode`, reduced by the umask. It is first written as `.NAME.RANDOM.part` in the same
-/// directory. The kubelet ignores names that start with a dot, so a manifest is never read twice.
+/// The file gets `mode`, reduced by the umask, and belongs to the owner of its directory. It is first
+/// written as `.NAME.RANDOM.part` in the same directory. The kubelet ignores names that start with a
+/// dot, so a manifest is never read twice.
 ///
 /// # Errors
 /// Any file system error. The temporary file is then removed.
@@ -71,24 +77,99 @@ pub fn write_atomic(
     mode: u32,
     durability: Durability,
 ) -> io::Result<()> {
-    let directory = path.parent().filter(|parent| *parent != Path::new(""));
-    let directory = directory.unwrap_or(Path::new("."));
-    let prefix = format!(".{}.", path.file_name().unwrap_or_default().display());
-    remove_leftovers(directory, &prefix);
-    let mut file = tempfile::Builder::new()
-        .prefix(&prefix)
-        .suffix(PARTIAL_SUFFIX)
-        .permissions(Permissions::from_mode(mode))
-        .tempfile_in(directory)?;
-    file.write_all(contents.as_ref())?;
-    if durability == Durability::Synced {
-        file.as_file().sync_all()?;
+    write_atomic_as(Owner::Directory, path, contents.as_ref(), mode, durability)
+}
+
+/// Like [`write_atomic`], but with a choice of the owner. Keys require [`Owner::Creator`].
+///
+/// # Errors
+/// As [`write_atomic`].
+pub fn write_atomic_as(
+    owner: Owner,
+    path: &Path,
+    contents: &[u8],
+    mode: u32,
+    durability: Durability,
+) -> io::Result<()> {
+    let (parent, name) = split(path)?;
+    let directory = match owner {
+        Owner::Directory => Directory::open(parent)?,
+        Owner::Creator => Directory::open_trusted(parent)?,
+    };
+    let prefix = format!(".{}.", name.display());
+    remove_leftovers(&directory, &path.with_file_name("."), &prefix);
+    let random = RandomState::new().hash_one(0) as u32;
+    let temporary = format!("{prefix}{random:08x}{PARTIAL_SUFFIX}");
+    let mut file = PartialFile::create(directory, temporary.into(), mode, owner)?;
+    file.write_all(contents)?;
+    file.publish(name, durability)
+}
+
+/// Closes a file. Unlike dropping it, this reports a failure: some network file systems upload a
+/// file only when it is closed.
+///
+/// # Errors
+/// The file's data was not stored.
+pub fn close(file: File) -> io::Result<()> {
+    Ok(nix::unistd::close(file)?)
+}
+
+/// Whether the file system does not implement a call, such as a lock or a change of mode.
+#[must_use]
+pub fn is_unsupported(error: &io::Error) -> bool {
+    let codes = [Errno::NOSYS, Errno::OPNOTSUPP, Errno::INVAL, Errno::NOLCK];
+    Errno::from_io_error(error).is_some_and(|code| codes.contains(&code))
+}
+
+/// Treats a call that the file system does not implement as successful.
+///
+/// # Errors
+/// The call failed for another reason.
+pub fn ignore_unsupported(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if is_unsupported(&error) => Ok(()),
+        result => result,
     }
-    file.persist(path)?;
-    match durability {
-        Durability::Synced => File::open(directory)?.sync_all(),
-        Durability::Cached => Ok(()),
+}
+
+/// Sets the mode of a new file or directory, unless the mount fixes all modes.
+///
+/// # Errors
+/// Any other file system error.
+pub fn set_mode(created: &File, mode: u32) -> io::Result<()> {
+    if created.metadata()?.permissions().mode() & 0o7777 == mode {
+        return Ok(());
     }
+    match created.set_permissions(Permissions::from_mode(mode)) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        changed => ignore_unsupported(changed),
+    }
+}
+
+/// The metadata of a file, following links. `None` if nothing has this name.
+///
+/// # Errors
+/// The file cannot be inspected, or is a link to a missing file, whose disk may be unmounted.
+pub fn metadata_if_exists(path: &Path) -> io::Result<Option<Metadata>> {
+    match path.metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => match path.read_link() {
+            Ok(target) => {
+                let message = format!("the link's target {} does not exist", target.display());
+                Err(io::Error::other(message))
+            }
+            Err(_) => Ok(None),
+        },
+        found => found.map(Some),
+    }
+}
+
+/// Whether a directory of this name belongs to the file system or its server, such as `lost+found`,
+/// `.snapshot`, `@eaDir` or `#recycle`. It may be unreadable, or hold old copies of its parent.
+#[must_use]
+pub fn is_system_directory(name: &OsStr) -> bool {
+    name.as_encoded_bytes().first().is_some_and(|first| b".@#$".contains(first))
+        || name == "lost+found"
+        || name == "System Volume Information"
 }
 
 /// Renames a file, unless `to` exists. The check is atomic if the file system has `RENAME_NOREPLACE`
@@ -98,7 +179,6 @@ pub fn write_atomic(
 /// [`io::ErrorKind::AlreadyExists`], or any file system error.
 pub fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
     use rustix::fs::{CWD, RenameFlags, renameat_with};
-    use rustix::io::Errno;
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => {}
         renamed => return Ok(renamed?),
@@ -121,14 +201,14 @@ pub fn is_partial(path: &Path) -> bool {
 }
 
 /// Removes the temporary files that killed processes have left for one target. Errors are ignored.
-fn remove_leftovers(directory: &Path, prefix: &str) {
-    for entry in directory.read_dir().into_iter().flatten().flatten() {
+fn remove_leftovers(directory: &Directory, path: &Path, prefix: &str) {
+    for entry in path.read_dir().into_iter().flatten().flatten() {
         let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
         if entry.file_name().to_string_lossy().starts_with(prefix)
             && is_partial(&entry.path())
             && age().is_some_and(|age| age > LEFTOVER_AGE)
         {
-            let _ = std::fs::remove_file(entry.path());
+            let _ = directory.remove_file(&entry.file_name());
         }
     }
 }

@@ -1,9 +1,11 @@
 //! Operating system helpers that several crates share: child processes, thread priority, panics,
-//! suggested commands, terminal escaping, PATH lookup, atomic file writes, a host-wide lock and backoff.
+//! suggested commands, terminal escaping, PATH lookup, file creation and ownership, a host-wide lock
+//! and backoff.
 
 pub mod backoff;
 pub mod child;
 pub mod command;
+pub mod directory;
 pub mod exec;
 pub mod fs;
 pub mod host_lock;
@@ -11,4 +13,5 @@ pub mod hosts;
 pub mod panics;
 pub mod priority;
 pub mod text;
+pub mod user;
 pub mod watchdog;

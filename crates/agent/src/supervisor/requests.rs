@@ -3,13 +3,13 @@
 
 use crate::jobs::records::Record;
 use jiff::Timestamp;
+use rekindle_os::directory::Directory;
+use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::pause::{PAUSE_FILE, Pause};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::fs::DirBuilder;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -22,7 +22,7 @@ const STALE_FILE_AGE: Duration = Duration::from_secs(24 * 3600);
 /// # Errors
 /// Fails if the pause file cannot be written.
 pub fn pause(state: &Path, pause: &Pause) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(state)?;
+    Directory::create(state)?;
     write_json(&state.join(PAUSE_FILE), pause)
 }
 
@@ -38,24 +38,11 @@ pub fn resume(state: &Path) -> io::Result<bool> {
 }
 
 fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let part = path.with_extension("part");
-    std::fs::write(&part, serde_json::to_vec(value)?)?;
-    let state = path.parent().unwrap_or(Path::new("/"));
-    copy_owner(&part, state)?;
-    std::fs::rename(&part, path)
+    write_atomic(path, serde_json::to_vec(value)?, 0o666, Durability::Cached)
 }
 
 fn read_json<T: DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_slice(&std::fs::read(path).ok()?).ok()
-}
-
-/// If running as root, gives `path` the owner of `like`, so that an unprivileged agent can read it.
-fn copy_owner(path: &Path, like: &Path) -> io::Result<()> {
-    if !rustix::process::geteuid().is_root() {
-        return Ok(());
-    }
-    let owner = std::fs::metadata(like)?;
-    std::os::unix::fs::chown(path, Some(owner.uid()), Some(owner.gid()))
 }
 
 /// A request to run a job now.
@@ -155,8 +142,7 @@ impl JobRequest {
 
     fn submit_as(&self, state: &Path, name: &str) -> io::Result<PathBuf> {
         let directory = state.join(REQUESTS_DIR);
-        DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-        copy_owner(&directory, state)?;
+        Directory::create(&directory)?;
         let path = directory.join(name).with_extension("json");
         write_json(&path, self)?;
         Ok(path.with_extension("done"))
@@ -196,24 +182,6 @@ mod tests {
         assert_eq!(Pause::read(state, at(10)), None);
         std::fs::write(state.join(PAUSE_FILE), "{").unwrap();
         assert_eq!(Pause::read(state, at(10)), None);
-    }
-
-    /// Root makes the request, and the agent runs as another user.
-    #[test]
-    fn root_request_is_owned_by_state_dir_owner() {
-        if !rustix::process::geteuid().is_root() {
-            return;
-        }
-        let directory = tempfile::tempdir().unwrap();
-        let state = directory.path();
-        std::os::unix::fs::chown(state, Some(12), Some(34)).unwrap();
-        backup(2).submit(state).unwrap();
-        pause(state, &Pause { reason: "upgrade".to_owned(), until: None }).unwrap();
-        let (path, _) = RequestQueue::new(state).oldest_matching(|_| true).unwrap();
-        for path in [&*state.join(PAUSE_FILE), &*state.join(REQUESTS_DIR), &*path] {
-            let found = std::fs::metadata(path).unwrap();
-            assert_eq!((found.uid(), found.gid()), (12, 34), "{}", path.display());
-        }
     }
 
     /// A client that does not wait never collects its reply.

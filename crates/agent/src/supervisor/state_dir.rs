@@ -2,10 +2,11 @@
 
 use crate::jobs::records::REMOTE_RECORDS_DIR;
 use crate::supervisor::Error;
+use rekindle_os::directory::{Directory, open_lock_file};
 use rekindle_os::fs::{Durability, write_atomic};
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
@@ -67,7 +68,7 @@ impl StateDir {
         save_config(&self.path, &self.config_text)?;
         if read_agent_id(&self.path).is_none() {
             let path = self.path.join(AGENT_ID_FILE);
-            std::fs::write(&path, format!("{}\n", self.agent_id))
+            write_atomic(&path, format!("{}\n", self.agent_id), 0o666, Durability::Cached)
                 .map_err(state_error("writing", &path))?;
         }
         self.is_complete = true;
@@ -126,14 +127,12 @@ pub(super) fn make_cluster_directory(path: &Path) -> Result<(), Error> {
 }
 
 fn make_directory(path: &Path) -> Result<(), Error> {
-    let mut builder = DirBuilder::new();
-    builder.recursive(true).mode(0o700).create(path).map_err(state_error("creating", path))
+    Directory::create(path).map(drop).map_err(state_error("creating", path))
 }
 
 fn lock(state: &Path) -> Result<File, Error> {
     let path = state.join("agent.lock");
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
+    let file = open_lock_file(&path);
     // A file on a read-only disk can still be locked.
     let file = file.or_else(|error| File::open(&path).map_err(|_| error));
     let file = file.map_err(state_error("opening", &path))?;

@@ -10,10 +10,11 @@ use crate::error::Error;
 use crate::format::header::Moment;
 use crate::format::{ArchiveId, ObjectId, TimelineId};
 use rekindle_etcd::{ClusterId, Revision};
+use rekindle_os::directory::open_lock_file;
+use rekindle_os::fs::{Durability, write_atomic};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fs::{DirBuilder, File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// Extension of the file that names the archive timeline that this journal is written to.
@@ -53,13 +54,8 @@ impl Journal {
     /// # Errors
     /// [`Error::Spool`].
     pub fn open(directory: &Path, max_bytes: u64, now: Moment) -> Result<Self, Error> {
-        let failed = |error: io::Error| spool_error(directory, &error);
-        let mut builder = DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(directory).map_err(failed)?;
         let path = directory.join("lock");
-        let mut options = OpenOptions::new();
-        let lock = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
-        let lock = lock.map_err(|error| spool_error(&path, &error))?;
+        let lock = open_lock_file(&path).map_err(|error| spool_error(&path, &error))?;
         if lock.try_lock().is_err() {
             let cause =
                 "the journal is locked by another capture process on this host, which is running \
@@ -295,15 +291,10 @@ impl Journal {
     /// free enough space, the file is removed. A restarted capture then lacks this state and takes
     /// a base backup.
     fn write_state_file(&mut self, path: &Path, bytes: &[u8]) -> Result<(), Error> {
-        let part = path.with_extension("part");
         loop {
-            let written = std::fs::write(&part, bytes).and_then(|()| std::fs::rename(&part, path));
-            match written {
+            match write_small(path, bytes) {
                 Err(error) if is_disk_full(&error) && self.has_files() => self.evict_oldest()?,
-                Err(error) if is_disk_full(&error) => {
-                    remove_if_exists(&part)?;
-                    return remove_if_exists(path);
-                }
+                Err(error) if is_disk_full(&error) => return remove_if_exists(path),
                 written => return written.map_err(|error| spool_error(path, &error)),
             }
         }
@@ -325,7 +316,8 @@ impl Journal {
             return Ok(id);
         }
         let id = object::random_id()?;
-        std::fs::write(&path, format!("{id}\n")).map_err(|error| spool_error(&path, &error))?;
+        write_small(&path, format!("{id}\n").as_bytes())
+            .map_err(|error| spool_error(&path, &error))?;
         Ok(id)
     }
 
@@ -501,7 +493,9 @@ impl Journal {
         small.extend([WRITER_FILE, AUTH_FILE].map(|name| self.directory.join(name)));
         for path in small.iter().filter(|path| path.exists()) {
             let to = directory.join(path.file_name().unwrap_or_default());
-            std::fs::copy(path, &to).map_err(|error| spool_error(&to, &error))?;
+            std::fs::read(path)
+                .and_then(|bytes| write_small(&to, &bytes))
+                .map_err(|error| spool_error(&to, &error))?;
         }
         Ok(next)
     }
@@ -632,4 +626,8 @@ impl JournalView {
         let ends = pieces.first().map(|kept| kept.first).zip(pieces.last().map(|kept| kept.last));
         if goes_on && ends == Some((first, last)) { pieces } else { &[] }
     }
+}
+
+fn write_small(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    write_atomic(path, bytes, 0o600, Durability::Cached)
 }

@@ -26,9 +26,9 @@ use crate::format::run::RunIndex;
 use crate::format::{DIGEST_LEN, DigestDomain, FormatError, segment};
 use crate::log::segment_builder::{PendingSegment, SourceMember};
 use rekindle_etcd::{ClusterId, MemberId, RaftTerm, RecordKey, Revision};
-use std::fs::{File, OpenOptions};
+use rekindle_os::directory::recreate_file;
+use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -101,9 +101,7 @@ impl JournalEntry {
         // Write the content without copying it: it may be many megabytes, and capture is blocked
         // meanwhile.
         let parts: [&[u8]; 3] = [&head, &pending.content, &digest];
-        let _ = std::fs::remove_file(&path);
-        let mut options = OpenOptions::new();
-        let file = options.write(true).create_new(true).mode(0o600).open(&path);
+        let file = recreate_file(&path);
         // The file is not synced: changes lost in a crash are recovered from a snapshot. See
         // [`JournalEntry::sync`].
         let write = |mut file: File| parts.iter().try_for_each(|part| file.write_all(part));

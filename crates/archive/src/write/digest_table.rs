@@ -26,9 +26,9 @@ use crate::format::filter::KeyHash;
 use crate::format::{DIGEST_LEN, DigestDomain, FormatError, Hasher};
 use crate::log::digest_row::{DigestRow, HASH_KEY_LEN, VALUE_HASH_LEN, ValueHasher};
 use rekindle_etcd::Revision;
-use std::fs::{File, OpenOptions};
+use rekindle_os::directory::{Directory, recreate_file};
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 const MAGIC: &[u8; 16] = b"rekindle table 2";
@@ -54,12 +54,9 @@ impl TableWriter {
         let failed = |error| spool_error(path, &error);
         let part = temp_path(path);
         if let Some(folder) = path.parent() {
-            std::fs::create_dir_all(folder).map_err(failed)?;
+            Directory::create(folder).map_err(failed)?;
         }
-        // A file left by a killed process may have other permissions.
-        let _ = std::fs::remove_file(&part);
-        let mut options = OpenOptions::new();
-        let file = options.write(true).create_new(true).mode(0o600).open(&part).map_err(failed)?;
+        let file = recreate_file(&part).map_err(failed)?;
         let mut table = Self {
             path: path.to_owned(),
             file: BufWriter::with_capacity(BUFFER_BYTES, file),

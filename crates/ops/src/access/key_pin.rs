@@ -11,11 +11,11 @@ use crate::context::Context;
 use crate::error::Failure;
 use rekindle_archive::format::Fingerprint;
 use rekindle_archive::{Archive, Location};
+use rekindle_os::directory::Directory;
 use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 const PIN_FORMAT_VERSION: u64 = 1;
@@ -125,8 +125,7 @@ impl KeyPin {
         }
         let path = self.directory.join(format!("{}.pin", self.archive_id));
         let failure = |error| Failure::io("writing", &path, &error);
-        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory);
-        made.map_err(failure)?;
+        Directory::create(&self.directory).map_err(failure)?;
         let text = json!({
             "format": PIN_FORMAT_VERSION,
             "archive": self.archive_id,

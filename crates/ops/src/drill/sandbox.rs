@@ -3,11 +3,11 @@
 use crate::access::spool::Spool;
 use crate::error::Failure;
 use rekindle_os::child::command_tied_to_parent;
+use rekindle_os::directory::{Directory, open_lock_file};
 use rekindle_protocol::exit::Code;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
 use std::net::TcpListener;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
@@ -34,18 +34,18 @@ pub(super) struct DrillDirectory {
 impl DrillDirectory {
     /// Locks and creates the directory, removing anything that an interrupted drill left.
     pub(super) fn new(spool: &Spool) -> Result<Self, Failure> {
-        let directory = spool.file.clone();
         let parent = spool.directory();
-        std::fs::create_dir_all(parent).map_err(|error| Failure::io("creating", parent, &error))?;
-        let path = directory.with_extension("lock");
-        let mut options = OpenOptions::new();
-        let lock = options.write(true).create(true).truncate(false).mode(0o600).open(&path);
-        let lock = lock.map_err(|error| Failure::io("opening", &path, &error))?;
+        let path = spool.file.with_extension("lock");
+        let lock = open_lock_file(&path).map_err(|error| Failure::io("opening", &path, &error))?;
         if lock.try_lock().is_err() {
             let message = format!("another drill is already running in {}", parent.display());
             return Err(Failure::new(Code::Transient, message));
         }
-        let this = Self { directory, _lock: lock };
+        // The directory holds decrypted data, so it stays with its creator.
+        let name = spool.file.file_name().unwrap_or_default();
+        let name = Directory::open(parent).and_then(|parent| parent.private_name(name));
+        let name = name.map_err(|error| Failure::io("inspecting", parent, &error))?;
+        let this = Self { directory: parent.join(name), _lock: lock };
         this.clear().map_err(|error| Failure::io("removing", &this.directory, &error))?;
         let made = std::fs::create_dir(&this.directory);
         made.map_err(|error| Failure::io("creating", &this.directory, &error))?;

@@ -19,6 +19,7 @@ use jiff::Timestamp;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, HostFilesEntry};
 use rekindle_etcd::digest::SnapshotDigest;
+use rekindle_os::directory::Directory;
 use rekindle_os::fs::{Durability, set_private_umask, write_atomic};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::host_files::Certificate;
@@ -147,12 +148,7 @@ impl LastSaveRecord {
 
     fn write(&self, archive: &Archive, digest: &str, at: Moment) -> Result<(), Failure> {
         let failure = |error| Failure::io("writing", &self.path, &error);
-
-        let made = self.path.parent().map_or(Ok(()), |parent| {
-            use std::os::unix::fs::DirBuilderExt;
-            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(parent)
-        });
-        made.map_err(failure)?;
+        self.path.parent().map(Directory::create).transpose().map_err(failure)?;
         let fingerprint = archive.fingerprint().to_string();
         let text = json!({
             "digest": digest, "host": self.host, "at": at.0, "fingerprint": fingerprint,

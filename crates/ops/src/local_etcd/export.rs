@@ -9,7 +9,8 @@ use super::model::{ClientSettings, LocalEtcd, Supervisor};
 use super::search::search;
 use super::settings::{HostPath, SettingSource, Settings};
 use crate::error::Failure;
-use rekindle_os::fs::{Durability, write_atomic};
+use rekindle_os::directory::Owner;
+use rekindle_os::fs::{Durability, write_atomic_as};
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -92,7 +93,7 @@ fn write_if_changed(path: &Path, text: &str) -> Result<(), Failure> {
     if std::fs::read(path).is_ok_and(|old| old == text.as_bytes()) {
         return Ok(());
     }
-    write_atomic(path, text, 0o600, Durability::Cached)
+    write_atomic_as(Owner::Creator, path, text.as_bytes(), 0o600, Durability::Cached)
         .map_err(|error| Failure::io("writing", path, &error))
 }
 

@@ -5,6 +5,7 @@
 use crate::access::mounts::{mount_points, unescape};
 use crate::context::Context;
 use crate::error::Failure;
+use rekindle_os::directory::Directory;
 use rekindle_os::fs::{Durability, write_atomic};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -90,7 +91,7 @@ fn remember_with(spool: &Path, file: &Path, device: DeviceLookup<'_>) -> io::Res
     };
     let lines = known.iter().map(PathBuf::as_path).chain([mount]);
     let text: String = lines.map(|mount| format!("{}\n", mount.display())).collect();
-    fs::create_dir_all(spool)?;
+    Directory::create(spool)?;
     write_atomic(&spool.join(MOUNTS_FILE), text, 0o666, Durability::Cached)
 }
 

@@ -10,10 +10,11 @@ use crate::context::Context;
 use crate::error::Failure;
 use rekindle_archive::{Location, ObjectReader, Traffic};
 use rekindle_datadir::FileSource;
+use rekindle_os::directory::Directory;
 use rekindle_protocol::exit::Code;
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -46,8 +47,7 @@ pub(crate) fn fetch(
 /// Creates an unlinked file with mode 0600, which disappears when it is closed.
 pub(crate) fn unnamed_file(spool: &Spool) -> Result<File, Failure> {
     let directory = spool.directory();
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-    made.map_err(|error| Failure::io("creating", directory, &error))?;
+    Directory::create(directory).map_err(|error| Failure::io("creating", directory, &error))?;
     let failed = |error| Failure::io("creating", &spool.file, &error);
     // A file of this name can only be left over from a killed process that had the same ID.
     let _ = std::fs::remove_file(&spool.file);

@@ -1,7 +1,8 @@
 //! Edits files temporarily. A record that is written first lets a later run restore them.
 
 use super::{HostError, io_error};
-use rekindle_os::fs::{Durability, write_atomic};
+use rekindle_os::directory::Owner;
+use rekindle_os::fs::{Durability, write_atomic_as};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
@@ -24,7 +25,7 @@ pub(super) fn apply(record: &Path, files: &BTreeMap<PathBuf, String>) -> Result<
     }
     let json = serde_json::to_vec(&edits).map_err(std::io::Error::from);
     // The files may hold secrets.
-    json.and_then(|json| write_atomic(record, json, 0o600, Durability::Synced))
+    json.and_then(|json| write_atomic_as(Owner::Creator, record, &json, 0o600, Durability::Synced))
         .map_err(io_error("writing", record))?;
     edits.iter().try_for_each(|edit| replace(&edit.path, &edit.edited))
 }

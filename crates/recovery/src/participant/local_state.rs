@@ -112,10 +112,9 @@ pub(super) fn open_action_lock(context: &Context) -> Result<File, Failure> {
 }
 
 fn open_lock_file(context: &Context, name: &str) -> Result<File, Failure> {
-    let directory = state_dir(context)?;
-    let path = directory.join(name);
-    let created = std::fs::create_dir_all(&directory).and_then(|()| File::create(&path));
-    created.map_err(|error| Failure::io("opening", &path, &error))
+    let path = state_dir(context)?.join(name);
+    rekindle_os::directory::open_lock_file(&path)
+        .map_err(|error| Failure::io("opening", &path, &error))
 }
 
 /// The kernel's ID of the current boot. Empty if it cannot be read.

@@ -23,7 +23,8 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
 use rekindle_ops::restore::{RestoreOptions, restore};
-use rekindle_os::fs::{Durability, write_atomic};
+use rekindle_os::directory::Owner;
+use rekindle_os::fs::{Durability, write_atomic_as};
 use rekindle_protocol::exit::Code;
 use rendezvous::{CandidateArchives, NewestPoint, Rendezvous};
 use std::path::{Path, PathBuf};
@@ -351,7 +352,11 @@ fn write_environment(
 ) -> Result<(), Failure> {
     let line = |(flag, value): &(&str, String)| format!("{}={value}\n", env_var_name(flag));
     let text: String = settings.iter().map(line).collect();
-    let Err(error) = write_atomic(path, text, 0o666, Durability::Synced) else { return Ok(()) };
+    let Err(error) =
+        write_atomic_as(Owner::Creator, path, text.as_bytes(), 0o666, Durability::Synced)
+    else {
+        return Ok(());
+    };
     let failure = Failure::io("writing", path, &error);
     if settings.is_empty() {
         // A member with data ignores the settings that the file may still hold.

@@ -16,9 +16,10 @@ use rekindle_ops::storage_check::{check_for_archive, ensure_empty};
 use rekindle_ops::text;
 use rekindle_ops::time::now;
 use rekindle_os::command::ShellCommand;
+use rekindle_os::directory::Directory;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 /// Create an empty archive.
@@ -86,8 +87,12 @@ pub(super) fn create_store(
     storage: &StorageOptions,
 ) -> Result<Store, Failure> {
     if let Location::Directory(path) = location {
-        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-        made.map_err(|error| Failure::io("creating", path, &error))?;
+        // The user has named this path, so links in its existing part are followed.
+        let existing = path.ancestors().find(|path| path.exists()).unwrap_or(Path::new(""));
+        let missing = path.strip_prefix(existing).unwrap_or(path);
+        Directory::open_trusted(existing)
+            .and_then(|directory| directory.create_below(missing, 0o700))
+            .map_err(|error| Failure::io("creating", path, &error))?;
     }
     storage.open(context, location)
 }

@@ -16,7 +16,8 @@ use rekindle_ops::configured;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::{EXPORT_FILE, EXPORT_VAR};
-use rekindle_os::fs::{Durability, write_atomic};
+use rekindle_os::directory::Owner;
+use rekindle_os::fs::{Durability, write_atomic_as};
 use rustix::process::{Signal, getpid, kill_process};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -150,7 +151,7 @@ fn write_if_changed(path: &Path, value: &[u8]) -> io::Result<bool> {
     if fs::read(path).is_ok_and(|old| old == value) {
         return Ok(false);
     }
-    write_atomic(path, value, 0o600, Durability::Synced)?;
+    write_atomic_as(Owner::Creator, path, value, 0o600, Durability::Synced)?;
     Ok(true)
 }
 

@@ -16,9 +16,8 @@ use rekindle_archive::{Archive, Store};
 use rekindle_etcd::ClusterId;
 use rekindle_etcd::restore::UNKNOWN_LEASE_S;
 use rekindle_import::{ChainError, SnapshotChain, SnapshotKind, SnapshotName};
+use rekindle_os::directory::Directory;
 use rekindle_protocol::exit::Code;
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tempfile::TempDir;
@@ -41,9 +40,9 @@ pub(super) fn import_for_restore(
     let set = choose_chain(context, objects, point)?;
     let shared_spool = Spool::new(context, spool, "import.db")?;
     let parent = shared_spool.directory();
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(parent);
-    made.map_err(|error| Failure::io("creating", parent, &error))?;
-    let directory = tempfile::Builder::new().prefix("import-").tempdir_in(parent);
+    let name = Directory::create(parent).and_then(|spool| spool.private_name("".as_ref()));
+    let suffix = name.map_err(|error| Failure::io("creating", parent, &error))?;
+    let directory = tempfile::Builder::new().prefix("import-").suffix(&suffix).tempdir_in(parent);
     let directory =
         directory.map_err(|error| Failure::io("creating a directory in", parent, &error))?;
     // Use a private spool, because other commands have no use for this import's files.
