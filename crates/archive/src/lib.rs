@@ -55,7 +55,7 @@ pub use log::{
     LivenessWriter, LogEnd, LogWriter, MergeJob, MergeScheduler, Merger, PendingSegment,
     SegmentBuilder, SourceMember, WatchedPeriod, WriterActivity, WrittenSegment,
 };
-pub use names::Epoch;
+pub use names::{Epoch, is_archive_folder};
 pub use plan::entry::BaseEntry;
 pub use prune::{
     PrunePlan, PruneRequest, PruneSummary, RetentionPolicy, RetentionReason, plan_prune, store_time,

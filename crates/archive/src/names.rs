@@ -31,6 +31,23 @@ pub(crate) const KEYS: &str = "keys";
 /// The directory of the timelines.
 pub(crate) const TIMELINES: &str = "timelines";
 
+/// Whether an archive stores objects in or below this folder, which is relative to its root.
+#[must_use]
+pub fn is_archive_folder(folder: &str) -> bool {
+    let parts: Vec<_> = folder.split('/').collect();
+    match parts[..] {
+        [KEYS | PRUNE | VERIFIED | HOSTS | TIMELINES | "probe"] | [HOSTS, _] => true,
+        [TIMELINES, id, ref below @ ..] if TimelineId::parse(id).is_some() => match below {
+            [] | ["bases" | "log" | "packs" | "witnesses" | "writers"] => true,
+            ["log", level] => level.parse::<u8>().is_ok(),
+            _ => false,
+        },
+        // Job runs of agents, and the statements of automatic recovery.
+        ["records" | "recovery", ..] => true,
+        _ => false,
+    }
+}
+
 pub(crate) fn public_keys(generation: Generation) -> String {
     format!("{KEYS}/{:020}.json", generation.0)
 }

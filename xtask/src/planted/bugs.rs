@@ -34,8 +34,8 @@ pub const BUGS: &[Bug] = &[
     Bug {
         name: "archive writes are not synced",
         file: "crates/archive/src/store/mod.rs",
-        right: "        Self::in_directory(path, true)",
-        wrong: "        Self::in_directory(path, false)",
+        right: "        Self::in_directory(path, Durability::Synced)",
+        wrong: "        Self::in_directory(path, Durability::Cached)",
         tests: ARCHIVE_AND_UNIT,
     },
     Bug {

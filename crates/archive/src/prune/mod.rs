@@ -33,7 +33,6 @@ use crate::read::read_base;
 use crate::store::{ListedObject, Store, StoreError, StoreErrorKind};
 use state::{PartsByBase, PruneState};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 /// The maximum time by which the pruning host's clock may be ahead of the store's, in milliseconds.
@@ -271,7 +270,7 @@ impl PrunePlan {
             write_mark(archive, fresh, false, request.now)?;
         }
         for file in staged(archive, &request)? {
-            archive.store().remove_staged(&file)?;
+            archive.store().remove(&file)?;
             done.staged += 1;
         }
         Ok(done)
@@ -372,7 +371,7 @@ fn restores_same_data(
 
 /// The unfinished files older than the grace period, by file modification time. No save takes that
 /// long.
-fn staged(archive: &Archive, request: &PruneRequest) -> Result<Vec<PathBuf>, Error> {
+fn staged(archive: &Archive, request: &PruneRequest) -> Result<Vec<String>, Error> {
     let grace = Duration::from_millis(request.grace_ms.unsigned_abs());
     let before = SystemTime::now().checked_sub(grace);
     Ok(archive.store().list_staged(before.unwrap_or(SystemTime::UNIX_EPOCH))?)

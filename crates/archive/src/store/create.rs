@@ -19,15 +19,7 @@ use super::keys::object_path;
 use super::{Store, StoreError, StoreErrorKind, StoreInner, chunked_payload};
 use crate::names;
 use bytes::Bytes;
-use object_store::local::LocalFileSystem;
-use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutMode};
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use rustix::io::Errno;
-use std::error::Error as StdError;
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::sync::atomic::Ordering;
 
 impl Store {
     /// Turns single-writer mode on or off. A new archive records the mode of its store, and opening
@@ -50,26 +42,22 @@ impl StoreInner {
     /// Writes an object, or fails with [`StoreErrorKind::Exists`].
     pub(super) async fn put_new(&self, name: &str, bytes: &Bytes) -> Result<(), StoreError> {
         let path = object_path(name);
-        let written = match self.is_single_writer {
-            true => {
-                self.ensure_absent(name).await?;
-                self.store.put(&path, chunked_payload(bytes)).await.map(drop)
-            }
-            false => self.put_if_absent(&path, bytes).await,
-        };
-        written.map_err(|error| {
+        let payload = chunked_payload(bytes);
+        if self.is_single_writer {
+            self.ensure_absent(name).await?;
+            let written = self.store.put(&path, payload).await;
+            return written.map(drop).map_err(|error| self.error("creating", name, &error));
+        }
+        let written = self.store.put_opts(&path, payload, PutMode::Create.into()).await;
+        written.map(drop).map_err(|error| {
             let fault = self.error("creating", name, &error);
-            let missing = match &self.root {
-                _ if self.is_single_writer => None,
-                Some(_) if has_errno(&error, &[Errno::INVAL, Errno::NOSYS, Errno::OPNOTSUPP]) => {
-                    Some("the file system supports neither hard links nor RENAME_NOREPLACE")
-                }
-                None if fault.kind == StoreErrorKind::Unsupported => {
-                    Some("the storage rejected a conditional write (If-None-Match)")
-                }
-                _ => None,
+            if fault.kind != StoreErrorKind::Unsupported {
+                return fault;
+            }
+            let missing = match self.root {
+                Some(_) => "the file system supports neither hard links nor RENAME_NOREPLACE",
+                None => "the storage rejected a conditional write (If-None-Match)",
             };
-            let Some(missing) = missing else { return fault };
             let cause = format!("{missing}: {}", fault.cause);
             StoreError { kind: StoreErrorKind::NoConditionalWrites, cause, ..fault }
         })
@@ -92,61 +80,6 @@ impl StoreInner {
             }),
         }
     }
-
-    async fn put_if_absent(&self, path: &Path, bytes: &Bytes) -> object_store::Result<()> {
-        let put = || self.store.put_opts(path, chunked_payload(bytes), PutMode::Create.into());
-        let Some(root) = &self.root else { return put().await.map(drop) };
-        // In a directory, `object_store` names the new file with link(2).
-        if !self.lacks_hard_links.load(Ordering::Relaxed) {
-            let refusals = [Errno::PERM, Errno::ACCESS, Errno::OPNOTSUPP, Errno::NOSYS];
-            match put().await {
-                Err(error) if has_errno(&error, &refusals) => {}
-                linked => return linked.map(drop),
-            }
-        }
-        let file = LocalFileSystem::new_with_prefix(root.path())?.path_to_filesystem(path)?;
-        let bytes = bytes.clone();
-        match tokio::task::spawn_blocking(move || create_by_rename(&file, &bytes)).await? {
-            Ok(()) => {
-                self.lacks_hard_links.store(true, Ordering::Relaxed);
-                Ok(())
-            }
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                let (path, source) = (path.to_string(), error.into());
-                Err(object_store::Error::AlreadyExists { path, source })
-            }
-            Err(error) => {
-                Err(object_store::Error::Generic { store: "LocalFileSystem", source: error.into() })
-            }
-        }
-    }
-}
-
-/// Whether a system call that failed with one of `codes` caused the error.
-fn has_errno(error: &(dyn StdError + 'static), codes: &[Errno]) -> bool {
-    std::iter::successors(Some(error), |&layer| layer.source())
-        .filter_map(|layer| Errno::from_io_error(layer.downcast_ref()?))
-        .any(|code| codes.contains(&code))
-}
-
-/// Creates a file durably and atomically without a hard link. Fails if the file exists.
-fn create_by_rename(path: &std::path::Path, bytes: &[u8]) -> io::Result<()> {
-    let folder = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
-    let new_folders = folder.ancestors().take_while(|folder| !folder.exists()).count();
-    fs::create_dir_all(folder)?;
-    // Listings omit `NAME#NUMBER`, and `prune` removes such leftovers.
-    let mut staged = path.as_os_str().to_owned();
-    staged.push(format!("#{}", getrandom::u32().map_err(|it| io::Error::other(it.to_string()))?));
-    let mut file = File::create(&staged)?;
-    let written = file.write_all(bytes).and_then(|()| file.sync_all());
-    // Some network file systems upload a file only when it is closed.
-    drop(file);
-    let rename = || renameat_with(CWD, staged.as_os_str(), CWD, path, RenameFlags::NOREPLACE);
-    if let Err(error) = written.and_then(|()| Ok(rename()?)) {
-        let _ = fs::remove_file(&staged);
-        return Err(error);
-    }
-    folder.ancestors().take(new_folders + 1).try_for_each(|folder| File::open(folder)?.sync_all())
 }
 
 #[cfg(test)]
@@ -170,12 +103,11 @@ mod tests {
     }
 
     #[test]
-    fn directory_without_hard_links_never_overwrites() {
+    fn directory_never_overwrites() {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::directory(directory.path()).unwrap();
-        store.inner.lacks_hard_links.store(true, Ordering::Relaxed);
         check_never_overwrites(&store);
-        assert_eq!(fs::read_dir(directory.path().join("a/b")).unwrap().count(), 2);
+        assert_eq!(std::fs::read_dir(directory.path().join("a/b")).unwrap().count(), 2);
     }
 
     /// The policy in `docs/security.md` lets a host read the fixed names, but not all random ones.

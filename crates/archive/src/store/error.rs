@@ -207,6 +207,7 @@ fn classify_non_http(
         (E::Unauthenticated { .. }, _) => K::InvalidCredentials,
         (E::PermissionDenied { .. }, _) | (_, Some(I::PermissionDenied)) => K::Denied,
         (_, Some(I::StorageFull | I::QuotaExceeded)) => K::Full,
+        (_, Some(I::Unsupported)) => K::Unsupported,
         (_, Some(I::ResourceBusy)) => K::Throttled,
         (_, Some(I::TimedOut | I::Interrupted)) => K::Unavailable,
         _ => K::Other,

@@ -293,7 +293,7 @@ async fn unless_directory_blob(
     Ok((!is_directory).then_some(found))
 }
 
-fn not_implemented(operation: &str) -> Error {
+pub(super) fn not_implemented(operation: &str) -> Error {
     Error::NotImplemented { operation: operation.to_owned(), implementer: "Rekindle".to_owned() }
 }
 

@@ -7,6 +7,7 @@
 mod azure;
 mod codes;
 mod create;
+mod directory;
 mod endpoint;
 mod error;
 mod folders;
@@ -53,21 +54,21 @@ pub use versions::{HiddenObjects, Omission};
 use crate::buffer_pool::BufferPool;
 use crate::format::header::Moment;
 use bytes::Bytes;
+use directory::DirectoryStore;
 use error::classify_error;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use keys::{PrefixedStore, object_path};
-use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
     GetResult, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload,
 };
 use parking_lot::Mutex;
+use rekindle_os::fs::Durability;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::ops::Range;
-use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Weak};
 use tokio::runtime::Runtime;
@@ -121,8 +122,6 @@ struct StoreInner {
     offline_class: Option<Arc<str>>,
     /// The root directory, if the store is a local directory.
     root: Option<root::RootDir>,
-    /// Whether the root directory's file system has refused to create a hard link.
-    lacks_hard_links: Arc<AtomicBool>,
     /// Whether objects are created without conditional writes; see [`create`].
     is_single_writer: bool,
     /// A pool of reusable buffers from earlier reads.
@@ -151,7 +150,7 @@ impl Store {
     /// # Errors
     /// [`StoreErrorKind::NotFound`] if the directory does not exist.
     pub fn directory(path: &std::path::Path) -> Result<Self, StoreError> {
-        Self::in_directory(path, true)
+        Self::in_directory(path, Durability::Synced)
     }
 
     /// Opens a directory as a store for temporary data. Writes are not synced to disk.
@@ -159,22 +158,21 @@ impl Store {
     /// # Errors
     /// See [`Self::directory`].
     pub fn scratch(path: &std::path::Path) -> Result<Self, StoreError> {
-        Self::in_directory(path, false)
+        Self::in_directory(path, Durability::Cached)
     }
 
-    fn in_directory(path: &std::path::Path, is_durable: bool) -> Result<Self, StoreError> {
+    fn in_directory(path: &std::path::Path, durability: Durability) -> Result<Self, StoreError> {
         let location = path.display().to_string();
         if path.metadata().is_ok_and(|found| !found.is_dir()) {
             let (kind, cause) =
                 (StoreErrorKind::InvalidLocation, "the path is a file, not a directory".to_owned());
             return Err(StoreError { doing: "opening", object: location, kind, cause });
         }
-        let objects = LocalFileSystem::new_with_prefix(path);
-        let objects =
-            objects.map_err(|error| classify_error("opening", location.clone(), &error))?;
-        let objects = PrefixedStore::new(Arc::new(objects.with_fsync(is_durable)), "");
+        let directory = DirectoryStore::new(path, durability)
+            .map_err(|error| classify_error("opening", location.clone(), &error))?;
+        let objects = PrefixedStore::new(Arc::new(directory.clone()), "");
         let mut store = Self::new(Arc::new(objects), location, Vec::new(), None)?;
-        store.inner.root = Some(root::RootDir::new(path));
+        store.inner.root = Some(root::RootDir::new(path, directory));
         Ok(store)
     }
 
@@ -217,7 +215,6 @@ impl Store {
             bucket_at_endpoint: None,
             offline_class: None,
             root: None,
-            lacks_hard_links: Arc::default(),
             is_single_writer: false,
             buffers: BufferPool::default(),
         };
@@ -366,6 +363,8 @@ impl Store {
             .map_ok(|found| ListedObject { name: found.location.to_string(), bytes: found.size });
         let listed: Result<Vec<_>, _> = self.runtime.block_on(listed.try_collect());
         let mut listed = listed.map_err(|error| self.inner.listing_error(folder, &error))?;
+        // Folders that vanish with their mount would look as if they had been pruned.
+        self.inner.check_root("listing", folder)?;
         listed.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(listed)
     }
@@ -540,7 +539,7 @@ async fn read_file(mut file: File, size: u64, mut bytes: Vec<u8>) -> object_stor
     });
     let read = read.await.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
     read.map_err(|error| object_store::Error::Generic {
-        store: "LocalFileSystem",
+        store: "directory",
         source: Box::new(error),
     })
 }
@@ -591,7 +590,8 @@ mod tests {
     #[test]
     fn a_directory_is_synced() {
         let location = tempfile::tempdir().unwrap();
-        let syncs = |store: Store| format!("{:?}", store.inner.store).contains("fsync: true");
+        let syncs =
+            |store: Store| format!("{:?}", store.inner.store).contains("durability: Synced");
         assert!(syncs(Store::directory(location.path()).unwrap()));
         assert!(!syncs(Store::scratch(location.path()).unwrap()));
     }

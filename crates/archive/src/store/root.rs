@@ -1,25 +1,30 @@
 //! Detects that a store's directory was removed, replaced or unmounted. Unmounting leaves an empty
 //! directory on the parent disk, and backups must not be written there.
 
+use super::directory::DirectoryStore;
 use super::{StoreError, StoreErrorKind, StoreInner};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 /// A store's root directory, with the identity that it had when the store was opened.
 #[derive(Clone, Debug)]
-pub(super) struct RootDir(Arc<(PathBuf, Option<DirIdentity>)>);
+pub(super) struct RootDir {
+    path: Arc<Path>,
+    identity: Option<DirIdentity>,
+    pub backend: DirectoryStore,
+}
 
 /// The device and inode numbers of a directory, as reported by stat(2).
 type DirIdentity = (u64, u64);
 
 impl RootDir {
-    pub(super) fn new(path: &Path) -> Self {
-        Self(Arc::new((path.to_owned(), dir_identity(path))))
+    pub(super) fn new(path: &Path, backend: DirectoryStore) -> Self {
+        Self { path: path.into(), identity: dir_identity(path), backend }
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.0.0
+        &self.path
     }
 }
 
@@ -31,8 +36,7 @@ impl StoreInner {
     /// Fails if the root directory is no longer the one that was opened. Otherwise a write would
     /// recreate it, and a listing would show unrelated content.
     pub(super) fn check_root(&self, operation: &'static str, name: &str) -> Result<(), StoreError> {
-        let Some(RootDir(root)) = &self.root else { return Ok(()) };
-        let (path, known) = &**root;
+        let Some(RootDir { path, identity: known, .. }) = &self.root else { return Ok(()) };
         let found = dir_identity(path);
         if found.is_some() && found == *known {
             return Ok(());

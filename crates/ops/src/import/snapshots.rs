@@ -132,13 +132,19 @@ impl PlainSnapshots {
                 )
             }
             Location::Directory(path) => {
-                let entries = std::fs::read_dir(path);
-                let entries = entries.map_err(|error| Failure::io("listing", path, &error))?;
-                let files = entries.filter_map(Result::ok).filter(|it| it.path().is_file());
-                (
-                    store.open(context, location)?,
-                    files.filter_map(|it| file_name(&it.path())).collect(),
-                )
+                let failed = |error| Failure::io("listing", path, &error);
+                let mut names = Vec::new();
+                for entry in std::fs::read_dir(path).map_err(failed)? {
+                    let file = entry.map_err(failed)?.path();
+                    match file.metadata() {
+                        Ok(found) if found.is_file() => names.extend(file_name(&file)),
+                        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                            return Err(Failure::io("inspecting", &file, &error));
+                        }
+                        _ => {}
+                    }
+                }
+                (store.open(context, location)?, names)
             }
             Location::Bucket { .. } => {
                 let below = store.open(context, location)?;

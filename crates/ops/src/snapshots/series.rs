@@ -8,6 +8,8 @@ use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Location, decode_legacy_name};
 use rekindle_config::{fill_pattern, parse_date_from_name};
+use rekindle_os::fs::is_system_directory;
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 /// Maximum number of objects in a bounded listing.
@@ -133,7 +135,10 @@ fn walk(folder: &Path, pattern: &str, series: &mut Series) -> Result<(), Failure
         let entry = entry.map_err(failure)?;
         let (path, kind) = (entry.path(), entry.file_type().map_err(failure)?);
         if kind.is_dir() && depth(&path) < depth(Path::new(&sample)) {
-            walk(&path, pattern, series)?;
+            let name = entry.file_name();
+            if !is_system_directory(&name) || could_match(&name, &sample) {
+                walk(&path, pattern, series)?;
+            }
         } else if kind.is_file() {
             let name = match path.strip_prefix(".") {
                 Ok(rest) if !pattern.starts_with("./") => rest.to_owned(),
@@ -149,6 +154,14 @@ fn walk(folder: &Path, pattern: &str, series: &mut Series) -> Result<(), Failure
         }
     }
     Ok(())
+}
+
+/// Whether a directory of the expanded pattern `sample` starts with the same character as `name`.
+fn could_match(name: &OsStr, sample: &str) -> bool {
+    let folders = sample.rsplit('/').skip(1).filter(|folder| ![".", ".."].contains(folder));
+    folders
+        .map(|folder| folder.as_bytes().first())
+        .any(|first| first == name.as_encoded_bytes().first())
 }
 
 /// Parses the date in a name that matches the pattern. A name with an implausible date belongs to

@@ -11,9 +11,10 @@ use rekindle_datadir::FileSource;
 use rekindle_etcd::{Backend, Error};
 use rekindle_import::{BackupLayout, KOPS_META, kops_time, time_from_name};
 use rekindle_os::command::quote_for_display;
+use rekindle_os::fs::metadata_if_exists;
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::path::Path;
 
 /// Size limit for the metadata file of a kOps backup.
@@ -34,7 +35,7 @@ pub(crate) fn list_backups(
 ) -> Result<Vec<String>, Failure> {
     let names = match folder {
         Location::Directory(path) if is_data_directory(path) => return Ok(Vec::new()),
-        Location::Directory(path) => list_directory(path, MAX_DEPTH),
+        Location::Directory(path) => list_directory(path, MAX_DEPTH)?,
         Location::Bucket { .. } => {
             let listed = store.clone().read_only().open(context, folder)?.list("")?;
             listed.into_iter().map(|object| object.name).collect()
@@ -138,20 +139,38 @@ fn is_data_directory(path: &Path) -> bool {
     !FileSource::open(&database).is_ok_and(is_stub)
 }
 
-/// Lists the files in `path` and in the folders that may hold backups, so that a mistyped path does
-/// not cause a listing of a whole disk.
-fn list_directory(path: &Path, depth: usize) -> BTreeSet<String> {
+/// Lists the files of backups in `path` and in the folders that may hold backups, so that a mistyped
+/// path does not cause a listing of a whole disk. A backup that cannot be inspected is an error,
+/// because an older one would be taken for the newest.
+fn list_directory(path: &Path, depth: usize) -> Result<BTreeSet<String>, Failure> {
+    let failed = |error| Failure::io("listing", path, &error);
     let mut names = BTreeSet::new();
-    for entry in std::fs::read_dir(path).into_iter().flatten().filter_map(Result::ok) {
-        let (Ok(name), path) = (entry.file_name().into_string(), entry.path()) else { continue };
-        if path.is_file() {
-            names.insert(name);
-        } else if depth > 0 && (KOPS_FOLDERS.contains(&&*name) || time_from_name(&name).is_some()) {
-            let below = list_directory(&path, depth - 1);
-            names.extend(below.iter().map(|file| format!("{name}/{file}")));
+    let entries = match std::fs::read_dir(path) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            return Ok(names);
+        }
+        entries => entries.map_err(failed)?,
+    };
+    for entry in entries {
+        let entry = entry.map_err(failed)?;
+        let Ok(name) = entry.file_name().into_string() else { continue };
+        let is_folder_name =
+            depth > 0 && (KOPS_FOLDERS.contains(&&*name) || time_from_name(&name).is_some());
+        if !is_folder_name && name != KOPS_META && BackupLayout::of(&name).is_none() {
+            continue;
+        }
+        let path = entry.path();
+        let found = metadata_if_exists(&path);
+        match found.map_err(|error| Failure::io("inspecting", &path, &error))? {
+            Some(found) if found.is_file() => drop(names.insert(name)),
+            Some(_) if is_folder_name => {
+                let below = list_directory(&path, depth - 1)?;
+                names.extend(below.iter().map(|file| format!("{name}/{file}")));
+            }
+            _ => {}
         }
     }
-    names
+    Ok(names)
 }
 
 #[cfg(test)]

@@ -199,11 +199,17 @@ fn content() -> Vec<u8> {
 fn create_and_check_condition(store: &Store, name: &str) -> Result<Option<String>, StoreError> {
     let store = store.clone().with_single_writer(false);
     match store.create(name, content()) {
+        // In a directory, a second attempt would prove nothing: the kernel refuses a name that it
+        // knows before it asks the file system. Some mounts report a missing link(2) as an I/O error.
+        Err(StoreError { kind, cause, .. })
+            if kind == StoreErrorKind::NoConditionalWrites
+                || (kind == StoreErrorKind::Other && store.inner.root.is_some()) =>
+        {
+            store.with_single_writer(true).create(name, content())?;
+            return Ok(Some(cause));
+        }
         // Servers reject the condition with various errors, so try whether it is the cause.
-        Err(StoreError {
-            kind: StoreErrorKind::NoConditionalWrites | StoreErrorKind::Other,
-            ..
-        }) => {
+        Err(StoreError { kind: StoreErrorKind::Other, .. }) => {
             store.clone().with_single_writer(true).create(name, content())?;
         }
         created => created?,
