@@ -1,11 +1,11 @@
-//! The slow lane that runs the S3 tests against independent S3 implementations.
+//! The slow lane that runs the storage tests against independent S3 servers and FUSE mounts.
 
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, bail};
 use lexopt::{Arg, Parser};
 
-use crate::{Command, checkout, tools};
+use crate::{Command, checkout, packages, tools};
 
 /// Names in `tools/versions`, which are also the values of [`SELECTOR`].
 const SERVERS: [&str; 3] = ["seaweedfs", "ceph", "garage"];
@@ -15,18 +15,23 @@ const SELECTOR: &str = "REKINDLE_TEST_S3";
 const TESTS: [&str; 3] = ["standard_s3", "main_job", "undelete::"];
 /// The same for Garage, which has neither conditional writes nor versions.
 const GARAGE_TESTS: [&str; 2] = ["single_writer::one_capture", "standard_s3::plain_snapshot"];
+/// The name that selects the tests on FUSE mounts.
+const MOUNTS: &str = "mounts";
+/// The variable by which `real_stores/mounts.rs` selects the mounts, and all of its values.
+const MOUNTS_SELECTOR: (&str, &str) = ("REKINDLE_TEST_MOUNTS", "rclone,rclone-cached,bindfs,sshfs");
 
 pub const COMMAND: Command = Command {
     name: "stores",
-    summary: "Run the S3 tests against real SeaweedFS, Ceph RGW and Garage servers",
+    summary: "Run the storage tests against SeaweedFS, Ceph RGW, Garage and FUSE mounts",
     help: "
-Usage: cargo xtask stores [seaweedfs] [ceph] [garage]
+Usage: cargo xtask stores [seaweedfs] [ceph] [garage] [mounts]
 
 Runs the tests that `cargo xtask test` runs against MinIO behind a proxy: every kind of request,
 encrypted and signed archives from save to prune, the recovery of a whole cluster, and the
 recovery of a deleted archive from a bucket with object lock.
 Garage has no conditional writes, so it runs the tests of single-writer mode and plain snapshots.
-Without an argument, all servers are tested.
+`mounts` saves and restores snapshots and archives on rclone, bindfs and sshfs. It requires root and
+/dev/fuse, and installs Debian packages. Without an argument, everything is tested.
 
 SeaweedFS and Garage come from conda-forge and require micromamba. Ceph comes from the packages of
 Debian 12, which are unpacked into the tool cache, not installed.",
@@ -34,38 +39,61 @@ Debian 12, which are unpacked into the tool cache, not installed.",
 };
 
 fn run(mut args: Parser) -> Result<ExitCode> {
-    let mut servers = Vec::new();
+    let known: Vec<_> = SERVERS.into_iter().chain([MOUNTS]).collect();
+    let mut chosen = Vec::new();
     while let Some(arg) = args.next()? {
         let Arg::Value(name) = arg else { return Err(arg.unexpected().into()) };
-        match SERVERS.iter().find(|server| name == **server) {
-            Some(server) => servers.push(*server),
-            None => bail!("unknown server {}; expected {}", name.display(), SERVERS.join(" or ")),
+        match known.iter().find(|known| name == **known) {
+            Some(name) => chosen.push(*name),
+            None => bail!("unknown storage {}; expected {}", name.display(), known.join(" or ")),
         }
     }
-    if servers.is_empty() {
-        servers.extend(SERVERS);
+    if chosen.is_empty() {
+        chosen = known;
     }
-    for server in &servers {
-        tools::folder(server)?;
+    let mut labels = Vec::new();
+    for name in &chosen {
+        labels.push(install(name)?);
     }
     tools::install_for_tests()?;
     let mut results = Vec::new();
-    for server in servers {
-        eprintln!("\n== {server}");
-        results.push((server, tests_pass(server)?));
+    for (name, label) in chosen.into_iter().zip(labels) {
+        eprintln!("\n== {name}");
+        results.push((label, tests_pass(name)?));
     }
-    for (server, passed) in &results {
+    for (label, passed) in &results {
         let verdict = if *passed { "passed" } else { "FAILED" };
-        println!("{server} {}: {verdict}", tools::version(server)?);
+        println!("{label}: {verdict}");
     }
     let all_passed = results.iter().all(|(_, passed)| *passed);
     Ok(if all_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn tests_pass(server: &str) -> Result<bool> {
+/// Installs a server or the FUSE file systems, and returns a label for the report.
+fn install(name: &str) -> Result<String> {
+    if name != MOUNTS {
+        tools::folder(name)?;
+        return Ok(format!("{name} {}", tools::version(name)?));
+    }
+    packages::require_root("the tests on FUSE mounts require root")?;
+    packages::install(&[
+        ("fuse3", "/usr/bin/fusermount3"),
+        ("rclone", "/usr/bin/rclone"),
+        ("bindfs", "/usr/bin/bindfs"),
+        ("sshfs", "/usr/bin/sshfs"),
+        ("openssh-sftp-server", "/usr/lib/openssh/sftp-server"),
+    ])?;
+    Ok(MOUNTS_SELECTOR.1.replace(',', ", "))
+}
+
+fn tests_pass(name: &str) -> Result<bool> {
     let mut cargo = checkout::cargo();
     cargo.args(["test", "--locked", "--no-fail-fast"]).args(checkout::TESTED);
-    let tests: &[&str] = if server == "garage" { &GARAGE_TESTS } else { &TESTS };
-    cargo.args(["--test", "real_stores", "--"]).args(tests).env(SELECTOR, server);
+    cargo.args(["--test", "real_stores", "--"]);
+    match name {
+        MOUNTS => cargo.arg("mounts::").env(MOUNTS_SELECTOR.0, MOUNTS_SELECTOR.1),
+        "garage" => cargo.args(GARAGE_TESTS).env(SELECTOR, name),
+        _ => cargo.args(TESTS).env(SELECTOR, name),
+    };
     Ok(cargo.status().with_context(|| checkout::missing(&cargo))?.success())
 }

@@ -112,8 +112,13 @@ pub trait NewFile: io::Write + Send {
     /// Whatever the medium reports; after that the file is not to be trusted.
     fn sync(&mut self) -> io::Result<()>;
 
-    /// The files are removed before long: nothing of them need come to the disk.
-    fn spare_disk(&mut self) {}
+    /// Makes all that was written durable, releases the locks and closes the files.
+    ///
+    /// # Errors
+    /// The data was not stored. Some network file systems report that only here.
+    fn close(mut self: Box<Self>) -> io::Result<()> {
+        self.sync()
+    }
 }
 
 /// What a path names, whatever it is called.

@@ -7,10 +7,11 @@
 
 use crate::disk::NewFile;
 use rustix::fs::FallocateFlags;
-use std::fs::{File, OpenOptions, Permissions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, Write};
-use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread::JoinHandle;
 
@@ -26,7 +27,9 @@ const SYNC_EVERY: u64 = 16 << 20;
 
 /// Files that are written from the same bytes.
 pub(crate) struct Files {
-    files: Vec<File>,
+    /// The threads share these descriptors. A mount of object storage ends its upload as soon as a
+    /// duplicate is closed.
+    files: Arc<Vec<File>>,
     buffer: Vec<u8>,
     /// Bytes handed to the files or their writer.
     written: u64,
@@ -39,20 +42,36 @@ pub(crate) struct Files {
 
 impl Files {
     pub(crate) fn create(paths: &[&Path], mode: u32) -> io::Result<Self> {
-        let create = |path: &&Path| {
-            let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
-            // Whatever the umask has taken away.
-            file.set_permissions(Permissions::from_mode(mode))?;
-            // Tells other runs that this one is at work. Not every file system can.
+        let create =
+            |path: &&Path| OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
+        Self::of_created(paths.iter().map(create).collect::<io::Result<_>>()?, mode)
+    }
+
+    /// Locks new files, and sets their mode regardless of the umask.
+    pub(crate) fn of_created(files: Vec<File>, mode: u32) -> io::Result<Self> {
+        for file in &files {
+            rekindle_os::fs::set_mode(file, mode)?;
+            // The lock shows other processes that the file is in use. Not every file system has locks.
             let _ = file.try_lock();
-            Ok(file)
-        };
-        Ok(Self::of(paths.iter().map(create).collect::<io::Result<_>>()?))
+        }
+        Ok(Self::of(files))
     }
 
     fn of(files: Vec<File>) -> Self {
-        let (buffer, writer, syncer) = (Vec::new(), None, None);
-        Self { files, buffer, written: 0, called_at: 0, writer, syncer, is_unsynced: false }
+        Self {
+            files: Arc::new(files),
+            buffer: Vec::new(),
+            written: 0,
+            called_at: 0,
+            writer: None,
+            syncer: None,
+            is_unsynced: false,
+        }
+    }
+
+    /// Turns off background syncing, for files that are removed soon.
+    pub(crate) fn without_sync(self) -> Self {
+        Self { is_unsynced: true, ..self }
     }
 
     /// Hands a full buffer to the writing thread and goes on with an empty one.
@@ -75,7 +94,7 @@ impl Files {
     fn settle(&mut self) -> io::Result<()> {
         self.writer.take().map_or(Ok(()), Writer::end)?;
         let rest = std::mem::take(&mut self.buffer);
-        self.files.iter_mut().try_for_each(|file| file.write_all(&rest))?;
+        self.files.iter().try_for_each(|mut file| file.write_all(&rest))?;
         self.call_syncer(rest.len())
     }
 
@@ -110,7 +129,7 @@ impl Write for Files {
     fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         self.settle()?;
         for piece in pieces {
-            self.files.iter_mut().try_for_each(|file| file.write_all(piece))?;
+            self.files.iter().try_for_each(|mut file| file.write_all(piece))?;
         }
         let written = pieces.iter().map(|piece| piece.len()).sum();
         self.call_syncer(written)?;
@@ -140,8 +159,14 @@ impl NewFile for Files {
         self.files.iter().try_for_each(File::sync_all)
     }
 
-    fn spare_disk(&mut self) {
-        self.is_unsynced = true;
+    fn close(mut self: Box<Self>) -> io::Result<()> {
+        if self.is_unsynced { self.settle() } else { self.sync() }?;
+        // Both threads have ended, so nothing else refers to the files.
+        Arc::into_inner(self.files).into_iter().flatten().try_for_each(|file| {
+            // A child process that is being started would keep the lock until it runs its program.
+            let _ = file.unlock();
+            rekindle_os::fs::close(file)
+        })
     }
 }
 
@@ -161,8 +186,8 @@ struct Writer {
 }
 
 impl Writer {
-    fn start(files: &[File]) -> io::Result<Self> {
-        let mut files = clones(files)?;
+    fn start(files: &Arc<Vec<File>>) -> io::Result<Self> {
+        let files = Arc::clone(files);
         let (full, to_write) = sync_channel::<Vec<u8>>(BUFFERS);
         let (written, empty) = sync_channel(BUFFERS);
         for _ in 1..BUFFERS {
@@ -172,7 +197,7 @@ impl Writer {
         let write = move || {
             for mut buffer in to_write {
                 for part in buffer.chunks(WRITE) {
-                    files.iter_mut().try_for_each(|file| file.write_all(part))?;
+                    files.iter().try_for_each(|mut file| file.write_all(part))?;
                 }
                 buffer.clear();
                 // At the end, the receiver of spare buffers may already be dropped.
@@ -198,10 +223,6 @@ impl Writer {
     }
 }
 
-fn clones(files: &[File]) -> io::Result<Vec<File>> {
-    files.iter().map(File::try_clone).collect()
-}
-
 /// The thread that syncs behind the writer.
 struct Syncer {
     calls: SyncSender<()>,
@@ -209,8 +230,8 @@ struct Syncer {
 }
 
 impl Syncer {
-    fn start(files: &[File]) -> io::Result<Self> {
-        let files = clones(files)?;
+    fn start(files: &Arc<Vec<File>>) -> io::Result<Self> {
+        let files = Arc::clone(files);
         let (calls, called): (_, Receiver<()>) = sync_channel(1);
         let sync_all = move || -> io::Result<()> {
             for () in called {
@@ -241,6 +262,7 @@ impl Syncer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt;
 
     fn check(directory: &Path, length: usize) {
         let bytes: Vec<u8> = (0..length).map(|n| (n % 253) as u8).collect();
@@ -292,7 +314,7 @@ mod tests {
             let path = directory.path().join(spares.to_string());
             let mut files = Files::create(&[&path], 0o600).unwrap();
             if spares {
-                files.spare_disk();
+                files = files.without_sync();
             }
             assert_eq!(files.write_vectored(&[IoSlice::new(&piece)]).unwrap(), piece.len());
             assert_eq!(files.syncer.is_none(), spares);

@@ -31,5 +31,5 @@ pub use restore::{
     Ended, Job, Progress, Restored, Target, Undo, check_resume, check_target, plan_roll_back,
     restore, resume, roll_back,
 };
-pub use snapshot::{Database, NewSnapshot, file_digest};
+pub use snapshot::{Database, NewSnapshot, file_digest, is_in_use};
 pub use source::FileSource;

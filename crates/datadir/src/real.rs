@@ -2,9 +2,10 @@
 
 use crate::disk::{Disk, Identity, Lock, NewFile, Stat};
 use crate::files::Files;
+use rekindle_os::fs::{ignore_unsupported, set_mode};
 use rustix::fs::{CWD, FlockOperation, RenameFlags, XattrFlags};
 use rustix::io::Errno;
-use std::fs::{DirBuilder, File, Permissions, TryLockError};
+use std::fs::{DirBuilder, File, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
@@ -19,7 +20,7 @@ pub struct RealDisk;
 impl Disk for RealDisk {
     fn create_directory(&self, path: &Path, mode: u32) -> io::Result<()> {
         DirBuilder::new().mode(mode).create(path)?;
-        std::fs::set_permissions(path, Permissions::from_mode(mode))
+        set_mode(&File::open(path)?, mode)
     }
 
     fn create_files(&self, paths: &[&Path], mode: u32) -> io::Result<Box<dyn NewFile + '_>> {
@@ -43,7 +44,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        File::open(path)?.sync_all()
+        ignore_unsupported(File::open(path)?.sync_all())
     }
 
     fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
@@ -95,8 +96,18 @@ impl Disk for RealDisk {
     fn is_locked(&self, path: &Path) -> io::Result<bool> {
         // bbolt locks with flock(2), as the standard library does.
         let Some(file) = if_there(File::open(path))? else { return Ok(false) };
-        match file.try_lock() {
-            Ok(()) => {}
+        // NFS refuses an exclusive lock on a read-only descriptor.
+        let locked = match file.try_lock() {
+            Err(TryLockError::Error(error))
+                if Errno::from_io_error(&error) == Some(Errno::BADF) =>
+            {
+                file.try_lock_shared()
+            }
+            locked => locked,
+        };
+        match locked {
+            // SMB and NFS implement both kinds of lock alike, so this one would block the next.
+            Ok(()) => file.unlock()?,
             Err(TryLockError::WouldBlock) => return Ok(true),
             Err(TryLockError::Error(error)) => return Err(error),
         }

@@ -1,19 +1,31 @@
-//! A snapshot file that appears under its name only when it is whole.
+//! A snapshot file that appears under its name only when it is complete.
+//!
+//! The file is written from front to back, closed, read for verification, and renamed. Network and
+//! FUSE mounts accept that order, but may refuse to read a file that is open for writing or has an
+//! exclusive lock. Links, locks and file modes are optional.
 
 use crate::disk::{Disk, NewFile};
 use crate::error::{At, Error};
+use crate::files::Files;
 use crate::paths::{make_parents, parent};
+use crate::real::RealDisk;
 use crate::restore::{Progress, Watched};
 use crate::source::FileSource;
 use rekindle_bolt::{Layout, ReadAt};
 use rekindle_etcd::digest::{Sha256Digest, SnapshotDigest};
 use rekindle_etcd::restore::{Bump, Source, copy};
-use std::io::{IoSlice, Write};
+use rekindle_os::directory::{Directory, Owner, split};
+use rekindle_os::fs::{close, is_unsupported};
+use std::fs::{File, TryLockError};
+use std::io::{self, IoSlice, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Read size in bytes for computing the checksum.
 const DIGEST_CHUNK_BYTES: usize = 1 << 20;
+/// A snapshot contains the cluster's secrets.
+const MODE: u32 = 0o600;
 
 /// A snapshot that is being written, as `<name>.part` (the name that etcdctl uses). Dropped before
 /// it is published, it leaves nothing behind.
@@ -21,8 +33,12 @@ pub struct NewSnapshot<'a> {
     disk: &'a dyn Disk,
     path: PathBuf,
     part: PathBuf,
+    /// The file while it is written, with an exclusive lock.
     file: Option<Box<dyn NewFile + 'a>>,
-    published: bool,
+    /// A shared lock on the closed file. Another save would remove a file that has no lock.
+    guard: Option<File>,
+    /// Whether `part` is still this snapshot's file.
+    owns_part: bool,
 }
 
 /// A database that was written.
@@ -43,44 +59,89 @@ impl std::fmt::Debug for NewSnapshot<'_> {
     }
 }
 
-impl<'a> NewSnapshot<'a> {
-    /// Begins a snapshot that is to be called `path`, in place of a part that a killed run has left.
-    /// Missing directories are made.
-    ///
-    /// # Errors
-    /// [`Error::AtWork`] where another run is writing it; [`Error::NotAFile`] where a directory has
-    /// the name; [`Error::Io`].
-    pub fn create(disk: &'a dyn Disk, path: &Path) -> Result<Self, Error> {
-        let is_directory = |path: &Path| {
-            let found = disk.stat(path).at("inspecting", path)?;
-            Ok::<_, Error>(found.map(|found| found.is_directory))
-        };
-        let part = path.with_added_extension("part");
-        for path in [path, &part] {
-            if is_directory(path)? == Some(true) {
-                return Err(Error::NotAFile { path: path.to_owned() });
-            }
-        }
-        make_parents(disk, path)?;
-        if is_directory(&part)?.is_some() {
-            if disk.is_locked(&part).at("locking", &part)? {
-                return Err(Error::AtWork { path: part });
-            }
-            disk.remove_file(&part).at("removing", &part)?;
-        }
-        let file = Some(disk.create_files(&[&part], 0o600).at("creating", &part)?);
-        Ok(Self { disk, path: path.to_owned(), part, file, published: false })
-    }
-
-    /// Begins one that is only worked on, and goes with this. The disk, which may be etcd's own, is spared it as far as
-    /// the page cache can hold it.
+impl NewSnapshot<'static> {
+    /// Like [`Self::create`], for a destination of the agent. The file and new directories belong to
+    /// the owner of their directory, because the agent compares, replaces and prunes them.
     ///
     /// # Errors
     /// As [`Self::create`].
-    pub fn passing(disk: &'a dyn Disk, path: &Path) -> Result<Self, Error> {
-        let mut snapshot = Self::create(disk, path)?;
-        snapshot.file.iter_mut().for_each(|file| file.spare_disk());
-        Ok(snapshot)
+    pub fn for_agent(path: &Path) -> Result<Self, Error> {
+        let directory = Directory::create(&parent(path)).at("creating", path)?;
+        let files = create_part(&directory, path, Owner::Directory)?;
+        Ok(Self::new(&RealDisk, path, Box::new(files)))
+    }
+
+    /// Begins a snapshot in the staging directory, which is never published. It is not synced,
+    /// because etcd may use the same disk. Only its creator can read it.
+    ///
+    /// # Errors
+    /// As [`Self::create`].
+    pub fn staged(path: &Path) -> Result<Self, Error> {
+        let (spool, name) = split(path).at("creating", path)?;
+        let directory = Directory::create(spool).at("creating", spool)?;
+        let path = spool.join(directory.private_name(name).at("inspecting", spool)?);
+        let files = create_part(&directory, &path, Owner::Creator)?;
+        Ok(Self::new(&RealDisk, &path, Box::new(files.without_sync())))
+    }
+}
+
+fn part_of(path: &Path) -> PathBuf {
+    path.with_added_extension("part")
+}
+
+fn create_part(directory: &Directory, path: &Path, owner: Owner) -> Result<Files, Error> {
+    remove_leftover(&RealDisk, path)?;
+    let part = part_of(path);
+    let file = directory.create_file(part.file_name().unwrap_or_default(), MODE, owner);
+    file.and_then(|file| Files::of_created(vec![file], MODE)).at("creating", &part)
+}
+
+/// Removes the partial file that a killed save to `path` has left.
+fn remove_leftover(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
+    let part = part_of(path);
+    let stat = |path: &Path| disk.stat(path).at("inspecting", path);
+    for path in [path, &part] {
+        if stat(path)?.is_some_and(|found| found.is_directory) {
+            return Err(Error::NotAFile { path: path.to_owned() });
+        }
+    }
+    if stat(&part)?.is_none() {
+        return Ok(());
+    }
+    if is_in_use(disk, &part).at("locking", &part)? {
+        return Err(Error::AtWork { path: part });
+    }
+    disk.remove_file(&part).at("removing", &part)
+}
+
+/// Whether a process has locked a snapshot file. False on a file system without locks.
+///
+/// # Errors
+/// The file cannot be opened.
+pub fn is_in_use(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
+    match disk.is_locked(path) {
+        Err(error) if is_unsupported(&error) => Ok(false),
+        locked => locked,
+    }
+}
+
+impl<'a> NewSnapshot<'a> {
+    /// Begins a snapshot that will be named `path`. It creates missing directories, and replaces the
+    /// partial file of a killed save.
+    ///
+    /// # Errors
+    /// [`Error::AtWork`] if another process is writing it; [`Error::NotAFile`] if a directory has
+    /// the name; [`Error::Io`].
+    pub fn create(disk: &'a dyn Disk, path: &Path) -> Result<Self, Error> {
+        remove_leftover(disk, path)?;
+        make_parents(disk, path)?;
+        let part = part_of(path);
+        Ok(Self::new(disk, path, disk.create_files(&[&part], MODE).at("creating", &part)?))
+    }
+
+    fn new(disk: &'a dyn Disk, path: &Path, file: Box<dyn NewFile + 'a>) -> Self {
+        let part = part_of(path);
+        Self { disk, path: path.to_owned(), part, file: Some(file), guard: None, owns_part: true }
     }
 
     /// Where it is until it is published.
@@ -97,7 +158,7 @@ impl<'a> NewSnapshot<'a> {
         let mut pieces: Vec<_> = pieces.iter().map(|piece| IoSlice::new(piece.as_ref())).collect();
         let mut left = pieces.as_mut_slice();
         IoSlice::advance_slices(&mut left, 0);
-        let Some(file) = &mut self.file else { return Ok(()) };
+        let Some(file) = &mut self.file else { return Err(Error::Interrupted) };
         while !left.is_empty() {
             let written = file.write_vectored(left).at("writing", &self.part)?;
             IoSlice::advance_slices(&mut left, written);
@@ -148,53 +209,81 @@ impl<'a> NewSnapshot<'a> {
         Ok(written.map(|(_, result)| result))
     }
 
-    /// Hands all bytes to the file system, so that others can read them.
+    /// Ends writing, so that [`Self::part`] can be read. Unless the snapshot is staged, its bytes
+    /// are durable afterwards.
     ///
     /// # Errors
-    /// [`Error::Io`].
-    pub fn flush(&mut self) -> Result<(), Error> {
-        match &mut self.file {
-            Some(file) => file.flush().at("writing", &self.part),
-            None => Ok(()),
-        }
+    /// [`Error::Io`]; [`Error::AtWork`] if another save has taken over the name.
+    pub fn close(&mut self) -> Result<(), Error> {
+        let Some(file) = self.file.take() else { return Ok(()) };
+        file.close().at("writing", &self.part)?;
+        self.lock_shared()
     }
 
-    /// Makes all bytes durable.
+    /// Appends the checksum to a closed file.
     ///
     /// # Errors
-    /// [`Error::Io`].
-    pub fn sync(&mut self) -> Result<(), Error> {
-        match &mut self.file {
-            Some(file) => file.sync().at("syncing", &self.part),
-            None => Ok(()),
+    /// As [`Self::close`].
+    pub fn append_digest(&mut self, digest: &Sha256Digest) -> Result<(), Error> {
+        // On SMB, a shared lock forbids every write.
+        self.guard = None;
+        let no_link = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
+        let append = |mut file: File| {
+            file.write_all(&digest.0)?;
+            file.sync_all()?;
+            close(file)
+        };
+        let file = File::options().append(true).custom_flags(no_link).open(&self.part);
+        file.and_then(append).at("writing", &self.part)?;
+        self.lock_shared()
+    }
+
+    fn lock_shared(&mut self) -> Result<(), Error> {
+        let file = File::open(&self.part).at("opening", &self.part)?;
+        if let Err(TryLockError::WouldBlock) = file.try_lock_shared() {
+            self.owns_part = false;
+            return Err(Error::AtWork { path: self.part.clone() });
         }
+        self.guard = Some(file);
+        Ok(())
     }
 
     /// Gives the file its name, durably, in place of an earlier file of that name.
     ///
     /// # Errors
     /// [`Error::Io`].
-    pub fn publish(mut self) -> Result<(), Error> {
-        self.sync()?;
-        // Its lock is held until it has its name: another run would take it for a leftover.
-        self.disk.rename(&self.part, &self.path).at("renaming", &self.part)?;
-        self.finish()
+    pub fn publish(self) -> Result<(), Error> {
+        let path = self.path.clone();
+        self.rename_with(&path, |disk, part| disk.rename(part, &path))
     }
 
     /// Like [`Self::publish`], but under another name in the same directory, which must be free.
     ///
     /// # Errors
     /// [`Error::Io`].
-    pub fn publish_new(mut self, path: &Path) -> Result<(), Error> {
-        self.sync()?;
-        rekindle_os::fs::rename_no_replace(&self.part, path).at("creating", path)?;
-        self.finish()
+    pub fn publish_new(self, path: &Path) -> Result<(), Error> {
+        self.rename_with(path, |_, part| rekindle_os::fs::rename_no_replace(part, path))
     }
 
-    fn finish(mut self) -> Result<(), Error> {
-        self.published = true;
-        self.file = None;
-        let parent = parent(&self.path);
+    fn rename_with(
+        mut self,
+        path: &Path,
+        rename: impl Fn(&dyn Disk, &Path) -> io::Result<()>,
+    ) -> Result<(), Error> {
+        if let Some(file) = &mut self.file {
+            file.sync().at("syncing", &self.part)?;
+        }
+        let mut renamed = rename(self.disk, &self.part);
+        // Some SMB servers do not rename a file that is open.
+        let refusals = [io::ErrorKind::ResourceBusy, io::ErrorKind::PermissionDenied];
+        if renamed.as_ref().is_err_and(|error| refusals.contains(&error.kind()))
+            && self.guard.take().is_some()
+        {
+            renamed = rename(self.disk, &self.part);
+        }
+        renamed.at("creating", path)?;
+        self.owns_part = false;
+        let parent = parent(path);
         self.disk.sync_directory(&parent).at("syncing", &parent)
     }
 }
@@ -227,7 +316,8 @@ pub fn file_digest(
 impl Drop for NewSnapshot<'_> {
     fn drop(&mut self) {
         self.file = None;
-        if !self.published {
+        self.guard = None;
+        if self.owns_part {
             // The original failure was already reported. If this removal fails, the next run
             // removes the file.
             let _ = self.disk.remove_file(&self.part);

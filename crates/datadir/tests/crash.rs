@@ -476,7 +476,6 @@ fn save(disk: &SimDisk) -> Result<(), Error> {
     let mut snapshot = NewSnapshot::create(disk, Path::new("/backup/deep/snap.db"))?;
     snapshot.write(&[b"the ", b"new "])?;
     snapshot.write(&[b"snapshot"])?;
-    snapshot.sync()?;
     snapshot.publish()
 }
 

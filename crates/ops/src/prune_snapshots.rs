@@ -15,7 +15,7 @@ use rekindle_archive::{Error, RetentionPolicy, RetentionReason, store_time};
 use rekindle_config::{fill_pattern, parse_date_from_name};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{PruneSnapshotsOutput, SnapshotDecision};
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -70,7 +70,9 @@ fn lock_abandoned(path: &Path) -> Option<(File, u64)> {
     let file = File::open(path).ok()?;
     // A writer holds an exclusive lock. Use a shared lock, because NFS does not allow an exclusive
     // lock on a read-only descriptor.
-    file.try_lock_shared().ok()?;
+    if let Err(TryLockError::WouldBlock) = file.try_lock_shared() {
+        return None;
+    }
     // Read the metadata only after locking, so that a write in between is not missed.
     let found = file.metadata().ok()?;
     let age = SystemTime::now().duration_since(found.modified().ok()?).ok()?;

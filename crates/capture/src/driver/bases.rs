@@ -15,7 +15,7 @@ use rekindle_archive::{
     SnapshotOrigin, WriteProgress, prepare_base,
 };
 use rekindle_client::{Member, Status};
-use rekindle_datadir::{FileSource, NewSnapshot, RealDisk, free_space};
+use rekindle_datadir::{FileSource, NewSnapshot, free_space};
 use rekindle_etcd::{Backend, ClusterId, Crc32c, MemberId, Revision};
 use rekindle_os::priority::lower_priority;
 use std::collections::BTreeSet;
@@ -178,7 +178,7 @@ impl SnapshotWorker {
     ) -> Result<SpooledSnapshot, String> {
         let path = self.spool.join(format!("capture-{}.db", self.cluster));
         // Do this before the space check, because it removes the file of a killed run.
-        let mut snapshot = NewSnapshot::passing(&RealDisk, &path).map_err(|it| it.to_string())?;
+        let mut snapshot = NewSnapshot::staged(&path).map_err(|it| it.to_string())?;
         self.check_space(status.db_size)?;
         let mut stream = self.block_on(member.guarded_snapshot(status.header.into()))?;
         let sinks = Sinks { snapshot: &mut snapshot, upload: None };
@@ -186,7 +186,7 @@ impl SnapshotWorker {
         let received = receive(next, self.now, sinks, &AtomicU64::new(0));
         let ReceivedSnapshot { crc, state_time: state, .. } =
             received.map_err(|fault| fault.to_string())?;
-        snapshot.flush().map_err(|error| error.to_string())?;
+        snapshot.close().map_err(|error| error.to_string())?;
         let path = snapshot.part().to_owned();
         let file = FileSource::open(&path).map_err(|error| spool(&path, &error).to_string())?;
         drop(snapshot);

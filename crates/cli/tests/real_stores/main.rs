@@ -5,6 +5,7 @@ mod command;
 mod destinations;
 mod errors;
 mod main_job;
+mod mounts;
 mod probe;
 mod progress;
 mod reached;

@@ -74,9 +74,9 @@ impl Destination {
         stop: &AtomicBool,
         read: &AtomicU64,
     ) -> Result<(), Failure> {
-        snapshot.flush()?;
+        snapshot.close()?;
         let digest = file_digest(snapshot.part(), stop, read)?;
-        snapshot.write(&[digest.0])?;
+        snapshot.append_digest(&digest)?;
         Ok(snapshot.publish_new(&self.file)?)
     }
 

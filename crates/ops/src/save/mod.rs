@@ -37,7 +37,7 @@ use rekindle_capture::snapshot::{
     receive, status_errors,
 };
 use rekindle_client::{Client, Error, Member, Status as MemberStatus};
-use rekindle_datadir::{Disk, FileSource, NewSnapshot, RealDisk};
+use rekindle_datadir::{FileSource, NewSnapshot, RealDisk, is_in_use};
 use rekindle_etcd::{Backend, ClusterId, Facts, KeyCount, MemberId, Status, Version, advisories};
 use rekindle_protocol::exit::Code;
 use report::SavedSnapshot;
@@ -271,6 +271,18 @@ impl SaveTarget {
     }
 }
 
+/// Whether the configuration has a snapshot job that writes, or has written, a file of this name.
+fn is_scheduled_snapshot(context: &Context, path: &Path) -> bool {
+    let name = std::path::absolute(path).unwrap_or_default().display().to_string();
+    let jobs = context.cluster().into_iter().flat_map(|cluster| &cluster.snapshots);
+    jobs.flat_map(|job| &job.to).any(|destination| {
+        let pattern = destination.strip_prefix("file://").unwrap_or(destination);
+        let current = expand_date_patterns(pattern, Timestamp::now());
+        current.is_ok_and(|current| Path::new(&current) == Path::new(&name))
+            || rekindle_config::parse_date_from_name(pattern, &name).is_some()
+    })
+}
+
 /// Rejects the keys of an archive for a target that is not one.
 fn refuse_archive_keys(target: &str, keys: &WriteKeyOptions) -> Result<(), Failure> {
     if keys.fingerprint.is_none() && keys.signing_key.is_none() {
@@ -360,7 +372,7 @@ pub fn ensure_replaceable(path: &Path) -> Result<(), Failure> {
         return Err(refused("not a regular file (it is a device, FIFO or socket)")
             .remedy("specify a regular file"));
     }
-    match RealDisk.is_locked(path) {
+    match is_in_use(&RealDisk, path) {
         Ok(false) => Ok(()),
         Ok(true) => Err(refused("locked by another process, possibly a running etcd")
             .remedy("choose another file name")),
@@ -498,7 +510,7 @@ impl SaveAttempt<'_> {
                 Err(failure) => return Ok(Err(failure)),
             };
         let stream_duration = started.elapsed();
-        snapshot.flush()?;
+        snapshot.close()?;
         let stream_info = StreamInfo { status: &member_status, crc, taken_at: state_time };
         let (checked, base) = match self.target {
             SaveTarget::Archive(place) => {
@@ -507,7 +519,7 @@ impl SaveAttempt<'_> {
                     Err(failure) => return Ok(Err(failure)),
                 }
             }
-            _ => (self.check(&mut snapshot)?, None),
+            _ => (self.check(&snapshot)?, None),
         };
         if base.is_none() {
             self.calls.check_interrupted()?;
@@ -563,15 +575,24 @@ impl SaveAttempt<'_> {
     /// Creates the file and its parent directories.
     fn create_file(&self) -> Result<NewSnapshot<'static>, Failure> {
         let missing = missing_directories(self.target.staging_file());
-        let begin = match self.target.spool() {
-            None => NewSnapshot::create,
-            Some(_) => NewSnapshot::passing,
+        let snapshot = match self.target.spool() {
+            Some(spool) => NewSnapshot::staged(&spool.file)?,
+            None => self.create_destination(self.target.staging_file())?,
         };
-        let snapshot = begin(&RealDisk, self.target.staging_file())?;
         for directory in missing {
             self.context.info(format!("created directory {}", directory.display()));
         }
         Ok(snapshot)
+    }
+
+    /// Creates a snapshot file. It stays with its creator, unless the configuration makes it one of
+    /// the agent's scheduled snapshots.
+    fn create_destination(&self, path: &Path) -> Result<NewSnapshot<'static>, Failure> {
+        Ok(if is_scheduled_snapshot(self.context, path) {
+            NewSnapshot::for_agent(path)?
+        } else {
+            NewSnapshot::create(&RealDisk, path)?
+        })
     }
 
     /// Stores the file as a base backup. The nested errors are as in [`Self::save`].
@@ -593,26 +614,9 @@ impl SaveAttempt<'_> {
         place.add_base(self.context, part, &origin, stream_info.crc, &validate, self.calls.stop())
     }
 
-    /// Verifies the entire file while it is synced to disk.
-    fn check(&self, snapshot: &mut NewSnapshot<'_>) -> Result<CheckedSnapshot, Failure> {
-        let part = snapshot.part().to_owned();
-        let (checked, synced) = std::thread::scope(|threads| {
-            let checked = threads.spawn(|| check_snapshot_file(&part));
-            let synced = match self.target.spool() {
-                None => snapshot.sync(),
-                // A staging file needs no sync, because it is removed once the backup is stored.
-                Some(_) => Ok(()),
-            };
-            let panicked = |_| {
-                Err(Failure::new(
-                    Code::Failed,
-                    "internal error: the thread that verifies the snapshot panicked",
-                ))
-            };
-            (checked.join().unwrap_or_else(panicked), synced)
-        });
-        synced?;
-        let checked = checked.map_err(member_failure)?;
+    /// Verifies the entire file.
+    fn check(&self, snapshot: &NewSnapshot<'_>) -> Result<CheckedSnapshot, Failure> {
+        let checked = check_snapshot_file(snapshot.part()).map_err(member_failure)?;
         self.validate(&checked)?;
         Ok(checked)
     }

@@ -9,7 +9,7 @@ use crate::snapshots::Encryption;
 use crate::ui::STANDARD_STREAM;
 use bytes::Bytes;
 use rekindle_archive::Upload;
-use rekindle_datadir::{FileSource, NewSnapshot, RealDisk};
+use rekindle_datadir::{FileSource, NewSnapshot};
 use rekindle_etcd::{Backend, Lineage};
 use rekindle_protocol::exit::Code;
 use std::io::Write;
@@ -51,10 +51,13 @@ impl SaveAttempt<'_> {
         let (location, kept) = match self.target {
             SaveTarget::File { path: file, known, .. } => {
                 if is_encrypted {
-                    let mut encrypted = NewSnapshot::create(&RealDisk, file)?;
+                    let mut encrypted = self.create_destination(file)?;
                     let write = |bytes| Ok(encrypted.write(&[bytes])?);
                     saved.size = spooled.copy(encryption, self.calls, write)?;
+                    encrypted.close()?;
                     snapshot = encrypted;
+                } else {
+                    drop(spooled);
                 }
                 let kept = keep_previous()?;
                 snapshot.publish()?;

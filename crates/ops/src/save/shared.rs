@@ -157,8 +157,8 @@ impl SaveAttempt<'_> {
             Err(error) => return Err(error.into()),
         };
         let stream_duration = started.elapsed();
-        snapshot.flush()?;
-        let checked = self.check(&mut snapshot)?;
+        snapshot.close()?;
+        let checked = self.check(&snapshot)?;
         let (Origin { endpoint, role, version, .. }, digest) = (origin, received.digest);
         let saved =
             SavedSnapshot { digest, checked, size, stream_duration, endpoint, role, version };

@@ -33,10 +33,10 @@ fn save_bytes(
     };
     let mut snapshot = attempt.create_file()?;
     snapshot.write(&[bytes::Bytes::copy_from_slice(bytes)])?;
-    snapshot.flush()?;
+    snapshot.close()?;
     let saved = SavedSnapshot {
         digest: Sha256Digest(*bytes.last_chunk().unwrap()),
-        checked: attempt.check(&mut snapshot)?,
+        checked: attempt.check(&snapshot)?,
         size: bytes.len() as u64,
         stream_duration: Duration::from_secs(1),
         endpoint: "member".to_owned(),

@@ -9,8 +9,10 @@ use rekindle_archive::{EncryptedHeader, Recipient, Store, StoreErrorKind};
 use rekindle_bolt::ReadAt;
 use rekindle_datadir::FileSource;
 use rekindle_etcd::{Backend, Lineage};
+use rekindle_os::directory::{Directory, split};
+use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::exit::Code;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
@@ -106,7 +108,7 @@ impl Storage {
         let marker = marker_name(name);
         let Self::Objects(store) = self else {
             let path = Path::new(&marker);
-            let written = fs::write(path, MARKER_TEXT).and_then(|()| sync_parent(path));
+            let written = write_atomic(path, MARKER_TEXT, 0o666, Durability::Synced);
             return written.map_err(|error| Failure::io("writing", path, &error));
         };
         let mut upload = store.upload(&marker);
@@ -179,8 +181,7 @@ fn marker_name(name: &str) -> String {
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+    Directory::open_trusted(split(path)?.0)?.sync()
 }
 
 fn read_metadata(

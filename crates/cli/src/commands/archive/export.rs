@@ -192,7 +192,7 @@ fn export(
     };
     let written = || progress.written.load(Ordering::Relaxed);
     let database = context.with_progress("exporting", None, written, write)?;
-    snapshot.flush()?;
+    snapshot.close()?;
     let part = snapshot.part().to_owned();
     let read = AtomicU64::new(0);
     let verify = || {
@@ -211,7 +211,7 @@ fn export(
     let position = || read.load(Ordering::Relaxed);
     let (digest, hash) = context.with_progress("verifying", Some(database.size), position, verify);
     let (digest, hash) = (digest?, hash?);
-    snapshot.write(&[digest.0])?;
+    snapshot.append_digest(&digest)?;
     snapshot.publish()?;
     Ok(ExportedSnapshot {
         database,
