@@ -40,7 +40,7 @@ pub use units::{Bytes, Period, Secret, parse_bytes, parse_duration};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The top level of the agent's configuration file.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
@@ -138,6 +138,37 @@ impl Config {
             .chain(variables)
             .chain(tokens)
             .any(|secret| secret.literal().is_some())
+    }
+
+    /// The keys, certificates and other files that the agent must be able to read.
+    #[must_use]
+    pub fn input_files(&self) -> Vec<&Path> {
+        let mut files: Vec<&PathBuf> = Vec::new();
+        let mut secrets: Vec<&Secret> = Vec::new();
+        for cluster in &self.clusters {
+            let tls = [&cluster.manifest, &cluster.cacert, &cluster.cert, &cluster.key];
+            files.extend(tls.into_iter().flatten());
+            secrets.extend(&cluster.password);
+            for archive in &cluster.archives {
+                files.extend(archive.identities.iter().chain(&archive.signing_key));
+            }
+            let of_archives = cluster.archives.iter().map(|archive| &archive.store);
+            for store in of_archives.chain(cluster.snapshots.iter().map(|job| &job.store)) {
+                files.extend(&store.ca);
+                secrets.extend(store.variables.values());
+            }
+        }
+        if let Some(tls) = &self.http.tls {
+            files.extend([&tls.cert, &tls.key].into_iter().chain(&tls.client_ca));
+        }
+        secrets.extend(self.http.access.iter().flat_map(|access| &access.token));
+        for webhook in &self.webhooks {
+            secrets.extend(webhook.headers.values().chain(&webhook.routing_key));
+            secrets.push(&webhook.url);
+        }
+        secrets.extend(self.heartbeat.iter().map(|heartbeat| &heartbeat.url));
+        let files = files.into_iter().map(PathBuf::as_path);
+        files.chain(secrets.into_iter().filter_map(Secret::file)).collect()
     }
 
     /// The cluster's spool directory, which holds snapshots in transit, the journal and pinned

@@ -129,6 +129,12 @@ impl Secret {
         (!is_elsewhere).then_some(&*self.0)
     }
 
+    /// The file that holds the value, if there is one.
+    #[must_use]
+    pub fn file(&self) -> Option<&std::path::Path> {
+        self.0.strip_prefix("file:").map(AsRef::as_ref)
+    }
+
     /// Resolves the value. `env` looks up environment variables. A byte order mark in a file is
     /// ignored.
     ///

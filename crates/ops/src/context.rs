@@ -148,6 +148,11 @@ impl Context {
         selection.config.cluster(Some(&selection.cluster))
     }
 
+    /// The configuration and its path.
+    pub fn config(&self) -> Option<(&Config, &Path)> {
+        self.selection.as_deref().map(|selection| (&selection.config, selection.path.as_path()))
+    }
+
     /// The selected cluster's staging directory.
     pub(crate) fn spool_dir(&self) -> Option<PathBuf> {
         Some(self.selection.as_ref()?.config.spool_dir_of(self.cluster()?))

@@ -20,6 +20,7 @@ mod repair;
 mod runbook;
 mod samples;
 mod schedules;
+mod service_user;
 mod several;
 mod snapshots;
 mod supervision;

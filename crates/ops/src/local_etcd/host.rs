@@ -1,5 +1,6 @@
 //! Access to this host's files and to systemd. Tests substitute a directory and canned replies.
 
+use super::properties::Properties;
 use crate::error::Failure;
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -104,6 +105,11 @@ fn read_limited(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     File::open(path)?.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// The comma-separated `properties` of a unit. Empty if systemd cannot be asked.
+pub(crate) fn unit_properties(unit: &str, properties: &str) -> Properties {
+    Properties(run_systemctl(&["show", unit, "--property", properties]).unwrap_or_default())
 }
 
 fn run_systemctl(arguments: &[&str]) -> Result<String, String> {

@@ -33,6 +33,7 @@ pub use choice::Purpose;
 pub(crate) use distribution::DISTRIBUTIONS;
 pub use distribution::{Distribution, distributions_on_host, ensure_directory_not_owned};
 pub use export::{EXPORT_FILE, EXPORT_VAR, export};
+pub(crate) use host::unit_properties;
 pub use model::{ClientSettings, LocalEtcd, Supervisor};
 pub use procedure::Procedure;
 pub use select::{LOCAL_ETCD_VAR, Selector, discover, read_unit, selected};

@@ -1,11 +1,13 @@
 //! `rekindle agent --check`: finds what would stop the agent from taking backups, and prints what the agent will do.
 
+mod access;
 mod etcd;
 mod host;
 mod keys;
 
 mod storage;
 
+pub use access::{UnusableFiles, find_unusable_files};
 pub(crate) use etcd::check_etcd;
 pub use host::is_agent_running;
 pub use storage::validate_destination;
@@ -80,12 +82,17 @@ pub fn run(
     strict: bool,
     describe_schedule: impl Fn(&Config, &Cluster) -> Result<String, Failure>,
 ) -> Result<(), Failure> {
-    ensure_no_problems(path, &host::find_problems(context, path, config))?;
+    ensure_no_problems(path, &host::find_problems(context, path, config)).map_err(|failure| {
+        match find_unusable_files(config, path) {
+            Ok(Some(files)) => failure.remedy(files.remedy),
+            _ => failure,
+        }
+    })?;
     let deadline = Instant::now() + TIME_LIMIT;
     let finish = |checks: Vec<RunningCheck>| -> Vec<FinishedCheck> {
         checks.into_iter().map(|check| check.finish(deadline)).collect()
     };
-    let of_host = start_host_checks(config);
+    let of_host = start_host_checks(config, path);
     let of_clusters: Vec<_> =
         config.clusters.iter().map(|it| start_cluster_checks(context, config, it)).collect();
 
@@ -116,12 +123,25 @@ pub(crate) fn check_dashboard(config: &Config) -> Result<(), Failure> {
     host::check_listener(config).map(drop)
 }
 
-fn start_host_checks(config: &Config) -> Vec<RunningCheck> {
-    let (state, config) = (config.state.clone(), config.clone());
-    vec![
+fn start_host_checks(config: &Config, path: &Path) -> Vec<RunningCheck> {
+    let state = config.state.clone();
+    let own = config.clone();
+    let mut checks = vec![
         RunningCheck::start("state directory".to_owned(), move || storage::check_directory(&state)),
-        RunningCheck::start("dashboard".to_owned(), move || host::check_listener(&config)),
-    ]
+        RunningCheck::start("dashboard".to_owned(), move || host::check_listener(&own)),
+    ];
+    if let Some(user) = access::agent_user(config) {
+        let config = config.clone();
+        let path = path.to_owned();
+        checks.push(RunningCheck::start(
+            "permissions".to_owned(),
+            move || match find_unusable_files(&config, &path)? {
+                Some(files) => Err(files.into()),
+                None => Ok(format!("found no file that user {} cannot use", user.name).into()),
+            },
+        ));
+    }
+    checks
 }
 
 fn start_cluster_checks(

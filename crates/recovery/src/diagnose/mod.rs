@@ -24,6 +24,7 @@ use rekindle_ops::local_etcd::manifest::stray_manifests;
 use rekindle_ops::local_etcd::procedure::Procedure;
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
+use rekindle_ops::preflight::{UnusableFiles, find_unusable_files};
 use rekindle_ops::report::{Output, Tone};
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
@@ -112,6 +113,7 @@ pub fn diagnose(
     // Corrupt data is the cause of the other findings.
     findings.sort_by_key(|it| std::cmp::Reverse((it.severity, it.name == "Damaged")));
     diagnosis.advise(context, options, &observed);
+    diagnosis.check_agent_files(context);
     Ok(diagnosis)
 }
 
@@ -238,6 +240,20 @@ impl Diagnosis {
         let procedure = owner(context, connect, etcd);
         advisor.complete(&mut self.findings, procedure.is_some());
         self.procedure = procedure.map(|procedure| self.procedure_text(&advisor, procedure));
+    }
+
+    /// Adds a finding if the agent's user cannot use its files. The remedy is already complete.
+    fn check_agent_files(&mut self, context: &Context) {
+        let Some((config, path)) = context.config() else { return };
+        match find_unusable_files(config, path) {
+            Ok(None) => {}
+            Ok(Some(UnusableFiles { message, remedy })) => {
+                let finding = Finding::new(("AgentFiles", Severity::Urgent), message, "");
+                let at = self.findings.partition_point(|other| other.severity == Severity::Urgent);
+                self.findings.insert(at, Finding { remedy, ..finding });
+            }
+            Err(failure) => self.notes.push(failure.message),
+        }
     }
 
     fn procedure_text(&self, advisor: &Advisor<'_>, procedure: &Procedure) -> String {
