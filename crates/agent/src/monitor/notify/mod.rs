@@ -4,6 +4,8 @@ mod format;
 mod outbox;
 mod saved;
 mod sender;
+#[cfg(test)]
+mod simulated_days;
 mod test_alert;
 #[cfg(test)]
 mod tests;
@@ -37,6 +39,8 @@ struct Receiver {
     destination: String,
     /// A removed webhook is kept until its alerts are resolved.
     is_removed: bool,
+    /// See [`OpenAlerts::hosts`].
+    hosts: Vec<String>,
     tracker: Tracker,
     sender: WebhookSender,
     /// Number of failed delivery attempts.
@@ -44,14 +48,15 @@ struct Receiver {
 }
 
 impl Receiver {
-    fn start(webhook: &Webhook) -> io::Result<Self> {
+    fn start(webhook: &Webhook, hosts: Vec<String>) -> io::Result<Self> {
         Ok(Self {
             name: String::new(),
             format: webhook.format,
             destination: destination(webhook),
             is_removed: true,
             tracker: Tracker::default(),
-            sender: WebhookSender::spawn(webhook)?,
+            sender: WebhookSender::spawn(webhook, hosts.clone())?,
+            hosts,
             failures: 0,
         })
     }
@@ -122,7 +127,7 @@ impl Notifier {
     pub(crate) fn start(config: &Config, log: Log) -> io::Result<Self> {
         let mut notifier = Self {
             receivers: Vec::new(),
-            saved: SavedAlerts::load(&config.state),
+            saved: SavedAlerts::load(config),
             heartbeat: None,
             last_heartbeat: None,
             heartbeat_failures: 0,
@@ -130,12 +135,8 @@ impl Notifier {
             log,
         };
         notifier.configure(config)?;
-        let receivers = &mut notifier.receivers;
-        for saved in &notifier.saved.webhooks {
-            // A webhook with the same name may be the same receiver with a new secret in its URL.
-            let index = receivers.iter().position(|it| it.destination == saved.destination);
-            let index = index.or_else(|| receivers.iter().position(|it| it.name == saved.receiver));
-            if let Some(receiver) = index.map(|index| &mut receivers[index]) {
+        for receiver in &mut notifier.receivers {
+            if let Some(saved) = notifier.saved.find(&receiver.destination, &receiver.name) {
                 let policy = receiver.policy(notifier.repeat_interval);
                 receiver.tracker.restore(&saved.alerts, policy);
             }
@@ -162,11 +163,15 @@ impl Notifier {
         for (number, webhook) in config.webhooks.iter().enumerate() {
             let wanted = destination(webhook);
             let is_same = |it: &Receiver| it.is_removed && it.destination == wanted;
+            let name = webhook.name.clone().unwrap_or_else(|| format!("webhooks[{number}]"));
             let mut receiver = match self.receivers.iter().position(is_same) {
                 Some(index) => self.receivers.remove(index),
-                None => Receiver::start(webhook)?,
+                None => {
+                    let hosts = self.saved.find(&wanted, &name).map(|saved| saved.hosts.clone());
+                    Receiver::start(webhook, hosts.unwrap_or_else(|| vec![format::host_name()]))?
+                }
             };
-            receiver.name = webhook.name.clone().unwrap_or_else(|| format!("webhooks[{number}]"));
+            receiver.name = name;
             receiver.is_removed = false;
             receiver.sender.webhook.lock().clone_from(webhook);
             self.receivers.push(receiver);
@@ -202,6 +207,7 @@ impl Notifier {
         let open = configured().map(|receiver| OpenAlerts {
             receiver: receiver.name.clone(),
             destination: receiver.destination.clone(),
+            hosts: receiver.hosts.clone(),
             alerts: receiver.tracker.open_alerts().cloned().collect(),
         });
         let open = open.filter(|open| !open.alerts.is_empty()).collect();

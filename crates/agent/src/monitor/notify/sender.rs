@@ -7,8 +7,9 @@ use super::transport::{BodySecrecy, Failure, Transport};
 use crate::state::alert::Alarm;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
-use rekindle_config::{Heartbeat, Webhook};
+use rekindle_config::{Heartbeat, Webhook, WebhookFormat};
 use rekindle_os::panics;
+use serde_json::Value;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
@@ -26,21 +27,30 @@ pub(super) fn env(name: &str) -> Option<String> {
 }
 
 /// Makes one attempt to tell `webhook` that `alarm` was firing or resolved at the time `at`.
+/// `hosts` is [`super::saved::OpenAlerts::hosts`].
 pub(super) fn deliver(
     transport: &mut Transport,
     webhook: &Webhook,
+    hosts: &[String],
     alarm: &Alarm,
     is_resolved: bool,
     at: Timestamp,
 ) -> Result<(), Failure> {
-    let body = format::body(webhook.format, alarm, is_resolved, ends_at(alarm, is_resolved, at));
+    let ends = ends_at(alarm, is_resolved, at);
+    let resolves_incidents = is_resolved && webhook.format == WebhookFormat::Pagerduty;
+    hosts.iter().take(if resolves_incidents { hosts.len() } else { 1 }).try_for_each(|host| {
+        post(transport, webhook, &format::body(webhook.format, alarm, is_resolved, ends, host))
+    })
+}
+
+fn post(transport: &mut Transport, webhook: &Webhook, body: &Value) -> Result<(), Failure> {
     let secrecy = webhook.routing_key.as_ref().map_or(BodySecrecy::Public, |_| BodySecrecy::Secret);
     transport.send(secrecy, |client| {
         let mut request = client.post(webhook.url.reveal(&env)?);
         for (name, value) in &webhook.headers {
             request = request.header(name, value.reveal(&env)?);
         }
-        let payload = format::payload(webhook, &body, &env)?;
+        let payload = format::payload(webhook, body, &env)?;
         Ok(request.header("content-type", "application/json").body(payload))
     })
 }
@@ -64,14 +74,14 @@ pub(super) struct WebhookSender {
 }
 
 impl WebhookSender {
-    pub(super) fn spawn(webhook: &Webhook) -> io::Result<Self> {
+    pub(super) fn spawn(webhook: &Webhook, hosts: Vec<String>) -> io::Result<Self> {
         let webhook = Arc::new(Mutex::new(webhook.clone()));
         let ((notifications, queue), (results, attempts)) = (channel(), channel());
         let (settings, mut transport) = (Arc::clone(&webhook), Transport::new()?);
         std::thread::Builder::new().name("notify".to_owned()).spawn(move || {
             send_all(&queue, &results, |Notification { alarm, is_resolved, at, .. }| {
                 let webhook = settings.lock().clone();
-                deliver(&mut transport, &webhook, alarm, *is_resolved, *at)
+                deliver(&mut transport, &webhook, &hosts, alarm, *is_resolved, *at)
             });
         })?;
         Ok(Self { webhook, notifications, attempts })

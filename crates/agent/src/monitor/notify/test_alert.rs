@@ -1,5 +1,6 @@
 //! A test alert, sent in the same way as a real one.
 
+use super::format::host_name;
 use super::keeps_state;
 use super::sender::deliver;
 use super::transport::Transport;
@@ -24,7 +25,7 @@ pub fn send_test_alert(webhook: &Webhook) -> Result<(), String> {
     };
     let mut transport = Transport::new().map_err(|error| error.to_string())?;
     let mut send = |is_resolved| {
-        deliver(&mut transport, webhook, &alarm, is_resolved, Timestamp::now())
+        deliver(&mut transport, webhook, &[host_name()], &alarm, is_resolved, Timestamp::now())
             .map_err(|failure| failure.cause)
     };
     send(false)?;

@@ -136,3 +136,35 @@ fn a_heartbeat_is_not_queued_behind_a_hanging_request() {
     notifier.send_heartbeat(&[], at(1));
     assert_eq!(notifier.last_heartbeat, Some(at(0)));
 }
+
+/// The `dedup_key` of a PagerDuty request.
+fn incident(request: &str) -> String {
+    let body: serde_json::Value =
+        serde_json::from_str(request.split_once("\r\n\r\n").unwrap().1).unwrap();
+    format!("{} {}", body["event_action"].as_str().unwrap(), body["dedup_key"].as_str().unwrap())
+}
+
+/// Earlier versions saved no host name with an open alert, but their job runs have one.
+#[test]
+fn an_incident_of_an_earlier_version_is_resolved_on_a_renamed_host() {
+    use crate::jobs::records::{self, AgentIdentity, JobRun, Outcome, Record};
+    let (state, (url, server)) = (tempfile::tempdir().unwrap(), serve(&[]));
+    let webhooks = format!("webhooks: [{{url: '{url}', format: pagerduty, routingKey: k}}]");
+    let config = config(state.path(), &webhooks);
+    let open =
+        serde_json::json!([{"receiver": "webhooks[0]", "destination": "", "alerts": [alarm("a")]}]);
+    std::fs::write(state.path().join("open-alerts.json"), open.to_string()).unwrap();
+    let directory = config.state_dir_of(&config.clusters[0]);
+    std::fs::create_dir_all(&directory).unwrap();
+    let run = JobRun { cluster: "a".to_owned(), job: "base".to_owned(), slot: at(0), attempt: 1 };
+    let agent = AgentIdentity { id: "1".to_owned(), host: "old-pod".to_owned() };
+    let record = Record::new(&run, &agent, at(0), at(0), Outcome::Done);
+    records::put(&rekindle_archive::Store::directory(&directory).unwrap(), &record).unwrap();
+
+    let key = format!("rekindle-JobFailed-{}", blake3::hash(b"prod\0old-pod\0a").to_hex());
+    let request = Agent::start(&config).request(&[alarm("a")], 0, &server);
+    assert_eq!(incident(&request), format!("trigger {key}"));
+    // From now on, the file has the name.
+    std::fs::remove_dir_all(&directory).unwrap();
+    assert_eq!(incident(&Agent::start(&config).request(&[], 5, &server)), format!("resolve {key}"));
+}

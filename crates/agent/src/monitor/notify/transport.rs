@@ -9,6 +9,8 @@ use tokio::runtime::Runtime;
 
 /// Timeout for one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Discord rejects requests without a `User-Agent`. A webhook's `headers` can replace it.
+const USER_AGENT: &str = concat!("rekindle/", env!("CARGO_PKG_VERSION"));
 const REDIRECTS_MAX: usize = 5;
 /// Longest `Retry-After` that is honoured, so that a wrong value cannot silence a webhook.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(120);
@@ -73,7 +75,7 @@ impl Transport {
                 let builder = Client::builder().redirect(redirect::Policy::none());
                 // The runtime is idle between requests and would not notice a closed connection.
                 let builder = builder.timeout(REQUEST_TIMEOUT).pool_max_idle_per_host(0);
-                self.client.insert(builder.build()?)
+                self.client.insert(builder.user_agent(USER_AGENT).build()?)
             }
         };
         let request = build(client)?.build()?;
@@ -207,6 +209,7 @@ pub(super) mod tests {
             let request = requests.try_recv().unwrap();
             assert!(request.starts_with("POST ") && request.ends_with("alert"), "{request}");
             assert!(!request.contains("referer"), "{request}");
+            assert!(request.contains("user-agent: rekindle/"), "{request}");
         }
     }
 

@@ -13,8 +13,15 @@ use rekindle_config::{Env, Webhook, WebhookFormat};
 use serde_json::{Value, json};
 
 /// Builds a webhook's request body, without secrets. `ends` is the time at which Alertmanager
-/// considers the alert resolved.
-pub(super) fn body(format: WebhookFormat, alarm: &Alarm, resolved: bool, ends: Timestamp) -> Value {
+/// considers the alert resolved. `incident_host` is the host name that identifies a PagerDuty
+/// incident.
+pub(super) fn body(
+    format: WebhookFormat,
+    alarm: &Alarm,
+    resolved: bool,
+    ends: Timestamp,
+    incident_host: &str,
+) -> Value {
     let Alarm { name, severity, cluster, subject, summary, remedy, since, .. } = alarm;
     let message = || Message::new(alarm, resolved, &host_name());
     match format {
@@ -36,7 +43,7 @@ pub(super) fn body(format: WebhookFormat, alarm: &Alarm, resolved: bool, ends: T
         WebhookFormat::Slack => chat::slack(&message()),
         WebhookFormat::Teams => chat::teams(&message()),
         WebhookFormat::Discord => chat::discord(&message()),
-        WebhookFormat::Pagerduty => pagerduty::event(alarm, resolved, &host_name()),
+        WebhookFormat::Pagerduty => pagerduty::event(alarm, resolved, &host_name(), incident_host),
     }
 }
 
@@ -53,6 +60,7 @@ pub(super) fn payload(webhook: &Webhook, body: &Value, env: Env<'_>) -> Result<S
     Ok(body.to_string())
 }
 
-fn host_name() -> String {
+/// The current name of this host.
+pub(super) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

@@ -11,10 +11,11 @@ const NAME_MAX: usize = 255;
 /// Limit for each custom detail, in bytes. It keeps an event below PagerDuty's 512 KB.
 const DETAIL_MAX: usize = 16 * 1024;
 
-/// A trigger or resolve event, without its routing key.
-pub(super) fn event(alarm: &Alarm, resolved: bool, host: &str) -> Value {
+/// A trigger or resolve event, without its routing key. `host` is shown, and `incident_host` is
+/// part of the incident's identity.
+pub(super) fn event(alarm: &Alarm, resolved: bool, host: &str, incident_host: &str) -> Value {
     let Alarm { name, severity, cluster, subject, summary, remedy, since, .. } = alarm;
-    let dedup_key = dedup_key(alarm, host);
+    let dedup_key = dedup_key(alarm, incident_host);
     if resolved {
         return json!({ "event_action": "resolve", "dedup_key": dedup_key });
     }

@@ -24,7 +24,7 @@ fn alarm(subject: &str, summary: &str, remedy: &str) -> Alarm {
 }
 
 fn firing(format: WebhookFormat, alarm: &Alarm) -> Value {
-    body(format, alarm, false, Timestamp::UNIX_EPOCH)
+    body(format, alarm, false, Timestamp::UNIX_EPOCH, "host")
 }
 
 /// Bodies for empty, ordinary and oversized text, in each state.
@@ -35,7 +35,7 @@ fn bodies(format: WebhookFormat) -> Vec<Value> {
             let critical = alarm(&text, &text, &text);
             let warning =
                 Alarm { severity: Severity::Warning, cluster: String::new(), ..critical.clone() };
-            bodies.push(body(format, &critical, true, Timestamp::UNIX_EPOCH));
+            bodies.push(body(format, &critical, true, Timestamp::UNIX_EPOCH, "host"));
             bodies.extend([firing(format, &critical), firing(format, &warning)]);
         }
     }
@@ -127,7 +127,7 @@ fn pagerduty_events_match_events_api_v2() {
 #[test]
 fn dedup_key_depends_only_on_the_alerts_identity() {
     let key = |alarm: &Alarm, resolved, host| {
-        pagerduty::event(alarm, resolved, host)["dedup_key"].clone()
+        pagerduty::event(alarm, resolved, "shown", host)["dedup_key"].clone()
     };
     let first = alarm("daily", "failed", "");
     let later =
@@ -193,11 +193,12 @@ fn released_formats_keep_their_fields() {
     assert_eq!([&json["status"], &json["name"]], ["firing", "JobFailed"]);
     let alerts = firing(WebhookFormat::Alertmanager, &alarm);
     assert_eq!(alerts[0]["labels"]["alertname"], "RekindleJobFailed");
-    let text = |resolved| body(WebhookFormat::Text, &alarm, resolved, Timestamp::UNIX_EPOCH);
+    let text =
+        |resolved| body(WebhookFormat::Text, &alarm, resolved, Timestamp::UNIX_EPOCH, "host");
     assert_eq!(text(false)["text"], "JobFailed (prod, daily): it failed. What to do: fix it");
     assert_eq!(text(true)["text"], "Resolved: JobFailed (prod, daily)");
     let bare = Alarm { cluster: String::new(), ..self::alarm("", "it failed", "fix it") };
-    let text = |resolved| body(WebhookFormat::Text, &bare, resolved, Timestamp::UNIX_EPOCH);
+    let text = |resolved| body(WebhookFormat::Text, &bare, resolved, Timestamp::UNIX_EPOCH, "host");
     assert_eq!(text(false)["text"], "JobFailed: it failed. What to do: fix it");
     assert_eq!(text(true)["text"], "Resolved: JobFailed");
 }
