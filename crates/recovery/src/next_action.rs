@@ -51,6 +51,10 @@ pub(crate) fn recommend(
             is_owned: false,
         };
     }
+    if health.findings.iter().any(|finding| matches!(finding.name, "Split" | "WentBack")) {
+        let decision = RepairDecision::Wait("an administrator must decide which data to keep");
+        return Recommendation { decision, is_local: false, is_owned: false };
+    }
     if observed.is_behind_proxy() || observed.has_only_learners() {
         let decision = match health.serving {
             0 => RepairDecision::Wait(

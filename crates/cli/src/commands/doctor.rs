@@ -15,9 +15,6 @@ use rekindle_protocol::jobs::JobOutput;
 use rekindle_recovery::diagnose::{DoctorOptions, diagnose};
 use std::time::Duration;
 
-/// How far back the job records are searched for a snapshot.
-const SNAPSHOT_HISTORY: Duration = Duration::from_secs(8 * 24 * 3600);
-
 /// Diagnose problems with the cluster, this host's member, certificates and backups
 ///
 /// Each finding comes with evidence and a suggested fix. For the most complete result, run the
@@ -66,8 +63,7 @@ fn last_snapshot(context: &Context) -> Option<(String, i64)> {
     let cluster = context.cluster().filter(|cluster| cluster.archives.is_empty())?;
     let state = context.state_dir().filter(|state| state.join("records").is_dir())?;
     let store = Store::directory(&state).ok()?;
-    let since = Timestamp::now().checked_sub(SNAPSHOT_HISTORY).ok()?;
-    let mut runs = records::since(&store, Some(&cluster.name), since).ok()?;
+    let mut runs = records::latest_per_job(&store, &cluster.name, Timestamp::UNIX_EPOCH).ok()?;
     runs.retain(|run| run.outcome == Outcome::Done);
     runs.sort_by_key(|run| std::cmp::Reverse(run.ended));
     runs.iter().find_map(|run| match JobOutput::decode(run.output.as_ref()?)? {

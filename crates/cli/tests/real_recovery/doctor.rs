@@ -1,5 +1,5 @@
-//! Tests of `rekindle doctor`. Each problem is created for real, and a healthy cluster has no
-//! findings.
+//! Tests of `rekindle doctor`. Each problem is created for real, and a healthy cluster with
+//! backups has no findings.
 
 use crate::harness::{done, pasted, rekindle, told};
 use rekindle_archive::format::witness::WitnessBody;
@@ -75,7 +75,8 @@ fn reports_each_certificate_problem() {
     words.push(format!("--cacert={}", ca.path().display()));
     words.push(format!("--cert={}", client.cert.display()));
     words.push(format!("--key={}", client.key.display()));
-    assert_eq!(doctor(&words), (10, vec!["Certificate".to_owned()]), "it is good for a day only");
+    let expected = ["Certificate", "NoKnownBackup"].map(str::to_owned).to_vec();
+    assert_eq!(doctor(&words), (10, expected), "it is good for a day only");
     for (name, ca, leaf) in [
         ("Expired", &ca, Leaf::server().expired()),
         ("NotYetValid", &ca, Leaf::server().not_yet_valid()),
@@ -137,7 +138,7 @@ fn reports_each_host_problem() {
     hosts.etcdctl(&["put", "/a", "1"]);
     let host = hosts.host(1);
     let own = words(&hosts.endpoints(), &host.name, &host.data_dir, &host.peer_url);
-    assert_eq!(doctor(&own), (0, Vec::new()), "all is well");
+    assert_eq!(doctor(&own), (0, vec!["NoKnownBackup".to_owned()]));
     let mut other = own.clone();
     other[3] = "--initial-advertise-peer-urls=http://127.0.0.1:1".to_owned();
     finds(&other, "Flags");
@@ -181,6 +182,31 @@ fn reports_each_host_problem() {
     )
     .unwrap();
     finds(&own, "Fenced");
+}
+
+#[test]
+fn warns_on_a_host_without_a_backup() {
+    let hosts = Hosts::start(Version::LATEST, Members(1), false);
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let output = rekindle(["doctor", "--endpoints", &hosts.endpoints()]).output().unwrap();
+    let report = told(&output);
+    assert!(output.status.success() && !report.contains("No problems"), "{report}");
+    let init = report.split('`').find(|part| part.starts_with("rekindle init")).unwrap();
+    let (config, state) = (path("config.yaml"), path("state"));
+    let init = init.replace("ARCHIVE", &path("archive"));
+    let own = format!("--yes --listen=off --write-config={config} --state-dir={state}");
+    done(pasted(&format!("{init} {own}"), directory.path()));
+    let own = [format!("--config={config}")];
+    assert!(!doctor(&own).1.contains(&"NoKnownBackup".to_owned()));
+
+    let (endpoints, file) = (hosts.endpoints(), path("s.db"));
+    let text = format!(
+        "stateDir: {state}\nclusters:\n- name: a\n  endpoints: [{endpoints}]\n  \
+         snapshots: [{{name: s, schedule: '@daily', destinations: [{file}]}}]\n"
+    );
+    fs::write(&config, text).unwrap();
+    assert_eq!(doctor(&own), (0, ["OneDestination", "NoKnownBackup"].map(str::to_owned).to_vec()));
 }
 
 #[test]
@@ -243,7 +269,7 @@ fn reports_each_static_pod_problem() {
     let path = manifests.join("etcd.yaml");
     fs::write(&path, load_manifest(host, "registry.k8s.io/etcd:3.7.3-0")).unwrap();
     let own = [format!("--from-manifest={}", path.display())];
-    assert_eq!(doctor(&own), (0, Vec::new()), "all is well");
+    assert_eq!(doctor(&own), (0, vec!["NoKnownBackup".to_owned()]));
     let reader = held.join("kube-apiserver.yaml");
     fs::write(&reader, "kind: Pod\n").unwrap();
     finds(&own, "Held");
@@ -426,6 +452,7 @@ fn every_finding_has_a_test() {
     let own = concat!(
         include_str!("doctor.rs"),
         include_str!("check.rs"),
+        include_str!("emptied.rs"),
         include_str!("topology.rs"),
         include_str!("restored.rs")
     );

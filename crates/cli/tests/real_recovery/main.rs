@@ -4,6 +4,7 @@ mod check;
 mod compaction;
 mod deployments;
 mod doctor;
+mod emptied;
 mod harness;
 mod learners;
 mod lies;

@@ -92,6 +92,10 @@ impl Advisor<'_> {
                 .args(member_flags(self.member))
                 .arg(flag("identity", "IDENTITY-FILE")),
             "runbook" => connected("runbook"),
+            "setup" => connected("init").arg("ARCHIVE"),
+            "backup-now" => {
+                ShellCommand::rekindle("agent backup-now --wait").args(config_flags(self.context))
+            }
             "defragment" => connected("defragment"),
             "defragment-all" => {
                 connected("defragment").args(["--free-bytes=1", "--free-percent=0"])
@@ -135,6 +139,11 @@ impl Advisor<'_> {
         Some(match name {
             "replace" => replace().args(member_flags(self.member)),
             "replace-elsewhere" => replace(),
+            "replace-separated" => {
+                let endpoints = self.observed.separated_peers.join(",");
+                self.rekindle("replace", Some(flag("endpoints", endpoints)))
+                    .args(member_flags(self.member))
+            }
             "recover" => from(self.archive(Topic::default())),
             "recover-point" => from(format!("{}@POINT", self.archive(topic)))
                 .args(["--from=backup", "--allow-healthy-cluster"]),
@@ -214,6 +223,7 @@ impl Advisor<'_> {
                 .arg(flag("data-dir", data_dir))
                 .args(wal)
                 .arg("--resume"),
+            "remove-file" => ShellCommand::new("rm").location(file.display()),
             "chmod-data" => ShellCommand::new("chmod").arg("700").arg(data_dir),
             "chmod-key" => ShellCommand::new("chmod").arg("600").location(file.display()),
             "chown" => ShellCommand::new("chown")

@@ -54,6 +54,7 @@ fn commands_have_the_connection_flags_but_no_password() {
 #[test]
 fn every_command_that_a_remedy_names_exists() {
     let sources = [
+        include_str!("../check/mod.rs"),
         include_str!("../deployment.rs"),
         include_str!("../diagnose/backups.rs"),
         include_str!("../doctor/backups.rs"),

@@ -4,8 +4,8 @@ mod recorded_hashes;
 
 use crate::advice::Advisor;
 use crate::health::{
-    Finding, Health, HealthHistory, Membership, ObservedCluster, ScanPolicy, Thresholds, Verdict,
-    evaluate, observe_with,
+    Finding, Health, HealthHistory, Membership, ObservedCluster, Rollback, ScanPolicy, Severity,
+    Thresholds, Verdict, evaluate, observe_with,
 };
 use crate::health_report::{health_json, health_report, member_prefix};
 use crate::member::MemberOptions;
@@ -59,16 +59,16 @@ pub struct CheckResult {
 pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckResult, Failure> {
     let calls = context.calls()?;
     let client = connect(context, &options.connect)?.client;
-    let mut history = options.state.as_deref().map(read_state).transpose()?;
-    let membership = match &mut history {
-        Some(history) => &mut history.membership,
-        None => &mut discovery::cached_members(context),
+    let path = options.state.as_deref();
+    let mut history = path.map(read_state).transpose()?;
+    let (observed, mut health) = match path.zip(history.as_mut()) {
+        Some((path, history)) => {
+            let checked = check_again(context, options, &calls, &client, history, Some(path))?;
+            write_state(path, history)?;
+            checked
+        }
+        None => check_once(context, options, &calls, &client, &discovery::cached_members(context))?,
     };
-    let (observed, mut health) = check_once(context, options, &calls, &client, membership)?;
-    if let (Some(history), Some(path)) = (&mut history, &options.state) {
-        history.record(&observed, &mut health, options.thresholds);
-        write_state(path, history)?;
-    }
     let mut report = build_report(context, options, &observed, &mut health, history.as_ref());
     if options.witnesses {
         recorded_hashes::add_recorded_hashes(context, &mut report, &observed)?;
@@ -148,14 +148,58 @@ fn check_once(
     options: &CheckOptions,
     calls: &CallRunner,
     client: &Client,
-    membership: &mut Membership,
+    membership: &Membership,
 ) -> Result<(ObservedCluster, Health), Failure> {
     let observation = observe_with(client, membership, options.timeout, options.deep);
     let mut observed = calls.wait(async { Ok::<_, Failure>(observation.await) })?;
     observed.add_local_quota(context, &options.connect);
-    observed.remember(client, membership);
     let health = evaluate(&observed);
     Ok((observed, health))
+}
+
+/// Checks the cluster, and compares the result with `history`, which is stored at `path`.
+fn check_again(
+    context: &Context,
+    options: &CheckOptions,
+    calls: &CallRunner,
+    client: &Client,
+    history: &mut HealthHistory,
+    path: Option<&Path>,
+) -> Result<(ObservedCluster, Health), Failure> {
+    if history.membership != Membership::default()
+        && history.membership.remembered_list(client).is_none()
+    {
+        history.forget_revision();
+    }
+    let (observed, mut health) = check_once(context, options, calls, client, &history.membership)?;
+    // The member list of a cluster that has replaced the real one is not remembered.
+    if observed.separated_peers.is_empty() {
+        match history.record_revision(&observed) {
+            Some(rollback) => health.findings.insert(0, rollback_finding(rollback, path)),
+            None => observed.remember(client, &mut history.membership),
+        }
+    }
+    history.record(&observed, &mut health, options.thresholds);
+    Ok((observed, health))
+}
+
+fn rollback_finding(Rollback { from, to }: Rollback, state: Option<&Path>) -> Finding {
+    let kind = ("WentBack", Severity::Urgent);
+    let message = format!(
+        "the cluster's revision went backwards from {from} to {to}: etcd was started on an empty \
+         or outdated data directory"
+    );
+    match state.and_then(|path| std::path::absolute(path).ok()) {
+        Some(path) => {
+            let remedy = "run `{doctor}` on each member's host, and restore the lost data. If it \
+                was discarded on purpose, run `{remove-file}` on this host";
+            Finding::new(kind, message, remedy).about(&path.to_string_lossy())
+        }
+        None => {
+            let remedy = "run `{doctor}` on each member's host, and restore the lost data";
+            Finding::new(kind, message, remedy)
+        }
+    }
 }
 
 /// Repeats the check until interrupted. Whenever the verdict, the leader or the set of findings
@@ -176,8 +220,7 @@ pub fn watch(
     let mut before: Option<Health> = None;
     loop {
         let (observed, mut health) =
-            check_once(context, options, &calls, &client, &mut history.membership)?;
-        history.record(&observed, &mut health, options.thresholds);
+            check_again(context, options, &calls, &client, &mut history, None)?;
         let is_new = before.as_ref().is_none_or(|before| {
             let summary = |health: &Health| {
                 let identify = |finding: &Finding| (finding.name, finding.member.clone());
@@ -210,7 +253,7 @@ pub fn watch(
 
 fn read_state(path: &Path) -> Result<HealthHistory, Failure> {
     match std::fs::read(path) {
-        // An unreadable state file is discarded. Losing the check history is harmless.
+        // An invalid state file must not prevent the check.
         Ok(bytes) => Ok(HealthHistory::parse(&bytes).unwrap_or_default()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(HealthHistory::default()),
         Err(error) => Err(Failure::io("reading", path, &error)),

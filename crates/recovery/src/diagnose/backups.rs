@@ -15,7 +15,6 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
 use rekindle_ops::source::{
     AuthPolicy, CurrentBackups, LiveCluster, Source, SourceKind, SourceOptions,
-    has_restored_revisions,
 };
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeMap;
@@ -29,13 +28,11 @@ const WITNESSES_READ_MAX: usize = 50;
 fn live_cluster(observed: &ObservedCluster, at: Timestamp) -> Option<LiveCluster> {
     let statuses = observed.members.iter().filter_map(|member| member.status());
     let status = statuses.max_by_key(|status| status.header.revision)?;
-    let listed = observed.members.iter().filter(|member| member.is_listed());
-    let entries = listed.map(|member| if member.client_urls.is_empty() { 1 } else { 2 }).sum();
     Some(LiveCluster {
         id: ClusterId(status.header.cluster_id),
         revision: status.header.revision,
         observed_at: Moment(at.as_millisecond()),
-        is_restored: has_restored_revisions(status.header.revision, status.raft_index, entries),
+        is_restored: observed.shows_restore(status),
     })
 }
 
@@ -152,11 +149,10 @@ fn inspect_archive(
 }
 
 /// When a verification last passed at the level `proven`, according to the results that it stores
-/// in the archive. A failure in the same run or a later one cancels it.
+/// in the archive.
 fn last_stored_proof(archive: &Archive) -> Option<Timestamp> {
-    let results = archive.verified().ok()?;
-    let last = |level| results.values().filter(|it| it.level == level).map(|it| it.at).max();
-    let proven = last(Some(VerificationLevel::HashVerified)).filter(|at| Some(*at) > last(None))?;
+    let history = archive.verification_history().ok()?;
+    let proven = history.last_point_passed(VerificationLevel::HashVerified)?;
     Timestamp::from_millisecond(proven.0).ok()
 }
 

@@ -110,6 +110,9 @@ pub fn diagnose(
     {
         findings.extend(crate::doctor::check_snapshot(file, *saved, revision));
     }
+    if options.last_snapshot.is_none() {
+        findings.extend(crate::doctor::check_without_snapshot(context.cluster()));
+    }
     // Corrupt data is the cause of the other findings.
     findings.sort_by_key(|it| std::cmp::Reverse((it.severity, it.name == "Damaged")));
     diagnosis.advise(context, options, &observed);

@@ -2,6 +2,7 @@
 
 use crate::health::{Finding, Severity};
 use jiff::{SignedDuration, Timestamp};
+use rekindle_config::Cluster;
 use rekindle_etcd::ClusterId;
 
 /// The facts about one archive.
@@ -119,6 +120,25 @@ pub(crate) fn check_snapshot(file: &str, saved: i64, revision: i64) -> Option<Fi
             data on purpose. The cluster was started empty or from older data";
         Finding::new(("WentBack", Severity::Urgent), message, remedy).about(file)
     })
+}
+
+/// Reports that no backup is known, for a host whose agent has saved no snapshot. `cluster` is the
+/// configuration. Archives have their own findings.
+pub(crate) fn check_without_snapshot(cluster: Option<&Cluster>) -> Option<Finding> {
+    let (message, remedy) = match cluster {
+        Some(cluster) if !cluster.archives.is_empty() => return None,
+        Some(_) => (
+            "no backup is known: no archive is configured, and the agent on this host has not \
+             saved a snapshot",
+            "start the agent if it is not running, and run `{backup-now}`",
+        ),
+        None => (
+            "no backup is known, because no configuration of this cluster's backups was found",
+            "set up backups with `{setup}`, where ARCHIVE is a directory or a bucket URL. If they \
+             are already set up, add --config to check them",
+        ),
+    };
+    Some(Finding::new(("NoKnownBackup", Severity::Warning), message, remedy))
 }
 
 fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding> {

@@ -6,7 +6,7 @@ mod certificates;
 mod corruption;
 mod host;
 
-pub(crate) use backups::{ArchiveFacts, check_archive, check_snapshot};
+pub(crate) use backups::{ArchiveFacts, check_archive, check_snapshot, check_without_snapshot};
 pub(crate) use certificates::{KeyPair, check_key_pair};
 pub(crate) use corruption::Corruption;
 pub(crate) use host::{

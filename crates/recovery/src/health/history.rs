@@ -12,6 +12,8 @@ const FORMAT_VERSION: u32 = Membership::STATE_FORMAT;
 /// Number of leader changes within `ELECTION_WINDOW` that causes a warning.
 const ELECTIONS_MAX: usize = 3;
 const ELECTION_WINDOW: SignedDuration = SignedDuration::from_mins(10);
+/// Time after which a cluster whose revision went backwards is accepted as it is.
+const ROLLBACK_REPORT_DURATION: SignedDuration = SignedDuration::from_hours(24);
 /// Key of the whole cluster in `streaks`. No member has an empty label.
 const CLUSTER_KEY: &str = "";
 
@@ -62,6 +64,21 @@ pub(crate) struct HealthHistory {
     /// The last member list. Absent in files of earlier versions, which ignore it.
     #[serde(default)]
     pub membership: Membership,
+    /// The cluster's last revision. Not updated during a rollback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    revision: Option<i64>,
+    /// Time since which the cluster has been below `revision` without a sign of a restore.
+    #[serde(default, rename = "rolledBackSince", skip_serializing_if = "Option::is_none")]
+    rolled_back_since: Option<Timestamp>,
+}
+
+/// A cluster that has lost revisions, and that was not restored from a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Rollback {
+    /// The last revision before the loss.
+    pub from: i64,
+    /// The current revision.
+    pub to: i64,
 }
 
 impl Default for HealthHistory {
@@ -73,6 +90,8 @@ impl Default for HealthHistory {
             leader: None,
             elections,
             membership: Membership::default(),
+            revision: None,
+            rolled_back_since: None,
         }
     }
 }
@@ -102,6 +121,32 @@ impl HealthHistory {
     #[must_use]
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec_pretty(self).unwrap_or_default()
+    }
+
+    /// Forgets the cluster's revision, because the endpoints may lead to another cluster.
+    pub(crate) fn forget_revision(&mut self) {
+        (self.revision, self.rolled_back_since) = (None, None);
+    }
+
+    /// Records the cluster's revision. A lower one is a rollback until the cluster is restored from
+    /// a backup or has caught up, and at most for [`ROLLBACK_REPORT_DURATION`].
+    pub(crate) fn record_revision(&mut self, observed: &ObservedCluster) -> Option<Rollback> {
+        let serving = observed.members.iter().filter(|member| member.is_serving());
+        let statuses = serving.filter_map(|member| member.status());
+        let own =
+            statuses.filter(|it| observed.cluster.is_none_or(|id| id == it.header.cluster_id));
+        let status = own.max_by_key(|status| status.header.revision)?;
+        let to = status.header.revision;
+        if let Some(from) =
+            self.revision.filter(|from| to < *from && !observed.shows_restore(status))
+        {
+            let since = *self.rolled_back_since.get_or_insert(observed.at);
+            if observed.at.duration_since(since).abs() < ROLLBACK_REPORT_DURATION {
+                return Some(Rollback { from, to });
+            }
+        }
+        (self.revision, self.rolled_back_since) = (Some(to), None);
+        None
     }
 
     /// Records a check, adds findings that need several checks, and adjusts the verdict to the
@@ -301,6 +346,31 @@ mod tests {
             Health { verdict: Verdict::Healthy, leader: Some(1), findings: vec![], ..unreached() };
         assert_eq!(look(well), (Verdict::Healthy, None));
         assert_eq!(look(unreached()), (Verdict::NoQuorum, Some("NoQuorum")));
+    }
+
+    #[test]
+    fn lost_revisions_are_reported_until_a_restore_or_for_a_day() {
+        let mut history = HealthHistory::default();
+        let mut lost_from = |minute, revision, raft_index| {
+            let header = rekindle_client::Header { revision, ..Default::default() };
+            let probe = crate::health::EndpointProbe {
+                status: Ok(rekindle_client::Status { header, raft_index, ..Default::default() }),
+                read: Ok(std::time::Duration::ZERO),
+                ..crate::health::EndpointProbe::failed(String::new(), String::new())
+            };
+            let members = vec![ObservedMember { probes: vec![probe], ..Default::default() }];
+            let observed = ObservedCluster { members, at: at(minute), ..Default::default() };
+            history = HealthHistory::parse(&history.to_bytes()).unwrap();
+            history.record_revision(&observed).map(|rollback| rollback.from)
+        };
+        assert_eq!(lost_from(0, 100, 110), None);
+        assert_eq!(lost_from(1, 1, 4), Some(100));
+        assert_eq!(lost_from(2, 20, 24), Some(100));
+        // A restore keeps the revisions and starts a new raft log.
+        assert_eq!(lost_from(3, 80, 4), None);
+        assert_eq!(lost_from(10, 1, 4), Some(80));
+        assert_eq!(lost_from(1449, 2, 5), Some(80));
+        assert_eq!(lost_from(1450, 2, 5), None);
     }
 
     #[test]

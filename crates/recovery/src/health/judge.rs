@@ -185,6 +185,7 @@ impl Evaluator {
             return self.add_finding(("Unreached", Severity::Urgent), None, message, remedy);
         }
         self.check_member_list(observed);
+        self.check_separation(observed);
         if observed.members.iter().flat_map(|it| &it.probes).any(|probe| probe.has_v2_keys) {
             self.add_finding(("V2Keys", Severity::Warning), None, V2_KEYS_WARNING, V2_KEYS_REMEDY);
         }
@@ -318,6 +319,23 @@ impl Evaluator {
         let remedy = "run `{defragment-all}` if much of the database is unused. Otherwise, find the \
              client that writes the most, or raise --quota-backend-bytes";
         self.add_finding(("Quota", severity), Some(member), message, remedy);
+    }
+
+    fn check_separation(&mut self, observed: &ObservedCluster) {
+        if observed.separated_peers.is_empty() {
+            return;
+        }
+        let listed = observed.members.iter().filter(|member| member.is_listed());
+        let names: Vec<_> = listed.map(ObservedMember::label).collect();
+        let message = format!(
+            "the cluster is split: {} formed a separate cluster, for example after starting on an \
+             empty data directory. The original cluster still serves at {}",
+            names.join(", "),
+            observed.separated_peers.join(", ")
+        );
+        let remedy = "stop etcd on the separated member, and run `{replace-separated}` on its \
+            host. If its data is the data to keep, stop the original members instead";
+        self.add_finding(("Split", Severity::Urgent), None, message, remedy);
     }
 
     /// Reports why there is no member list.
@@ -560,6 +578,7 @@ mod tests {
             list_error: None,
             at: at(0),
             hash_source: None,
+            separated_peers: Vec::new(),
         }
     }
 

@@ -8,11 +8,12 @@ mod judge;
 mod membership;
 pub mod observe;
 mod quota;
+mod separation;
 
 pub(crate) use hashes::HashSource;
 pub use hashes::ScanPolicy;
 pub use history::Thresholds;
-pub(crate) use history::{DebouncedState, HealthHistory};
+pub(crate) use history::{DebouncedState, HealthHistory, Rollback};
 pub(crate) use judge::evaluate;
 pub use judge::{Finding, Health, Severity, Verdict};
 pub(crate) use observe::{EndpointProbe, ObservedCluster, ObservedMember, observe, observe_with};

@@ -2,7 +2,9 @@
 
 use super::attribute::{Probe, attribute_probes};
 use super::hashes::{HashSource, ScanPolicy, hash_all};
+use super::separation::separated_peers;
 use jiff::{SignedDuration, Timestamp};
+use rekindle_archive::ancestry::has_restored_revisions;
 use rekindle_client::Membership;
 use rekindle_client::{Client, HashKv, Identity, Introduction, Member, MemberList, Status};
 use rekindle_etcd::Version;
@@ -24,6 +26,8 @@ pub(crate) struct ObservedCluster {
     pub at: Timestamp,
     /// The origin of the members' hashes, if they were requested.
     pub hash_source: Option<HashSource>,
+    /// Endpoints of remembered members that serve as a cluster apart from the listed members.
+    pub separated_peers: Vec<String>,
 }
 
 /// One member in an observation.
@@ -97,6 +101,15 @@ impl ObservedCluster {
     pub(crate) fn revision(&self) -> Option<i64> {
         let serving = self.members.iter().filter(|member| member.is_serving());
         serving.filter_map(|member| Some(member.status()?.header.revision)).max()
+    }
+
+    /// Whether `status`, which is of one of the members, proves that the cluster was restored from
+    /// a backup.
+    #[must_use]
+    pub(crate) fn shows_restore(&self, status: &Status) -> bool {
+        let listed = self.members.iter().filter(|member| member.is_listed());
+        let entries = listed.map(|member| if member.client_urls.is_empty() { 1 } else { 2 }).sum();
+        has_restored_revisions(status.header.revision, status.raft_index, entries)
     }
 
     /// Whether the cluster may be serving although no member answers. This is so if a quorum cannot
@@ -236,7 +249,7 @@ pub(crate) async fn observe_with(
     let cluster = listed.as_ref().ok().map(|list| list.header.cluster_id);
     let (mut list, unlisted) = match listed {
         Ok(list) => (Some(list), None),
-        Err(why) => (remembered, Some(why)),
+        Err(why) => (remembered.clone(), Some(why)),
     };
     let advertised = list.iter().flat_map(|list| client.advertised(list));
     let all: Vec<_> = client.given().cloned().chain(advertised).collect();
@@ -277,7 +290,11 @@ pub(crate) async fn observe_with(
     }
     let answered = list.as_ref().map(|list| membership.last_responders(list.header.cluster_id));
     let members = attribute_probes(list.as_ref(), probes, &answered.unwrap_or_default());
-    ObservedCluster { cluster, members, list_error: unlisted, at, hash_source }
+    let separated_peers = match remembered.zip(list).filter(|_| cluster.is_some()) {
+        Some((remembered, list)) => separated_peers(client, &remembered, &list, within / 2).await,
+        None => Vec::new(),
+    };
+    ObservedCluster { cluster, members, list_error: unlisted, at, hash_source, separated_peers }
 }
 
 /// The current member list: from the given endpoints, or else from a remembered member that proves its identity.

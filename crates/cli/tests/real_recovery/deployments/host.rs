@@ -165,10 +165,10 @@ impl Host {
         let doctor = told(&self.rekindle(0, &["doctor"]));
         let json: Value =
             serde_json::from_slice(&self.rekindle(0, &["doctor", "-w=json"]).stdout).unwrap();
-        // The test's disk may be slow.
+        // The test's disk may be slow, and backups are not set up yet.
         for finding in json["findings"].as_array().unwrap() {
             let name = finding["name"].as_str().unwrap();
-            assert!(["SlowDisk", "Slow"].contains(&name), "{doctor}");
+            assert!(["SlowDisk", "Slow", "NoKnownBackup"].contains(&name), "{doctor}");
         }
         self.rekindle(0, &["init", ARCHIVE, "--yes", "--listen=off"]);
         self.rekindle(0, &["check", "--config=/etc/rekindle/config.yaml"]);
