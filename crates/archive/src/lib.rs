@@ -36,7 +36,7 @@ mod write;
 pub use catalog::dispute::Dispute;
 pub use catalog::host_files::HostFilesEntry;
 pub use catalog::marks::GRACE_PERIOD_MS;
-pub use catalog::verified::VerificationRecord;
+pub use catalog::verified::{ArchiveCheck, VerificationHistory, VerificationRecord};
 pub use catalog::witness::{MemberHash, WitnessEntry};
 pub use catalog::{Archive, Listing};
 pub use conflict::{Conflict, ConsistencyReport, SkippedComparison};

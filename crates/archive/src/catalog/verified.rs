@@ -38,6 +38,55 @@ struct VerifiedFile {
     replaces: Vec<String>,
     /// The verification result for each base backup, by object name.
     points: BTreeMap<String, PointFile>,
+    /// The start time of the last passed check of each kind, by [`ArchiveCheck::name`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    passed: BTreeMap<String, String>,
+}
+
+/// A check of an archive whose last success is stored in the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ArchiveCheck {
+    /// A verification of the whole archive at [`VerificationLevel::Read`].
+    Read,
+    /// A verification of the whole archive at [`VerificationLevel::HashVerified`].
+    HashVerified,
+    /// A drill that checked the restored files without starting etcd.
+    OfflineDrill,
+    /// A drill that started etcd.
+    Drill,
+}
+
+impl ArchiveCheck {
+    const ALL: [Self; 4] = [Self::Read, Self::HashVerified, Self::OfflineDrill, Self::Drill];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::HashVerified => "proven",
+            Self::OfflineDrill => "restored",
+            Self::Drill => "drilled",
+        }
+    }
+}
+
+/// The stored results of an archive's verifications and drills, whoever ran them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VerificationHistory {
+    /// The result for each base backup, by object name.
+    pub points: BTreeMap<String, VerificationRecord>,
+    /// The start time of the last check of each kind that found no problem.
+    pub passed: BTreeMap<ArchiveCheck, Moment>,
+}
+
+impl VerificationHistory {
+    /// When a base backup last passed at `level`. A failure in the same run or a later one cancels
+    /// the result.
+    #[must_use]
+    pub fn last_point_passed(&self, level: VerificationLevel) -> Option<Moment> {
+        let last =
+            |level| self.points.values().filter(|it| it.level == level).map(|it| it.at).max();
+        last(Some(level)).filter(|at| Some(*at) > last(None))
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,8 +117,20 @@ impl VerificationRecord {
     }
 }
 
-/// The names of the verification results files, and the combined result for each base backup.
-type StoredResults = (Vec<String>, BTreeMap<String, VerificationRecord>);
+/// The names of the verification results files, and their combined contents.
+type StoredResults = (Vec<String>, VerificationHistory);
+
+/// The last time of each check in `files`. A time in the future is ignored until it has come.
+fn last_passes<'a>(
+    files: impl Iterator<Item = &'a VerifiedFile> + Clone,
+) -> BTreeMap<ArchiveCheck, Moment> {
+    let last = |check: ArchiveCheck| {
+        let times = files.clone().filter_map(|file| file.passed.get(check.name())?.parse().ok());
+        let times = times.map(|at: jiff::Timestamp| Moment(at.as_millisecond()));
+        Some((check, times.filter(|at| *at <= now()).max()?))
+    };
+    ArchiveCheck::ALL.into_iter().filter_map(last).collect()
+}
 
 impl PointFile {
     fn parse(&self) -> Option<VerificationRecord> {
@@ -96,7 +157,35 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`].
     pub fn verified(&self) -> Result<BTreeMap<String, VerificationRecord>, Error> {
+        Ok(self.verification_history()?.points)
+    }
+
+    /// All stored results of verifications and drills.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn verification_history(&self) -> Result<VerificationHistory, Error> {
         Ok(self.read_verified()?.1)
+    }
+
+    /// Stores that a check which started at `started_at` found no problem.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn save_passed_check(&self, check: ArchiveCheck, started_at: Moment) -> Result<(), Error> {
+        // Results of base backups are not rewritten, because a concurrent prune may be removing
+        // some. A file that supersedes such results must stay for as long as they do.
+        let (mut files, _) = self.read_verified_files()?;
+        let with_points = files.iter().filter(|(_, file)| !file.points.is_empty());
+        let with_points: BTreeSet<_> = with_points.map(|(name, _)| name.clone()).collect();
+        files.retain(|name, file| {
+            !file.replaces.iter().chain([name]).any(|name| with_points.contains(name))
+        });
+        let mut passed = last_passes(files.values());
+        let last = passed.entry(check).or_insert(started_at);
+        *last = started_at.max(*last);
+        let history = VerificationHistory { points: BTreeMap::new(), passed };
+        self.write_verified(files.into_keys().collect(), history).map(drop)
     }
 
     /// Stores the results of a verification. Passing only [`VerificationLevel::Listed`] and temporary storage
@@ -180,13 +269,16 @@ impl Archive {
         amend: impl FnOnce(&mut BTreeMap<String, VerificationRecord>),
     ) -> Result<(), Error> {
         let existing = self.base_names()?;
-        let (files, before) = self.read_verified()?;
+        let (files, VerificationHistory { points: before, passed }) = self.read_verified()?;
         let mut points = before.clone();
         amend(&mut points);
         if points == before {
             return Ok(());
         }
-        let written = self.write_verified(files, points.clone())?;
+        let written = self.write_verified(
+            files,
+            VerificationHistory { points: points.clone(), passed: passed.clone() },
+        )?;
         // Drop the backups that were pruned concurrently, so that they are not reported as lost.
         let left = self.base_names()?;
         let was_there = |name: &String| existing.contains(name) || !before.contains_key(name);
@@ -195,7 +287,7 @@ impl Archive {
             return Ok(());
         }
         points.retain(|name, _| !is_gone(name));
-        self.write_verified(vec![written], points).map(drop)
+        self.write_verified(vec![written], VerificationHistory { points, passed }).map(drop)
     }
 
     /// The verified base backups that are missing although they were not pruned, each with the time
@@ -253,7 +345,7 @@ impl Archive {
     fn write_verified(
         &self,
         files: Vec<String>,
-        points: BTreeMap<String, VerificationRecord>,
+        VerificationHistory { points, passed }: VerificationHistory,
     ) -> Result<String, Error> {
         let point =
             |(name, VerificationRecord { level, at }): (String, VerificationRecord)| {
@@ -263,8 +355,10 @@ impl Archive {
                 (name, PointFile { level: level.map(str::to_owned), at: format_time(at) })
             };
         let points = points.into_iter().map(point).collect();
+        let pass = |(check, at): (ArchiveCheck, Moment)| (check.name().to_owned(), format_time(at));
+        let passed = passed.into_iter().map(pass).collect();
         let (requires, replaces) = (Vec::new(), files.clone());
-        let file = VerifiedFile { format: FORMAT_VERSION, requires, replaces, points };
+        let file = VerifiedFile { format: FORMAT_VERSION, requires, replaces, points, passed };
         let name = names::verified(object::random_id()?);
         let replace = || files.iter().try_for_each(|name| marks::remove(self, name).map(drop));
         match self.store().create(&name, to_json(&file)) {
@@ -305,7 +399,8 @@ impl Archive {
             let known = points.entry(name.clone()).or_insert(point);
             *known = known.merge(point);
         }
-        Ok((files.into_keys().collect(), points))
+        let passed = last_passes(files.values());
+        Ok((files.into_keys().collect(), VerificationHistory { points, passed }))
     }
 
     /// Reads the verification results files by name. Also returns whether every listed file still

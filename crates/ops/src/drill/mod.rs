@@ -16,8 +16,10 @@ use crate::error::Failure;
 use crate::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
 use crate::outcome::Outcome;
 use crate::restore::{CompactedSource, restore_for_drill};
-use crate::source::{AuthPolicy, Source, SourceOptions};
-use rekindle_archive::WitnessEntry;
+use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
+use crate::time::now;
+use rekindle_archive::format::header::Moment;
+use rekindle_archive::{ArchiveCheck, WitnessEntry};
 use rekindle_client::{EtcdFault, Keys, Put, Range};
 use rekindle_config::Drill;
 use rekindle_config::drill_probe::Probe;
@@ -105,6 +107,7 @@ fn restore_and_check(
         auth_policy: AuthPolicy::Unchecked,
     };
     let started = Instant::now();
+    let started_at = now();
     let source = Source::open_any(context, path, None, &access)?;
     if !options.skip_hash_check {
         source.require_hash()?;
@@ -130,9 +133,24 @@ fn restore_and_check(
     };
     let total_duration = started.elapsed();
     let status = ensure_passed(settings.max_duration, probes, &results, total_duration);
+    if status.is_ok() && !options.random {
+        save_success(context, &source, &results, started_at);
+    }
     let report =
         DrillReport { source: &source, expected_hash, restore_duration, results, total_duration };
     Ok(Outcome { report: report.output(probes), status })
+}
+
+/// Stores a passed drill in its archive, where agents find it.
+fn save_success(context: &Context, source: &Source, results: &DrillResults, started_at: Moment) {
+    let SourceKind::Base(point) = &source.kind else { return };
+    let check =
+        if results.has_started_etcd { ArchiveCheck::Drill } else { ArchiveCheck::OfflineDrill };
+    if !point.archive.store().is_read_only()
+        && let Err(error) = point.archive.save_passed_check(check, started_at)
+    {
+        context.info(format!("note: cannot store the result of the drill in the archive: {error}"));
+    }
 }
 
 fn check_without_etcd(

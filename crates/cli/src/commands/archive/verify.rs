@@ -6,8 +6,8 @@ use crate::args::{OutputArgs, StoreArgs};
 use crate::output::print_report;
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_archive::{
-    Archive, Finding, FindingKind, HistoryReader, PointResult as RestorePoint, Traffic, Verdict,
-    Verification, VerificationLevel, VerifyProgress, VerifyRequest,
+    Archive, ArchiveCheck, Finding, FindingKind, HistoryReader, PointResult as RestorePoint,
+    Traffic, Verdict, Verification, VerificationLevel, VerifyProgress, VerifyRequest,
 };
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
@@ -89,7 +89,7 @@ pub(super) fn run(context: &Context, args: &VerifyArgs) -> Result<(), Failure> {
         verdict.add_consistency(archive.check_point(&listing, &entry, to)?);
     }
     if !archive.store().is_read_only()
-        && let Err(error) = archive.save_verdict(&verdict, now())
+        && let Err(error) = save_result(&archive, &request, &verdict)
     {
         eprintln!("note: cannot store the verification result in the archive: {error}");
     }
@@ -115,6 +115,22 @@ pub(super) fn run(context: &Context, args: &VerifyArgs) -> Result<(), Failure> {
             None => failure,
         }
     })
+}
+
+/// Stores the result for each restore point, and whether the whole archive has passed.
+fn save_result(
+    archive: &Archive,
+    request: &VerifyRequest,
+    verdict: &Verdict,
+) -> Result<(), rekindle_archive::Error> {
+    archive.save_verdict(verdict, now())?;
+    let check = match request.level {
+        _ if request.only.is_some() || ensure_intact(verdict).is_err() => return Ok(()),
+        VerificationLevel::Listed => return Ok(()),
+        VerificationLevel::Read => ArchiveCheck::Read,
+        VerificationLevel::HashVerified => ArchiveCheck::HashVerified,
+    };
+    archive.save_passed_check(check, request.now)
 }
 
 pub(super) fn level_from_flag(level: VerifyLevel) -> VerificationLevel {
