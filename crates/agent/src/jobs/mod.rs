@@ -17,6 +17,9 @@ use std::time::Duration;
 const JITTER_DIVISOR: u32 = 10;
 const JITTER_MAX: Duration = Duration::from_secs(60);
 
+/// Name of the job that takes base backups with continuous backup.
+pub(crate) const BASE_JOB: &str = "base";
+
 /// A task that runs at each scheduled time (slot).
 #[derive(Clone, Debug)]
 pub struct Job {
@@ -77,6 +80,22 @@ pub enum JobWork {
 }
 
 impl Job {
+    /// The archive in which agents coordinate the job. `None` if each agent runs the job itself.
+    #[must_use]
+    pub(crate) fn coordinator<'a>(&self, cluster: &'a Cluster) -> Option<&'a Archive> {
+        match self.coordination.as_ref()? {
+            Coordination::Archive(place) => cluster.archives.iter().find(|it| it.place == *place),
+            Coordination::Cluster => cluster.archives.first(),
+        }
+    }
+
+    /// Whether other agents that use the archive at `place` can do this job in place of this agent.
+    /// The same job name is not enough: it may stand for another host's files or local archive.
+    #[must_use]
+    pub(crate) fn is_shared_through(&self, cluster: &Cluster, place: &str) -> bool {
+        self.work == JobWork::Base || self.coordinator(cluster).is_some_and(|it| it.place == place)
+    }
+
     /// Returns the latest scheduled time after `after`, if its run is due at `now`.
     #[must_use]
     pub(crate) fn due_slot(&self, after: Timestamp, now: Timestamp) -> Option<Timestamp> {
@@ -116,7 +135,7 @@ pub fn jobs_of(cluster: &Cluster) -> Result<Vec<Job>, String> {
         })
     };
     if cluster.has_capture() {
-        jobs.push(base("base".to_owned(), JobWork::Base, "")?);
+        jobs.push(base(BASE_JOB.to_owned(), JobWork::Base, "")?);
     } else {
         for Archive { name, place, .. } in &cluster.archives {
             let work = JobWork::Commands(vec![to_args(&["save", place])]);

@@ -1,7 +1,7 @@
 //! Derives the firing alerts from the [`AgentState`], each with its start time and remedy.
 
 use super::summary::{one_line, sanitize};
-use crate::jobs::records::Outcome;
+use crate::jobs::records::{Outcome, Record};
 use crate::state::alert::{ALERTS, Alarm, Severity};
 use crate::state::gaps::GAP_ALERT_DURATION;
 use crate::state::health::Health;
@@ -22,6 +22,8 @@ const CAPTURE_GRACE_PERIOD: Duration = Duration::from_secs(60);
 /// Minimum time that the agent must have known a job before the job counts as overdue, however
 /// short its interval.
 const OVERDUE_MIN: Duration = Duration::from_secs(60);
+/// Time that the agent allows for learning of a run on another agent.
+const SHARED_RUN_DELAY: Duration = Duration::from_secs(60);
 /// Time for which automatic recovery may be unavailable without an alert. Allows hosts to boot and
 /// members to join.
 const NOT_READY_GRACE_PERIOD: Duration = Duration::from_secs(1800);
@@ -32,9 +34,10 @@ const NEW_TIMELINE_ALERT_DURATION: Duration = Duration::from_secs(86_400);
 #[must_use]
 pub fn reference() -> String {
     let mut page =
-        "\n## Alert conditions\n\n| Alert | Severity | Condition |\n|---|---|---|\n".to_owned();
-    for (name, urgency, when) in ALERTS {
-        page += &format!("| `{name}` | {urgency} | {when} |\n");
+        "\n## Alert conditions\n\nThe kind determines [when an alert ends](monitoring.md#when-an-alert-ends).\n\n\
+         | Alert | Kind | Severity | Condition |\n|---|---|---|---|\n".to_owned();
+    for (name, kind, severity, condition) in ALERTS {
+        page += &format!("| `{name}` | {} | {severity} | {condition} |\n", kind.label());
     }
     page
 }
@@ -71,7 +74,7 @@ pub(crate) fn firing_alerts(
                  configuration: {fault}"
             ),
             &format!(
-                "run `{check}` to list the errors, correct them, and send SIGHUP to the agent"
+                "run `{check}` to list the errors, and correct them; the agent then reloads the file"
             ),
             *since,
         );
@@ -403,7 +406,9 @@ impl AlertEvaluator<'_> {
     /// Raises `JobFailed` and `JobOverdue`. Runs scheduled before `resumed`, the end of the last
     /// pause, do not count as missed.
     fn check_job(&mut self, name: &str, job: &JobState, resumed: Option<Timestamp>) {
-        if let Some((since, last)) = &job.failing {
+        // Another agent may have succeeded since a failure from before this agent's start.
+        let is_current = |last: &Record| !job.awaits_shared_runs || Some(last.ended) >= job.since;
+        if let Some((since, last)) = job.failing.as_ref().filter(|(_, last)| is_current(last)) {
             let reason = last.reason.as_deref().unwrap_or("no error message was printed");
             let why = split_remedy(reason).0;
             let verb = match last.outcome {
@@ -436,10 +441,8 @@ impl AlertEvaluator<'_> {
         }
         let Some(since) = job.last_success.or(job.since) else { return };
         let begun = resumed.map_or(since, |resumed| since.max(resumed));
-        let runs = self.config.alarms.missed_runs;
-        let late = job.schedule.as_ref().and_then(|schedule| schedule.overdue_at(begun, runs));
-        // Jitter can delay the next run more than the previous one.
-        let late = late.and_then(|late| late.checked_add(job.jitter).ok());
+        let delay = if job.is_shared { SHARED_RUN_DELAY } else { Duration::ZERO };
+        let late = job.deadline(begun, self.config.alarms.missed_runs, delay);
         // Job runs of other agents take some time to become known after startup.
         let known = job.since.map_or(begun, |since| since.max(begun));
         if self.elapsed_since(known) > OVERDUE_MIN && late.is_some_and(|late| self.now > late) {
@@ -498,7 +501,7 @@ fn overdue_cause(job: &JobState) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::jobs::records::{AgentIdentity, JobRun, Record};
+    use crate::jobs::records::{AgentIdentity, JobRun};
     use crate::state::ArchiveState;
     use rekindle_protocol::host_files::Certificate;
 

@@ -1,10 +1,11 @@
 //! The agent's metrics, in the Prometheus text format.
 
+use super::overview::{How, proofs};
 use crate::jobs::records::Outcome;
 use crate::jobs::records::Record;
 use crate::state::alert::Alarm;
 use crate::state::health::Health;
-use crate::state::{AgentState, JobState};
+use crate::state::{AgentState, ClusterState, JobState};
 use jiff::Timestamp;
 use rekindle_protocol::host_files::Certificate;
 use std::collections::BTreeMap;
@@ -105,13 +106,20 @@ pub(crate) const METRICS: &[(&str, &str, &str)] = &[
         "gauge",
         "Latest revision at which the archive was verified to match a snapshot of the cluster.",
     ),
+    (
+        "rekindle_archive_verified_time_seconds",
+        "gauge",
+        "Time when a verification or drill last read a backup in the archive and found it intact, \
+         in seconds since the Unix epoch. Includes those of `rekindle init` and of administrators.",
+    ),
     ("rekindle_bases_total", "counter", "Number of base backups attempted, by result."),
     ("rekindle_job_runs_total", "counter", "Number of runs of the job on this agent, by result."),
     ("rekindle_job_running", "gauge", "1 while the job is running."),
     (
         "rekindle_job_success_time_seconds",
         "gauge",
-        "Time of the job's last successful run, in seconds since the Unix epoch.",
+        "Time of the job's last success on any agent that shares the job, in seconds since the Unix \
+         epoch.",
     ),
     (
         "rekindle_job_next_time_seconds",
@@ -234,8 +242,16 @@ pub fn render(agent_state: &AgentState, alarms: &[Alarm], now: Timestamp) -> Str
                 samples.add("rekindle_archive_stored_bytes_total", &two, stored);
                 let gap = archive.gap_revisions as f64;
                 samples.add("rekindle_archive_gap_revisions_total", &two, gap);
-                samples.add_if("rekindle_base_revision", &two, number(line.base));
-                samples.add_if("rekindle_base_time_seconds", &two, line.base_time.map(seconds));
+                // On a standby, only the listing shows the writer's base backups.
+                let listing = state.listings.get(place).filter(|_| line.stands_by);
+                let listed = listing.and_then(|it| it.points.as_ref()?.1.bases.last());
+                let base = listed.map(|it| (it.at, it.revision)).max(line.base_time.zip(line.base));
+                samples.add_if(
+                    "rekindle_base_revision",
+                    &two,
+                    number(base.map(|(_, revision)| revision)),
+                );
+                samples.add_if("rekindle_base_time_seconds", &two, base.map(|(at, _)| seconds(at)));
                 samples.add_if("rekindle_base_proven_revision", &two, number(line.proven));
                 for (result, count) in [("done", archive.bases), ("failed", archive.bases_failed)] {
                     let three = [two[0], two[1], ("result", result)];
@@ -243,12 +259,24 @@ pub fn render(agent_state: &AgentState, alarms: &[Alarm], now: Timestamp) -> Str
                 }
             }
         }
+        add_verification_samples(&mut samples, cluster, state);
         add_health_samples(&mut samples, cluster, &state.health);
         for (job, state) in &state.jobs {
             add_job_samples(&mut samples, [cluster, ("job_name", &**job)], state);
         }
     }
     samples.render()
+}
+
+fn add_verification_samples(samples: &mut Samples, cluster: (&str, &str), state: &ClusterState) {
+    let mut proofs = proofs(state);
+    proofs.retain(|proof| matches!(proof.how, How::Drilled | How::Proven | How::Read));
+    proofs.sort_by_key(|proof| proof.at);
+    let newest: BTreeMap<_, _> = proofs.iter().map(|proof| (&*proof.place, proof.at)).collect();
+    for (place, at) in newest {
+        let two = [cluster, ("archive", place)];
+        samples.add("rekindle_archive_verified_time_seconds", &two, seconds(at));
+    }
 }
 
 fn add_health_samples(samples: &mut Samples, cluster: (&str, &str), health: &Health) {
@@ -371,7 +399,7 @@ pub fn reference() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::{ArchiveState, CaptureState, ClusterState};
+    use crate::state::{ArchiveChecks, ArchiveState, CaptureState};
     use rekindle_protocol::capture::ArchiveLine;
     use rekindle_protocol::health::{HealthReport, MemberHealth};
 
@@ -455,8 +483,11 @@ mod tests {
         let (path, subject) = ("/etc/a".to_owned(), "CN=a".to_owned());
         job.certificates = vec![Certificate { path, subject, not_after: at(70) }];
         let health = health(at(9));
+        let passed = [(rekindle_archive::ArchiveCheck::Read, at(9))].into();
         ClusterState {
             health,
+            checks: [("/a".to_owned(), ArchiveChecks { passed, ..ArchiveChecks::default() })]
+                .into(),
             archives: [("/a \"b\"".to_owned(), archive)].into(),
             jobs: [("j".to_owned(), job), ("s".to_owned(), snapshot), ("d".to_owned(), drill)]
                 .into(),

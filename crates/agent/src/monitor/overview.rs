@@ -4,9 +4,10 @@
 use crate::jobs::records::{Outcome, Record};
 use crate::state::alert::{Alarm, Severity};
 use crate::state::restore_points::ArchivePoints;
-use crate::state::{AgentState, ClusterState, JobState};
+use crate::state::{AgentState, ArchiveChecks, ClusterState, JobState};
 use crate::text::group_digits;
 use jiff::{SignedDuration, Timestamp};
+use rekindle_archive::ArchiveCheck;
 use rekindle_protocol::jobs::JobOutput;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -321,17 +322,48 @@ fn successful_run(job: &JobState) -> Option<&Record> {
     job.last_run.as_ref().filter(|record| record.outcome == Outcome::Done)
 }
 
-fn proofs(state: &ClusterState) -> Vec<Proof> {
-    let Some(cluster) = &state.cluster else { return Vec::new() };
+/// The time of a job's last successful run, and that run if no other has followed.
+fn last_success(job: &JobState) -> Option<(Timestamp, Option<&Record>)> {
+    let mut outcomes = job.recent_outcomes.iter();
+    let (at, _) = outcomes.rfind(|(_, outcome)| **outcome == Outcome::Done)?;
+    Some((*at, successful_run(job)))
+}
+
+/// The checks whose results an archive stores. They include those of `init` and of administrators.
+fn stored_proofs(place: &str, checks: &ArchiveChecks) -> Vec<Proof> {
+    let proof = |check: &ArchiveCheck, at: &Timestamp, subject: &str| {
+        let (how, words) = match check {
+            ArchiveCheck::Read => (How::Read, format!("{subject} read in full")),
+            ArchiveCheck::HashVerified => {
+                (How::Proven, format!("{subject} rebuilt and had the expected HashKV"))
+            }
+            ArchiveCheck::OfflineDrill => (
+                How::Proven,
+                "a drill restored a backup, and the restored data had the expected HashKV"
+                    .to_owned(),
+            ),
+            ArchiveCheck::Drill => {
+                (How::Drilled, "a drill restored a backup and started etcd on it".to_owned())
+            }
+        };
+        Proof { how, at: *at, place: place.to_owned(), words }
+    };
+    let whole = checks.passed.iter().map(|(check, at)| proof(check, at, "all restore points were"));
+    let points = checks.point_passed.iter();
+    whole
+        .chain(points.map(|(check, at)| proof(check, at, "one or more restore points were")))
+        .collect()
+}
+
+/// The successful verifications of a cluster's archives, with the most thorough method first.
+pub(super) fn proofs(state: &ClusterState) -> Vec<Proof> {
     let mut proofs = Vec::new();
-    for archive in &cluster.archives {
+    for archive in state.cluster.iter().flat_map(|cluster| &cluster.archives) {
         let mut add = |how, at, words| {
             proofs.push(Proof { how, at, place: archive.place.clone(), words });
         };
         let job = |kind: &str| state.jobs.get(&format!("{kind}-{}", archive.name));
-        if let Some((at, last)) =
-            job("drill").and_then(|job| Some((job.last_success?, successful_run(job))))
-        {
+        if let Some((at, last)) = job("drill").and_then(last_success) {
             let drill = last.and_then(|last| last.drills().next());
             let booted = drill.as_ref().map(|drill| drill.booted);
             let revision = drill.map(|drill| drill.revision);
@@ -350,9 +382,7 @@ fn proofs(state: &ClusterState) -> Vec<Proof> {
                 _ => add(How::Drilled, at, format!("a drill restored{of} and started etcd on it")),
             }
         }
-        if let Some((at, last)) =
-            job("verify").and_then(|job| Some((job.last_success?, successful_run(job))))
-        {
+        if let Some((at, last)) = job("verify").and_then(last_success) {
             let verification = last.and_then(Record::verification);
             let (how, what) = match verification.as_ref().map(|it| &*it.level) {
                 Some("proven") => (How::Proven, "rebuilt and had the expected HashKV"),
@@ -375,6 +405,16 @@ fn proofs(state: &ClusterState) -> Vec<Proof> {
                     group_digits(revision)
                 ),
             );
+        }
+    }
+    for (place, checks) in &state.checks {
+        for stored in stored_proofs(place, checks) {
+            let is_same = |it: &Proof| it.place == stored.place && it.how == stored.how;
+            // The job run that stored the result describes it in more detail.
+            if !proofs.iter().any(|it| is_same(it) && it.at >= stored.at) {
+                proofs.retain(|it| !is_same(it));
+                proofs.push(stored);
+            }
         }
     }
     proofs.sort_by_key(|proof| (proof.how, Reverse(proof.at)));

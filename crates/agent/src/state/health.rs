@@ -97,10 +97,18 @@ impl Health {
             self.repair_blocker = None;
         }
         let listed = known_members::listed_in(&report);
-        if !listed.is_empty() {
+        let is_replaced =
+            report.findings.iter().any(|it| matches!(&*it.name, "Split" | "WentBack"));
+        if !listed.is_empty() && !is_replaced {
             self.known_members = listed;
         }
         (self.report, self.checked_at, self.failure) = (report, Some(now), None);
+    }
+
+    /// Whether the last check no longer found a confirmed problem, so that only further checks
+    /// keep its alert from ending.
+    pub(crate) fn is_recovering(&self) -> bool {
+        self.problems.values().any(|problem| problem.is_confirmed && problem.streak > 0)
     }
 
     /// The cause of the outage, if the last completed check found no healthy member.
@@ -152,5 +160,11 @@ mod tests {
         assert_eq!(apply(&bad, 8), (Some((4, true)), Some(8)));
         assert_eq!(apply(&good, 9), (Some((4, true)), None));
         assert_eq!(apply(&good, 10), (None, None));
+        for (report, is_recovering) in
+            [&bad, &bad, &bad, &good, &good].into_iter().zip([false, false, false, true, false])
+        {
+            health.apply_report(report.clone(), at(11), thresholds);
+            assert_eq!(health.is_recovering(), is_recovering);
+        }
     }
 }

@@ -8,6 +8,7 @@ pub mod gaps;
 pub mod health;
 pub mod known_members;
 pub mod restore_points;
+pub(crate) mod shared_work;
 pub mod trends;
 pub mod usage;
 
@@ -18,6 +19,7 @@ use alert::Alarm;
 use health::Health;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::{Mutex, MutexGuard};
+use rekindle_archive::ArchiveCheck;
 use rekindle_config::risks::SetupRisk;
 use rekindle_config::schedule::Schedule;
 use rekindle_config::{Archive, Cluster, Http};
@@ -73,6 +75,8 @@ pub struct ClusterState {
     pub archives: BTreeMap<String, ArchiveState>,
     /// Last listing of each archive, by configured URL.
     pub listings: BTreeMap<String, ArchiveListing>,
+    /// Verification results and keys of each archive, by configured URL.
+    pub checks: BTreeMap<String, ArchiveChecks>,
     /// State of each scheduled job, by job name.
     pub jobs: BTreeMap<String, JobState>,
     /// Start time and error message, while the cluster's jobs cannot be started.
@@ -85,6 +89,17 @@ pub struct ClusterState {
     pub auto_recovery: Option<Standing>,
     /// Time series for the dashboard's charts.
     pub trends: Arc<trends::Trends>,
+}
+
+/// What an archive records about itself, apart from its restore points.
+#[derive(Clone, Debug, Default)]
+pub struct ArchiveChecks {
+    /// Start time of the last passed check of each kind, whoever ran it.
+    pub passed: BTreeMap<ArchiveCheck, Timestamp>,
+    /// Time when any restore point last passed a verification, by the kind of that verification.
+    pub point_passed: BTreeMap<ArchiveCheck, Timestamp>,
+    /// Number of recipients whose private keys are not on this host, if known.
+    pub other_recipients: Option<usize>,
 }
 
 /// Cached listing of an archive's restore points and storage usage.
@@ -187,6 +202,8 @@ pub struct ArchiveState {
     pub bases_failed: u64,
     /// Start time and latest error message, while base backups fail.
     pub base_failure: Option<(Timestamp, String)>,
+    /// Time of the newest base backup that the archive is known to have from any host.
+    pub last_base_at: Option<Timestamp>,
 }
 
 /// Number of failed attempts at one scheduled run after which a job counts as failing. Transient
@@ -206,6 +223,10 @@ pub struct JobState {
     pub jitter: Duration,
     /// Time when this agent started scheduling the job.
     pub since: Option<Timestamp>,
+    /// Whether another agent can do the job in place of this one.
+    pub is_shared: bool,
+    /// Set from the start until the agent has looked for other agents' runs of a shared job.
+    pub awaits_shared_runs: bool,
     /// Time of the next scheduled run.
     pub next_run: Option<Timestamp>,
     /// Start time of the current run, if the job is running.
@@ -304,6 +325,7 @@ impl ClusterState {
     #[must_use]
     pub(crate) fn carry_over_from(mut self, before: &mut Self) -> Self {
         self.risks = std::mem::take(&mut before.risks);
+        self.checks = std::mem::take(&mut before.checks);
         self.trends = std::mem::take(&mut before.trends);
         if before.start_error.is_some() {
             self.health = std::mem::take(&mut before.health);
@@ -315,6 +337,7 @@ impl ClusterState {
         let archives = self.cluster.iter().flat_map(|cluster| &cluster.archives);
         let known = archives.filter_map(|archive| holdings.remove_entry(&archive.place));
         self.listings = known.collect();
+        self.checks.retain(|place, _| self.listings.contains_key(place));
         for (name, job) in &mut self.jobs {
             if let Some(before) = before.jobs.get_mut(name) {
                 job.certificates = std::mem::take(&mut before.certificates);
@@ -349,10 +372,12 @@ impl ClusterState {
         let until = at.checked_add(PRUNE_SUSPENSION_MAX).ok().filter(|until| now < *until)?;
         let repair = ShellCommand::rekindle("archive repair").location(place);
         let repair = repair.flag("--from", "COPY").args(config_args);
+        let verify = ShellCommand::rekindle("archive verify").location(place);
+        let verify = verify.flag("--level", "proven").args(config_args);
         Some(format!(
             "pruning is suspended: the verification at {at} found missing or corrupt data in \
              archive {place}\n{REMEDY_PREFIX}run `{repair}`, where COPY is a copy of the archive. \
-             Pruning resumes when the next scheduled verification confirms the repair. Without a \
+             Pruning resumes when `{verify}` or the next scheduled verification passes. Without a \
              repair, pruning resumes at {until}"
         ))
     }
@@ -383,6 +408,10 @@ impl ClusterState {
                     let state = self.archives.entry(place).or_default();
                     state.apply_status(line, newest.zip(capture.last_contact));
                 }
+                // Only a writer compares the members, so a standby would never see them agree.
+                capture
+                    .hash_mismatch
+                    .take_if(|_| self.archives.values().all(|it| it.status.stands_by));
             }
             CaptureLine::Base { archive, revision, contradicts, text, .. } => {
                 let state = self.archives.entry(archive).or_default();
@@ -400,7 +429,8 @@ impl ClusterState {
                 }
             }
             CaptureLine::Members { differ, text } => {
-                capture.hash_mismatch = differ.then(|| (now, text.clone()));
+                let since = capture.hash_mismatch.as_ref().map_or(now, |(since, _)| *since);
+                capture.hash_mismatch = differ.then(|| (since, text.clone()));
                 capture.last_hash_check = Some((now, text));
             }
             CaptureLine::Gap { archive, first, last, .. } => {
@@ -470,6 +500,20 @@ impl ArchiveState {
 }
 
 impl JobState {
+    /// The state of a job that this agent starts to schedule at `now`.
+    pub(crate) fn new(job: &Job, cluster: &Cluster, now: Timestamp) -> Self {
+        let is_shared = cluster.archives.iter().any(|it| job.is_shared_through(cluster, &it.place));
+        Self {
+            period: job.schedule.period(now),
+            schedule: Some(job.schedule.clone()),
+            jitter: job.jitter,
+            since: Some(now),
+            is_shared,
+            awaits_shared_runs: is_shared,
+            ..Self::default()
+        }
+    }
+
     /// Records the result of a run in [`Self::recent_outcomes`]. Interrupted runs are ignored.
     pub(crate) fn record_outcome(&mut self, record: &Record) {
         if record.outcome != Outcome::Interrupted {
@@ -496,6 +540,36 @@ impl JobState {
         if self.last_run.as_ref().is_some_and(|last| last.ended > record.ended) {
             return;
         }
+        if self.last_success <= Some(record.ended) {
+            self.apply_result(&record);
+        }
+        self.last_run = Some(record);
+    }
+
+    /// Records that the job's work was done at `at`, although not by a run that this agent knows.
+    pub(crate) fn record_success(&mut self, at: Timestamp) {
+        self.last_success = self.last_success.max(Some(at));
+        if self.failing.as_ref().is_none_or(|(_, last)| last.ended < at) {
+            self.failing = None;
+            self.data_loss_since.take_if(|since| *since < at);
+        }
+    }
+
+    /// The time by which the job must succeed again after `since`, if it may miss `runs` scheduled
+    /// runs and a success may take `delay` to become known.
+    pub(crate) fn deadline(
+        &self,
+        since: Timestamp,
+        runs: u32,
+        delay: Duration,
+    ) -> Option<Timestamp> {
+        let due = self.schedule.as_ref()?.overdue_at(since, runs)?;
+        // Jitter can delay the next run more than the previous one.
+        due.checked_add(self.jitter.saturating_add(delay)).ok()
+    }
+
+    /// Updates the failure and the data loss from the job's latest result.
+    fn apply_result(&mut self, record: &Record) {
         match record.outcome {
             Outcome::Done => self.failing = None,
             Outcome::Failed | Outcome::Away if record.attempt < FAILING_AFTER_ATTEMPTS => {}
@@ -511,7 +585,6 @@ impl JobState {
             Some("DELAYED") | None => {}
             Some(_) => self.data_loss_since = None,
         }
-        self.last_run = Some(record);
     }
 }
 

@@ -74,6 +74,28 @@ fn standby_has_no_lag() {
     assert_eq!(lag(&state, 100), 0);
 }
 
+/// A standby compares neither members nor base backups, so it must drop what it found as a writer.
+#[test]
+fn standby_leaves_mismatches_to_the_writer() {
+    let mut state = state_with_capture();
+    state.apply_line(CaptureLine::Members { differ: true, text: String::new() }, at(1));
+    let mut line = status(10, 10);
+    state.apply_line(line.clone(), at(2));
+    state.archives.get_mut("/a").unwrap().base_conflict = Some((at(2), String::new()));
+    state.record_base("/a", at(3));
+    let remaining = |state: &ClusterState| {
+        let differs = state.capture.as_ref().unwrap().hash_mismatch.is_some();
+        (differs, state.archives["/a"].base_conflict.is_some())
+    };
+    assert_eq!(remaining(&state), (true, true));
+    let CaptureLine::Status { archives, .. } = &mut line else { unreachable!() };
+    archives[0].stands_by = true;
+    state.apply_line(line, at(4));
+    assert_eq!(remaining(&state), (false, true));
+    state.record_base("/a", at(5));
+    assert_eq!(remaining(&state), (false, false));
+}
+
 #[test]
 fn standby_compares_revisions_to_date_the_newest_restore_point() {
     for (head, newest) in [(10, at(900)), (11, at(5))] {

@@ -3,6 +3,7 @@
 use super::context::ClusterContext;
 use super::record_sync;
 use super::respawn::{self, SupervisedProcess};
+use crate::jobs::BASE_JOB;
 use crate::jobs::records::{JobRun, Outcome, Record, now};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
@@ -15,9 +16,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
-
-/// Name of the job that takes base backups.
-const BASE_JOB: &str = "base";
 
 /// Requests from job threads to the `capture` process.
 #[derive(Debug, Default)]

@@ -28,6 +28,8 @@ pub(super) struct ClusterContext {
     pub log: Log,
     pub capture: Arc<CaptureControl>,
     pub requests: requests::RequestQueue,
+    /// Held while the risks of the setup are assessed.
+    pub risk_assessment: parking_lot::Mutex<()>,
 }
 
 impl ClusterContext {

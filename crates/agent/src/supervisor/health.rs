@@ -5,6 +5,7 @@ use super::record_sync;
 use super::state_dir::scratch_directory;
 use crate::jobs::records::{self, AgentIdentity, JobRun, Outcome, Record, now};
 use crate::log::Level;
+use crate::state::alert::RECHECK_INTERVAL;
 use crate::state::health::HealthThresholds;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Store, StoreError};
@@ -39,6 +40,8 @@ pub(super) fn run(context: &Arc<ClusterContext>) {
         // repair starts sooner.
         let waits = check.repair && next.is_some_and(|next| next.decision == "wait");
         let every = check.every.0 / if waits { check.fails_after.max(1) } else { 1 };
+        let is_recovering = context.with_state(|state| state.health.is_recovering());
+        let every = if is_recovering { every.min(RECHECK_INTERVAL) } else { every };
         if context.stop.wait(every.saturating_sub(began.elapsed()).max(Duration::from_millis(100)))
         {
             return;

@@ -5,8 +5,9 @@ use super::context::ClusterContext;
 use super::gaps;
 use super::restarts::{BasesByTimeline, Restarts, by_timeline};
 use crate::jobs::records::now;
-use crate::jobs::{Job, Lane};
+use crate::jobs::{BASE_JOB, Job, Lane};
 use crate::state::ArchiveListing;
+use crate::state::alert::RECHECK_INTERVAL;
 use crate::state::gaps::Extent;
 use crate::state::restore_points::{ArchivePoints, BasePoint, Span, Stored};
 use crate::state::usage::{DayUse, UsageHistory};
@@ -30,6 +31,9 @@ const PAGE_OBJECTS: usize = 1000;
 /// archives.
 const LIST_PAUSE_RATIO: u32 = 20;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Time after which a base backup that no job run has reported causes a listing. The writer may be
+/// a `capture` without an agent.
+const UNREPORTED_BASE_DELAY: Duration = Duration::from_secs(40);
 /// Unused bytes are computed only for archives with at most this many base backups.
 const UNUSED_SCAN_BASES_MAX: usize = 1000;
 
@@ -67,7 +71,12 @@ fn change_counter(context: &ClusterContext, place: &str) -> u64 {
     context.with_state(|state| {
         let told = state.archives.get(place).map_or(0, |it| {
             let events = it.bases.saturating_add(it.gap_revisions.unsigned_abs());
-            events.saturating_add(it.status.stands_by.into())
+            let base = state.jobs.get(BASE_JOB).filter(|_| it.status.stands_by);
+            let is_late = base.is_some_and(|job| job.is_late(UNREPORTED_BASE_DELAY, now()));
+            let last = base.and(it.last_base_at).map_or(0, |at| at.as_second().unsigned_abs());
+            [it.status.stands_by.into(), is_late.into(), last]
+                .into_iter()
+                .fold(events, u64::saturating_add)
         });
         let histories = state.capture.as_ref().map_or(0, |it| it.timeline_changes);
         let jobs = context.jobs.iter().filter(is_relevant);
@@ -80,7 +89,7 @@ fn change_counter(context: &ClusterContext, place: &str) -> u64 {
     })
 }
 
-fn is_bucket(place: &str) -> bool {
+pub(super) fn is_bucket(place: &str) -> bool {
     matches!(Location::parse(place), Ok(Location::Bucket { .. }))
 }
 
@@ -145,6 +154,8 @@ struct ListingCache {
     first_revisions: BTreeMap<u64, i64>,
     /// `None` for a directory, and while the archive has no base backup or cannot be listed.
     log: Option<FollowedLog>,
+    /// Whether the last listing failed.
+    has_failed: bool,
 }
 
 impl ListingCache {
@@ -152,7 +163,11 @@ impl ListingCache {
         let Some((last, took, known)) = self.last else { return true };
         let rest = took.saturating_mul(LIST_PAUSE_RATIO);
         let unchanged = self.log.as_ref().map_or(LIST_INTERVAL, FollowedLog::list_interval);
-        let every = if changes == known { unchanged.max(rest) } else { rest };
+        let mut every = if changes == known { unchanged.max(rest) } else { rest };
+        if self.has_failed {
+            // The dashboard shows the failure until a listing succeeds.
+            every = every.min(took.saturating_mul(2).saturating_add(RECHECK_INTERVAL));
+        }
         now.duration_since(last) >= every.max(POLL_INTERVAL)
     }
 }
@@ -173,6 +188,7 @@ fn refresh_listing(
         points
     });
     let (is_listed, now) = (found.is_ok(), now());
+    looked.has_failed = !is_listed;
     looked.log.take_if(|_| !is_listed || !is_bucket(&archive.place));
     context.with_state(|state| {
         let holding: &mut ArchiveListing = state.listings.entry(archive.place.clone()).or_default();
@@ -181,6 +197,9 @@ fn refresh_listing(
                 looked.points = Arc::new(points);
                 holding.points = Some((now, Arc::clone(&looked.points)));
                 holding.failure = None;
+                if let Some(base) = looked.points.bases.last().filter(|base| base.at <= now) {
+                    state.record_base(&archive.place, base.at);
+                }
             }
             Err(why) => {
                 let since = holding.failure.as_ref().map_or(now, |(since, _)| *since);

@@ -6,7 +6,7 @@ use super::requests::{JobRequest, RequestQueue};
 use super::shared_snapshot::SharedSnapshot;
 use crate::jobs::claims::{Attempt, Attempts, SlotAction, next_action};
 use crate::jobs::records::{self, JobRun, Outcome, Record, now};
-use crate::jobs::{Coordination, Job, JobWork, Lane};
+use crate::jobs::{Job, JobWork, Lane};
 use crate::log::Level;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Archive, Store};
@@ -173,11 +173,11 @@ impl<'a> JobWorker<'a> {
         match next_action(&attempts, &self.context.agent.id, now, patience) {
             SlotAction::Finished => {
                 self.postponed.remove(&*job.name);
-                self.import_remote_records(&run, archive.as_ref());
+                self.import_remote_records(job, &run, archive.as_ref());
                 self.schedule_next(job, slot, next_start(job, slot));
             }
             SlotAction::Wait(until) => {
-                self.import_remote_records(&run, archive.as_ref());
+                self.import_remote_records(job, &run, archive.as_ref());
                 // The other agent may finish before its claim expires, and the next slot supersedes
                 // this one.
                 let soon = (patience / CLAIM_POLLS).clamp(POLL_INTERVAL, RESCHEDULE_INTERVAL);
@@ -318,12 +318,7 @@ impl<'a> JobWorker<'a> {
 
     /// Opens the archive in which agents coordinate a job. Returns `None` if the job is not shared.
     fn coordinator(&self, job: &Job) -> Option<Result<Archive, String>> {
-        let archives = &self.context.cluster.archives;
-        let archive = match job.coordination.as_ref()? {
-            Coordination::Archive(place) => archives.iter().find(|archive| archive.place == *place),
-            Coordination::Cluster => archives.first(),
-        };
-        archive.map(|archive| self.context.archives.open(archive))
+        job.coordinator(&self.context.cluster).map(|archive| self.context.archives.open(archive))
     }
 
     fn attempts(&self, run: &JobRun, archive: Option<&Archive>) -> Attempts {
@@ -348,10 +343,13 @@ impl<'a> JobWorker<'a> {
         archive.is_none_or(|archive| claim(archive.store())) && claim(&self.context.records.local)
     }
 
-    fn import_remote_records(&self, run: &JobRun, archive: Option<&Archive>) {
-        let Some(archive) = archive else { return };
+    fn import_remote_records(&self, job: &Job, run: &JobRun, archive: Option<&Archive>) {
+        let Some((archive, coordinator)) = archive.zip(job.coordinator(&self.context.cluster))
+        else {
+            return;
+        };
         for record in records::read_slot(archive.store(), run).unwrap_or_default() {
-            record_sync::import_record(self.context, record);
+            record_sync::import_record(self.context, &coordinator.place, record);
         }
     }
 

@@ -10,6 +10,7 @@ mod health;
 mod inventory;
 mod job_worker;
 mod opener;
+mod recheck;
 mod record_sync;
 mod requests;
 mod respawn;
@@ -20,14 +21,15 @@ mod trends;
 mod unattended;
 
 pub use opener::OpenArchive;
+pub use recheck::ParseCertificates;
 pub use requests::{JobRequest, pause, resume};
 pub use state_dir::saved_config_path;
 
-use crate::jobs::{Lane, jobs_of, records};
+use crate::jobs::{Job, Lane, jobs_of, records};
 use crate::log::{Level, Log, LogLine};
 use crate::monitor::alerts::{ConfigFiles, firing_alerts};
 use crate::monitor::notify::Notifier;
-use crate::state::alert::{Alarm, AlertKey};
+use crate::state::alert::{Alarm, AlertKey, RECHECK_INTERVAL};
 use crate::state::health::Health;
 use crate::state::{AgentState, CaptureState, ClusterState, JobState, SharedState};
 use context::ClusterContext;
@@ -45,7 +47,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Interval of the main loop.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -91,6 +93,8 @@ pub struct AgentOptions {
     pub config_path: PathBuf,
     /// Opens the archives in which job runs are stored.
     pub open_archive: OpenArchive,
+    /// Finds the certificates in a host file.
+    pub parse_certificates: ParseCertificates,
     /// Path of the `rekindle` executable.
     pub program: PathBuf,
     /// Host name, for display.
@@ -138,6 +142,8 @@ pub struct Supervisor {
     state_dir: StateDir,
     /// The configuration file that child commands read.
     child_config: PathBuf,
+    /// Time of the last reload, if it failed.
+    reload_failed_at: Option<Instant>,
 }
 
 impl Supervisor {
@@ -172,6 +178,7 @@ impl Supervisor {
             firing: BTreeMap::new(),
             state_dir,
             child_config,
+            reload_failed_at: None,
         };
         supervisor.start_missing_clusters();
         Ok(supervisor)
@@ -189,7 +196,9 @@ impl Supervisor {
     /// Failures are logged and retried.
     pub fn run(mut self, signals: AgentSignals<'_>, mut tick: impl FnMut(&[Alarm])) {
         while !signals.stop.load(Ordering::Relaxed) {
-            if signals.reload.swap(false, Ordering::Relaxed) {
+            let is_retry_due =
+                self.reload_failed_at.is_some_and(|at| at.elapsed() >= RECHECK_INTERVAL);
+            if signals.reload.swap(false, Ordering::Relaxed) || is_retry_due {
                 self.reload();
             }
             self.stopping.retain(|ending| !ending.is_finished());
@@ -281,6 +290,7 @@ impl Supervisor {
             log: Arc::clone(&self.options.log),
             capture: Arc::default(),
             requests: requests::RequestQueue::new(&directory),
+            risk_assessment: parking_lot::Mutex::default(),
             directory,
             cluster: cluster.clone(),
         };
@@ -297,7 +307,10 @@ impl Supervisor {
         if cluster.check.enabled {
             threads.push(thread("health-check", &context, health::run)?);
         }
-        if *is_degraded { Ok(()) } else { Ok(start_backup_threads(&context, threads)?) }
+        if *is_degraded {
+            return Ok(());
+        }
+        Ok(start_backup_threads(&context, threads, self.options.parse_certificates)?)
     }
 
     /// Starts the work that a failing state disk has prevented, once the disk works.
@@ -319,20 +332,26 @@ impl Supervisor {
     }
 
     /// Applies a changed configuration. If that fails, logs the reason and keeps the current one.
+    /// The main loop then repeats the reload until it succeeds.
     fn reload(&mut self) {
-        let message = match self.load_changed_config() {
+        match self.load_changed_config() {
             Err(message) => {
-                self.log(Level::Warning, &*message);
+                let before = self.shared.lock().config_error.clone();
+                if before.as_ref().is_none_or(|(_, before)| *before != message) {
+                    self.log(Level::Warning, &*message);
+                }
                 // Stops the notifiers that were started for the rejected configuration.
                 let _ = self.notifier.configure(&self.config);
-                Some((records::now(), message))
+                let since = before.map_or_else(records::now, |(since, _)| since);
+                self.shared.lock().config_error = Some((since, message));
+                self.reload_failed_at = Some(Instant::now());
             }
             Ok(config) => {
                 self.apply_config(config);
-                None
+                self.shared.lock().config_error = None;
+                self.reload_failed_at = None;
             }
-        };
-        self.shared.lock().config_error = message;
+        }
     }
 
     /// Loads the new configuration, and performs every step of a reload that can fail.
@@ -435,8 +454,14 @@ impl Supervisor {
 fn start_backup_threads(
     context: &Arc<ClusterContext>,
     threads: &mut Vec<JoinHandle<()>>,
+    parse: ParseCertificates,
 ) -> io::Result<()> {
     let cluster = &context.cluster;
+    threads.push(thread("host-recheck", context, move |it| recheck::watch_host(it, parse))?);
+    for archive in cluster.archives.clone() {
+        // Not joined, so that a request to an archive that hangs does not delay a reload.
+        thread("archive-recheck", context, move |it| recheck::watch_archive(it, &archive))?;
+    }
     if cluster.has_capture() {
         threads.push(thread("capture", context, capture::run)?);
         threads.push(thread("activity", context, activity::run)?);
@@ -470,24 +495,8 @@ fn initial_state(context: &ClusterContext) -> ClusterState {
     let records =
         records::latest_per_job(&context.records.local, &cluster.name, Timestamp::UNIX_EPOCH);
     let records = records.unwrap_or_default();
-    let mut jobs: BTreeMap<_, _> = context
-        .jobs
-        .iter()
-        .map(|job| {
-            let period = job.schedule.period(now);
-            let schedule = Some(job.schedule.clone());
-            (
-                job.name.clone(),
-                JobState {
-                    period,
-                    schedule,
-                    jitter: job.jitter,
-                    since: Some(now),
-                    ..JobState::default()
-                },
-            )
-        })
-        .collect();
+    let new_state = |job: &Job| (job.name.clone(), JobState::new(job, cluster, now));
+    let mut jobs: BTreeMap<_, _> = context.jobs.iter().map(new_state).collect();
     for record in records {
         if let Some(job) = jobs.get_mut(&record.job) {
             job.slot = job.slot.max(Some(record.slot));
@@ -520,6 +529,7 @@ fn initial_state(context: &ClusterContext) -> ClusterState {
             .collect(),
         activity: Arc::new(activity::load(&context.directory)),
         listings: BTreeMap::new(),
+        checks: BTreeMap::new(),
         risks: Vec::new(),
         start_error: None,
         auto_recovery: None,

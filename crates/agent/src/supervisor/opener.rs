@@ -33,12 +33,23 @@ impl ArchiveOpener {
         if let Some(why) = self.unreachable.skip_reason(&archive.place, Instant::now()) {
             return Err(why);
         }
+        self.open_now(archive)
+    }
+
+    /// Opens an archive even if it is being skipped. A success ends the skipping.
+    pub(super) fn open_now(&self, archive: &rekindle_config::Archive) -> Result<Archive, String> {
         let began = Instant::now();
         let opened = (self.open)(archive, &self.spool);
-        if let Err(why) = &opened {
-            self.unreachable.add(&archive.place, why, began.elapsed(), Instant::now());
+        match &opened {
+            Ok(_) => _ = self.unreachable.0.lock().remove(&archive.place),
+            Err(why) => self.unreachable.add(&archive.place, why, began.elapsed(), Instant::now()),
         }
         opened
+    }
+
+    /// Whether [`Self::open`] currently skips the archive at `place`.
+    pub(super) fn is_skipped(&self, place: &str) -> bool {
+        self.unreachable.skip_reason(place, Instant::now()).is_some()
     }
 }
 

@@ -7,9 +7,7 @@ use crate::log::Level;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use rekindle_archive::{Store, StoreError};
-use rekindle_config::risks::{HostInfo, find_risks, other_recipients};
 use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -20,7 +18,7 @@ const DELIVERY_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 /// Interval between full synchronizations and cleanups of the job history.
 const SYNC_INTERVAL: SignedDuration = SignedDuration::from_hours(6);
 /// How far back a synchronization searches for undelivered job runs and for runs of other agents.
-const SYNC_LOOKBACK: SignedDuration = SignedDuration::from_hours(7 * 24);
+pub(super) const SYNC_LOOKBACK: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Tolerated clock skew. Job runs of other hosts that are dated further in the future are ignored.
 const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_hours(1);
 
@@ -145,7 +143,6 @@ impl RecordSync {
         let tidied = self.last_cleanup.filter(|(_, kept)| *kept == keep);
         if is_due(tidied.map(|(at, _)| at), SYNC_INTERVAL) {
             self.last_cleanup = Some((now, keep));
-            assess_risks(context);
             sync_and_expire(context, now, keep);
         }
     }
@@ -184,12 +181,13 @@ fn sync_and_expire(context: &ClusterContext, now: Timestamp, keep: SignedDuratio
     let mut tidied = records::remove_before(own, cluster, before).map(drop);
     tidied = tidied.and(records::remove_before(&context.records.remote, cluster, before).map(drop));
     for archive in &context.cluster.archives {
+        let place = &archive.place;
         let Ok(archive) = context.archives.open(archive) else { continue };
         let copied = records::copy_missing(own, archive.store(), cluster, from);
         tidied = tidied.and(copied.map(drop));
         tidied = tidied.and(records::remove_before(archive.store(), cluster, before).map(drop));
         match records::latest_per_job(archive.store(), cluster, from) {
-            Ok(found) => found.into_iter().for_each(|record| import_record(context, record)),
+            Ok(found) => found.into_iter().for_each(|record| import_record(context, place, record)),
             Err(fault) => tidied = tidied.and(Err(fault)),
         }
     }
@@ -209,12 +207,13 @@ fn sync_and_expire(context: &ClusterContext, now: Timestamp, keep: SignedDuratio
     }
 }
 
-/// Applies a job run of another agent, and caches it locally for the dashboard.
+/// Applies another agent's job run from the archive at `place`, and caches it locally for the
+/// dashboard.
 ///
 /// Anyone with write access to the archive controls the record. Its fields are therefore checked
 /// before they become part of a local path, and its command and remedy are never offered in an
 /// alert.
-pub(super) fn import_record(context: &ClusterContext, record: Record) {
+pub(super) fn import_record(context: &ClusterContext, place: &str, record: Record) {
     let now = now();
     let soon = now.checked_add(CLOCK_SKEW_MAX).unwrap_or(Timestamp::MAX);
     let is_plain = record.agent.bytes().all(|byte| byte.is_ascii_alphanumeric());
@@ -222,37 +221,12 @@ pub(super) fn import_record(context: &ClusterContext, record: Record) {
     if record.agent == context.agent.id || !is_of_cluster || record.slot.max(record.ended) > soon {
         return;
     }
-    let is_known = context.with_state(|state| match state.jobs.get_mut(&record.job) {
-        Some(job) => {
-            let reason = record.reason.as_deref().and_then(|why| why.lines().next());
-            let reason = reason.map(|why| format!("{why} (reported by {})", record.host));
-            let cached = Record { reason, command: Vec::new(), ..record.clone() };
-            job.apply_record(cached.not_later_than(now), false);
-            true
-        }
-        None => false,
-    });
-    if is_known {
-        let _ = records::put_missing(&context.records.remote, &record);
-    }
-}
-
-fn assess_risks(context: &ClusterContext) {
-    let at_rest = rekindle_config::risks::at_rest_config();
-    let other_recipients =
-        |archive: &_| other_recipients(archive, || context.archives.open(archive).ok());
-    let host_info = HostInfo {
-        at_rest: at_rest.as_deref(),
-        other_recipients: &other_recipients,
-        device_id: &device_id,
-    };
-    let found = find_risks(&context.cluster, host_info);
-    context.with_state(|state| state.risks = found);
-}
-
-/// Returns the device ID of `path`, or of its nearest existing ancestor.
-fn device_id(path: &Path) -> Option<u64> {
-    path.ancestors().find_map(|path| std::fs::metadata(path).ok()).map(|found| found.dev())
+    let Some(job) = context.jobs.iter().find(|job| job.name == record.job) else { return };
+    let _ = records::put_missing(&context.records.remote, &record);
+    let reason = record.reason.as_deref().and_then(|why| why.lines().next());
+    let reason = reason.map(|why| format!("{why} (reported by {})", record.host));
+    let record = Record { reason, command: Vec::new(), ..record }.not_later_than(now);
+    context.with_state(|state| state.apply_shared_run(job, place, record));
 }
 
 #[cfg(test)]

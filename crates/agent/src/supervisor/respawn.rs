@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 
 /// Interval for polling whether the process is running.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Minimum and maximum delay before a restart.
+/// Minimum and maximum delay before a restart. The maximum lets the alert about a process that
+/// cannot start end within a minute after the cause.
 const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(60);
+const RETRY_MAX: Duration = Duration::from_secs(30);
 /// A process that ran for this long resets the restart delay.
 const STABLE_UPTIME: Duration = Duration::from_secs(60);
 /// Time without any activity after which the process counts as frozen.

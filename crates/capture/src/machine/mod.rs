@@ -273,7 +273,7 @@ impl Machine {
                 self.on_base(archive, revision, is_new_timeline, now);
             }
             Event::Hashed { revision, source, suspects } => {
-                self.on_hashed(revision, source, now);
+                self.on_hashed(revision, source, !suspects.is_empty(), now);
                 if suspects.contains(&self.buffer.witness.member) {
                     self.switch_member(now);
                 }

@@ -41,6 +41,8 @@ pub(super) const LEASE_LOOKUP_WAIT: Duration = Duration::from_secs(1);
 pub(super) const FIRST_WITNESS_DELAY: Duration = Duration::from_secs(60);
 /// Delay before retrying a HashKV check that had no result.
 pub(super) const WITNESS_RETRY: Duration = Duration::from_secs(60);
+/// Maximum interval between HashKV checks while a member's hash differs from the majority's.
+pub(super) const MISMATCH_RECHECK: Duration = Duration::from_secs(30);
 /// Minimum ratio of the interval between HashKV scans to their duration.
 pub(super) const WITNESS_PAUSE_RATIO: u32 = 1000;
 /// Timeout for the watch's remaining events at shutdown.

@@ -8,7 +8,7 @@ use super::Machine;
 use super::destination::Destination;
 use super::events::{Action, CaptureSettings, EventTime, HashSource};
 use super::timeouts::{
-    FIRST_WITNESS_DELAY, LOG_CATCH_UP_TIMEOUT, WITNESS_PAUSE_RATIO, WITNESS_RETRY,
+    FIRST_WITNESS_DELAY, LOG_CATCH_UP_TIMEOUT, MISMATCH_RECHECK, WITNESS_PAUSE_RATIO, WITNESS_RETRY,
 };
 use crate::hashes::REMEMBERED_MAX;
 use rekindle_etcd::Revision;
@@ -103,12 +103,19 @@ impl Machine {
         self.witnesses.compactions.iter().copied().rev().skip(1).filter(is_useful).collect()
     }
 
-    pub(super) fn on_hashed(&mut self, revision: Revision, source: HashSource, now: EventTime) {
+    pub(super) fn on_hashed(
+        &mut self,
+        revision: Revision,
+        source: HashSource,
+        has_suspect: bool,
+        now: EventTime,
+    ) {
         let pause = match source {
             HashSource::Remembered => Duration::ZERO,
             HashSource::Scan { took } => took.saturating_mul(WITNESS_PAUSE_RATIO),
         };
         let interval = self.settings.witness_interval.unwrap_or_default();
+        let interval = if has_suspect { interval.min(MISMATCH_RECHECK) } else { interval };
         self.witnesses.next_check = now.elapsed + interval.max(pause);
         self.witnesses.is_up_to_date = true;
         let before = self.watch.pending_responses(now);

@@ -124,3 +124,17 @@ fn forgotten_hash_is_replaced_by_that_of_the_next_compaction() {
     assert_eq!(requested(&scene.step(Event::HashUnavailable)), None);
     assert_eq!(scene.compact(30), Some(vec![20, 10]));
 }
+
+#[test]
+fn members_are_compared_again_soon_only_while_one_differs() {
+    for suspects in [BTreeSet::new(), BTreeSet::from([MemberId(7)])] {
+        let mut scene = Scene::new(None);
+        assert_eq!(scene.wait(60), Some(vec![]));
+        let differs = !suspects.is_empty();
+        let source = HashSource::Scan { took: Duration::from_millis(1) };
+        scene.step(Event::Hashed { revision: revision(HEAD), source, suspects });
+        scene.progress();
+        assert_eq!(scene.wait(29), None);
+        assert_eq!(scene.wait(1).is_some(), differs);
+    }
+}

@@ -13,7 +13,7 @@ use std::sync::mpsc::{Receiver, channel};
 
 /// Starts an HTTP server that accepts every request. Returns its address and a channel of request
 /// lines and bodies.
-fn listener() -> (String, Receiver<(String, String)>) {
+pub fn listener() -> (String, Receiver<(String, String)>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (tell, told) = channel();

@@ -18,10 +18,16 @@ pub fn certificates(files: &HostFilesBackup) -> Vec<Certificate> {
     let mut found = Vec::new();
     for entry in &files.entries {
         let FileKind::File(bytes) = &entry.kind else { continue };
-        let all = parse_pems(bytes).into_iter().take(PER_FILE_MAX);
-        found.extend(all.filter_map(|pem| parse_certificate(&entry.path, &pem)));
+        found.extend(certificates_in_file(&entry.path, bytes));
     }
     found
+}
+
+/// Returns the certificates in the contents of the PEM file or kubeconfig at `path`.
+#[must_use]
+pub fn certificates_in_file(path: &str, bytes: &[u8]) -> Vec<Certificate> {
+    let all = parse_pems(bytes).into_iter().take(PER_FILE_MAX);
+    all.filter_map(|pem| parse_certificate(path, &pem)).collect()
 }
 
 fn parse_pems(bytes: &[u8]) -> Vec<Pem> {

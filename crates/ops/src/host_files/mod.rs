@@ -10,6 +10,7 @@ mod restore;
 mod save;
 mod write;
 
+pub use certificates::certificates_in_file;
 pub use restore::{RestoreFilesOptions, restore};
 pub use save::{SaveFilesOptions, save};
 

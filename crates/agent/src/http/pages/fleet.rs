@@ -66,7 +66,7 @@ fn clusters(views: &[ClusterView], request: &ApiRequest) -> Markup {
     ];
     let row = |view: &ClusterView| {
         let drawn = request.rendered_at;
-        let proof = view.proofs.iter().find(|proof| proof.how <= How::Compared);
+        let proof = view.proofs.iter().find(|proof| proof.how <= How::Read);
         vec![
             html! { a .name href={ "/clusters/" (view.name) } { (view.name) } },
             html! { span .state .(status_class(view.standing)) { (view.standing.label()) } },

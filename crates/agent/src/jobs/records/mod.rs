@@ -381,6 +381,39 @@ pub fn latest_per_job(
     Ok(records)
 }
 
+/// Reads the new records of some jobs from one store, without reading a record twice.
+#[derive(Debug, Default)]
+pub(crate) struct RecordReader {
+    /// Names of the objects that the last call has covered.
+    seen: BTreeSet<String>,
+}
+
+impl RecordReader {
+    /// Like [`latest_per_job`], for the records of `jobs` that the last call did not cover.
+    ///
+    /// # Errors
+    /// Fails if the job history cannot be listed or read.
+    pub(crate) fn read_new(
+        &mut self,
+        store: &Store,
+        cluster: &str,
+        jobs: &[&str],
+        from: Timestamp,
+    ) -> Result<Vec<Record>, StoreError> {
+        let mut listed = group_by_job(list_from_day(store, cluster, from)?);
+        listed.retain(|job, _| jobs.contains(&job.as_str()));
+        let mut new: Vec<_> =
+            listed.into_values().flat_map(BTreeMap::into_values).flatten().collect();
+        let names = new.iter().map(|found| found.name.clone()).collect();
+        new.retain(|found| !self.seen.contains(&found.name));
+        let (mut records, unread) = read_back_to_success(store, group_by_job(new));
+        unread.map_or(Ok(()), Err)?;
+        self.seen = names;
+        records.sort_by_key(|record| record.ended);
+        Ok(records)
+    }
+}
+
 /// Lists a cluster's job history from the day of `from` onwards.
 fn list_from_day(
     store: &Store,

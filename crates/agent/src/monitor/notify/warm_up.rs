@@ -52,6 +52,12 @@ fn lacks_evidence(alarm: &Alarm, state: &ClusterState) -> Option<bool> {
             archive.is_some_and(|it| it.complete_at.is_none() && !it.status.stands_by)
         }
         "BaseFailed" | "BaseContradicts" => archive.is_some_and(|it| it.bases == 0),
+        "IdentitiesOnHost" => {
+            let is_configured =
+                config.is_some_and(|it| it.archives.iter().any(|it| it.place == alarm.subject));
+            is_configured
+                && state.checks.get(&alarm.subject).is_none_or(|it| it.other_recipients.is_none())
+        }
         "BroughtBack" => {
             config.is_some_and(|it| it.unattended.is_some()) && state.auto_recovery.is_none()
         }

@@ -339,6 +339,7 @@ fn run_daemon(file: PathBuf, config: &Config, format: LogFormat) -> Result<(), F
         load_config: load,
         config_path: file.clone(),
         open_archive: open,
+        parse_certificates: rekindle_ops::host_files::certificates_in_file,
         program,
         host: host.clone(),
         log: Arc::clone(&log),

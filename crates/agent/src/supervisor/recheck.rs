@@ -1,0 +1,234 @@
+//! Checks the causes of alerts again that no other thread observes: this host's files, and what
+//! others have done in an archive. Each archive has its own thread, so that one that hangs delays
+//! nothing else.
+
+use super::context::ClusterContext;
+use super::inventory::is_bucket;
+use super::record_sync::{SYNC_LOOKBACK, import_record};
+use super::requests::JobRequest;
+use crate::jobs::records::{RecordReader, now};
+use crate::jobs::{Job, Lane};
+use crate::log::Level;
+use crate::state::alert::RECHECK_INTERVAL;
+use jiff::{SignedDuration, Timestamp};
+use rekindle_archive::Archive;
+use rekindle_config::risks::{HostInfo, at_rest_config, find_risks, other_recipients};
+use rekindle_protocol::host_files::Certificate;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// Interval for reading the verification results in object storage while no alert depends on them.
+const BUCKET_RESULTS_INTERVAL: Duration = Duration::from_secs(300);
+/// Interval for reading the keys in object storage while no alert depends on them.
+const BUCKET_KEYS_INTERVAL: Duration = Duration::from_secs(3600);
+/// How long before the last search for job runs the next one starts. A run is stored when it ends,
+/// but under its scheduled time.
+const SEARCH_OVERLAP: SignedDuration = SignedDuration::from_hours(1);
+
+/// Returns the certificates in a file, given its path and contents.
+pub type ParseCertificates = fn(&str, &[u8]) -> Vec<Certificate>;
+
+/// Checks this host until the agent stops.
+pub(super) fn watch_host(context: &ClusterContext, parse: ParseCertificates) {
+    loop {
+        assess_risks(context);
+        reread_certificates(context, parse);
+        if context.stop.wait(RECHECK_INTERVAL) {
+            return;
+        }
+    }
+}
+
+fn assess_risks(context: &ClusterContext) {
+    let at_rest = at_rest_config();
+    let other_recipients = |archive: &rekindle_config::Archive| {
+        context.with_state(|state| state.checks.get(&archive.place)?.other_recipients)
+    };
+    let host_info = HostInfo {
+        at_rest: at_rest.as_deref(),
+        other_recipients: &other_recipients,
+        device_id: &device_id,
+    };
+    // An assessment that started earlier must not overwrite the result of a later one.
+    let _exclusive = context.risk_assessment.lock();
+    let found = find_risks(&context.cluster, host_info);
+    context.with_state(|state| state.risks = found);
+}
+
+/// Returns the device ID of `path`, or of its nearest existing ancestor.
+fn device_id(path: &Path) -> Option<u64> {
+    path.ancestors().find_map(|path| std::fs::metadata(path).ok()).map(|found| found.dev())
+}
+
+/// Updates the certificates that the last backup of the host files found. Those of a file that has
+/// become unreadable are kept.
+fn reread_certificates(context: &ClusterContext, parse: ParseCertificates) {
+    let paths: BTreeSet<_> = context.with_state(|state| {
+        state.jobs.values().flat_map(|job| &job.certificates).map(|it| it.path.clone()).collect()
+    });
+    for path in paths {
+        let current = match rekindle_os::fs::read_small(&path) {
+            // An empty file is probably being rewritten.
+            Ok(bytes) if !bytes.is_empty() => parse(&path, &bytes),
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            _ => continue,
+        };
+        context.with_state(|state| {
+            for job in state.jobs.values_mut() {
+                if job.certificates.iter().any(|it| it.path == path) {
+                    job.certificates.retain(|it| it.path != path);
+                    job.certificates.extend(current.iter().cloned());
+                }
+            }
+        });
+    }
+}
+
+/// Checks one archive until the agent stops.
+pub(super) fn watch_archive(context: &ClusterContext, config: &rekindle_config::Archive) {
+    let is_shared = |job: &&Job| job.is_shared_through(&context.cluster, &config.place);
+    let mut watcher = ArchiveWatcher {
+        context,
+        config,
+        jobs: context.jobs.iter().filter(is_shared).collect(),
+        opened: None,
+        results_read_at: None,
+        records: RecordReader::default(),
+        searched_at: None,
+        retried: BTreeMap::new(),
+    };
+    loop {
+        if let Err(cause) = watcher.check() {
+            // Continuous backup, the jobs and the listing report an unreachable archive.
+            tracing::debug!(
+                cluster = context.cluster.name,
+                "cannot check {}: {cause}",
+                config.place
+            );
+            watcher.opened = None;
+        }
+        if context.stop.is_set() {
+            return;
+        }
+        context.with_state(|state| {
+            for job in &watcher.jobs {
+                state.jobs.entry(job.name.clone()).and_modify(|it| it.awaits_shared_runs = false);
+            }
+        });
+        if context.stop.wait(RECHECK_INTERVAL) {
+            return;
+        }
+    }
+}
+
+struct ArchiveWatcher<'a> {
+    context: &'a ClusterContext,
+    config: &'a rekindle_config::Archive,
+    /// The jobs that agents share through the archive.
+    jobs: Vec<&'a Job>,
+    /// The archive, and the time when its keys were read.
+    opened: Option<(Archive, Instant)>,
+    results_read_at: Option<Instant>,
+    records: RecordReader,
+    /// Time of the last successful search for job runs.
+    searched_at: Option<Timestamp>,
+    /// For each job that was retried, the time of the check that caused the retry.
+    retried: BTreeMap<&'a str, Timestamp>,
+}
+
+impl ArchiveWatcher<'_> {
+    /// Reads what may have changed. Object storage charges for requests, so it is read at every
+    /// call only while an alert depends on the answer.
+    fn check(&mut self) -> Result<(), String> {
+        let context = self.context;
+        let is_free = !is_bucket(&self.config.place);
+        let archive = self.open(is_free)?;
+        let awaited: Vec<_> = context.with_state(|state| {
+            let jobs = self.jobs.iter().filter(|job| is_free || state.awaits_success(job, now()));
+            jobs.copied().collect()
+        });
+        if !awaited.is_empty() {
+            self.import_runs(&archive, &awaited)?;
+        }
+        let is_due = self.results_read_at.is_none_or(|at| at.elapsed() >= BUCKET_RESULTS_INTERVAL);
+        if is_free || is_due || awaited.iter().any(|job| job.lane == Lane::Maintenance) {
+            let history = self.unless_stopped(archive.verification_history())?;
+            self.results_read_at = Some(Instant::now());
+            context.with_state(|state| state.apply_verifications(self.config, &history));
+            self.retry_failed_jobs();
+        }
+        Ok(())
+    }
+
+    /// Discards an answer that arrives after the cluster's threads were stopped, because the state
+    /// may belong to a new configuration by then.
+    fn unless_stopped<T>(&self, answer: Result<T, impl ToString>) -> Result<T, String> {
+        if self.context.stop.is_set() {
+            return Err("the agent is stopping".to_owned());
+        }
+        answer.map_err(|error| error.to_string())
+    }
+
+    /// Returns the archive. If its keys are due to be read, opens it again and counts them.
+    fn open(&mut self, is_free: bool) -> Result<Archive, String> {
+        let (context, place) = (self.context, &self.config.place);
+        let has_key_alert = context.with_state(|state| {
+            state.risks.iter().any(|it| it.name == "IdentitiesOnHost" && it.subject == *place)
+        });
+        let is_due = is_free || has_key_alert || context.archives.is_skipped(place);
+        let is_current = |(_, at): &&(_, Instant)| !is_due && at.elapsed() < BUCKET_KEYS_INTERVAL;
+        if let Some((archive, _)) = self.opened.as_ref().filter(is_current) {
+            return Ok(archive.clone());
+        }
+        let archive = context.archives.open_now(self.config)?;
+        let others = other_recipients(self.config, || Some(archive.clone()));
+        let archive = self.unless_stopped(Ok::<_, String>(archive))?;
+        context.with_state(|state| {
+            state.checks.entry(place.clone()).or_default().other_recipients = others;
+        });
+        assess_risks(context);
+        self.opened = Some((archive.clone(), Instant::now()));
+        Ok(archive)
+    }
+
+    fn import_runs(&mut self, archive: &Archive, jobs: &[&Job]) -> Result<(), String> {
+        let (context, now) = (self.context, now());
+        let from = match self.searched_at {
+            Some(at) => at.min(now).checked_sub(SEARCH_OVERLAP),
+            None => now.checked_sub(SYNC_LOOKBACK),
+        };
+        let names: Vec<_> = jobs.iter().map(|job| job.name.as_str()).collect();
+        let from = from.unwrap_or(Timestamp::UNIX_EPOCH);
+        let runs = self.records.read_new(archive.store(), &context.cluster.name, &names, from);
+        for record in self.unless_stopped(runs)? {
+            import_record(context, &self.config.place, record);
+        }
+        self.searched_at = Some(now);
+        Ok(())
+    }
+
+    /// Requests a run of each job that failed before the archive passed a check.
+    fn retry_failed_jobs(&mut self) {
+        let context = self.context;
+        for job in self.jobs.iter().filter(|job| job.lane == Lane::Maintenance) {
+            let reason =
+                context.with_state(|state| state.retry_reason(job, &context.agent.id, now()));
+            let Some(passed) = reason.filter(|at| self.retried.get(&*job.name) != Some(at)) else {
+                continue;
+            };
+            let request =
+                JobRequest { asked: now(), job: Some(job.name.clone()), jobs: Vec::new() };
+            // A failing disk has its own alert, and the next check repeats the request.
+            if request.submit(&context.directory).is_ok() {
+                self.retried.insert(&job.name, passed);
+                let text = format!(
+                    "running the job again, because the archive passed a check at {passed}"
+                );
+                context.log(Level::Info, Some(&job.name), text);
+            }
+        }
+    }
+}
