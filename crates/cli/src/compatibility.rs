@@ -1,4 +1,4 @@
-//! The command line, the exit codes and the answers between hosts of the released version still work.
+//! The command line, the exit codes and the answers between hosts of the released versions still work.
 //!
 //! These checks need the binary's own types. `tests/real_compatibility` has the others.
 
@@ -8,8 +8,14 @@ use rekindle_protocol::exit::Code;
 use rekindle_recovery::member::{HostReport, StagedSummary};
 use serde_json::Value;
 
-const COMMAND_LINE: &str = include_str!("../tests/golden/474910f/command-line.txt");
-const HOST_REPLIES: &str = include_str!("../tests/golden/474910f/host-answers.json");
+const COMMAND_LINES: [&str; 2] = [
+    include_str!("../tests/golden/474910f/command-line.txt"),
+    include_str!("../tests/golden/9f43257c/command-line.txt"),
+];
+const HOST_REPLIES: [&str; 2] = [
+    include_str!("../tests/golden/474910f/host-answers.json"),
+    include_str!("../tests/golden/9f43257c/host-answers.json"),
+];
 
 /// Checks a recorded flag such as `--write-out,-w=table|json`, and returns its current definition.
 fn check_flag<'a>(command: &'a Command, recorded: &str) -> Result<&'a Arg, &'static str> {
@@ -73,7 +79,7 @@ fn released_commands_and_flags_are_accepted() {
     let mut root = Args::command();
     root.build();
     let mut found = Vec::new();
-    for line in COMMAND_LINE.lines() {
+    for line in COMMAND_LINES.into_iter().flat_map(str::lines) {
         let (path, recorded) = line.split_once(':').unwrap();
         match path.split(' ').skip(1).try_fold(&root, Command::find_subcommand) {
             Some(command) => {
@@ -112,10 +118,12 @@ fn released_exit_codes_keep_their_numbers() {
 
 #[test]
 fn released_host_replies_are_parsed() {
-    let [running, staged, fenced]: [Value; 3] = serde_json::from_str(HOST_REPLIES).unwrap();
-    for answer in [running, fenced] {
-        let seen: HostReport = serde_json::from_value(answer).unwrap();
-        assert!(seen.name == "m0" && seen.data.is_some());
+    for replies in HOST_REPLIES {
+        let [running, staged, fenced]: [Value; 3] = serde_json::from_str(replies).unwrap();
+        for answer in [running, fenced] {
+            let seen: HostReport = serde_json::from_value(answer).unwrap();
+            assert!(seen.name == "m0" && seen.data.is_some());
+        }
+        assert_eq!(serde_json::from_value::<StagedSummary>(staged).unwrap().revision, 9);
     }
-    assert_eq!(serde_json::from_value::<StagedSummary>(staged).unwrap().revision, 9);
 }

@@ -1,6 +1,6 @@
 //! The agent's HTTP routes, metrics, alert names and state.
 
-use crate::golden::{self, DEADLINE, Running, Scratch};
+use crate::golden::{self, DEADLINE, Release, Running, Scratch, for_each_release};
 use crate::schema::{add_schema, elements, fields};
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::Cluster;
@@ -12,6 +12,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Instant;
 
+/// The webhook server in the recorded `agent.yaml`.
+pub const RECORDED_WEBHOOKS: &str = "http://127.0.0.1:18080";
 /// The token in `serving.yaml`.
 const AUTHORIZATION: &str = "Authorization: Bearer token-of-the-compatibility-test\r\n";
 
@@ -63,9 +65,9 @@ impl<'a> Agent<'a> {
     }
 
     /// Waits until every recorded metric that `is_wanted` is exported with its type and labels.
-    fn wait_for_metrics(&self, is_wanted: impl Fn(&str) -> bool) {
+    fn wait_for_metrics(&self, release: Release, is_wanted: impl Fn(&str) -> bool) {
         let mut recorded = BTreeSet::new();
-        for line in golden::text("metrics.txt").lines().filter(|line| is_wanted(line)) {
+        for line in release.text("metrics.txt").lines().filter(|line| is_wanted(line)) {
             let (name, words) = line.split_once(' ').unwrap();
             recorded.extend(words.split(' ').map(|word| format!("{name} {word}")));
         }
@@ -74,6 +76,17 @@ impl<'a> Agent<'a> {
             (!lost.is_empty()).then(|| format!("missing metrics: {lost:?}"))
         });
     }
+}
+
+/// The recorded `agent.yaml`, with etcd at a closed port, `{listen}` as the agent's address, and
+/// another URL for the webhook server.
+pub fn recorded_config(scratch: &Scratch, etcd: &HeldPort, webhooks: &str) -> String {
+    let recorded = fs::read_to_string(scratch.path("agent.yaml")).unwrap();
+    let endpoints = recorded.lines().find(|line| line.contains("endpoints:")).unwrap();
+    recorded
+        .replace(endpoints, &format!("  endpoints: [http://127.0.0.1:{}]", etcd.number()))
+        .replace("127.0.0.1:0", "{listen}")
+        .replace(RECORDED_WEBHOOKS, webhooks)
 }
 
 /// `METRIC TYPE` and `METRIC LABEL` for everything on a page of metrics.
@@ -106,64 +119,69 @@ fn operations(api: &Value) -> BTreeSet<String> {
     lines
 }
 
-#[test]
-fn released_routes_and_metrics_are_served() {
-    let (scratch, ca) = (Scratch::new(), Ca::new("etcd"));
+fn released_routes_and_metrics_are_served(release: Release) {
+    let (scratch, ca) = (Scratch::new(release), Ca::new("etcd"));
     let cluster =
         Cluster::with(Version::LATEST).tls(&ca, &ca.issue("server", &Leaf::server())).start();
     cluster.etcdctl(["put", "/app/0", "live"]);
     scratch.expect(0, &["archive", "init", "fresh", "--generate-keys=fresh-identity.txt"]);
-    let config = golden::text("serving.yaml")
+    let closed = HeldPort::new();
+    let config = release
+        .text("serving.yaml")
+        .replace("{closed}", &format!("http://127.0.0.1:{}", closed.number()))
         .replace("{dir}", scratch.root())
         .replace("{endpoint}", cluster.member(0).client_url())
         .replace("{ca}", ca.path().to_str().unwrap());
     let agent = Agent::start(&scratch, &config, AUTHORIZATION);
-    agent.wait_for_metrics(|line| line.starts_with("rekindle_base_revision "));
+    agent.wait_for_metrics(release, |line| line.starts_with("rekindle_base_revision "));
     for job in ["base", "snapshot-daily", "verify-main", "drill-main"] {
         let (status, _) = agent.request("POST", &format!("/api/v1/clusters/prod/runs?job={job}"));
         assert_eq!(status, "202", "{job}");
     }
-    agent.wait_for_metrics(|_| true);
+    agent.wait_for_metrics(release, |_| true);
 
     let now = jiff::Timestamp::now().to_string();
-    for line in golden::text("routes.txt").replace("{now}", &now).lines() {
+    for line in release.text("routes.txt").replace("{now}", &now).lines() {
         let [method, path, status] = line.split(' ').collect::<Vec<_>>()[..] else { panic!() };
         assert_eq!(agent.request(method, path).0, status, "{method} {path}");
     }
-    let [recorded, current] = [golden::text("openapi.json"), agent.get("/api/openapi.json")]
+    let [recorded, current] = [release.text("openapi.json"), agent.get("/api/openapi.json")]
         .map(|text| operations(&serde_json::from_str(&text).unwrap()));
     assert_eq!(golden::lost(&recorded, &current), [""; 0]);
 }
 
-#[test]
-fn released_alerts_keep_their_names() {
-    let recorded = golden::text("alerts.txt").lines().map(str::to_owned).collect();
+fn released_alerts_keep_their_names(release: Release) {
+    let recorded = release.text("alerts.txt").lines().map(str::to_owned).collect();
     let current =
         rekindle_agent::state::alert::ALERTS.iter().map(|alarm| alarm.0.to_owned()).collect();
     assert_eq!(golden::lost(&recorded, &current), [""; 0]);
 }
 
-#[test]
-fn an_agent_resumes_from_released_state() {
-    let (scratch, closed) = (Scratch::new(), HeldPort::new());
-    let recorded = fs::read_to_string(scratch.path("agent.yaml")).unwrap();
-    let endpoints = recorded.lines().find(|line| line.contains("endpoints:")).unwrap();
-    let config = recorded
-        .replace(endpoints, &format!("  endpoints: [http://127.0.0.1:{}]", closed.number()))
-        .replace("127.0.0.1:0", "{listen}");
+fn an_agent_resumes_from_released_state(release: Release) {
+    let (scratch, closed) = (Scratch::new(release), HeldPort::new());
+    let webhooks = format!("http://127.0.0.1:{}", closed.number());
+    let config = recorded_config(&scratch, &closed, &webhooks);
     let agent = Agent::start(&scratch, &config, "");
     let expected = [
         "rekindle_cluster_paused{cluster=\"prod\"} 1",
-        "rekindle_job_success_time_seconds{cluster=\"prod\",job_name=\"base\"} 17205104",
+        &format!(
+            "rekindle_job_success_time_seconds{{cluster=\"prod\",job_name=\"base\"}} {}",
+            release.recorded_at
+        ),
     ];
     agent.wait_until(|| {
         let page = agent.get("/metrics");
         (!expected.iter().all(|line| page.contains(line))).then_some(page)
     });
-    let july = "from=2024-07-01T00:00:00Z&to=2024-08-01T00:00:00Z";
-    let runs = agent.get(&format!("/api/v1/clusters/prod/records?job=base&{july}"));
+    let runs = agent.get(&format!("/api/v1/clusters/prod/records?job=base&{}", release.month));
     let runs: Value = serde_json::from_str(&runs).unwrap();
     assert!(elements(&runs["records"]).iter().any(|run| run["outcome"] == "done"), "{runs}");
     let id = fs::read_to_string(scratch.path("state/agent.id")).unwrap();
-    assert_eq!(id, golden::text("data/state/agent.id"));
+    assert_eq!(id, release.text("data/state/agent.id"));
 }
+
+for_each_release!(
+    released_routes_and_metrics_are_served,
+    released_alerts_keep_their_names,
+    an_agent_resumes_from_released_state
+);

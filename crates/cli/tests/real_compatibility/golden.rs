@@ -8,19 +8,63 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-pub const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/474910f");
 /// The directory in which the data was recorded.
 pub const RECORDED_IN: &str = "/srv/golden";
 /// Generous, for a busy machine.
 pub const DEADLINE: Duration = Duration::from_secs(120);
 
-pub fn text(name: &str) -> String {
-    fs::read_to_string(Path::new(DIRECTORY).join(name)).unwrap()
+/// The golden files of a released commit.
+#[derive(Clone, Copy)]
+pub struct Release {
+    pub directory: &'static str,
+    /// The first digits of the Unix time at which the data was recorded.
+    pub recorded_at: &'static str,
+    /// The month of that time, as parameters of the agent's API.
+    pub month: &'static str,
+    /// Number of recorded restores that were interrupted while they exchanged directories.
+    pub exchanges: usize,
 }
 
-pub fn list(name: &str) -> Vec<Value> {
-    serde_json::from_str(&text(name)).unwrap()
+impl Release {
+    pub const FIRST: Self = Self {
+        directory: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/474910f"),
+        recorded_at: "17205104",
+        month: "from=2024-07-01T00:00:00Z&to=2024-08-01T00:00:00Z",
+        exchanges: 3,
+    };
+    pub const SECOND: Self = Self {
+        directory: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/9f43257c"),
+        recorded_at: "174169",
+        month: "from=2025-03-01T00:00:00Z&to=2025-04-01T00:00:00Z",
+        exchanges: 6,
+    };
+
+    pub fn text(self, name: &str) -> String {
+        fs::read_to_string(Path::new(self.directory).join(name)).unwrap()
+    }
+
+    pub fn list(self, name: &str) -> Vec<Value> {
+        serde_json::from_str(&self.text(name)).unwrap()
+    }
 }
+
+/// Turns functions that take a [`Release`] into a test for each release.
+macro_rules! for_each_release {
+    ($($test:ident),+ $(,)?) => {$(
+        mod $test {
+            #[test]
+            fn commit_474910f() {
+                super::$test($crate::golden::Release::FIRST);
+            }
+
+            #[test]
+            fn commit_9f43257c() {
+                super::$test($crate::golden::Release::SECOND);
+            }
+        }
+    )+};
+}
+pub(crate) use for_each_release;
 
 /// The recorded entries that are no longer there.
 pub fn lost(recorded: &BTreeSet<String>, current: &BTreeSet<String>) -> Vec<String> {
@@ -32,9 +76,9 @@ pub fn lost(recorded: &BTreeSet<String>, current: &BTreeSet<String>) -> Vec<Stri
 pub struct Scratch(tempfile::TempDir);
 
 impl Scratch {
-    pub fn new() -> Self {
+    pub fn new(release: Release) -> Self {
         let scratch = Self(tempfile::tempdir().unwrap());
-        scratch.copy(&Path::new(DIRECTORY).join("data"), scratch.0.path());
+        scratch.copy(&Path::new(release.directory).join("data"), scratch.0.path());
         scratch
     }
 

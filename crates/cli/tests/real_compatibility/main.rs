@@ -1,5 +1,5 @@
-//! The interfaces and the stored data of the released version still work. `tests/golden/474910f/README.md` describes the
-//! recorded files.
+//! The interfaces and the stored data of the released versions still work. Each directory in
+//! `tests/golden` has a README that describes its files.
 
 mod agent;
 mod golden;
@@ -8,3 +8,4 @@ mod restore_journal;
 mod schema;
 mod sessions;
 mod spool;
+mod webhooks;

@@ -1,8 +1,10 @@
 //! The custom resources of `v1alpha1`.
 
-use crate::golden;
+use crate::golden::{self, Release, for_each_release};
 use crate::schema::{add_schema, elements, fields};
-use rekindle_operator::resources::{EtcdBackup, EtcdBackupConfiguration, EtcdDrill, definitions};
+use rekindle_operator::resources::{
+    EtcdBackup, EtcdBackupConfiguration, EtcdDrill, EtcdRestore, definitions,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -39,9 +41,8 @@ fn assert_nothing_more_is_required(recorded: &Value, current: &Value) {
     }
 }
 
-#[test]
-fn released_crd_fields_are_served() {
-    let recorded = golden::list("crds.json");
+fn released_crd_fields_are_served(release: Release) {
+    let recorded = release.list("crds.json");
     let current = serde_json::to_value(definitions()).unwrap();
     assert_eq!(golden::lost(&served(&recorded), &served(elements(&current))), [""; 0]);
     for crd in &recorded {
@@ -66,10 +67,18 @@ fn assert_round_trip<T: Serialize + DeserializeOwned>(recorded: &Value) {
     assert!(contains(&current, recorded), "{recorded}\nbecame\n{current}");
 }
 
-#[test]
-fn released_objects_are_read_without_loss() {
-    let [configuration, backup, drill] = &golden::list("crd-objects.json")[..] else { panic!() };
-    assert_round_trip::<EtcdBackupConfiguration>(configuration);
-    assert_round_trip::<EtcdBackup>(backup);
-    assert_round_trip::<EtcdDrill>(drill);
+fn released_objects_are_read_without_loss(release: Release) {
+    let objects = release.list("crd-objects.json");
+    assert_eq!(objects.len(), release.list("crds.json").len());
+    for object in &objects {
+        match object["kind"].as_str().unwrap() {
+            "EtcdBackupConfiguration" => assert_round_trip::<EtcdBackupConfiguration>(object),
+            "EtcdBackup" => assert_round_trip::<EtcdBackup>(object),
+            "EtcdDrill" => assert_round_trip::<EtcdDrill>(object),
+            "EtcdRestore" => assert_round_trip::<EtcdRestore>(object),
+            kind => panic!("unknown kind {kind}"),
+        }
+    }
 }
+
+for_each_release!(released_crd_fields_are_served, released_objects_are_read_without_loss);

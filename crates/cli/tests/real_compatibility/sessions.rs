@@ -1,6 +1,6 @@
 //! Replays recorded command lines: exit codes, machine-readable output, environment variables and archives.
 
-use crate::golden::{self, DEADLINE, Running, Scratch};
+use crate::golden::{self, DEADLINE, Release, Running, Scratch, for_each_release};
 use crate::schema::{add_shape, elements, fields};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::{HeldPort, Version};
@@ -42,10 +42,16 @@ fn lost_fields(step: &Value, output: &str) -> Vec<String> {
     golden::lost(&recorded.collect(), &shape(format, output))
 }
 
-/// Runs a command to its end, and returns how it differs from the recording.
+/// Runs a command to its end, and returns how it differs from the recording. If the step names a
+/// `file`, that file counts as the output.
 fn differences(step: &Value, mut command: Command) -> Vec<String> {
     let output = command.output().unwrap();
-    let stdout = String::from_utf8(output.stdout).unwrap();
+    let stdout = match step["file"].as_str() {
+        Some(file) => {
+            std::fs::read_to_string(command.get_current_dir().unwrap().join(file)).unwrap()
+        }
+        None => String::from_utf8(output.stdout).unwrap(),
+    };
     if step["exit"] != output.status.code().unwrap() {
         let stderr = String::from_utf8_lossy(&output.stderr);
         return vec![format!("{}, not {}: {stderr}", output.status, step["exit"])];
@@ -80,11 +86,12 @@ fn differences_of_stream(step: &Value, mut command: Command) -> Vec<String> {
     lost_fields(step, &output)
 }
 
-fn replay(session: &str, endpoint: &str) -> Scratch {
-    let (scratch, closed, etcd) = (Scratch::new(), HeldPort::new(), Version::LATEST.binary("etcd"));
+fn replay(release: Release, session: &str, endpoint: &str) -> Scratch {
+    let (scratch, closed, etcd) =
+        (Scratch::new(release), HeldPort::new(), Version::LATEST.binary("etcd"));
     let placeholders = [
         ("{dir}", scratch.root()),
-        ("{golden}", golden::DIRECTORY),
+        ("{golden}", release.directory),
         ("{endpoint}", endpoint),
         ("{etcd}", etcd.to_str().unwrap()),
         ("{closed}", &format!("http://127.0.0.1:{}", closed.number())),
@@ -94,7 +101,7 @@ fn replay(session: &str, endpoint: &str) -> Scratch {
         placeholders.iter().fold(word.to_owned(), |word, (name, value)| word.replace(name, value))
     };
     let mut found = Vec::new();
-    for step in golden::list(&format!("sessions/{session}.json")) {
+    for step in release.list(&format!("sessions/{session}.json")) {
         let (line, mut command) = (step["run"].as_str().unwrap(), scratch.rekindle(&[]));
         for word in line.split(' ') {
             match word.split_once('=').filter(|_| word.starts_with(char::is_uppercase)) {
@@ -109,31 +116,39 @@ fn replay(session: &str, endpoint: &str) -> Scratch {
     scratch
 }
 
-#[test]
-fn released_archives_verify_and_restore() {
-    let scratch = replay("archives", "");
+fn released_archives_verify_and_restore(release: Release) {
+    let scratch = replay(release, "archives", "");
     let restored = std::fs::read_to_string(scratch.path("files/srv/etc/settings.conf"));
     assert_eq!(restored.unwrap(), "a file of the host\n");
 }
 
-#[test]
-fn commands_on_files_keep_their_output_and_exit_codes() {
-    replay("offline", "");
+fn commands_on_files_keep_their_output_and_exit_codes(release: Release) {
+    replay(release, "offline", "");
+}
+
+fn commands_on_a_cluster_keep_their_output_and_exit_codes(release: Release) {
+    let cluster = Cluster::start(Version::LATEST, Members(1));
+    cluster.etcdctl(["put", "/app/0", "live"]);
+    replay(release, "online", cluster.member(0).client_url());
 }
 
 #[test]
-fn commands_on_a_cluster_keep_their_output_and_exit_codes() {
-    let cluster = Cluster::start(Version::LATEST, Members(1));
-    cluster.etcdctl(["put", "/app/0", "live"]);
-    replay("online", cluster.member(0).client_url());
+fn the_jobs_of_an_etcd_restore_keep_their_messages() {
+    replay(Release::SECOND, "restore-job", "");
 }
 
 /// Most of these need a cloud provider or a pod to show an effect, so this only checks that the binary still knows the names.
-#[test]
-fn released_environment_variables_are_known() {
-    let names = golden::text("variables.txt");
+fn released_environment_variables_are_known(release: Release) {
+    let names = release.text("variables.txt");
     let binary = std::fs::read(env!("CARGO_BIN_EXE_rekindle")).unwrap();
     let binary = String::from_utf8_lossy(&binary);
     let lost: Vec<_> = names.lines().filter(|name| !binary.contains(name)).collect();
     assert!(lost.is_empty(), "{lost:?}");
 }
+
+for_each_release!(
+    released_archives_verify_and_restore,
+    commands_on_files_keep_their_output_and_exit_codes,
+    commands_on_a_cluster_keep_their_output_and_exit_codes,
+    released_environment_variables_are_known
+);

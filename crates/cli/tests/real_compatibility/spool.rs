@@ -1,6 +1,6 @@
-//! The spool that the released `capture` left: its journal, digest tables and pinned keys.
+//! The spool that a released `capture` left: its journal, digest tables and pinned keys.
 
-use crate::golden::Scratch;
+use crate::golden::{Release, Scratch, for_each_release};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     Archive, BaseComparison, BaseRequest, Journal, SnapshotOrigin, Store, WriteProgress,
@@ -11,9 +11,8 @@ use std::fs;
 
 const SPOOL: &str = "state/clusters/prod/spool";
 
-#[test]
-fn the_released_journal_and_digest_table_are_used() {
-    let scratch = Scratch::new();
+fn the_released_journal_and_digest_table_are_used(release: Release) {
+    let scratch = Scratch::new(release);
     let archive = Archive::open(Store::directory(&scratch.path("encrypted")).unwrap()).unwrap();
     let base = archive.list().unwrap().bases.pop().unwrap().header.facts;
     // A journal expires after a day, so the clock is that of the recording.
@@ -52,12 +51,16 @@ fn the_released_journal_and_digest_table_are_used() {
     scratch.expect(0, &verify);
 }
 
-#[test]
-fn a_released_pin_protects_an_archive_that_is_not_mounted() {
-    let scratch = Scratch::new();
+fn a_released_pin_protects_an_archive_that_is_not_mounted(release: Release) {
+    let scratch = Scratch::new(release);
     let archive = scratch.path("encrypted");
     fs::remove_dir_all(&archive).unwrap();
     let closed = rekindle_testkit::HeldPort::new();
     let endpoints = format!("--endpoints=http://127.0.0.1:{}", closed.number());
     scratch.expect(4, &["save", archive.to_str().unwrap(), "--spool", SPOOL, &endpoints]);
 }
+
+for_each_release!(
+    the_released_journal_and_digest_table_are_used,
+    a_released_pin_protects_an_archive_that_is_not_mounted
+);

@@ -12,6 +12,8 @@ mod local_state;
 mod messages;
 mod observation;
 mod overrides;
+#[cfg(test)]
+mod released;
 mod restore_point;
 mod start_gate;
 mod status;
