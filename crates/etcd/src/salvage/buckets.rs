@@ -1,7 +1,8 @@
 //! Recovers the buckets other than `key`, and decides whether authentication is on.
 //!
 //! Unlike records, their pairs change in place, so a copy from another transaction may be
-//! outdated. Such a copy is a loss, unless a counter shows that it is current.
+//! outdated. Such a copy is a loss, unless a counter shows that it is current. So is an intact bucket
+//! that is older than the recovered keys.
 
 use super::content::{self, Content, KeyRange, NAMES};
 use super::input::SalvageError;
@@ -35,6 +36,8 @@ struct Recovered {
     unsettled: Vec<Vec<KeyRange>>,
     /// The last source that contributed.
     origin: Option<Origin>,
+    /// Whether the bucket is older than the last recovered key, and may have changed since.
+    is_outdated: bool,
 }
 
 impl Recovered {
@@ -45,6 +48,10 @@ impl Recovered {
 
     fn is_intact(&self) -> bool {
         self.content.lost.is_empty()
+    }
+
+    fn is_certain(&self) -> bool {
+        self.is_intact() && !self.is_outdated
     }
 
     /// Adds the pairs that are within a lost range and are still missing.
@@ -209,6 +216,35 @@ impl Buckets {
         self.highest_auth_revision = self.highest_auth_revision.max(other.highest_auth_revision);
     }
 
+    /// Marks the buckets as older than the recovered keys, except those that a fill source in
+    /// `recent` confirms. These sources, each with its index, have the last recovered revision.
+    pub(super) fn mark_outdated(&mut self, recent: &[(usize, Self)]) {
+        for (name, own) in &mut self.buckets {
+            own.is_outdated = true;
+            for (index, other) in recent {
+                let Some(theirs) = other.buckets.get(name).filter(|theirs| theirs.is_intact())
+                else {
+                    continue;
+                };
+                // A lease that is no longer in use only expires again, so extra ones are harmless.
+                if name == schema::LEASE {
+                    let before = own.content.pairs.len();
+                    own.content.pairs.extend(theirs.content.pairs.clone());
+                    if own.content.pairs.len() > before {
+                        own.origin = Some(Origin::Fill(*index));
+                    }
+                }
+                own.is_outdated &=
+                    name != schema::LEASE && own.content.pairs != theirs.content.pairs;
+            }
+            // An alarm may have been disarmed since, and would block the restored cluster.
+            if name == schema::ALARM && own.is_outdated && !own.content.pairs.is_empty() {
+                *own = Recovered::new(Content::all_lost(), Origin::OlderTree);
+            }
+        }
+        self.are_leases_complete &= self.is_certain(schema::LEASE);
+    }
+
     /// Decides whether authentication is on in the output, and writes the reports.
     pub(super) fn finish(&mut self) {
         self.auth = self.decide_auth();
@@ -216,21 +252,20 @@ impl Buckets {
         if is_on != self.auth_state().1 {
             self.pairs_mut(schema::AUTH).insert(auth::ENABLED.to_vec(), vec![u8::from(is_on)]);
         }
-        let is_notable = |bucket: &Recovered| {
-            let is_filled = matches!(bucket.origin, Some(Origin::Fill(_)));
-            let is_current = self.is_current && bucket.origin == Some(Origin::Tree);
-            !bucket.is_intact() || is_filled || !(is_current || bucket.content.pairs.is_empty())
-        };
         let report = |(name, bucket): (&Vec<u8>, &Recovered)| {
             let is_harmless = REPLACEABLE.contains(&name.as_slice())
                 || (name == schema::AUTH && self.auth == AuthOutcome::Off);
-            BucketReport {
+            let is_loss = !bucket.is_certain() && !is_harmless;
+            let is_filled = matches!(bucket.origin, Some(Origin::Fill(_)));
+            let is_current = self.is_current && bucket.origin == Some(Origin::Tree);
+            let is_from_elsewhere = is_filled || !(is_current || bucket.content.pairs.is_empty());
+            (is_loss || !bucket.is_intact() || is_from_elsewhere).then(|| BucketReport {
                 name: String::from_utf8_lossy(name).into_owned(),
                 origin: bucket.origin,
-                is_loss: !bucket.is_intact() && !is_harmless,
-            }
+                is_loss,
+            })
         };
-        self.reports = self.buckets.iter().filter(|(_, b)| is_notable(b)).map(report).collect();
+        self.reports = self.buckets.iter().filter_map(report).collect();
     }
 
     fn decide_auth(&self) -> AuthOutcome {
@@ -238,17 +273,20 @@ impl Buckets {
         let root = self.content(schema::AUTH_USERS).and_then(|users| users.get(ROOT));
         let has_admin = root.is_some_and(|user| content::has_role(user, ROOT));
         let is_intact = self.is_intact(schema::AUTH);
-        let is_certain = is_intact && self.is_auth_current;
-        let is_outdated = !is_certain && self.highest_auth_revision > revision;
-        let is_complete = !is_outdated && AUTH_BUCKETS.iter().all(|name| self.is_intact(name));
+        let is_current = self.is_certain(schema::AUTH) && self.is_auth_current;
+        let is_superseded = !is_current && self.highest_auth_revision > revision;
+        let is_complete = !is_superseded && AUTH_BUCKETS.iter().all(|name| self.is_certain(name));
+        // Authentication cannot be on without the root user.
+        let has_no_root = root.is_none() && self.is_certain(schema::AUTH_USERS);
+        let is_off = is_current || has_no_root || (root.is_none() && self.is_certain(schema::AUTH));
         let is_lost = !is_intact && self.get(schema::AUTH).next().is_none();
         match (is_enabled || is_lost, has_admin) {
             (true, true) if is_complete => AuthOutcome::On,
             (true, true) => AuthOutcome::OnIncomplete,
             (true, false) if is_enabled => AuthOutcome::TurnedOff,
             (true, false) => AuthOutcome::Unknown,
-            (false, _) if is_outdated || (!is_certain && root.is_some()) => AuthOutcome::Unknown,
-            (false, _) => AuthOutcome::Off,
+            (false, _) if is_off && !is_superseded => AuthOutcome::Off,
+            (false, _) => AuthOutcome::Unknown,
         }
     }
 
@@ -262,6 +300,10 @@ impl Buckets {
 
     fn is_intact(&self, bucket: &[u8]) -> bool {
         self.buckets.get(bucket).is_some_and(Recovered::is_intact)
+    }
+
+    fn is_certain(&self, bucket: &[u8]) -> bool {
+        self.buckets.get(bucket).is_some_and(Recovered::is_certain)
     }
 
     fn content(&self, bucket: &[u8]) -> Option<&Content> {
@@ -346,11 +388,12 @@ mod tests {
         State::at(index).auth(true, revision).with(schema::AUTH_USERS, users(others))
     }
 
+    fn read(file: &TestFile) -> Buckets {
+        let (pages, roots) = file.open();
+        Buckets::read(&pages, &roots).unwrap()
+    }
+
     fn salvage(file: &TestFile, fills: &[State]) -> Buckets {
-        let read = |file: &TestFile| {
-            let (pages, roots) = file.open();
-            Buckets::read(&pages, &roots).unwrap()
-        };
         let mut buckets = read(file);
         for (index, fill) in fills.iter().enumerate() {
             buckets.fill_from(&read(&fill.file()), index);
@@ -431,7 +474,7 @@ mod tests {
             (None, AuthOutcome::Unknown),
             (Some(secured(90, 7, 1)), AuthOutcome::OnIncomplete),
             (Some(off.clone().with(schema::AUTH_USERS, users(0))), AuthOutcome::Unknown),
-            (Some(off), AuthOutcome::Off),
+            (Some(off), AuthOutcome::Unknown),
         ] {
             for loses_branch in [false, true] {
                 let mut file = older.clone().unwrap_or(State::at(90)).file();
@@ -476,6 +519,37 @@ mod tests {
             assert_eq!(pairs(&buckets, schema::LEASE), leases(1..last_lease + 1));
             assert!(buckets.reports.iter().all(|report| !report.is_loss));
         }
+    }
+
+    #[test]
+    fn outdated_buckets_are_a_loss_unless_a_recent_fill_source_confirms_them() {
+        let other = |value: &[u8]| vec![(b"a".to_vec(), value.to_vec())];
+        let state = State::at(100).with(b"other", other(b"old"));
+        let all = ["auth", "authRoles", "authUsers", "lease", "other"];
+        for (recent, auth, lost) in [
+            (None, AuthOutcome::Unknown, &all[..]),
+            (Some(state.clone().with(schema::LEASE, leases(1..3))), AuthOutcome::Off, &[]),
+            (Some(state.clone().with(b"other", other(b"new"))), AuthOutcome::Off, &["other"]),
+        ] {
+            let mut buckets = read(&state.file());
+            let fills: Vec<_> = recent.iter().map(|fill| (0, read(&fill.file()))).collect();
+            buckets.mark_outdated(&fills);
+            buckets.finish();
+            let losses = reports(&buckets).into_iter().filter(|(.., is_loss)| *is_loss);
+            assert_eq!(losses.map(|(name, ..)| name).collect::<Vec<_>>(), lost);
+            assert_eq!(buckets.auth, auth);
+            let leases = recent.map(|fill| fill.0[schema::LEASE].clone()).unwrap_or_default();
+            assert_eq!(pairs(&buckets, schema::LEASE), leases);
+        }
+        let corrupt_alarm = vec![(vec![0x08, 1, 0x10, 2], Vec::new())];
+        let mut buckets = read(&secured(100, 7, 1).with(schema::ALARM, corrupt_alarm).file());
+        assert_eq!(pairs(&buckets, schema::ALARM).len(), 1);
+        buckets.mark_outdated(&[]);
+        buckets.finish();
+        assert_eq!(
+            (buckets.auth, pairs(&buckets, schema::ALARM)),
+            (AuthOutcome::OnIncomplete, vec![])
+        );
     }
 
     #[test]

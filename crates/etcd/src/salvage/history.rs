@@ -1,5 +1,6 @@
 //! Collects the runs of the source and of the fill sources.
 
+use super::age::LastRevisions;
 use super::input::{Checksum, Input, SalvageError};
 use super::merge::Files;
 use super::ranges::{Position, Ranges};
@@ -33,6 +34,7 @@ pub(super) struct History<'a> {
     pub applied: Option<(RaftIndex, i64)>,
     /// Whether the runs are sure to reach the source's last revision.
     pub is_end_certain: bool,
+    pub last_revisions: LastRevisions,
 }
 
 impl<'a> History<'a> {
@@ -75,6 +77,12 @@ impl<'a> History<'a> {
             let is_ahead = own_index.is_some() && root.consistent_index >= own_index;
             is_ahead && fill.has_end && Some(fill.end()) >= own_end
         };
+        let source = own_end.unwrap_or(Position::START).revision_before();
+        let last_revisions = LastRevisions {
+            root: root.map_or(0, |root| revision_of_root(survey, root, tree, source)),
+            source,
+            fills: fill_trees.iter().map(|(_, tree)| tree.end().revision_before()).collect(),
+        };
         let mut history = Self {
             runs: Vec::new(),
             compact,
@@ -88,6 +96,7 @@ impl<'a> History<'a> {
                 .map(|index| (index, tree.end().revision_before())),
             is_end_certain: (is_current && tree.has_end && is_last)
                 || (survey.roots.is_current && fill_trees.iter().any(reaches_end)),
+            last_revisions,
         };
         let all = trees.into_iter().chain(fill_trees.into_iter().map(|(_, tree)| tree));
         runs.extend(all.flat_map(|tree| tree.runs));
@@ -100,6 +109,19 @@ impl<'a> History<'a> {
         runs.sort_unstable_by_key(|run| (run.span.start, run.origin));
         self.runs = runs;
     }
+}
+
+/// The last revision that the source's newest root is known to have reached, or 0. `tree` is the
+/// newest usable tree, and belongs to `root`. `last` is the last revision in any page.
+fn revision_of_root(survey: &Survey<'_>, root: &Root, tree: &Tree<'_>, last: i64) -> i64 {
+    let roots = &survey.roots;
+    // The pages of a root that no meta page names may have been reused for later revisions.
+    if !root.is_named || roots.list.first().is_none_or(|newest| newest.page != root.page) {
+        return 0;
+    }
+    let is_last_transaction = roots.is_current
+        && roots.list.iter().all(|other| other.consistent_index <= root.consistent_index);
+    if is_last_transaction && !tree.has_end { last } else { tree.end().revision_before() }
 }
 
 /// The newest usable tree of the source and, if it covers more, an older one.

@@ -7,9 +7,11 @@
 //! 2. `tree` and `history` turn trees, unreachable leaves and fill sources into runs of records.
 //! 3. `coverage` derives the missing and the filled ranges from the spans of the runs.
 //! 4. `merge` reads the runs in order, and `select` removes what compaction had removed.
-//! 5. `replay` adds the simple entries of the WAL, and `buckets` recovers the other buckets.
-//! 6. `output` writes the records, and lists the keys that may differ from the original.
+//! 5. `buckets` recovers the other buckets, and `age` decides whether they are as recent as the keys.
+//! 6. `replay` adds the simple entries of the WAL.
+//! 7. `output` writes the records, and lists the keys that may differ from the original.
 
+mod age;
 mod align;
 mod buckets;
 mod compacted;
@@ -116,19 +118,27 @@ pub fn plan<'a>(
     }
     let mut buckets = Buckets::read(&survey.pages, &survey.roots)?;
     let mut files = Files { source: File { survey, checksum: source.checksum }, fills: Vec::new() };
+    let mut fill_buckets = Vec::new();
     for (index, fill) in fills.iter().enumerate() {
         let failed = |error: SalvageError| SalvageError::Fill { index, cause: error.into() };
         let survey = Survey::of(fill.file).map_err(failed)?;
-        buckets.fill_from(&Buckets::read(&survey.pages, &survey.roots).map_err(failed)?, index);
+        let theirs = Buckets::read(&survey.pages, &survey.roots).map_err(failed)?;
+        buckets.fill_from(&theirs, index);
+        fill_buckets.push((index, theirs));
         files.fills.push(File { survey, checksum: fill.checksum });
     }
-    buckets.finish();
     let mut history = History::of(&files, fills, &BTreeSet::new())?;
     let mut analysis = Analysis::of(&files, &history)?;
     if !analysis.selection.outdated.is_empty() {
         history = History::of(&files, fills, &analysis.selection.outdated)?;
         analysis = Analysis::of(&files, &history)?;
     }
+    let index = files.source.survey.roots.list.first().and_then(|root| root.consistent_index);
+    if !history.last_revisions.is_root_recent(index, wal)? {
+        fill_buckets.retain(|(index, _)| history.last_revisions.is_fill_recent(*index));
+        buckets.mark_outdated(&fill_buckets);
+    }
+    buckets.finish();
     let (suspects, compacted_puts) = (Vec::new(), CompactedPuts::new());
     let mut plan = Plan { files, history, analysis, buckets, suspects, compacted_puts, wal: None };
     if let Some(wal) = wal {

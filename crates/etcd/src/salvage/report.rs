@@ -127,7 +127,8 @@ pub struct UncertainKey {
     pub doubt: Doubt,
 }
 
-/// A bucket other than `key` that was not read intact from the current tree.
+/// A bucket other than `key` that was not read intact from the current tree, or that is older than
+/// the recovered keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketReport {
     /// The bucket's name.

@@ -1,7 +1,8 @@
 //! Tests fill sources, the WAL, freed pages, authentication and refusals, on one etcd version.
 
+use super::database::read_buckets;
 use super::oracle::{Case, Form, Restorer};
-use super::workload::{Original, Writer, committing_every, key};
+use super::workload::{Original, Writer, committing_every, has_etcd_layout, key};
 use crate::booted::ask;
 use crate::command::{done, restore_alone};
 use rekindle_etcd::{KeyValue, schema};
@@ -9,8 +10,26 @@ use rekindle_testkit::Version;
 use rekindle_testkit::content::noise;
 use rekindle_testkit::etcd::{Cluster, Member, Members, Sites};
 use std::fs;
+use std::path::Path;
 
 const VERSION: Version = Version::LATEST;
+
+#[test]
+fn a_seed_always_gives_the_same_pages() {
+    let [one, other] = [Original::of(VERSION), &Original::build(VERSION)];
+    let verdict = |original: &Original| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, &original.db.bytes).unwrap();
+        rekindle_testkit::oracle::check([file.path()]).remove(0).verdict
+    };
+    assert_eq!(verdict(other), Ok(()));
+    // The root pages contain the members, whose ports and IDs differ.
+    let pages = |original: &Original| {
+        let roots = original.db.leaves_with(|name, _| name == schema::MEMBERS);
+        (original.db.without(roots.clone()), roots)
+    };
+    assert!(has_etcd_layout() || pages(one) == pages(other));
+}
 
 #[test]
 fn intact_database_has_no_loss() {
@@ -46,17 +65,16 @@ fn garbage_is_reported_as_corrupt() {
 fn only_sources_with_the_same_history_fill() {
     let directory = tempfile::tempdir().unwrap();
     let snapshot = directory.path().join("older.db");
-    let cluster = committing_every(VERSION, 1).members(Members(2)).start();
-    let mut writer = Writer::new(&cluster, 1);
-    writer.put_each(0..50);
+    let (cluster, mut writer) = Writer::start(committing_every(VERSION, 1).members(Members(2)), 1);
+    writer.commit_each(0..50, 1);
     ask(&cluster, cluster.member(0), &["snapshot", "save", snapshot.to_str().unwrap()]);
-    writer.put_each(40..70);
+    writer.commit_each(40..70, 1);
     // A linearizable read waits until the member has applied, and so committed, every write.
     for member in cluster.members() {
         ask(&cluster, member, &["get", "any"]);
     }
     cluster.members().iter().for_each(Member::kill);
-    let original = Original::stop(&cluster);
+    let original = writer.finish(&cluster);
     let damaged = original.db.without(original.db.leaves_of(20..25));
     let case = |description| Case::new(&original, damaged.clone(), Form::DbFile, description);
 
@@ -132,15 +150,14 @@ fn wal_of_a_killed_member_is_applied_up_to_a_conditional_transaction() {
 
 #[test]
 fn deleted_key_in_a_freed_page_never_returns_unlisted() {
-    let cluster = committing_every(VERSION, 10).start();
-    let mut writer = Writer::new(&cluster, 1);
-    writer.put_each(0..120);
+    let (cluster, mut writer) = Writer::start(committing_every(VERSION, 1), 1);
+    writer.commit_each(0..120, 10);
     (0..120).step_by(3).for_each(|number| writer.delete(number..number + 1));
-    writer.put_each(200..201);
+    writer.commit_each(200..201, 1);
     writer.compact(0);
-    writer.put_each(201..210);
-    drop(writer);
-    let original = Original::stop(&cluster);
+    writer.commit();
+    writer.commit_each(201..210, 10);
+    let original = writer.finish(&cluster);
     let db = &original.db;
     let is_deleted = |kv: KeyValue<'_>| kv.version > 0 && !db.last.contains_key(kv.key);
     let freed = db.leaves_with(|_, value| KeyValue::parse(value).is_ok_and(is_deleted));
@@ -164,15 +181,24 @@ fn deleted_key_in_a_freed_page_never_returns_unlisted() {
     }
 }
 
-#[test]
-fn authentication_is_never_turned_off_silently() {
-    let mut cluster = committing_every(VERSION, 1).flag("--bcrypt-cost=4").start();
-    Writer::new(&cluster, 1).put_each(0..30);
+/// A database in which authentication was enabled after the first keys. A freed root page from
+/// before that is still in the file.
+fn secured_later() -> Original {
+    let setup = committing_every(VERSION, 1).flag("--bcrypt-cost=4");
+    let (mut cluster, mut writer) = Writer::start(setup, 1);
+    writer.commit_each(0..30, 1);
+    writer.layout.keeps_freed_pages = true;
     cluster.enable_auth();
     for value in ["1", "2", "3"] {
         cluster.etcdctl(["put", "protected", value]);
+        writer.commit();
     }
-    let original = Original::stop(&cluster);
+    writer.finish(&cluster)
+}
+
+#[test]
+fn authentication_is_never_turned_off_silently() {
+    let original = secured_later();
     let db = &original.db;
 
     let root = db.meta.root.0 as usize;
@@ -196,5 +222,53 @@ fn authentication_is_never_turned_off_silently() {
             let is_enabled = case.check(&[]).facts.auth.enabled;
             assert!(is_enabled || (case.has_loss() && case.report["auth"] != "off"));
         }
+    }
+}
+
+#[test]
+fn buckets_that_are_older_than_the_recovered_keys_are_uncertain() {
+    let (cluster, mut writer) = Writer::start(committing_every(VERSION, 1), 1);
+    writer.commit_each(0..30, 10);
+    let directory = tempfile::tempdir().unwrap();
+    let [older, newer] = ["older.db", "newer.db"].map(|name| directory.path().join(name));
+    let save = |path: &Path| cluster.etcdctl(["snapshot", "save", path.to_str().unwrap()]);
+    save(&older);
+    writer.layout.keeps_freed_pages = true;
+    cluster.etcdctl(["role", "add", "late-role"]);
+    let lease = cluster.etcdctl_json(["lease", "grant", "36000"])["ID"].as_i64().unwrap();
+    writer.commit_each(30..40, 5);
+    save(&newer);
+    let original = writer.finish(&cluster);
+    let db = &original.db;
+    let has_role = |value: &[u8]| value.windows(9).any(|part| part == b"late-role");
+    let damaged = db.without(db.leaves_with(|_, value| has_role(value)));
+
+    let buckets = [schema::AUTH, schema::AUTH_ROLES, schema::AUTH_USERS, schema::LEASE];
+    for (form, fills) in
+        [(Form::DbFile, vec![]), (Form::DataDir, vec![]), (Form::DbFile, vec![&*older])]
+    {
+        let mut case = Case::new(&original, damaged.clone(), form, "older root");
+        assert_eq!(case.check(&fills).hash, db.hash, "the keys are in unreachable pages");
+        assert!(buckets.iter().all(|name| case.is_bucket_lost(name)));
+        assert_eq!(case.report["auth"], "unknown");
+    }
+
+    let mut case = Case::new(&original, damaged, Form::DbFile, "older root, newer fill source");
+    let output = read_buckets(&case.check(&[&newer]).bytes);
+    assert!(!buckets.iter().any(|name| case.is_bucket_lost(name)));
+    assert_eq!(case.report["auth"], "off");
+    assert_eq!(output[schema::AUTH_ROLES][0].0, b"late-role");
+    assert_eq!(output[schema::LEASE][0].0, lease.to_be_bytes());
+}
+
+#[test]
+fn wal_confirms_the_buckets_of_an_older_root() {
+    let original = Original::of(VERSION);
+    let damaged = original.db.without([original.db.meta.root.0 as usize]);
+    for (form, auth) in [(Form::DbFile, "unknown"), (Form::DataDir, "off")] {
+        let mut case = Case::new(original, damaged.clone(), form, "root page");
+        assert_eq!(case.check(&[]).hash, original.db.hash);
+        assert_eq!(case.report["auth"], auth);
+        assert_eq!(case.has_loss(), auth == "unknown");
     }
 }

@@ -1,5 +1,6 @@
 //! The kinds of seeded damage.
 
+use super::layout::meta_checksum;
 use super::workload::{Original, Random};
 use rekindle_bolt::format::{meta, page};
 
@@ -162,11 +163,10 @@ fn add_freelist(bytes: &mut Vec<u8>, original: &Original, listed: usize) {
 
 /// Sets a field of both meta pages, and updates their checksums.
 fn set_meta_field(bytes: &mut [u8], original: &Original, field: usize, value: usize) {
-    let fnv1a = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     for slot in 0..2 {
         let body = &mut bytes[slot * original.db.meta.page_size + page::SIZE..][..meta::SIZE];
         body[field..field + 8].copy_from_slice(&(value as u64).to_le_bytes());
-        let checksum = body[..meta::CHECKSUM].iter().fold(0xcbf2_9ce4_8422_2325, fnv1a);
+        let checksum = meta_checksum(body);
         body[meta::CHECKSUM..].copy_from_slice(&checksum.to_le_bytes());
     }
 }

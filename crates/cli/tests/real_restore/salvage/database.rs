@@ -1,10 +1,30 @@
 //! Reads the records and the page layout of an intact database.
 
 use rekindle_bolt::salvage::{BucketRoot, Page, Pages};
-use rekindle_bolt::{Meta, PageId, Scan, format};
+use rekindle_bolt::{Bucket, Db, Meta, PageId, Scan, format};
 use rekindle_etcd::{Backend, Facts, HashKv, HashRequest, KeyValue, RecordKey, schema};
 use std::collections::BTreeMap;
 use std::ops::Range;
+
+/// The pairs of each bucket, by its name.
+pub type Buckets = BTreeMap<Vec<u8>, Vec<(Vec<u8>, Vec<u8>)>>;
+
+/// Reads all buckets of an intact database.
+pub fn read_buckets(bytes: &[u8]) -> Buckets {
+    let db = Db::open(bytes).unwrap();
+    let pairs = |bucket: &Bucket| {
+        let (mut scan, mut pairs) = (Scan::new(&db, bucket), Vec::new());
+        while let Some(leaf) = scan.next_leaf().unwrap() {
+            pairs.extend(leaf.pairs().map(|pair| (pair.key.to_vec(), pair.value.to_vec())));
+        }
+        pairs
+    };
+    let read = |(name, _): (Vec<u8>, _)| {
+        let bucket = db.bucket(&db.root(), &name).unwrap().unwrap();
+        (name, pairs(&bucket))
+    };
+    pairs(&db.root()).into_iter().map(read).collect()
+}
 
 /// A key version or a tombstone.
 pub struct Record {

@@ -1,10 +1,10 @@
 //! Runs `salvage` on a damaged source, and compares its output and report with the original.
 
-use super::database::Database;
+use super::database::{Database, read_buckets};
 use super::workload::{Directory, Original};
 use crate::command::{database, done, identity, only, rekindle, restore_alone};
 use crate::listing::listing;
-use rekindle_etcd::KeyValue;
+use rekindle_etcd::{KeyValue, schema};
 use rekindle_testkit::etcd::{Cluster, Members, Sites, etcdutl};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -120,6 +120,7 @@ impl<'a> Case<'a> {
         let existing = output.last.keys().filter(|key| output.value(key).is_some());
         assert_eq!(self.report["keys"], existing.count());
         self.check_intact_records(&output);
+        self.check_buckets(&output);
         for key in truth.last.keys().chain(output.last.keys()).collect::<BTreeSet<_>>() {
             assert!(
                 truth.value(key) == output.value(key) || self.covers(key, &output),
@@ -134,6 +135,25 @@ impl<'a> Case<'a> {
             assert_eq!(output.hash, truth.hash, "no loss is reported");
         }
         output
+    }
+
+    /// Whether the report lists a bucket as lost or uncertain.
+    pub fn is_bucket_lost(&self, name: &[u8]) -> bool {
+        let mut buckets = self.report["buckets"].as_array().unwrap().iter();
+        buckets
+            .any(|bucket| bucket["name"] == str::from_utf8(name).unwrap() && bucket["loss"] == true)
+    }
+
+    /// Checks that the report explains every difference in authentication, and every lost lease.
+    fn check_buckets(&self, output: &Database) {
+        let [truth, found] = [&self.original.db, output].map(|db| read_buckets(&db.bytes));
+        // Changes after the last recovered key are reported as an uncertain end.
+        let is_short = output.hash.revision < self.original.db.hash.revision;
+        for name in [schema::AUTH, schema::AUTH_ROLES, schema::AUTH_USERS, schema::LEASE] {
+            let has_all = truth[name].iter().all(|pair| found[name].contains(pair));
+            let is_explained = self.is_bucket_lost(name) || (is_short && self.has_loss());
+            assert!(has_all || is_explained, "{} differs", name.escape_ascii());
+        }
     }
 
     /// Checks that the output has every live record of the undamaged leaves.

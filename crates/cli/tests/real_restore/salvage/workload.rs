@@ -1,8 +1,10 @@
 //! Builds data directories with a seeded workload on real servers.
 
-use super::database::Database;
+use super::database::{Database, read_buckets};
+use super::layout::Layout;
 use crate::command::{database, done, rekindle};
 use rekindle_client::{Client, Compaction, Compare, CompareIs, Config, Keys, Op, Put, Txn};
+use rekindle_etcd::Backend;
 use rekindle_testkit::content::{files, noise};
 use rekindle_testkit::etcd::{Cluster, Setup};
 use rekindle_testkit::{Version, poll_again};
@@ -54,18 +56,71 @@ pub fn key(number: usize) -> String {
     format!("key/{number:04}")
 }
 
-/// The only client of a cluster.
+/// Whether the tests use etcd's own pages instead of those of a [`Layout`].
+pub fn has_etcd_layout() -> bool {
+    std::env::var_os("REKINDLE_SALVAGE_LAYOUT").is_some_and(|layout| layout == "etcd")
+}
+
+/// The only client of a cluster. If etcd commits every write, the writer can copy the first member's
+/// database into a [`Layout`], in transactions that do not depend on etcd's timing.
 pub struct Writer {
     runtime: Runtime,
     client: Client,
     random: Random,
+    db: PathBuf,
+    pub layout: Layout,
 }
 
 impl Writer {
     pub fn new(cluster: &Cluster, seed: u64) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let client = Client::new(Config::new([cluster.member(0).client_url()])).unwrap();
-        Self { runtime, client, random: Random(seed) }
+        let db = database(cluster.member(0).data_dir());
+        Self { runtime, client, random: Random(seed), db, layout: Layout::default() }
+    }
+
+    /// Starts a cluster that commits every write, and waits until its own first entries are applied.
+    pub fn start(setup: Setup, seed: u64) -> (Cluster, Self) {
+        let cluster = setup.start();
+        let writer = Self::new(&cluster, seed);
+        let deadline = Instant::now() + Duration::from_secs(90);
+        let has_version = |bytes: Vec<u8>| {
+            let facts = Backend::open(bytes).and_then(|backend| backend.facts());
+            facts.is_ok_and(|facts| facts.marks.cluster.is_some())
+        };
+        while !has_version(fs::read(&writer.db).unwrap()) {
+            assert!(poll_again(deadline), "etcd has not set the cluster version");
+        }
+        (cluster, writer)
+    }
+
+    /// Ends a transaction of the layout.
+    pub fn commit(&mut self) {
+        self.layout.commit(read_buckets(&fs::read(&self.db).unwrap()));
+    }
+
+    /// Puts each key with a request of its own, in transactions of up to `batch` keys.
+    pub fn commit_each(&mut self, keys: Range<usize>, batch: usize) {
+        for first in keys.clone().step_by(batch) {
+            self.put_each(first..keys.end.min(first + batch));
+            self.commit();
+        }
+    }
+
+    /// The db file as of the last commit.
+    fn file(&self) -> Vec<u8> {
+        if has_etcd_layout() { fs::read(&self.db).unwrap() } else { self.layout.bytes().to_vec() }
+    }
+
+    /// Stops the first member, and returns its data with the pages of the layout.
+    pub fn finish(mut self, cluster: &Cluster) -> Original {
+        self.commit();
+        let db = Database::new(self.file());
+        // An open connection would delay the server's shutdown.
+        drop(self);
+        let stopped = Original::stop(cluster);
+        assert_eq!(db.hash, stopped.db.hash, "the layout lacks a write");
+        Original { db, ..stopped }
     }
 
     /// Puts each key with a request of its own.
@@ -120,6 +175,9 @@ impl Writer {
         }
         for first in (0..KEYS).step_by(16) {
             self.transaction(first..first + 16, None);
+            if first % 160 == 0 {
+                self.commit();
+            }
         }
     }
 
@@ -140,20 +198,24 @@ impl Writer {
     }
 
     /// Runs three rounds with a compaction between them, and returns copies of the db file.
-    fn run(&mut self, db: &Path) -> Vec<Vec<u8>> {
+    fn run(&mut self) -> Vec<Vec<u8>> {
         let mut copies = Vec::new();
         for lease in LEASES.take(3) {
             if lease > LEASES.start {
                 self.compact(10);
+                self.commit();
             }
             for _ in 0..3 {
-                (0..35).for_each(|_| self.step(lease..LEASES.end));
-                copies.push(fs::read(db).unwrap());
+                for _ in 0..5 {
+                    (0..7).for_each(|_| self.step(lease..LEASES.end));
+                    self.commit();
+                }
+                copies.push(self.file());
             }
             self.runtime.block_on(self.client.lease_revoke(lease as i64)).unwrap();
         }
         // The last leaves hold only unconditional puts, which can be replayed from the WAL.
-        self.put_each(100..124);
+        self.commit_each(100..124, 10);
         copies
     }
 }
@@ -204,7 +266,7 @@ impl Original {
         static ORIGINALS: [OnceLock<Original>; Version::ALL.len()] =
             [const { OnceLock::new() }; Version::ALL.len()];
         let index = Version::ALL.iter().position(|each| *each == version).unwrap();
-        ORIGINALS[index].get_or_init(|| Self::build(version, index as u64))
+        ORIGINALS[index].get_or_init(|| Self::build(version))
     }
 
     /// Stops the first member, and reads its data directory.
@@ -220,17 +282,16 @@ impl Original {
         }
     }
 
-    fn build(version: Version, seed: u64) -> Self {
-        let cluster = committing_every(version, 10).start();
-        let mut writer = Writer::new(&cluster, seed);
+    /// Runs the full workload.
+    pub fn build(version: Version) -> Self {
+        let seed = Version::ALL.iter().position(|each| *each == version).unwrap() as u64;
+        let (cluster, mut writer) = Writer::start(committing_every(version, 1), seed);
         writer.load();
         let capture = (version == Version::LATEST).then(|| Capture::start(&cluster));
         capture.iter().for_each(|capture| capture.wait_for(writer.revision()));
-        let earlier = writer.run(&database(cluster.member(0).data_dir()));
+        let earlier = writer.run();
         let archive = capture.map(|capture| capture.finish(writer.revision())).unwrap_or_default();
-        // An open connection would delay the server's shutdown.
-        drop(writer);
-        let original = Self { earlier, archive, ..Self::stop(&cluster) };
+        let original = Self { earlier, archive, ..writer.finish(&cluster) };
         assert!(original.db.branches().len() > 2, "{version}: the tree has one level of branches");
         original
     }
