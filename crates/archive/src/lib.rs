@@ -10,6 +10,7 @@
 //! Invariants: an object is never modified, a base backup is published only after the objects that
 //! it refers to, and records are returned only after their digests were verified.
 
+pub mod ancestry;
 mod buffer_pool;
 mod catalog;
 mod conflict;

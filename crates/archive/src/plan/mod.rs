@@ -7,4 +7,5 @@ pub(crate) mod merge;
 pub(crate) mod order;
 pub(crate) mod retain;
 pub(crate) mod reuse;
+pub(crate) mod succession;
 pub(crate) mod verdict;

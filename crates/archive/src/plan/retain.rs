@@ -7,13 +7,17 @@
 //! - the newest backup verified at level `proven`, and the newest verified by reading;
 //! - the newest backup of a timeline that reached a higher revision than all later timelines;
 //! - the newest complete backup, if newer ones lack objects.
+//!
+//! The rules for hours, days, weeks and months count the periods that have a backup. For a cluster
+//! that a restore has replaced, they count all periods.
 
 use super::entry::BaseEntry;
+use super::succession::Succession;
 use crate::format::header::Moment;
 use crate::format::{ObjectFacts, TimelineId};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use rekindle_etcd::Revision;
+use rekindle_etcd::{ClusterId, Revision};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -51,13 +55,18 @@ impl RetentionPolicy {
     pub fn evaluate(&self, newest_first: &[Moment], now: Moment) -> Vec<RetentionReason> {
         let dated = |at: &Moment| (*at, TimelineId([0; 16]), Revision::default());
         let dated: Vec<_> = newest_first.iter().map(dated).collect();
-        retain_cluster(&dated, &Self { pitr_window: None, ..self.clone() }, &BTreeSet::new(), now)
+        let policy = Self { pitr_window: None, ..self.clone() };
+        retain_cluster(&dated, &policy, &BTreeSet::new(), now, None)
+    }
+
+    /// Whether any rule keeps backups by hour, day, week or month.
+    pub(crate) fn has_periods(&self) -> bool {
+        [self.hourly, self.daily, self.weekly, self.monthly] != [0; 4]
     }
 
     /// Whether no rule is set, so that every backup within the limits is kept.
     fn has_no_rules(&self) -> bool {
-        let counts = [self.last, self.hourly, self.daily, self.weekly, self.monthly];
-        self.pitr_window.is_none() && self.within.is_none() && counts == [0; 5]
+        self.pitr_window.is_none() && self.within.is_none() && self.last == 0 && !self.has_periods()
     }
 }
 
@@ -100,6 +109,9 @@ pub enum RetentionReason {
         /// The start of the period in UTC, formatted for display.
         begins: String,
     },
+    /// Kept: the backup proves a restore, and the replaced cluster has backups that have yet to age
+    /// out.
+    ProvesRestore,
     /// Kept: an erasure has replaced this backup but has not deleted it yet. Prune deletes it only
     /// together with its replacement.
     Replaced,
@@ -112,6 +124,9 @@ pub enum RetentionReason {
     Postponed,
     /// Deleted: no rule keeps the backup.
     NotRetained,
+    /// Deleted: a rule would keep the backup for its period, but a restore has replaced its cluster,
+    /// and the period is too long ago.
+    AgedOut,
     /// Deleted: the backup exceeds the maximum age.
     TooOld,
     /// Deleted: newer backups already reach the maximum number.
@@ -138,7 +153,27 @@ impl RetentionReason {
     /// Whether the backup is kept.
     #[must_use]
     pub fn is_kept(&self) -> bool {
-        !matches!(self, Self::Duplicate { .. } | Self::NotRetained | Self::TooOld | Self::TooMany)
+        !self.is_unclaimed()
+            && !matches!(self, Self::Duplicate { .. } | Self::TooOld | Self::TooMany)
+    }
+
+    /// Whether the backup is deleted only because no rule keeps it, and not because of a limit.
+    fn is_unclaimed(&self) -> bool {
+        matches!(self, Self::NotRetained | Self::AgedOut)
+    }
+
+    /// Whether the backup stays for as long as its cluster gets no new one.
+    fn is_permanent(&self) -> bool {
+        matches!(
+            self,
+            Self::Newest
+                | Self::NewestComplete
+                | Self::NewestHashVerified
+                | Self::NewestReadVerified
+                | Self::HigherRevision
+                | Self::Captured
+                | Self::Last
+        )
     }
 }
 
@@ -167,12 +202,19 @@ impl fmt::Display for RetentionReason {
             Self::Within => f.write_str("within the retention period"),
             Self::PitrWindow => f.write_str("required for point-in-time recovery"),
             Self::Period { unit, begins } => write!(f, "newest backup of the {unit} {begins}"),
+            Self::ProvesRestore => f.write_str(
+                "evidence of a restore (kept until the replaced cluster's backups have aged out)",
+            ),
             Self::Postponed => f.write_str("deletion postponed to the next prune"),
             Self::Replaced => f.write_str(
                 "replaced by a copy without the erased keys: run rekindle archive forget again",
             ),
             Self::Duplicate { .. } => f.write_str("duplicate of another backup"),
             Self::NotRetained => f.write_str("matches no retention rule"),
+            Self::AgedOut => f.write_str(
+                "a restore has replaced this cluster, and the backup is older than the retained \
+                 periods",
+            ),
             Self::TooOld => f.write_str("exceeds the maximum age"),
             Self::TooMany => f.write_str("exceeds the maximum number of backups"),
         }
@@ -199,6 +241,8 @@ pub(crate) struct RetentionContext {
     /// The names of the base backups verified at level `proven`, and of those verified at any
     /// level.
     pub verified: [BTreeSet<String>; 2],
+    /// The clusters whose data was restored into a later cluster.
+    pub successions: BTreeMap<ClusterId, Succession>,
 }
 
 /// One week in milliseconds.
@@ -239,14 +283,16 @@ pub(crate) fn retain(
 ) -> Vec<RetentionReason> {
     let mut reasons = vec![RetentionReason::NotRetained; bases.len()];
     let replaced = find_replacements(bases);
-    for mut places in newest_first(bases, &known.current).into_values() {
+    for (cluster, mut places) in newest_first(bases, &known.current) {
         places.retain(|place| !replaced.contains_key(place));
         let dated = |place: &usize| {
             let facts = &bases.get(*place)?.header.facts;
             Some((facts.state_at, facts.timeline, facts.last))
         };
         let dated: Vec<_> = places.iter().filter_map(dated).collect();
-        let mut reasons_of_it = retain_cluster(&dated, policy, &known.anchors, now);
+        let counted_from =
+            known.successions.get(&ClusterId(cluster)).and_then(|it| it.counted_from);
+        let mut reasons_of_it = retain_cluster(&dated, policy, &known.anchors, now, counted_from);
         for (found, why) in known
             .verified
             .iter()
@@ -262,13 +308,13 @@ pub(crate) fn retain(
         for ((state, timeline, last), reason) in dated.iter().zip(&mut reasons_of_it) {
             let is_last = seen.insert(*timeline);
             if is_last
-                && *reason == RetentionReason::NotRetained
+                && reason.is_unclaimed()
                 && now.0.saturating_sub(state.0).saturating_abs() < WEEK_MS
             {
                 *reason = match known.continued.get(timeline) {
                     None => RetentionReason::RecentlyAbandoned,
                     Some(false) => RetentionReason::UnconfirmedRestart,
-                    Some(true) => RetentionReason::NotRetained,
+                    Some(true) => reason.clone(),
                 };
             }
             if is_last && known.captured.contains(timeline) && !reason.is_kept() {
@@ -286,6 +332,7 @@ pub(crate) fn retain(
             }
         }
     }
+    keep_evidence(bases, &known.successions, &mut reasons);
     assign_replaced_reasons(bases, replaced, &mut reasons);
     for (base, reason) in bases.iter().zip(&mut reasons) {
         let is_told = matches!(reason, RetentionReason::Newest | RetentionReason::Replaced);
@@ -294,6 +341,31 @@ pub(crate) fn retain(
         }
     }
     reasons
+}
+
+/// Keeps the base backups that prove a restore, while the original cluster has other backups that
+/// only this proof lets a prune delete. The limits still apply to them.
+fn keep_evidence(
+    bases: &[BaseEntry],
+    successions: &BTreeMap<ClusterId, Succession>,
+    reasons: &mut [RetentionReason],
+) {
+    let is_ageing = |(cluster, succession): &(&ClusterId, &Succession)| {
+        bases.iter().zip(&*reasons).any(|(base, reason)| {
+            let is_only_evidence = !reason.is_kept() && succession.evidence.contains(&base.name);
+            base.header.facts.cluster == **cluster && !reason.is_permanent() && !is_only_evidence
+        })
+    };
+    let evidence: BTreeSet<_> = successions
+        .iter()
+        .filter(is_ageing)
+        .flat_map(|(_, succession)| &succession.evidence)
+        .collect();
+    for (base, reason) in bases.iter().zip(reasons) {
+        if reason.is_unclaimed() && evidence.contains(&base.name) {
+            *reason = RetentionReason::ProvesRestore;
+        }
+    }
 }
 
 /// Derives the reason of each replaced base backup from the reason of its replacement.
@@ -366,15 +438,17 @@ fn find_replacements(bases: &[BaseEntry]) -> BTreeMap<usize, usize> {
 }
 
 /// Returns the retention decision for each base backup of one cluster, given newest first.
+/// `counted_from` is set if the cluster is replaced: see [`Succession::counted_from`].
 fn retain_cluster(
     newest_first: &[DatedBase],
     policy: &RetentionPolicy,
     standing: &LogAnchors,
     now: Moment,
+    counted_from: Option<Moment>,
 ) -> Vec<RetentionReason> {
     let age = |at: &Moment| now.0.saturating_sub(at.0);
     let stands = pitr_bases(newest_first, policy, standing, age);
-    let mut periods = PeriodTracker::new(policy);
+    let mut periods = PeriodTracker::new(policy, counted_from);
     let judge = |(place, (at, ..)): (usize, &DatedBase)| {
         let kept = periods.keep(*at);
         match () {
@@ -427,30 +501,58 @@ struct PeriodTracker {
     /// For each kind of period: its name, the number to keep, and the periods that already have a
     /// backup.
     units: [(&'static str, usize, BTreeSet<String>); 4],
+    /// If set, periods without a backup count too, back from this time.
+    counted_from: Option<Moment>,
 }
 
 impl PeriodTracker {
-    fn new(policy: &RetentionPolicy) -> Self {
+    fn new(policy: &RetentionPolicy, counted_from: Option<Moment>) -> Self {
         let units = [
             ("month", policy.monthly),
             ("week", policy.weekly),
             ("day", policy.daily),
             ("hour", policy.hourly),
         ];
-        Self { units: units.map(|(unit, count)| (unit, count, BTreeSet::new())) }
+        Self { units: units.map(|(unit, count)| (unit, count, BTreeSet::new())), counted_from }
     }
 
-    /// The reason to keep a backup with this time, if any. Must be called for the newest backup
-    /// first.
+    /// The decision for a backup with this time, if any rule applies to it. Must be called for the
+    /// newest backup first.
     fn keep(&mut self, at: Moment) -> Option<RetentionReason> {
         let mut reason = None;
         for (unit, count, seen) in &mut self.units {
             let begins = period_start(unit, at);
-            if seen.len() < *count && seen.insert(begins.clone()) && reason.is_none() {
-                reason = Some(RetentionReason::Period { unit, begins });
+            let is_claimed = seen.len() < *count && seen.insert(begins.clone());
+            if is_claimed && !reason.as_ref().is_some_and(RetentionReason::is_kept) {
+                let is_aged_out = self.counted_from.is_some_and(|from| {
+                    let periods = period_number(unit, from).saturating_sub(period_number(unit, at));
+                    usize::try_from(periods).is_ok_and(|periods| periods >= *count)
+                });
+                reason = Some(if is_aged_out {
+                    RetentionReason::AgedOut
+                } else {
+                    RetentionReason::Period { unit, begins }
+                });
             }
         }
         reason
+    }
+}
+
+/// Numbers the periods of [`period_start`] consecutively.
+fn period_number(unit: &str, at: Moment) -> i64 {
+    let hour = at.0.div_euclid(3_600_000);
+    let day = hour.div_euclid(24);
+    match unit {
+        "month" => {
+            let at = Timestamp::from_millisecond(at.0).unwrap_or_default();
+            let time = TimeZone::UTC.to_datetime(at);
+            i64::from(time.year()) * 12 + i64::from(time.month())
+        }
+        // Day 0 was a Thursday.
+        "week" => (day + 3).div_euclid(7),
+        "day" => day,
+        _ => hour,
     }
 }
 
@@ -479,12 +581,27 @@ mod tests {
 
     /// Asserts the decisions for base backups with these ages in hours, newest first.
     fn check(policy: &RetentionPolicy, ages: &[i64], want: &str) {
+        check_counting(policy, ages, |_| None, want);
+    }
+
+    fn check_counting(
+        policy: &RetentionPolicy,
+        ages: &[i64],
+        counted_from: fn(Moment) -> Option<Moment>,
+        want: &str,
+    ) {
         // A Wednesday.
         let now = "2026-11-18T12:30:00Z".parse::<Timestamp>().unwrap().as_millisecond();
         let dated =
             |hours: &i64| (Moment(now - hours * HOUR), TimelineId([1; 16]), Revision::default());
         let dated: Vec<_> = ages.iter().map(dated).collect();
-        let reasons = retain_cluster(&dated, policy, &BTreeSet::new(), Moment(now));
+        let reasons = retain_cluster(
+            &dated,
+            policy,
+            &BTreeSet::new(),
+            Moment(now),
+            counted_from(Moment(now)),
+        );
         let name = |reason: &RetentionReason| match reason {
             RetentionReason::Period { unit, begins } => format!("{unit} of {begins}"),
             other => format!("{other:?}"),
@@ -540,10 +657,41 @@ mod tests {
         let dated =
             ages.map(|(hours, timeline)| (Moment(-hours * HOUR), timeline, revision(100 - hours)));
         let standing = LogAnchors::from([(one, revision(96))]);
-        let reasons = retain_cluster(&dated, &log, &standing, Moment(0));
+        let reasons = retain_cluster(&dated, &log, &standing, Moment(0), None);
         let [newest, unkept, stands] =
             [RetentionReason::Newest, RetentionReason::NotRetained, RetentionReason::PitrWindow];
         assert_eq!(reasons, [newest, stands.clone(), stands, unkept.clone(), unkept]);
+    }
+
+    #[test]
+    fn periods_of_a_replaced_cluster_count_from_the_present() {
+        let none = RetentionPolicy::default;
+        for (policy, ages, want) in [
+            (
+                RetentionPolicy { hourly: 3, ..none() },
+                [1, 2, 3],
+                "hour of 2026-11-18T10:00Z; AgedOut",
+            ),
+            (RetentionPolicy { daily: 3, ..none() }, [13, 60, 61], "day of 2026-11-16; AgedOut"),
+            (
+                RetentionPolicy { weekly: 3, ..none() },
+                [61, 396, 397],
+                "week of 2026-11-02; AgedOut",
+            ),
+            (
+                RetentionPolicy { monthly: 3, ..none() },
+                [421, 1884, 1885],
+                "month of 2026-09; AgedOut",
+            ),
+            (RetentionPolicy { daily: 3, last: 2, ..none() }, [100, 200, 300], "Last; AgedOut"),
+            (
+                RetentionPolicy { daily: 3, monthly: 2, ..none() },
+                [100, 500, 501],
+                "month of 2026-10; NotRetained",
+            ),
+        ] {
+            check_counting(&policy, &ages, Some, &format!("Newest; {want}"));
+        }
     }
 
     #[test]

@@ -10,11 +10,13 @@
 //!
 //! - The backups that retention always keeps are never deleted: a cluster's newest, its newest
 //!   verified, its newest complete, and the newest of a timeline that reached a higher revision.
+//! - A cluster counts as replaced only if its backups and those of its successor prove it.
 //! - Data that an existing or unfinished base backup may need is never deleted.
 //! - Nothing is deleted while any base backup is unreadable, because its dependencies are unknown.
 //! - A base backup that the store refuses to delete keeps everything that it needs.
 
 mod state;
+mod successors;
 
 use crate::catalog::marks::{
     DeletionMark, GRACE_PERIOD_MS, age, remove, remove_void_mark, write_mark,
@@ -129,7 +131,7 @@ impl PruneSummary {
 /// Fails if any base backup or deletion mark cannot be read.
 pub fn plan_prune(archive: &Archive, request: &PruneRequest) -> Result<PrunePlan, Error> {
     let mut state = PruneState::load(archive, request, PartsByBase::new())?;
-    state.load_histories(archive)?;
+    state.load_histories(archive, request)?;
     let mut reasons = retain(&state.bases, &request.policy, &state.retention, request.now);
     for (base, reason) in state.bases.iter().zip(&mut reasons) {
         if let RetentionReason::Duplicate { base: other } = &reason

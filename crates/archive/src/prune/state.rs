@@ -1,5 +1,6 @@
 //! Determines which objects the base backups and the retained log need.
 
+use super::successors::find_successors;
 use crate::catalog::dependencies::{find_missing_in, required_objects};
 use crate::catalog::inventory::Inventory;
 use crate::catalog::marks::{DeletionMark, age, is_data_name, marks, remove};
@@ -13,6 +14,7 @@ use crate::plan::cover::{SegmentEntry, cover_from, subtract_ranges};
 use crate::plan::entry::BaseEntry;
 use crate::plan::log_needs::{Range, log_dependencies};
 use crate::plan::retain::{LogAnchors, RetentionContext, newest_first};
+use crate::plan::succession::successions;
 use crate::plan::verdict::VerificationLevel;
 use crate::prune::{MAX_CLOCK_SKEW_MS, PruneRequest, PruneSummary};
 use crate::read::log_tail::LogRange;
@@ -119,8 +121,13 @@ impl PruneState {
         Ok(Self { bases: listing.bases, parts, needs, data, log, retention: known, tails, marks })
     }
 
-    /// Relates the timelines to each other, which only the retention of base backups needs.
-    pub(super) fn load_histories(&mut self, archive: &Archive) -> Result<(), Error> {
+    /// Relates the timelines and the clusters to each other, which only the retention of base backups
+    /// needs.
+    pub(super) fn load_histories(
+        &mut self,
+        archive: &Archive,
+        request: &PruneRequest,
+    ) -> Result<(), Error> {
         let listing = Listing { bases: self.bases.clone(), unreadable: Vec::new() };
         let histories = archive.histories(&listing)?;
         self.retention.continued = histories.continued();
@@ -131,6 +138,11 @@ impl PruneState {
                 self.retention.captured.extend((!claim.is_released).then_some(timeline));
                 break;
             }
+        }
+        if let Some(window) = request.policy.pitr_window.filter(|_| request.policy.has_periods()) {
+            let inventory = Inventory::from_listing(self.data.iter().cloned());
+            let all = find_successors(archive, (&self.bases, &inventory), &histories, request.now)?;
+            self.retention.successions = successions(&all, window);
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ mod host_files;
 mod interleaved;
 mod log;
 mod prune;
+mod replaced;
 mod round_trip;
 mod sealed;
 mod second_bases;

@@ -17,7 +17,7 @@ use rekindle_etcd::{
 };
 use rekindle_testkit::content::noise;
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
@@ -95,16 +95,33 @@ pub struct Keyspace {
     pub records: BTreeMap<(i64, i64, bool), (String, Vec<u8>)>,
     pub revision: i64,
     pub scheduled: i64,
+    /// The compaction that the database records as finished, or 0. Without it, a base backup of a
+    /// compacted keyspace has no key count.
+    pub finished: i64,
+    /// The revisions whose records have version 1.
+    created: BTreeSet<i64>,
     /// The contents of the other buckets, by bucket name and key.
     pub small: BTreeMap<(&'static [u8], Vec<u8>), Vec<u8>>,
     /// Elections since the cluster started.
     pub elections: u64,
     index: u64,
+    /// The cluster ID, if it is not [`CLUSTER`].
+    cluster: Option<ClusterId>,
 }
 
 impl Keyspace {
     pub fn new() -> Self {
         Self { revision: 1, index: 10, ..Self::default() }
+    }
+
+    /// The same state in a cluster with another ID.
+    pub fn with_id(self, cluster: u64) -> Self {
+        Self { cluster: Some(ClusterId(cluster)), ..self }
+    }
+
+    /// The cluster that a restore creates: it has the same records, and a new raft log.
+    pub fn restored_as(&self, cluster: u64) -> Self {
+        Self { index: 4, ..self.clone().with_id(cluster) }
     }
 
     /// A transaction that puts or deletes each of these keys.
@@ -119,6 +136,16 @@ impl Keyspace {
             let key = (self.revision, sub.cast_signed(), *delete);
             self.records.insert(key, ((*name).to_owned(), value));
         }
+    }
+
+    /// Puts one key. Unlike [`Self::write`], this marks a new key as created, so that a base backup
+    /// counts it.
+    pub fn put(&mut self, name: &str) {
+        let last = self.records.iter().rfind(|(_, (key, _))| key == name);
+        if last.is_none_or(|((.., is_delete), _)| *is_delete) {
+            self.created.insert(self.revision + 1);
+        }
+        self.write(&[(name, false)], 10);
     }
 
     /// Bumps the revision as a restore does, with an empty record.
@@ -166,7 +193,14 @@ impl Keyspace {
             let kv = match tombstone {
                 true => KeyValue { key: name, ..KeyValue::default() },
                 false => {
-                    KeyValue { key: name, value, mod_revision: *revision, ..KeyValue::default() }
+                    let version = i64::from(self.created.contains(revision));
+                    KeyValue {
+                        key: name,
+                        value,
+                        version,
+                        mod_revision: *revision,
+                        ..KeyValue::default()
+                    }
                 }
             };
             let value = if name.is_empty() { Vec::new() } else { kv.to_bytes() };
@@ -183,6 +217,9 @@ impl Keyspace {
         ];
         if self.scheduled > 0 {
             meta.push((schema::meta::SCHEDULED_COMPACTION.to_vec(), at(self.scheduled)));
+        }
+        if self.finished > 0 {
+            meta.push((schema::meta::FINISHED_COMPACTION.to_vec(), at(self.finished)));
         }
         meta.sort();
         let mut buckets = BTreeMap::from([(schema::KEY, self.pairs()), (schema::META, meta)]);
@@ -211,7 +248,7 @@ pub fn prepare<T>(
     then: impl FnOnce(PreparedBase<'_>) -> Result<T, Error>,
 ) -> Result<T, Error> {
     let origin = SnapshotOrigin {
-        cluster: ClusterId(1),
+        cluster: keyspace.cluster.unwrap_or(CLUSTER),
         member: MemberId(2),
         etcd_version: "3.6.16".to_owned(),
         state_at: now(),

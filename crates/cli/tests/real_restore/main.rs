@@ -18,6 +18,7 @@ mod pages;
 mod peers;
 mod points;
 mod printed;
+mod retention;
 mod revisions;
 mod salvage;
 mod sealed;

@@ -1,10 +1,10 @@
 //! The histories of an archive that a restore point may mean, and their listing in a refusal.
 
-use super::ancestry::{is_unrelated, shows_restore};
 use super::point::PointSpec;
 use crate::error::Failure;
 use crate::text::group_digits;
 use crate::time::{format_time, now};
+use rekindle_archive::ancestry::{is_unrelated, shows_restore};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::{ObjectFacts, TimelineId};
 use rekindle_archive::{Archive, BaseEntry, Error, Histories, Listing};

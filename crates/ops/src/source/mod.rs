@@ -32,7 +32,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
 
 mod alternatives;
-mod ancestry;
 mod archive;
 mod auth;
 mod bundle;
@@ -53,7 +52,6 @@ mod restarts;
 mod staleness;
 mod wal;
 
-pub use ancestry::has_restored_revisions;
 pub use archive::ArchivePoint;
 pub(crate) use archive::MAX_CHANGE_SCAN_BYTES;
 pub use auth::AuthPolicy;

@@ -1,7 +1,10 @@
 //! Evidence of where a cluster came from. A restore writes nothing to the archive and leaves no mark
 //! in the database, so the evidence is in the base backups of the new cluster.
 
-use rekindle_archive::{Archive, BaseEntry, BaseRecords, read_base};
+use crate::catalog::Archive;
+use crate::error::Error;
+use crate::plan::entry::BaseEntry;
+use crate::read::{BaseRecords, from_records_error, read_base};
 use rekindle_etcd::{Backend, RaftTerm, RecordKey, Records, Revision};
 use std::collections::BTreeMap;
 
@@ -25,7 +28,8 @@ pub fn has_restored_revisions(revision: i64, raft_index: u64, member_entries: u6
 }
 
 /// Whether a base backup proves that its cluster was restored.
-pub(super) fn shows_restore(archive: &Archive, base: &BaseEntry) -> bool {
+#[must_use]
+pub fn shows_restore(archive: &Archive, base: &BaseEntry) -> bool {
     let facts = &base.header.facts;
     let proves = |entries| has_restored_revisions(facts.last.get(), facts.index.0, entries);
     // etcd 3.4, whose database has no term, may add a member without saving the index.
@@ -45,32 +49,69 @@ fn member_entries(archive: &Archive, base: &BaseEntry) -> Option<u64> {
 
 /// Whether the records prove that the cluster of `later` does not descend from that of `earlier`.
 /// False if either cannot be read, or if compaction has removed the evidence.
-pub(super) fn is_unrelated(archive: &Archive, later: &BaseEntry, earlier: &BaseEntry) -> bool {
+#[must_use]
+pub fn is_unrelated(archive: &Archive, later: &BaseEntry, earlier: &BaseEntry) -> bool {
     let facts = &later.header.facts;
-    // The cluster's own raft log cannot have created the revisions up to this one.
-    let inherited = facts.last.get().saturating_sub_unsigned(facts.index.0);
-    let Some(own) = oldest_records(archive, later) else { return false };
+    let inherited = last_inherited(later);
+    let Ok(own) = oldest_records(archive, later, |_| true) else { return false };
     let starts_at_creation = facts.compact.is_none()
         && own.keys().next().is_some_and(|key| Some(key.revision) == Revision::FIRST.later(1));
-    let other = oldest_records(archive, earlier).unwrap_or_default();
+    let other = oldest_records(archive, earlier, |_| true).unwrap_or_default();
     let first_shared = own.iter().find_map(|(key, value)| Some((key, value, other.get(key)?)));
     first_shared.is_some_and(|(key, own, other)| {
         own != other && (starts_at_creation || key.revision.get() <= inherited)
     })
 }
 
-/// The oldest records of a base backup, without the empty ones of a revision bump or an erasure.
-fn oldest_records(archive: &Archive, entry: &BaseEntry) -> Option<BTreeMap<RecordKey, Vec<u8>>> {
-    let mut records = BaseRecords::new(archive, entry, &read_base(archive, entry).ok()?).ok()?;
+/// Whether the records prove that the cluster of `later` descends from that of `earlier`: both have
+/// some of the revisions that `later` has inherited, and none of those differs. False if either is
+/// corrupt, or if compaction has removed the evidence.
+///
+/// # Errors
+/// Fails if the storage backend does, or if there is no private key.
+pub(crate) fn descends_from(
+    archive: &Archive,
+    later: &BaseEntry,
+    earlier: &BaseEntry,
+) -> Result<bool, Error> {
+    let compare = || {
+        let inherited = last_inherited(later).min(earlier.header.facts.last.get());
+        let mut own = oldest_records(archive, later, |_| true)?;
+        own.retain(|key, _| key.revision.get() <= inherited);
+        let Some(first) = own.keys().next() else { return Ok(false) };
+        let other = oldest_records(archive, earlier, |key| key >= first)?;
+        let mut shared =
+            own.iter().filter_map(|(key, own)| Some(own == other.get(key)?)).peekable();
+        Ok(shared.peek().is_some() && shared.all(|is_same| is_same))
+    };
+    compare()
+        .or_else(|error: Error| if error.is_corrupt_or_missing() { Ok(false) } else { Err(error) })
+}
+
+/// A revision up to which the cluster's own raft log cannot have created any.
+fn last_inherited(base: &BaseEntry) -> i64 {
+    let facts = &base.header.facts;
+    facts.last.get().saturating_sub_unsigned(facts.index.0.saturating_sub(MIN_MEMBER_ENTRIES))
+}
+
+/// The oldest wanted records of a base backup, without the empty ones of a revision bump or an
+/// erasure.
+fn oldest_records(
+    archive: &Archive,
+    entry: &BaseEntry,
+    is_wanted: impl Fn(&RecordKey) -> bool,
+) -> Result<BTreeMap<RecordKey, Vec<u8>>, Error> {
+    let mut records = BaseRecords::new(archive, entry, &read_base(archive, entry)?)?;
     let mut oldest = BTreeMap::new();
     while oldest.len() < COMPARED_RECORDS
-        && let Some(pair) = records.next_record().ok()?
+        && let Some(pair) = records.next_record().map_err(from_records_error)?
     {
-        if !pair.value.is_empty() {
-            oldest.insert(RecordKey::parse(pair.key).ok()?, pair.value.to_vec());
+        let key = RecordKey::parse(pair.key).ok().filter(&is_wanted);
+        if let Some(key) = key.filter(|_| !pair.value.is_empty()) {
+            oldest.insert(key, pair.value.to_vec());
         }
     }
-    Some(oldest)
+    Ok(oldest)
 }
 
 #[cfg(test)]
