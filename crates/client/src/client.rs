@@ -11,6 +11,7 @@ use crate::endpoint::Endpoint;
 use crate::error::{Error, EtcdFault};
 use crate::member::Member;
 use crate::method::Method;
+use crate::tls::TlsSource;
 
 /// A cluster, reached through one or more endpoints.
 ///
@@ -23,6 +24,7 @@ use crate::method::Method;
 #[derive(Debug)]
 pub struct Client {
     config: Config,
+    tls: TlsSource,
     members: Vec<Member>,
     /// The index of the member that answered last.
     preferred: AtomicUsize,
@@ -35,17 +37,21 @@ impl Client {
     /// [`Error::Endpoint`], [`Error::NoEndpoints`], [`Error::File`], [`Error::HalfIdentity`],
     /// [`Error::KeyMismatch`].
     pub fn new(config: Config) -> Result<Self, Error> {
+        let tls = TlsSource::new(config.tls.clone().unwrap_or_default());
+        Self::with_tls(config, tls)
+    }
+
+    fn with_tls(config: Config, tls: TlsSource) -> Result<Self, Error> {
         let endpoints = config.parsed_endpoints()?;
-        let tls = config.tls.clone().unwrap_or_default();
         if endpoints.iter().any(Endpoint::is_tls) {
-            tls.load()?;
+            tls.current()?;
         }
         let member = |endpoint| {
             let credentials = config.credentials.clone();
             Member::new(endpoint, tls.clone(), credentials, config.timeouts.clone())
         };
         let members = endpoints.into_iter().map(member).collect();
-        Ok(Self { config, members, preferred: AtomicUsize::new(0) })
+        Ok(Self { config, tls, members, preferred: AtomicUsize::new(0) })
     }
 
     /// One member for each endpoint, in the order given.
@@ -65,7 +71,7 @@ impl Client {
     ) -> Result<Self, Error> {
         let endpoints = endpoints.into_iter().map(E::into);
         let endpoints = self.config.endpoints.iter().cloned().chain(endpoints).collect();
-        Self::new(Config { endpoints, ..self.config.clone() })
+        Self::with_tls(Config { endpoints, ..self.config.clone() }, self.tls.clone())
     }
 
     /// Returns a client for the endpoints that match `wanted`. It shares this client's connections.
@@ -82,7 +88,7 @@ impl Client {
     pub(crate) fn with_members(&self, members: Vec<Member>) -> Self {
         let endpoints = members.iter().map(|it| it.endpoint().to_string()).collect();
         let config = Config { endpoints, ..self.config.clone() };
-        Self { config, members, preferred: AtomicUsize::new(0) }
+        Self { config, tls: self.tls.clone(), members, preferred: AtomicUsize::new(0) }
     }
 
     /// The same endpoints without their connections, which work only in the runtime that opened them.
@@ -107,8 +113,8 @@ impl Client {
     }
 
     fn new_member(&self, endpoint: Endpoint) -> Member {
-        let Config { tls, credentials, timeouts, .. } = self.config.clone();
-        Member::new(endpoint, tls.unwrap_or_default(), credentials, timeouts)
+        let Config { credentials, timeouts, .. } = self.config.clone();
+        Member::new(endpoint, self.tls.clone(), credentials, timeouts)
     }
 
     /// Makes a call that changes nothing, at the first member that can answer.

@@ -1,6 +1,7 @@
 //! What a [`Client`](crate::Client) is made from.
 
 use std::fmt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::endpoint::Endpoint;
@@ -83,12 +84,23 @@ impl Default for Timeouts {
 pub struct Credentials {
     user: String,
     password: String,
+    password_file: Option<PathBuf>,
 }
 
 impl Credentials {
     /// A user and its password.
     pub fn new(user: impl Into<String>, password: impl Into<String>) -> Self {
-        Self { user: user.into(), password: password.into() }
+        Self { user: user.into(), password: password.into(), password_file: None }
+    }
+
+    /// Names the file that the password came from, so that each login uses the file's present contents.
+    #[must_use]
+    pub fn with_password_file(self, password_file: Option<PathBuf>) -> Self {
+        Self { password_file, ..self }
+    }
+
+    pub(crate) fn password_file(&self) -> Option<&Path> {
+        self.password_file.as_deref()
     }
 
     /// Reads etcdctl's `--user` and `--password`: where there is no password, `user` is

@@ -18,14 +18,14 @@ use crate::config::Timeouts;
 use crate::endpoint::{Address, Endpoint};
 use crate::error::{DialFault, Error, TlsFault};
 use crate::probe;
-use crate::tls::{Tls, TlsFiles, handshake_fault, session_fault};
+use crate::tls::{Tls, TlsSource, handshake_fault, session_fault};
 use crate::wire::{Stream, Trace, Wire, tls_error};
 
 /// Makes the connections to one endpoint, one after the other.
 #[derive(Clone)]
 pub(crate) struct Connector {
     endpoint: Endpoint,
-    tls_files: TlsFiles,
+    tls: TlsSource,
     timeouts: Timeouts,
     latest: Arc<Mutex<Latest>>,
 }
@@ -38,8 +38,8 @@ struct Latest {
 }
 
 impl Connector {
-    pub(crate) fn new(endpoint: Endpoint, tls_files: TlsFiles, timeouts: Timeouts) -> Self {
-        Self { endpoint, tls_files, timeouts, latest: Arc::default() }
+    pub(crate) fn new(endpoint: Endpoint, tls: TlsSource, timeouts: Timeouts) -> Self {
+        Self { endpoint, tls, timeouts, latest: Arc::default() }
     }
 
     /// Looks for a better explanation of a lost connection than "it was lost".
@@ -86,7 +86,7 @@ impl Connector {
         tracing::debug!(endpoint = %self.endpoint, "connecting to etcd");
         let trace = Arc::new(Trace::default());
         let (stream, tls) = if self.endpoint.is_tls() {
-            let tls = Arc::new(self.load_tls().await?);
+            let tls = self.load_tls().await?;
             (self.handshake(&tls).await?.0, Some(tls))
         } else {
             (self.dial().await?, None)
@@ -97,9 +97,20 @@ impl Connector {
         Ok(Wire::new(stream, trace))
     }
 
-    async fn load_tls(&self) -> Result<Tls, Error> {
-        let files = self.tls_files.clone();
-        match tokio::task::spawn_blocking(move || files.load()).await {
+    /// Whether the TLS files have changed since the latest connection was made. Only one caller is told.
+    pub(crate) async fn take_tls_change(&self) -> bool {
+        let latest = || self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        if latest().tls.is_none() {
+            return false;
+        }
+        let Ok(current) = self.load_tls().await else { return false };
+        let used = latest().tls.replace(Arc::clone(&current));
+        used.is_some_and(|used| !Arc::ptr_eq(&used, &current))
+    }
+
+    async fn load_tls(&self) -> Result<Arc<Tls>, Error> {
+        let source = self.tls.clone();
+        match tokio::task::spawn_blocking(move || source.current()).await {
             Ok(loaded) => loaded,
             Err(panicked) => Err(self.tls_failed(TlsFault::Other(panicked.to_string()))),
         }
@@ -143,7 +154,7 @@ impl Connector {
             if !self.endpoint.is_tls() {
                 return Ok((self.dial().await?, None));
             }
-            self.handshake(&self.load_tls().await?.for_http1()).await
+            self.handshake(&Arc::unwrap_or_clone(self.load_tls().await?).for_http1()).await
         };
         let met = timeout(within, met).await;
         let (stream, shown) = met.map_err(|_| self.dial_failed(DialFault::TimedOut(within)))??;

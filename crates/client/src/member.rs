@@ -2,7 +2,7 @@
 
 use std::error::Error as StdError;
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use http::Uri;
@@ -20,7 +20,7 @@ use crate::endpoint::Endpoint;
 use crate::error::{Error, EtcdFault};
 use crate::method::Method;
 use crate::session::{Session, Token};
-use crate::tls::TlsFiles;
+use crate::tls::TlsSource;
 
 /// The HTTP/2 flow control window of one stream, in bytes. A larger window does not speed up a
 /// snapshot, because the server is the bottleneck.
@@ -49,20 +49,20 @@ struct Inner {
     endpoint: Endpoint,
     timeouts: Timeouts,
     connector: Connector,
-    channel: OnceLock<Channel>,
+    channel: Mutex<Option<Channel>>,
     session: Session,
 }
 
 impl Member {
     pub(crate) fn new(
         endpoint: Endpoint,
-        tls: TlsFiles,
+        tls: TlsSource,
         credentials: Option<Credentials>,
         timeouts: Timeouts,
     ) -> Self {
         let connector = Connector::new(endpoint.clone(), tls, timeouts.clone());
         let session = Session::new(credentials);
-        let inner = Inner { endpoint, timeouts, connector, channel: OnceLock::new(), session };
+        let inner = Inner { endpoint, timeouts, connector, channel: Mutex::default(), session };
         Self(Arc::new(inner), None)
     }
 
@@ -138,8 +138,8 @@ impl Member {
         P: Message + Default + 'static,
     {
         tracing::trace!(endpoint = %self.0.endpoint, "etcd request {}", method.path());
-        let mut grpc = self.grpc(method);
         let answer = async {
+            let mut grpc = self.grpc(method).await;
             grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
             grpc.unary(with_token(Request::new(request), token), method.path(), codec()).await
         };
@@ -160,8 +160,8 @@ impl Member {
     {
         let token = self.0.session.fresh(self).await?;
         tracing::trace!(endpoint = %self.0.endpoint, "etcd request {}", method.path());
-        let mut grpc = self.grpc(method);
         let answer = async {
+            let mut grpc = self.grpc(method).await;
             grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
             let request = with_token(Request::new(request), token.as_ref());
             grpc.server_streaming(request, method.path(), codec()).await
@@ -188,8 +188,8 @@ impl Member {
             .metadata_mut()
             .insert(HAS_LEADER, tonic::metadata::MetadataValue::from_static("true"));
         tracing::trace!(endpoint = %self.0.endpoint, "etcd request {}", method.path());
-        let mut grpc = self.grpc(method);
         let answer = async {
+            let mut grpc = self.grpc(method).await;
             grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
             grpc.streaming(request, method.path(), codec()).await
         };
@@ -237,8 +237,13 @@ impl Member {
         }
     }
 
-    fn grpc<Q, P>(&self, method: &Method<Q, P>) -> Grpc<Channel> {
-        let channel = self.0.channel.get_or_init(|| self.channel()).clone();
+    /// etcd takes the user from the certificate of a connection, so changed TLS files require a new
+    /// connection. Open streams continue on the old one.
+    async fn grpc<Q, P>(&self, method: &Method<Q, P>) -> Grpc<Channel> {
+        let is_outdated = self.0.connector.take_tls_change().await;
+        let mut channel = self.0.channel.lock().unwrap_or_else(PoisonError::into_inner);
+        channel.take_if(|_| is_outdated);
+        let channel = channel.get_or_insert_with(|| self.channel()).clone();
         Grpc::new(channel).max_decoding_message_size(method.response_bytes_max())
     }
 

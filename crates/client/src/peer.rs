@@ -13,7 +13,7 @@ use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::kv::Header;
 use crate::membership::{MemberInfo, MemberList, Role};
-use crate::tls::TlsFiles;
+use crate::tls::{TlsFiles, TlsSource};
 
 /// Where a member tells anyone its cluster (etcd's `server/etcdserver/api/etcdhttp/peer.go`).
 const MEMBERS: &str = "/members";
@@ -54,7 +54,7 @@ pub async fn at_peer_url(
 ) -> Result<AtPeerUrl, Error> {
     let endpoint = Endpoint::parse(url, false)?;
     let files = TlsFiles { ca_cert: None, insecure_skip_verify: true, ..identity };
-    let connector = Connector::new(endpoint.clone(), files, timeouts.clone());
+    let connector = Connector::new(endpoint.clone(), TlsSource::new(files), timeouts.clone());
     if !connector.is_heard().await {
         return Ok(AtPeerUrl::Nobody);
     }
@@ -83,7 +83,7 @@ pub async fn members_at_peer_url(
 ) -> Option<MemberList> {
     let endpoint = Endpoint::parse(url, false).ok()?;
     let files = TlsFiles { ca_cert: None, insecure_skip_verify: true, ..identity };
-    let connector = Connector::new(endpoint.clone(), files, timeouts.clone());
+    let connector = Connector::new(endpoint.clone(), TlsSource::new(files), timeouts.clone());
     let (cluster_id, list) =
         timeout(timeouts.command, ask(&endpoint, &connector)).await.ok()?.ok()?;
     let members: Vec<serde_json::Value> = serde_json::from_slice(&list).ok()?;

@@ -5,7 +5,9 @@
 //! token is got then.
 
 use std::fmt;
+use std::path::PathBuf;
 
+use rekindle_os::reload::{Reloading, read_secret_line};
 use tokio::sync::Mutex;
 use tonic::metadata::{Ascii, MetadataValue};
 
@@ -33,6 +35,8 @@ impl fmt::Debug for Token {
 /// Who we are to one member.
 pub(crate) struct Session {
     credentials: Option<Credentials>,
+    /// The contents of the password file, if there is one.
+    password: Reloading<String>,
     state: Mutex<State>,
 }
 
@@ -46,7 +50,9 @@ enum State {
 
 impl Session {
     pub(crate) fn new(credentials: Option<Credentials>) -> Self {
-        Self { credentials, state: Mutex::new(State::New) }
+        let file = credentials.as_ref().and_then(Credentials::password_file);
+        let password = Reloading::new(file.map(PathBuf::from));
+        Self { credentials, password, state: Mutex::new(State::New) }
     }
 
     /// The token to use, asking for one if none was asked for yet.
@@ -57,7 +63,7 @@ impl Session {
         let mut state = self.state.lock().await;
         match &*state {
             State::Known(token) => Ok(token.clone()),
-            State::New => log_in(member, credentials, &mut state).await,
+            State::New => self.log_in(member, credentials, &mut state).await,
         }
     }
 
@@ -73,7 +79,7 @@ impl Session {
         let mut state = self.state.lock().await;
         match &*state {
             State::Known(token) if *token != stale => Ok(token.clone()),
-            _ => log_in(member, credentials, &mut state).await,
+            _ => self.log_in(member, credentials, &mut state).await,
         }
     }
 
@@ -93,27 +99,30 @@ impl Session {
             return Ok(None);
         };
         let mut state = self.state.lock().await;
-        log_in(member, credentials, &mut state).await
+        self.log_in(member, credentials, &mut state).await
     }
-}
 
-async fn log_in(
-    member: &Member,
-    credentials: &Credentials,
-    state: &mut State,
-) -> Result<Option<Token>, Error> {
-    let request = AuthenticateRequest {
-        name: credentials.user().to_owned(),
-        password: credentials.password().to_owned(),
-    };
-    let within = member.timeouts().command;
-    let token = match member.call_once(within, &AUTHENTICATE, request, None).await {
-        Ok(answer) => Some(read_token(member, answer.token)?),
-        Err(error) if error.etcd_fault() == Some(EtcdFault::AuthNotEnabled) => None,
-        Err(error) => return Err(error),
-    };
-    *state = State::Known(token.clone());
-    Ok(token)
+    async fn log_in(
+        &self,
+        member: &Member,
+        credentials: &Credentials,
+        state: &mut State,
+    ) -> Result<Option<Token>, Error> {
+        let from_file = |path| self.password.get(|| read_secret_line(path)).ok();
+        let password = credentials.password_file().and_then(from_file);
+        let request = AuthenticateRequest {
+            name: credentials.user().to_owned(),
+            password: password.unwrap_or_else(|| credentials.password().to_owned()),
+        };
+        let within = member.timeouts().command;
+        let token = match member.call_once(within, &AUTHENTICATE, request, None).await {
+            Ok(answer) => Some(read_token(member, answer.token)?),
+            Err(error) if error.etcd_fault() == Some(EtcdFault::AuthNotEnabled) => None,
+            Err(error) => return Err(error),
+        };
+        *state = State::Known(token.clone());
+        Ok(token)
+    }
 }
 
 fn read_token(member: &Member, text: String) -> Result<Token, Error> {

@@ -179,3 +179,50 @@ async fn a_certificate_stands_for_its_user() {
     let stranger = snapshot(&client_of("stranger")).await;
     check_refused(stranger, EtcdFault::UserNotFound, "no such user");
 }
+
+#[tokio::test]
+async fn a_changed_password_file_is_used_for_the_next_login() {
+    let cluster = Cluster::with(Version::LATEST).auth().start();
+    cluster.etcdctl(["user", "add", "backup:first"]);
+    cluster.etcdctl(["user", "grant-role", "backup", "root"]);
+    let file = cluster.sites().dir().join("password");
+    std::fs::write(&file, "first\n").unwrap();
+    let mut config = Config::new(cluster.client_urls());
+    config.credentials =
+        Some(Credentials::new("backup", "first").with_password_file(Some(file.clone())));
+    let client = Client::new(config).unwrap();
+    client.put(Put::new("a", "1")).await.unwrap();
+
+    cluster.etcdctl(["user", "delete", "backup"]);
+    cluster.etcdctl(["user", "add", "backup:second"]);
+    cluster.etcdctl(["user", "grant-role", "backup", "root"]);
+    check_refused(client.put(Put::new("a", "2")).await, EtcdFault::AuthFailed, "the old password");
+    std::fs::write(&file, "second\n").unwrap();
+    client.put(Put::new("a", "3")).await.unwrap();
+}
+
+/// Without a password, etcd takes the user from the certificate that opened the connection.
+#[tokio::test]
+async fn a_replaced_certificate_is_used_once_its_key_has_arrived() {
+    let ca = Ca::new("etcd-ca");
+    let server = ca.issue("server", &Leaf::server());
+    let cluster = Cluster::with(Version::LATEST).mutual_tls(&ca, &server).auth().start();
+    let own = ca.issue("own", &Leaf::client("unknown"));
+    let renewed = ca.issue("renewed", &Leaf::client(ROOT_USER));
+    let mut config = Config::new(cluster.client_urls());
+    config.tls = Some(TlsFiles {
+        ca_cert: Some(ca.path()),
+        cert: Some(own.cert.clone()),
+        key: Some(own.key.clone()),
+        insecure_skip_verify: false,
+    });
+    let client = Client::new(config).unwrap();
+    let denied = EtcdFault::PermissionDenied;
+    check_refused(client.put(Put::new("a", "1")).await, denied, "the old certificate");
+
+    std::fs::copy(&renewed.cert, &own.cert).unwrap();
+    let reconnected = client.disconnected().put(Put::new("a", "2")).await;
+    check_refused(reconnected, denied, "a new connection before the key has arrived");
+    std::fs::copy(&renewed.key, &own.key).unwrap();
+    client.put(Put::new("a", "3")).await.unwrap();
+}

@@ -52,6 +52,11 @@ pub struct Store {
 }
 
 impl Store {
+    /// The files that [`Self::options`] reads.
+    pub fn files(&self) -> impl Iterator<Item = PathBuf> {
+        self.variables.values().filter_map(Secret::file).map(PathBuf::from).chain(self.ca.clone())
+    }
+
     /// Combines these settings with the process environment into options for opening the store.
     ///
     /// # Errors

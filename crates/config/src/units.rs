@@ -145,13 +145,7 @@ impl Secret {
         if let Some(name) = self.0.strip_prefix("${").and_then(|rest| rest.strip_suffix('}')) {
             return env(name).ok_or_else(|| format!("environment variable {name} is not set"));
         }
-        let Some(path) = self.0.strip_prefix("file:") else { return Ok(self.0.clone()) };
-        let text = rekindle_os::fs::read_small_text(path)
-            .map_err(|error| format!("reading {path}: {error}"))?;
-        match text.trim_start_matches('\u{feff}').lines().next() {
-            Some(line) if !line.is_empty() => Ok(line.to_owned()),
-            _ => Err(format!("secret file {path} is empty: write the value on its first line")),
-        }
+        self.file().map_or_else(|| Ok(self.0.clone()), rekindle_os::reload::read_secret_line)
     }
 }
 

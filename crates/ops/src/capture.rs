@@ -2,6 +2,7 @@
 //! block the others.
 
 use crate::access::archive::open_archive_at;
+use crate::access::cluster::env_var;
 use crate::access::key_files::with_signing_key;
 use crate::access::key_pin::KeyPin;
 use crate::context::Context;
@@ -109,6 +110,18 @@ pub fn expected_fingerprints(
 }
 
 impl ArchiveConnector {
+    /// The files with storage credentials, CA certificates and signing keys that opening an archive may read.
+    pub fn credential_files(&self) -> Vec<PathBuf> {
+        let mut files = Vec::from_iter(self.signing_key.clone());
+        files.extend(self.store.store_ca.clone());
+        let variables = ["REKINDLE_SIGNING_KEY", "AWS_CA_BUNDLE"];
+        files.extend(variables.into_iter().filter_map(env_var).map(PathBuf::from));
+        for archive in self.context.cluster().iter().flat_map(|cluster| &cluster.archives) {
+            files.extend(archive.store.files().chain(archive.signing_key.clone()));
+        }
+        files
+    }
+
     /// Returns a function to open each archive. Fails only if every archive fails permanently.
     pub fn openers(self, locations: &[String]) -> Result<Vec<ArchiveOpener>, Failure> {
         let this = Arc::new(self);

@@ -1,6 +1,6 @@
 //! Operating system helpers that several crates share: child processes, thread priority, panics,
-//! suggested commands, terminal escaping, PATH lookup, file creation and ownership, a host-wide lock
-//! and backoff.
+//! suggested commands, terminal escaping, PATH lookup, file creation and ownership, reloading of
+//! credential files, a host-wide lock and backoff.
 
 pub mod backoff;
 pub mod child;
@@ -12,6 +12,7 @@ pub mod host_lock;
 pub mod hosts;
 pub mod panics;
 pub mod priority;
+pub mod reload;
 pub mod text;
 pub mod user;
 pub mod watchdog;

@@ -252,16 +252,18 @@ impl AccessRules {
         let of_certificate = request.certificate.and_then(|shown| {
             self.users.iter().find(|known| known.certificate.as_deref() == Some(shown))
         });
-        let name = || sessions.user_name(request.cookie?, now);
-        let of_session = || self.users.iter().find(|known| Some(&known.name) == name().as_ref());
+        let of_session = || self.token_owner(sessions.token(request.cookie?, now)?);
         of_certificate.or_else(of_session).map(ConfiguredUser::principal)
     }
 
     /// Returns the user who owns `token`.
     pub(super) fn user_for_token(&self, token: &str) -> Option<Principal> {
+        self.token_owner(blake3::hash(token.as_bytes())).map(ConfiguredUser::principal)
+    }
+
+    fn token_owner(&self, token: blake3::Hash) -> Option<&ConfiguredUser> {
         // `blake3::Hash` compares in constant time.
-        let shown = blake3::hash(token.as_bytes());
-        self.users.iter().find(|known| known.token == Some(shown)).map(ConfiguredUser::principal)
+        self.users.iter().find(|known| known.token == Some(token))
     }
 }
 
@@ -278,14 +280,15 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-/// Browser sessions: the user name and expiry time, by hash of the session secret.
+/// Browser sessions: the hash of the user's token and the expiry time, by hash of the session secret.
+/// A session therefore ends when its token is replaced.
 #[derive(Debug, Default)]
-pub(super) struct Sessions(BTreeMap<[u8; 32], (String, Instant)>);
+pub(super) struct Sessions(BTreeMap<[u8; 32], (blake3::Hash, Instant)>);
 
 impl Sessions {
-    /// Starts a session for a user and returns the cookie value. At the session limit, the oldest
+    /// Starts a session for a token and returns the cookie value. At the session limit, the oldest
     /// session is evicted.
-    pub(super) fn start(&mut self, name: &str, now: Instant) -> Option<String> {
+    pub(super) fn start(&mut self, token: &str, now: Instant) -> Option<String> {
         let mut secret = [0; 32];
         getrandom::fill(&mut secret).ok()?;
         let secret = blake3::Hash::from_bytes(secret).to_hex().to_string();
@@ -294,7 +297,8 @@ impl Sessions {
             let first = self.0.iter().min_by_key(|(_, (_, until))| *until).map(|(key, _)| *key);
             first.map(|key| self.0.remove(&key));
         }
-        self.0.insert(session_key(&secret), (name.to_owned(), now + SESSION_LIFETIME));
+        self.0
+            .insert(session_key(&secret), (blake3::hash(token.as_bytes()), now + SESSION_LIFETIME));
         Some(secret)
     }
 
@@ -305,9 +309,9 @@ impl Sessions {
         }
     }
 
-    fn user_name(&self, cookies: &str, now: Instant) -> Option<String> {
-        let (name, until) = self.0.get(&session_key(cookie_value(cookies)?))?;
-        (now < *until).then(|| name.clone())
+    fn token(&self, cookies: &str, now: Instant) -> Option<blake3::Hash> {
+        let (token, until) = self.0.get(&session_key(cookie_value(cookies)?))?;
+        (now < *until).then_some(*token)
     }
 }
 
@@ -424,8 +428,7 @@ mod tests {
     fn session_cookie_is_valid_until_expiry() {
         let (rules, now) = (rules(true), Instant::now());
         let mut sessions = Sessions::default();
-        let name = rules.user_for_token(TOKEN).unwrap().name.unwrap();
-        let secret = sessions.start(&name, now).unwrap();
+        let secret = sessions.start(TOKEN, now).unwrap();
         let cookie = format!("other=1; {COOKIE}={secret}");
         let request = AccessRequest { cookie: Some(&cookie), ..local_request() };
         let decide = |sessions: &Sessions, now| {
@@ -435,6 +438,10 @@ mod tests {
         };
         assert_eq!(decide(&sessions, now), Ok(Some("ops".to_owned())));
         assert_eq!(decide(&sessions, now + SESSION_LIFETIME), Err(Refusal::Unauthenticated));
+        let replaced = sessions.start("a token that the user no longer has", now).unwrap();
+        let replaced = format!("{COOKIE}={replaced}");
+        let outdated = AccessRequest { cookie: Some(&replaced), ..local_request() };
+        assert_eq!(rules.authenticate(&outdated, &sessions, now), None);
         sessions.end(&cookie);
         assert_eq!(decide(&sessions, now), Err(Refusal::Unauthenticated));
         for _ in 0..2 * SESSIONS_MAX {

@@ -3,6 +3,7 @@
 use axum::extract::connect_info::Connected;
 use axum::serve::{IncomingStream, Listener};
 use rekindle_config::ServerTls;
+use rekindle_os::reload::Reloading;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -59,12 +60,12 @@ impl HttpListener {
     /// Starts accepting connections. Must be called inside a Tokio runtime.
     pub(super) fn open(
         listener: std::net::TcpListener,
-        tls: Option<Arc<ServerConfig>>,
+        tls: Option<Arc<ReloadingTls>>,
     ) -> io::Result<Self> {
         let local_address = listener.local_addr()?;
         let listener = TcpListener::from_std(listener)?;
         let (sender, incoming) = channel(1);
-        tokio::spawn(accept(listener, tls.map(TlsAcceptor::from), sender));
+        tokio::spawn(accept(listener, tls, sender));
         Ok(Self { local_address, incoming })
     }
 }
@@ -88,7 +89,7 @@ impl Listener for HttpListener {
     }
 }
 
-async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, sender: Sender<Accepted>) {
+async fn accept(listener: TcpListener, tls: Option<Arc<ReloadingTls>>, sender: Sender<Accepted>) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };
@@ -106,7 +107,7 @@ async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, sender: Sender<
         tokio::spawn(async move {
             let incoming = match tls {
                 None => Some((Box::new(stream) as Box<dyn Stream>, peer)),
-                Some(tls) => handshake(&tls, stream, peer).await,
+                Some(tls) => handshake(tls, stream, peer).await,
             };
             if let Some(incoming) = incoming {
                 let _ = sender.send(incoming).await;
@@ -115,7 +116,9 @@ async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, sender: Sender<
     }
 }
 
-async fn handshake(tls: &TlsAcceptor, stream: TcpStream, peer: Peer) -> Option<Accepted> {
+async fn handshake(tls: Arc<ReloadingTls>, stream: TcpStream, peer: Peer) -> Option<Accepted> {
+    let tls =
+        TlsAcceptor::from(tokio::task::spawn_blocking(move || tls.current()).await.ok()?.ok()?);
     let agreed = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await;
     let stream = agreed.ok()?.ok()?;
     let shown = stream.get_ref().1.peer_certificates().and_then(|shown| shown.first());
@@ -129,11 +132,27 @@ fn common_name(certificate: &[u8]) -> Option<String> {
     Some(name.to_owned())
 }
 
-/// Loads the server's TLS configuration.
-///
-/// # Errors
-/// Fails if a file cannot be read, or if the key does not match the certificate.
-pub(super) fn load_tls_config(files: &ServerTls) -> Result<Arc<ServerConfig>, String> {
+/// The server's TLS configuration, from the latest usable contents of its files.
+pub(super) struct ReloadingTls {
+    files: ServerTls,
+    config: Reloading<Arc<ServerConfig>>,
+}
+
+impl ReloadingTls {
+    /// Fails if a file cannot be read, or if the key does not match the certificate.
+    pub(super) fn load(files: ServerTls) -> Result<Arc<Self>, String> {
+        let paths = [&files.cert, &files.key].into_iter().chain(&files.client_ca).cloned();
+        let tls = Self { config: Reloading::new(paths), files };
+        tls.current()?;
+        Ok(Arc::new(tls))
+    }
+
+    fn current(&self) -> Result<Arc<ServerConfig>, String> {
+        self.config.get(|| load_tls_config(&self.files))
+    }
+}
+
+fn load_tls_config(files: &ServerTls) -> Result<Arc<ServerConfig>, String> {
     let file_error =
         |path: &Path, why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
     let read_file =

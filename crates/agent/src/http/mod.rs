@@ -34,12 +34,13 @@ use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, Method, header};
 use axum::response::Response;
 pub use browse::CommandRunner;
-use listener::{HttpListener, Peer};
+use listener::{HttpListener, Peer, ReloadingTls};
 use parking_lot::Mutex;
 pub use proxy::{ForwardError, ForwardFuture, RemoteAgents};
 use rate_limit::RateLimiter;
 use rekindle_config::{Http, Role, ServerTls};
 use rekindle_os::panics;
+use rekindle_os::reload::FileWatch;
 use request::ApiRequest;
 use response::Reply;
 use routes::{Handler, Route};
@@ -89,8 +90,7 @@ struct Server {
     shared: SharedState,
     settings: ServerSettings,
     local_address: SocketAddr,
-    /// Cached access rules, with the configuration that they were built from.
-    rules: Mutex<(Arc<Http>, Arc<AccessRules>)>,
+    rules: Mutex<Option<CachedRules>>,
     sessions: Mutex<Sessions>,
     request_limiter: Mutex<RateLimiter>,
     bad_token_limiter: Mutex<RateLimiter>,
@@ -102,17 +102,19 @@ struct Server {
     stream_permits: Arc<Semaphore>,
 }
 
+/// Access rules, with the configuration and the token files that they were built from.
+struct CachedRules {
+    http: Arc<Http>,
+    token_files: FileWatch,
+    rules: Arc<AccessRules>,
+}
+
 /// Starts the server in its own thread and returns the bound address.
 ///
 /// # Errors
 /// Fails if the address cannot be bound or the TLS files are invalid.
 pub fn start(settings: ServerSettings, shared: SharedState) -> io::Result<SocketAddr> {
-    let tls = settings
-        .tls
-        .as_ref()
-        .map(listener::load_tls_config)
-        .transpose()
-        .map_err(io::Error::other)?;
+    let tls = settings.tls.clone().map(ReloadingTls::load).transpose().map_err(io::Error::other)?;
     let listener = std::net::TcpListener::bind(settings.listen)?;
     listener.set_nonblocking(true)?;
     let own = listener.local_addr()?;
@@ -232,23 +234,23 @@ fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 impl Server {
-    /// Returns the access rules, rebuilding them if the configuration was reloaded.
+    /// Returns the access rules, rebuilding them if the configuration or a token file has changed.
     fn rules(&self) -> Arc<AccessRules> {
         let http = Arc::clone(&self.shared.lock().http);
-        let mut known = self.rules.lock();
-        if !Arc::ptr_eq(&known.0, &http) {
+        let mut cached = self.rules.lock();
+        cached.take_if(|old| !Arc::ptr_eq(&old.http, &http) || old.token_files.take_change());
+        let cached = cached.get_or_insert_with(|| {
+            let files = http.access.iter().filter_map(|user| user.token.as_ref()?.file());
+            let token_files = FileWatch::new(files.map(PathBuf::from));
             let (rules, faults) =
                 AccessRules::new(&http, self.local_address, &|name| std::env::var(name).ok());
             for fault in faults {
-                self.log(
-                    Level::Warning,
-                    None,
-                    format!("http.access: {fault}; this token is disabled"),
-                );
+                let text = format!("http.access: {fault}; this token is disabled");
+                self.log(Level::Warning, None, text);
             }
-            *known = (http, Arc::new(rules));
-        }
-        Arc::clone(&known.1)
+            CachedRules { http, token_files, rules: Arc::new(rules) }
+        });
+        Arc::clone(&cached.rules)
     }
 
     fn authorize(

@@ -20,6 +20,8 @@ pub struct Capture {
     pub cluster: Arc<Client>,
     /// One opener for each archive.
     pub archives: Vec<ArchiveOpener>,
+    /// The credential files that the openers read. The archives are reopened when one changes.
+    pub credential_files: Vec<PathBuf>,
     /// Directory for the journal, snapshots and digest tables.
     pub spool: PathBuf,
     /// Maximum size of the journal in bytes.

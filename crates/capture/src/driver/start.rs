@@ -19,6 +19,7 @@ use rekindle_archive::Journal;
 use rekindle_archive::format::header::Moment;
 use rekindle_client::Client;
 use rekindle_etcd::{ClusterId, Revision};
+use rekindle_os::reload::FileWatch;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -47,7 +48,8 @@ impl Capture {
         signals: CaptureSignals<'_>,
         emit: &mut dyn FnMut(CaptureEvent),
     ) -> Result<CaptureOutcome, Error> {
-        let Self { cluster, archives, spool, journal_max, settings, host, now } = self;
+        let Self { cluster, archives, credential_files, spool, journal_max, settings, host, now } =
+            self;
         let runtime = runtime()?;
         let answers: Arc<[_]> = block_on_unless_stopped(
             signals.stop,
@@ -56,8 +58,16 @@ impl Capture {
         )?
         .into();
         let strangers = foreign_endpoints(&cluster, &answers)?;
-        let context =
-            CaptureContext { cluster, statuses: answers, spool, journal_max, settings, host, now };
+        let context = CaptureContext {
+            cluster,
+            statuses: answers,
+            credential_files,
+            spool,
+            journal_max,
+            settings,
+            host,
+            now,
+        };
         let most = context.cluster.only(|endpoint| !strangers.contains(endpoint))?;
         let followed = old_journals::journals(&context.spool, now()).into_iter().next();
         let cluster =
@@ -103,6 +113,7 @@ pub(super) struct CaptureContext {
     cluster: Arc<Client>,
     /// The endpoints' status responses at startup.
     statuses: Arc<[Candidate]>,
+    credential_files: Vec<PathBuf>,
     pub spool: PathBuf,
     pub journal_max: u64,
     pub settings: CaptureSettings,
@@ -182,6 +193,7 @@ impl CaptureContext {
         for (number, reach) in openers.iter().enumerate() {
             let writing = WriterThread {
                 index: number,
+                credential_files: FileWatch::new(self.credential_files.clone()),
                 cluster: current.clone(),
                 prior_timelines: Arc::clone(&histories),
                 writer,

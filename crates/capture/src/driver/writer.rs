@@ -18,6 +18,7 @@ use rekindle_archive::{
 use rekindle_etcd::ClusterId;
 use rekindle_os::backoff::Backoff;
 use rekindle_os::priority::lower_priority;
+use rekindle_os::reload::FileWatch;
 use std::fs::File;
 use std::io;
 use std::ops::ControlFlow;
@@ -59,6 +60,8 @@ pub(super) enum WriterCommand {
 /// Context of one archive's writer thread.
 pub(super) struct WriterThread {
     pub index: usize,
+    /// The files from which the open archive has its storage credentials and signing key.
+    pub credential_files: FileWatch,
     pub cluster: SharedClusterId,
     pub prior_timelines: PriorTimelines,
     pub writer: WriterId,
@@ -142,6 +145,7 @@ impl WriterThread {
     ) -> Result<(Archive, Option<Box<LogWriter>>), Shutdown> {
         let (archive, mut failures) = (self.index, FailureStreak::new());
         loop {
+            self.credential_files.take_change();
             let reached = opener.lock()();
             let opened = reached.and_then(|is| {
                 match self.try_open(&is, commands, claim) {
@@ -321,7 +325,7 @@ impl WriterThread {
             match commands.recv_timeout(self.settings.takeover_timeout()) {
                 Ok(command) => return Ok(command),
                 Err(RecvTimeoutError::Disconnected) => return Err(LoopExit::Shutdown),
-                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Timeout) => self.check_credentials()?,
             }
             match writer.map_or(Ok(()), LogWriter::check_claim) {
                 Ok(()) if std::mem::take(&mut has_failed) => self.report_recovery(failures),
@@ -336,6 +340,14 @@ impl WriterThread {
                 }
             }
         }
+    }
+
+    /// Ends the write loop if the archive must be reopened with changed credentials.
+    fn check_credentials(&self) -> Result<(), LoopExit> {
+        if self.credential_files.take_change() {
+            return Err(LoopExit::Reopen { overtaken: false });
+        }
+        Ok(())
     }
 
     fn on_superseded(&self, host: String) -> LoopExit {
@@ -467,6 +479,7 @@ impl WriterThread {
         failures: &mut FailureStreak,
     ) -> Result<WrittenSegment, LoopExit> {
         loop {
+            self.check_credentials()?;
             let mut append = || writer.append(cut, (self.now)());
             // After repeated failures, stop writing liveness markers so that a standby can take
             // over.
@@ -638,6 +651,7 @@ mod tests {
         WriterThread {
             prior_timelines: PriorTimelines::default(),
             index: 0,
+            credential_files: FileWatch::new([]),
             cluster: SharedClusterId::new(ClusterId(1)),
             writer: ObjectId([2; 16]),
             host: "here".to_owned(),

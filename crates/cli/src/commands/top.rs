@@ -141,7 +141,8 @@ fn highlight(line: &str) -> String {
 struct AgentClient {
     client: Client,
     url: String,
-    token: Option<String>,
+    /// Read for each request, because the token may be replaced.
+    token_file: Option<PathBuf>,
 }
 
 impl AgentClient {
@@ -151,10 +152,7 @@ impl AgentClient {
             (None, Some(path)) => configured_url(path)?,
             (None, None) => DEFAULT_URL.to_owned(),
         };
-        let token = match &args.token_file {
-            Some(path) => Some(read_token(path)?),
-            None => std::env::var(TOKEN_VARIABLE).ok(),
-        };
+        args.token_file.as_deref().map(read_token).transpose()?;
         // This fails only if the same provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut client = Client::builder().timeout(REQUEST_TIMEOUT);
@@ -170,8 +168,8 @@ impl AgentClient {
         let client = client.map_err(|error| {
             Failure::new(Code::Failed, format!("cannot initialize TLS: {error}"))
         })?;
-        let token = token.map(|token| token.trim().to_owned());
-        Ok(Self { client, url: url.trim_end_matches('/').to_owned(), token })
+        let token_file = args.token_file.clone();
+        Ok(Self { client, url: url.trim_end_matches('/').to_owned(), token_file })
     }
 
     async fn fetch_clusters(&self) -> Result<Vec<ClusterSummary>, Failure> {
@@ -190,8 +188,9 @@ impl AgentClient {
             )
         };
         let mut request = self.client.get(format!("{}/api/v1/clusters", self.url));
-        if let Some(token) = &self.token {
-            request = request.bearer_auth(token);
+        let token = self.token_file.as_deref().map(read_token).transpose()?;
+        if let Some(token) = token.or_else(|| std::env::var(TOKEN_VARIABLE).ok()) {
+            request = request.bearer_auth(token.trim());
         }
         let answer = request.send().await.map_err(unreachable)?;
         let status = answer.status();

@@ -43,6 +43,7 @@ impl Scene {
         let spool = place.path().join("spool");
         std::fs::create_dir(&spool).unwrap();
         let capture = Capture {
+            credential_files: Vec::new(),
             cluster: Arc::new(Client::new(Config::new([proxy.url()])).unwrap()),
             archives: vec![Box::new(move || Ok(Archive::open(store.clone()).unwrap()))],
             spool,

@@ -1,7 +1,6 @@
 //! TLS as etcdctl's flags describe it: which files, whom to trust, whom to present.
 //!
-//! The files are read again for each new connection, so certificates that were renewed on disk are
-//! used from the next connection on, as etcd's own client does (`client/pkg/transport`).
+//! Files that change on disk are used from the next call on, over a new connection.
 
 mod algorithms;
 mod certificate;
@@ -15,6 +14,7 @@ mod verify;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use rekindle_os::reload::Reloading;
 use rustls::ClientConfig;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -51,6 +51,31 @@ pub(crate) struct Tls {
     ca_file: Option<PathBuf>,
     /// The client certificate and its file.
     identity: Option<(PathBuf, CertificateDer<'static>)>,
+}
+
+/// The latest usable contents of [`TlsFiles`]. Clones share them.
+#[derive(Clone)]
+pub(crate) struct TlsSource {
+    files: TlsFiles,
+    loaded: Arc<Reloading<Arc<Tls>>>,
+}
+
+impl TlsSource {
+    pub(crate) fn new(files: TlsFiles) -> Self {
+        let paths = [&files.ca_cert, &files.cert, &files.key].into_iter().flatten().cloned();
+        Self { loaded: Arc::new(Reloading::new(paths)), files }
+    }
+
+    /// Returns the same `Arc` until the files change. Blocks while it reads them.
+    pub(crate) fn current(&self) -> Result<Arc<Tls>, Error> {
+        self.loaded.get(|| self.files.load().map(Arc::new))
+    }
+}
+
+impl std::fmt::Debug for TlsSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.files.fmt(f)
+    }
 }
 
 impl TlsFiles {

@@ -101,8 +101,9 @@ impl Cluster {
         let password = self.password.as_ref().map(|secret| secret.reveal(env)).transpose();
         let password = password
             .map_err(|fault| format!("cannot get the password of etcd user {user}: {fault}"))?;
+        let file = self.password.as_ref().and_then(Secret::file).map(PathBuf::from);
         Credentials::from_flags(user, password.as_deref())
-            .map(Some)
+            .map(|credentials| Some(credentials.with_password_file(file)))
             .map_err(|error| error.to_string())
     }
 

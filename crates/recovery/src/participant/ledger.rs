@@ -13,11 +13,13 @@ use rekindle_ops::storage_check::ensure_can_coordinate;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 const LEDGER_PREFIX: &str = "recovery/unattended";
 /// Size limit of an object in the shared recovery ledger, in bytes.
 const OBJECT_BYTES_MAX: u64 = 1 << 20;
 
+#[derive(Clone)]
 pub(super) struct Ledger {
     pub store: Store,
     prefix: String,
@@ -49,6 +51,19 @@ impl Ledger {
         }
         let store = open_configured(archive)?.store().clone();
         Ok(Self::new(store, &cluster.name, key, roster))
+    }
+
+    /// The files that [`Self::open`] reads.
+    pub(super) fn credential_files(cluster: &Cluster, settings: &Unattended) -> Vec<PathBuf> {
+        let archives = cluster.archives.iter().filter(|archive| archive.name == settings.archive);
+        let files = archives.flat_map(|archive| archive.store.files());
+        files.chain([settings.signing_key.clone()]).collect()
+    }
+
+    /// Continues with the storage credentials and the signing key of a newly opened ledger.
+    pub(super) fn adopt_credentials(&mut self, opened: Self) {
+        self.store = opened.store;
+        self.key = opened.key;
     }
 
     fn new(store: Store, cluster: &str, key: SigningKey, roster: BTreeMap<String, Signer>) -> Self {

@@ -48,6 +48,7 @@ use rekindle_ops::calls::CallRunner;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::ConnectOptions;
+use rekindle_os::reload::Reloading;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::pause::Pause;
 use rekindle_protocol::unattended::Phase;
@@ -99,6 +100,13 @@ fn ensure_can_decrypt(cluster: &Cluster) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Opens the ledger for the member `own`, whose signing key this host must have.
+fn open_ledger(cluster: &Cluster, settings: &Unattended, own: &str) -> Result<Ledger, Failure> {
+    let ledger = Ledger::open(cluster, settings)?;
+    ledger.check_key(own)?;
+    Ok(ledger)
+}
+
 fn local_member(context: &Context, connect: &ConnectOptions) -> Result<LocalMember, Failure> {
     MemberOptions::default().resolve(context, connect, "auto-recovery")
 }
@@ -118,6 +126,8 @@ struct Participant<'a> {
     settings: &'a Unattended,
     local: LocalMember,
     ledger: Ledger,
+    /// The ledger as the present credential files open it.
+    opened_ledger: Reloading<Ledger>,
     durable: DurableState,
     client: Client,
     calls: CallRunner,
@@ -137,8 +147,8 @@ impl<'a> Participant<'a> {
         let (cluster, settings) = auto_recovery(context).ok_or_else(not_configured)?;
         let process_lock = local_state::lock_process(context)?;
         let local = local_member(context, options)?;
-        let ledger = Ledger::open(cluster, settings)?;
-        ledger.check_key(&local.name)?;
+        let opened_ledger = Reloading::new(Ledger::credential_files(cluster, settings));
+        let ledger = opened_ledger.get(|| open_ledger(cluster, settings, &local.name))?;
         ledger.probe()?;
         ensure_can_decrypt(cluster)?;
         Ok(Self {
@@ -147,6 +157,7 @@ impl<'a> Participant<'a> {
             settings,
             local,
             ledger,
+            opened_ledger,
             durable: DurableState::load(context)?,
             client: connect(context, options)?.client,
             calls: context.calls()?,
@@ -188,6 +199,8 @@ impl<'a> Participant<'a> {
                 continue;
             }
             last_read = Some(Instant::now());
+            let open = || open_ledger(self.cluster, self.settings, &self.local.name);
+            self.ledger.adopt_credentials(self.opened_ledger.get(open)?);
             let has_executed = self.tick(is_stuck || is_emptied).unwrap_or_else(|failure| {
                 self.status.publish_failure(&failure, is_idle);
                 false

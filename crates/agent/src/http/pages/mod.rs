@@ -200,12 +200,13 @@ fn next(request: &ApiRequest) -> &str {
 
 pub(super) fn start_session(server: &Server, request: &ApiRequest) -> Result<Reply, Reply> {
     let now = Instant::now();
-    let who = server.rules().user_for_token(request.field("token").unwrap_or_default());
+    let token = request.field("token").unwrap_or_default();
+    let who = server.rules().user_for_token(token);
     let Some(name) = who.and_then(|who| who.name) else {
         server.log_bad_token(request.peer_ip, now);
         return Ok(Reply::html(sign_in(next(request), true)).with_status(401));
     };
-    let secret = server.sessions.lock().start(&name, now).ok_or_else(Reply::internal_error)?;
+    let secret = server.sessions.lock().start(token, now).ok_or_else(Reply::internal_error)?;
     let text = format!("user {name} at {} signed in", request.peer_ip);
     server.log(crate::log::Level::Info, None, text);
     Ok(Reply::redirect(next(request))

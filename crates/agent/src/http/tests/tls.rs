@@ -66,3 +66,29 @@ fn client_certificate_authenticates_named_user() {
     let token = "Authorization: Bearer view-0123456789abcdef\r\n";
     assert_eq!(ask(None, token).as_deref(), Some("200"));
 }
+
+#[test]
+fn changed_certificates_and_tokens_are_used_without_a_reload() {
+    let (old_ca, new_ca) = (Ca::new("old"), Ca::new("new"));
+    let own = old_ca.issue("server", &Leaf::server());
+    let renewed = new_ca.issue("server", &Leaf::server());
+    let token_file = own.cert.with_file_name("token");
+    std::fs::write(&token_file, "first-0123456789abcdef").unwrap();
+    let access = format!("access: [{{name: ops, token: 'file:{}'}}]", token_file.display());
+    let tls = ServerTls { cert: own.cert.clone(), key: own.key.clone(), client_ca: None };
+    let served = serve_with_tls(&access, None, Some(tls));
+    let ask = |ca: &Ca, token: &str| {
+        let header = format!("Authorization: Bearer {token}-0123456789abcdef\r\n");
+        status(served.address, client(&ca.path(), None), &header)
+    };
+    assert_eq!(ask(&old_ca, "first").as_deref(), Some("200"));
+
+    std::fs::copy(&renewed.cert, &own.cert).unwrap();
+    assert_eq!(ask(&old_ca, "first").as_deref(), Some("200"), "the key has not arrived yet");
+    std::fs::copy(&renewed.key, &own.key).unwrap();
+    assert_eq!(ask(&new_ca, "first").as_deref(), Some("200"));
+
+    std::fs::write(&token_file, "other-0123456789abcdef").unwrap();
+    assert_eq!(ask(&new_ca, "first").as_deref(), Some("401"));
+    assert_eq!(ask(&new_ca, "other").as_deref(), Some("200"));
+}

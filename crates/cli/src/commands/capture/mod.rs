@@ -7,7 +7,7 @@ use crate::args::{self, ConnectArgs, OutputArgs, SpoolArgs, StoreArgs};
 use crate::output::Format;
 use clap::Args as ClapArgs;
 use output::CaptureReporter;
-use rekindle_capture::{ArchiveOpener, Capture, CaptureSettings, CaptureSignals};
+use rekindle_capture::{Capture, CaptureSettings, CaptureSignals};
 use rekindle_config::{parse_bytes, parse_duration};
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery;
@@ -97,7 +97,9 @@ pub(crate) fn run(context: &Context, args: &CaptureArgs) -> Result<(), Failure> 
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     let settings = build_settings(args)?;
     let spool = Spool::new(context, args.spool.directory(), "capture")?;
-    let (locations, archives) = open_archives(context, args, &spool)?;
+    let (locations, connector) = archive_connector(context, args, &spool)?;
+    let credential_files = connector.credential_files();
+    let archives = connector.openers(&locations)?;
     let stop = context.stop_flag()?;
     let cluster = connect(context, &(&args.connect).into())?.client;
     let cluster = CallRunner::new(Arc::clone(&stop))?.wait(async {
@@ -112,6 +114,7 @@ pub(crate) fn run(context: &Context, args: &CaptureArgs) -> Result<(), Failure> 
     let capture = Capture {
         cluster: Arc::new(cluster),
         archives,
+        credential_files,
         spool: spool.directory().to_owned(),
         journal_max: args.journal.get(),
         settings,
@@ -147,12 +150,12 @@ pub(crate) fn run(context: &Context, args: &CaptureArgs) -> Result<(), Failure> 
     ))
 }
 
-/// Starts to open the archives. Returns their locations, and an opener for each.
-fn open_archives(
+/// Returns the locations of the archives, and the settings that open them.
+fn archive_connector(
     context: &Context,
     args: &CaptureArgs,
     spool: &Spool,
-) -> Result<(Vec<String>, Vec<ArchiveOpener>), Failure> {
+) -> Result<(Vec<String>, ArchiveConnector), Failure> {
     let storage = StorageOptions::from(&args.store);
     let locations = capture::resolve_locations(&args.archives, &storage)?;
     if let Some(location) =
@@ -176,8 +179,7 @@ fn open_archives(
         spool: spool.directory().to_owned(),
         opened: OpenedArchives::default(),
     };
-    let openers = connector.openers(&locations)?;
-    Ok((locations, openers))
+    Ok((locations, connector))
 }
 
 /// Whether `location` is a local archive that contains `directory`.
