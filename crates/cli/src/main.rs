@@ -112,8 +112,9 @@ fn run(args: Args) -> Result<(), Failure> {
         rekindle_os::panics::on_uncaught(exit_after_panic);
     }
     let (config, cluster) = (config.as_deref(), config_cluster.as_deref());
-    let context =
-        Context::new(Arc::new(Terminal)).with_access_flags(command_line::add_access_flags);
+    let context = Context::new(Arc::new(Terminal))
+        .with_access_flags(command_line::add_access_flags)
+        .with_host_configs(command_line::host_configs().into_iter().map(Into::into));
     if let Some(note) = config_note {
         context.info(note);
     }

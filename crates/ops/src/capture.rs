@@ -3,8 +3,8 @@
 
 use crate::access::archive::open_archive_at;
 use crate::access::cluster::env_var;
+use crate::access::host_pins::HostPins;
 use crate::access::key_files::with_signing_key;
-use crate::access::key_pin::KeyPin;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{StorageOptions, WriteKeyOptions};
@@ -168,7 +168,7 @@ impl ArchiveConnector {
     fn open(&self, location: &str, earlier: Option<Receiver<()>>) -> Result<Archive, Failure> {
         let archive = match open_archive_at(&self.context, location, &self.store) {
             Err(failure) if failure.code == Code::NotFound => {
-                KeyPin::ensure_not_pinned(&self.spool, location)?;
+                HostPins::ensure_none(&self.context, &self.spool, location)?;
                 return Err(failure);
             }
             opened => opened?,
@@ -177,10 +177,9 @@ impl ArchiveConnector {
         // finished.
         let _ = earlier.map(|earlier| earlier.recv_timeout(STARTUP_TIMEOUT));
         self.opened.register(archive.id(), location)?;
-        let expected =
-            self.context.fingerprint(self.fingerprints.get(location).copied(), archive.store());
-        let pin = KeyPin::check(&self.spool, &archive, expected)?;
-        let keys = WriteKeyOptions { signing_key: self.signing_key.clone(), fingerprint: expected };
+        let fingerprint = self.fingerprints.get(location).copied();
+        let pin = HostPins::check(&self.context, &self.spool, &archive, fingerprint)?;
+        let keys = WriteKeyOptions { signing_key: self.signing_key.clone(), fingerprint };
         let archive = with_signing_key(&self.context, archive, &keys)?;
         pin.save(&self.context)?;
         Ok(archive)

@@ -23,6 +23,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub struct Context {
     ui: Arc<dyn Ui>,
     selection: Option<Arc<Selection>>,
+    /// The files in which this host's agent may have its configuration.
+    host_configs: Arc<[PathBuf]>,
     /// Completes a suggested command; see [`Context::suggest`].
     add_access_flags: fn(ShellCommand) -> ShellCommand,
     /// Locations of the archives that were opened with this context or its clones.
@@ -63,9 +65,25 @@ impl fmt::Debug for Context {
 impl Context {
     /// A context without a configuration.
     pub fn new(ui: Arc<dyn Ui>) -> Self {
-        let (selection, archives, stores, sources, warnings) = Default::default();
+        let (selection, host_configs, archives, stores, sources, warnings) = Default::default();
         let add_access_flags = |command| command;
-        Self { ui, selection, add_access_flags, archives, stores, sources, warnings }
+        Self { ui, selection, host_configs, add_access_flags, archives, stores, sources, warnings }
+    }
+
+    /// Sets the files in which this host's agent may have its configuration, in order of precedence.
+    #[must_use]
+    pub fn with_host_configs(self, paths: impl IntoIterator<Item = PathBuf>) -> Self {
+        Self { host_configs: paths.into_iter().collect(), ..self }
+    }
+
+    /// See [`Context::with_host_configs`].
+    pub(crate) fn host_configs(&self) -> &[PathBuf] {
+        &self.host_configs
+    }
+
+    /// The configuration given with `--config`, and its path.
+    pub(crate) fn config(&self) -> Option<(&Path, &Config)> {
+        self.selection.as_deref().map(|selection| (selection.path.as_path(), &selection.config))
     }
 
     /// Sets the function with which [`Context::suggest`] completes a command.

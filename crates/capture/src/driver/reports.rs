@@ -241,6 +241,10 @@ impl Driver {
                 let _ = destination.commands.send(WriterCommand::StandBy);
                 emit(CaptureEvent::StandingBy { archive, host });
             }
+            Err(rekindle_archive::Error::KeysChanged { .. }) => {
+                // The base backup is retried with the new keys. If they are refused, the writer reports that.
+                let _ = destination.commands.send(WriterCommand::Reopen);
+            }
             Err(error) => emit(CaptureEvent::BaseFailed { archive, error }),
         }
         Ok(Some(Event::Base { archive, revision: base, is_new_timeline: moved }))

@@ -48,11 +48,15 @@ const ETCDCTL_VARIABLES: [&str; 4] = ["ENDPOINTS", "CACERT", "CERT", "USER"];
 /// Other variables that a configuration would override.
 const VARIABLES: [&str; 2] = [LOCAL_ETCD_VAR, "REKINDLE_IDENTITY"];
 
-/// Calls [`insert_from`] with this host's files. Unit tests must not depend on those.
-pub(super) fn insert(invocation: &mut Invocation) -> Option<String> {
+/// The files in which this host's agent may have its configuration. Unit tests must not depend on those.
+pub(crate) fn host_configs() -> Vec<&'static str> {
     let paths = [Some(DEFAULT_CONFIG_PATH), operator_config()];
-    let paths: Vec<_> = paths.into_iter().flatten().filter(|_| !cfg!(test)).collect();
-    insert_from(invocation, &paths, &env_var)
+    paths.into_iter().flatten().filter(|_| !cfg!(test)).collect()
+}
+
+/// Calls [`insert_from`] with this host's files.
+pub(super) fn insert(invocation: &mut Invocation) -> Option<String> {
+    insert_from(invocation, &host_configs(), &env_var)
 }
 
 /// Adds `--config` and `--config-cluster` for the first of `paths` that has a suitable cluster.

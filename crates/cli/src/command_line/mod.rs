@@ -12,6 +12,7 @@ mod tokens;
 
 use crate::commands::Args;
 use clap::{Command, CommandFactory, FromArgMatches};
+pub(crate) use default_config::host_configs;
 use rekindle_ops::error::Failure;
 use rekindle_os::command::ShellCommand;
 use std::ffi::OsString;

@@ -109,7 +109,7 @@ impl KeyPin {
     }
 
     /// The path of the pin file that records an archive at `location`, if there is one.
-    fn find_file(directory: &Path, location: &str) -> Result<Option<PathBuf>, Failure> {
+    pub(super) fn find_file(directory: &Path, location: &str) -> Result<Option<PathBuf>, Failure> {
         // An invalid location is reported later, by the code that opens it.
         let Ok(location) = Location::parse(location) else { return Ok(None) };
         let location = canonicalize_location(&location.to_string());

@@ -5,8 +5,8 @@ use super::collect::{CollectedFiles, collect_except};
 use super::defaults::{DefaultFiles, default_files};
 use super::local_hostname;
 use crate::access::archive::open_archive;
+use crate::access::host_pins::HostPins;
 use crate::access::key_files::with_signing_key;
-use crate::access::key_pin::KeyPin;
 use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
@@ -51,8 +51,7 @@ pub fn save(context: &Context, options: &SaveFilesOptions) -> Result<Outcome, Fa
     set_private_umask();
     let spool = Spool::new(context, options.spool.as_deref(), "files")?;
     let archive = open_archive(context, &options.archive, &options.store)?;
-    let expected = context.fingerprint(options.keys.fingerprint, archive.store());
-    let pin = KeyPin::check(spool.directory(), &archive, expected)?;
+    let pin = HostPins::check(context, spool.directory(), &archive, options.keys.fingerprint)?;
     let archive = with_signing_key(context, archive, &options.keys)?;
     let DefaultFiles { paths: requested, excluded, required } = match &options.paths[..] {
         [] => default_files(context),

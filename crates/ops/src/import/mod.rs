@@ -3,6 +3,7 @@
 mod snapshots;
 
 use crate::access::archive::open_archive_at;
+use crate::access::host_pins::HostPins;
 use crate::access::key_files::with_signing_key;
 use crate::access::spool::Spool;
 use crate::context::Context;
@@ -101,6 +102,7 @@ fn open_destination(
     )?;
     let spool =
         Spool::new(context, options.spool.as_deref(), &format!("import-{}.db", archive.id()))?;
+    HostPins::check(context, spool.directory(), &archive, options.keys.fingerprint)?;
     Ok((archive, spool))
 }
 

@@ -12,6 +12,7 @@ pub(crate) use etcd::check_etcd;
 pub use host::is_agent_running;
 pub use storage::validate_destination;
 
+use crate::access::agent::AgentWriter;
 use crate::access::cluster;
 use crate::context::Context;
 use crate::error::Failure;
@@ -94,7 +95,7 @@ pub fn run(
     };
     let of_host = start_host_checks(config, path);
     let of_clusters: Vec<_> =
-        config.clusters.iter().map(|it| start_cluster_checks(context, config, it)).collect();
+        config.clusters.iter().map(|it| start_cluster_checks(context, path, config, it)).collect();
 
     let mut all = finish(of_host);
     let mut text = format!("Configuration {} is valid.\n\nThis host\n", path.display());
@@ -146,6 +147,7 @@ fn start_host_checks(config: &Config, path: &Path) -> Vec<RunningCheck> {
 
 fn start_cluster_checks(
     context: &Context,
+    path: &Path,
     config: &Config,
     cluster: &Cluster,
 ) -> Vec<RunningCheck> {
@@ -157,11 +159,12 @@ fn start_cluster_checks(
     };
     let mut checks = vec![RunningCheck::start("etcd".to_owned(), etcd)];
     for archive in cluster.archives.iter().cloned() {
-        let (subject, spool) = (format!("archive {}", archive.name), config.spool_dir_of(cluster));
+        let subject = format!("archive {}", archive.name);
+        let writer = AgentWriter::new(path, config, cluster, &archive);
         let context = context.clone();
         let ledger = cluster.unattended.as_ref().map(|settings| settings.archive.clone());
         checks.push(RunningCheck::start(subject, move || {
-            storage::check_archive(&context, &archive, &spool, ledger.as_deref())
+            storage::check_archive(&context, &archive, &writer, ledger.as_deref())
         }));
     }
     for job in &cluster.snapshots {

@@ -1,7 +1,9 @@
 //! Checks that archives, snapshot destinations and directories accept writes, and that an archive's keys work.
 
 use super::CheckSuccess;
+use crate::access::agent::AgentWriter;
 use crate::access::archive::open_configured;
+use crate::access::host_pins::with_agent_remedy;
 use crate::access::key_files::{load_identities, with_signing_key};
 use crate::access::key_pin::KeyPin;
 use crate::access::store;
@@ -84,12 +86,12 @@ pub(super) fn fixed_prefix(destination: &str) -> &str {
     }
 }
 
-/// Checks an archive's keys and write access. `spool` holds the fingerprints that this host has pinned.
+/// Checks an archive's keys and write access. `writer` has the fingerprints that this host has pinned.
 /// `ledger` names the archive that coordinates automatic recovery.
 pub(super) fn check_archive(
     context: &Context,
     settings: &rekindle_config::Archive,
-    spool: &Path,
+    writer: &AgentWriter,
     ledger: Option<&str>,
 ) -> Result<CheckSuccess, Failure> {
     let archive = open_configured(settings)?;
@@ -100,7 +102,8 @@ pub(super) fn check_archive(
     if !conflicts.is_empty() {
         return Ok(CheckSuccess { conflicts, ..CheckSuccess::default() });
     }
-    KeyPin::check(spool, &archive, settings.fingerprint)?;
+    KeyPin::check(&writer.spool, &archive, settings.fingerprint)
+        .map_err(|failure| with_agent_remedy(failure, &archive, writer))?;
     let keys =
         WriteKeyOptions { signing_key: settings.signing_key.clone(), ..WriteKeyOptions::default() };
     let archive = with_signing_key(context, archive, &keys)?;

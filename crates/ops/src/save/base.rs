@@ -2,8 +2,8 @@
 
 use super::report::SavedSnapshot;
 use super::{CheckedSnapshot, SaveOptions, member_failure};
+use crate::access::host_pins::HostPins;
 use crate::access::key_files::{unlock, with_signing_key};
-use crate::access::key_pin::KeyPin;
 use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
@@ -32,7 +32,7 @@ pub(super) struct ArchiveTarget {
     archive: Archive,
     /// The same archive, opened with a private key if this host is configured with one.
     reader: Archive,
-    pin: KeyPin,
+    pin: HostPins,
     /// Whether to write all key versions again instead of sharing stored ones.
     is_full: bool,
     /// The ranges of the change log, read before the first request to the cluster.
@@ -50,8 +50,7 @@ impl ArchiveTarget {
         // The file name is per archive, so a second concurrent save on this host is refused.
         let spool = Spool::new(context, options.spool.as_deref(), &format!("{}.db", archive.id()))?;
         // The keys are checked before the first request to the cluster.
-        let expected = context.fingerprint(options.keys.fingerprint, archive.store());
-        let pin = KeyPin::check(spool.directory(), &archive, expected)?;
+        let pin = HostPins::check(context, spool.directory(), &archive, options.keys.fingerprint)?;
         let archive = with_signing_key(context, archive, &options.keys)?;
         let initial_log_ranges = archive.log_ranges()?;
         // Saving must work without a private key, and with one that no longer fits.

@@ -15,7 +15,7 @@ mod tests;
 use crate::access::archive::try_open_archive;
 use crate::access::cluster::{connect, explain};
 use crate::access::discovery::single_cluster_client;
-use crate::access::key_pin::KeyPin;
+use crate::access::host_pins::HostPins;
 use crate::access::spool::Spool;
 use crate::access::topology::warn_of_v2_keys;
 use crate::calls::CallRunner;
@@ -192,7 +192,7 @@ impl SaveTarget {
             crate::old_versions::ensure_no_deleted_archive(context, &store)?;
         }
         let spool = Spool::new(context, options.spool.as_deref(), "any")?;
-        KeyPin::ensure_not_pinned(spool.directory(), &text)?;
+        HostPins::ensure_none(context, spool.directory(), &text)?;
         refuse_archive_keys(&text, &options.keys)?;
         let spool = (!recipients.is_empty())
             .then(|| object::spool_for(context, &pattern, options))

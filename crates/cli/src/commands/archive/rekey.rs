@@ -6,21 +6,22 @@ use crate::args::{OutputArgs, StoreArgs};
 use crate::output::{Format, print_report};
 use clap::Args as ClapArgs;
 use rekindle_archive::{Archive, Recipient, RekeyPlan, RekeyRequest, Signer};
+use rekindle_ops::access::agent::AgentWriter;
 use rekindle_ops::access::archive::open_archive;
+use rekindle_ops::access::host_pins::{HostPins, confirmation_advice};
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::report::Output;
 use rekindle_ops::text;
 use rekindle_ops::time::now;
-use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::set_private_umask;
 
 /// Add or remove recipients and signers.
 ///
 /// A new recipient can decrypt the whole archive, including older backups. A removed recipient can
-/// still decrypt older backups. After a removal, new backups use a new key pair, and each host that
-/// writes to the archive needs the new fingerprint once.
+/// still decrypt older backups. After a removal, new backups use a new key pair. The agent on this host
+/// accepts it at once. Each other host that writes to the archive needs the new fingerprint once.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RekeyArgs {
     /// Archive directory or URL.
@@ -81,7 +82,19 @@ pub(super) fn run(context: &Context, args: &RekeyArgs) -> Result<(), Failure> {
     }
     set_private_umask();
     let rekeyed = archive.rekey(&plan, now())?;
-    print_report(&keys_output(&rekeyed, result_text(&rekeyed, &plan)), format)
+    let next = plan.new_generation.map(|_| {
+        // The keys have changed, so the result must be printed in any case.
+        let has_followed =
+            HostPins::follow_rekey(context, &archive, &rekeyed).unwrap_or_else(|failure| {
+                context.warn(format!(
+                    "cannot confirm the new keys for this host's agent: {}",
+                    failure.message
+                ));
+                false
+            });
+        next_steps(context, &rekeyed, has_followed)
+    });
+    print_report(&keys_output(&rekeyed, result_text(&rekeyed, &plan, next)), format)
 }
 
 /// The result of creating an archive or changing its keys.
@@ -141,9 +154,9 @@ fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {
     if plan.new_generation.is_some() {
         rows.push((
             "hosts",
-            "Each host will refuse to save to this archive until you confirm the new fingerprint \
-             once with\nrekindle save --fingerprint. A running capture will stop writing to the \
-             archive and buffer\nchanges in its journal: restart it with --fingerprint"
+            "Other hosts will refuse to save to this archive until you confirm the new fingerprint \
+             once with\nrekindle save --fingerprint. Until then, continuous backup buffers changes \
+             in its journal"
                 .to_owned(),
         ));
     }
@@ -154,7 +167,23 @@ fn join_lines<T: ToString>(list: &[T]) -> String {
     list.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-fn result_text(archive: &Archive, plan: &RekeyPlan) -> String {
+/// Explains how the hosts accept the new keys. `has_followed` means that this host's agent already does.
+fn next_steps(context: &Context, archive: &Archive, has_followed: bool) -> String {
+    let writers = AgentWriter::find(context, archive.store().location());
+    let hosts = if has_followed {
+        "The agent on this host accepts the new keys.\nOn each other host"
+    } else {
+        "On each host"
+    };
+    let advice = confirmation_advice(archive, writers.first());
+    let mut text = format!("{hosts} that writes to the archive, {advice}\n");
+    if writers.is_empty() {
+        text += "If the host runs an agent, add --config with the agent's configuration file.\n";
+    }
+    text + "Continuous backup then resumes. Restart only a capture that was started with --fingerprint."
+}
+
+fn result_text(archive: &Archive, plan: &RekeyPlan, next: Option<String>) -> String {
     let place = archive.store().location();
     let fingerprint = archive.fingerprint();
     let mut rows = vec![
@@ -162,17 +191,6 @@ fn result_text(archive: &Archive, plan: &RekeyPlan) -> String {
         ("protection", protection_text(archive, &plan.recipients)),
         ("fingerprint", fingerprint.to_string()),
     ];
-    if plan.new_generation.is_some() {
-        let save =
-            ShellCommand::rekindle("save").location(place).flag("--fingerprint", fingerprint);
-        rows.push((
-            "next",
-            format!(
-                "on each host, run: {save}; \
-                     restart each running capture with the same --fingerprint, because it has \
-                     stopped writing to the archive"
-            ),
-        ));
-    }
+    rows.extend(next.map(|next| ("next", next)));
     text::key_value_lines(&rows)
 }

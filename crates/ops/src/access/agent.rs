@@ -1,0 +1,96 @@
+//! Finds the agent on this host, so that commands share its key pins and advice keeps its access to files.
+
+use crate::configured;
+use crate::context::Context;
+use rekindle_config::{Archive, Cluster, Config};
+use rekindle_os::command::ShellCommand;
+use rekindle_protocol::diagnostics::ORIGINAL_CONFIG_VARIABLE;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// The user and the group of the systemd service.
+const SERVICE_ACCOUNT: &str = "rekindle";
+
+/// A cluster that this host's agent backs up to a certain archive.
+#[derive(Debug)]
+pub struct AgentWriter {
+    /// The agent's configuration file.
+    pub config: PathBuf,
+    /// The cluster's name, if the configuration has several clusters.
+    cluster: Option<String>,
+    /// The cluster's spool, which holds its key pins.
+    pub(crate) spool: PathBuf,
+    /// Whether the configuration sets the archive's fingerprint, which overrides the pin.
+    pub has_fingerprint: bool,
+}
+
+impl AgentWriter {
+    /// The writers of the archive at `location`: from `--config` if that lists the archive, and otherwise from this
+    /// host's default configuration.
+    pub fn find(context: &Context, location: &str) -> Vec<Self> {
+        let given = context.config().map(|(path, config)| {
+            // A job gets the agent's private copy of the file.
+            let original = std::env::var_os(ORIGINAL_CONFIG_VARIABLE).map(PathBuf::from);
+            Self::in_config(original.as_deref().unwrap_or(path), config, location)
+        });
+        let read =
+            |path: &PathBuf| Some(Self::in_config(path, &configured::read(path).ok()?, location));
+        let mut found = given.into_iter().chain(context.host_configs().iter().filter_map(read));
+        found.find(|writers| !writers.is_empty()).unwrap_or_default()
+    }
+
+    /// The writers of the archive at `location` in the configuration at `path`.
+    pub(crate) fn in_config(path: &Path, config: &Config, location: &str) -> Vec<Self> {
+        let writer =
+            |cluster: &Cluster| Some(Self::new(path, config, cluster, cluster.archive(location)?));
+        config.clusters.iter().filter_map(writer).collect()
+    }
+
+    /// The writer of one of a cluster's archives, in the configuration at `path`.
+    pub(crate) fn new(path: &Path, config: &Config, cluster: &Cluster, archive: &Archive) -> Self {
+        Self {
+            config: std::path::absolute(path).unwrap_or_else(|_| path.to_owned()),
+            cluster: (config.clusters.len() > 1).then(|| cluster.name.clone()),
+            spool: config.spool_dir_of(cluster),
+            has_fingerprint: archive.fingerprint.is_some(),
+        }
+    }
+
+    /// Adds the flags that run a command with the agent's settings.
+    pub fn add_flags(&self, command: ShellCommand) -> ShellCommand {
+        command
+            .flag("--config", self.config.display())
+            .optional_flag("--config-cluster", self.cluster.as_ref())
+    }
+}
+
+/// Whether the agent started this process.
+pub(crate) fn is_agent_job() -> bool {
+    std::env::var_os(ORIGINAL_CONFIG_VARIABLE).is_some()
+}
+
+/// The account that an agent runs as, if it is not root.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AgentAccount {
+    pub uid: u32,
+    pub gid: u32,
+}
+
+impl AgentAccount {
+    /// The owner of the state directory. Until that directory is handed over, the account of the systemd service.
+    pub(crate) fn of(config: &Config) -> Option<Self> {
+        let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+        let mut users = users.lines().filter_map(|line| {
+            let mut fields = line.split(':');
+            let name = fields.next()?;
+            let uid = fields.nth(1)?.parse().ok()?;
+            Some((name, Self { uid, gid: fields.next()?.parse().ok()? }))
+        });
+        let Some(state) = config.state.metadata().ok().filter(|state| state.uid() != 0) else {
+            let is_root = rustix::process::geteuid().is_root();
+            return users.find(|(name, _)| is_root && *name == SERVICE_ACCOUNT).map(|user| user.1);
+        };
+        let listed = users.map(|user| user.1).find(|account| account.uid == state.uid());
+        Some(listed.unwrap_or(Self { uid: state.uid(), gid: state.gid() }))
+    }
+}

@@ -1,0 +1,117 @@
+//! Selects the key pins that apply to a command.
+//!
+//! A host trusts one set of keys for each archive. If its agent has pinned the archive, every command checks and updates
+//! the agent's pin, whichever spool the command stages its files in.
+
+use super::agent::AgentWriter;
+use super::key_pin::KeyPin;
+use crate::context::Context;
+use crate::error::Failure;
+use rekindle_archive::Archive;
+use rekindle_archive::format::Fingerprint;
+use rekindle_os::command::ShellCommand;
+use std::path::{Path, PathBuf};
+
+/// This host's pins of an archive whose keys have passed the check.
+#[derive(Debug)]
+pub struct HostPins(Vec<KeyPin>);
+
+impl HostPins {
+    /// Refuses an archive whose keys differ from `given` (the `--fingerprint` value), else from the configured
+    /// fingerprint, else from the pinned one. `spool` is the command's own.
+    pub fn check(
+        context: &Context,
+        spool: &Path,
+        archive: &Archive,
+        given: Option<Fingerprint>,
+    ) -> Result<Self, Failure> {
+        let expected = context.fingerprint(given, archive.store());
+        let writers = AgentWriter::find(context, archive.store().location());
+        let mut spools = pinning_spools(&writers, archive.store().location());
+        if given.is_none() && writers.iter().any(|writer| writer.spool == spool) {
+            spools.clear();
+        }
+        if spools.is_empty() || (given.is_some() && !spools.iter().any(|known| known == spool)) {
+            spools.push(spool.to_owned());
+        }
+        let pins = spools.iter().map(|spool| KeyPin::check(spool, archive, expected));
+        pins.collect::<Result<_, _>>().map(Self).map_err(|failure| match writers.first() {
+            Some(writer) if given.is_none() => with_agent_remedy(failure, archive, writer),
+            _ => failure,
+        })
+    }
+
+    /// Records the keys. Call this after a successful write.
+    pub fn save(&self, context: &Context) -> Result<(), Failure> {
+        self.0.iter().try_for_each(|pin| pin.save(context))
+    }
+
+    /// See [`KeyPin::ensure_not_pinned`].
+    pub(crate) fn ensure_none(
+        context: &Context,
+        spool: &Path,
+        location: &str,
+    ) -> Result<(), Failure> {
+        let mut spools = pinning_spools(&AgentWriter::find(context, location), location);
+        spools.push(spool.to_owned());
+        spools.iter().try_for_each(|spool| KeyPin::ensure_not_pinned(spool, location))
+    }
+
+    /// Makes this host's agent accept the keys that `archive rekey` has just created. A pin moves only if it matches the
+    /// keys that were replaced. Returns whether the agent needs nothing else.
+    pub fn follow_rekey(
+        context: &Context,
+        before: &Archive,
+        after: &Archive,
+    ) -> Result<bool, Failure> {
+        let location = after.store().location();
+        let writers = AgentWriter::find(context, location);
+        let spools = pinning_spools(&writers, location);
+        for spool in &spools {
+            KeyPin::check(spool, before, None)?;
+            KeyPin::check(spool, after, Some(after.fingerprint()))?.save(context)?;
+        }
+        Ok(!spools.is_empty() && !writers.iter().any(|writer| writer.has_fingerprint))
+    }
+}
+
+/// The writers' spools that have a pin for `location`, and that this user can read.
+fn pinning_spools(writers: &[AgentWriter], location: &str) -> Vec<PathBuf> {
+    let spools = writers.iter().map(|writer| writer.spool.clone());
+    spools
+        .filter(|spool| KeyPin::find_file(spool, location).is_ok_and(|pin| pin.is_some()))
+        .collect()
+}
+
+/// The action that makes a host accept the archive's present keys, as the end of a sentence. `writer` is its agent, if known.
+pub fn confirmation_advice(archive: &Archive, writer: Option<&AgentWriter>) -> String {
+    let fingerprint = archive.fingerprint();
+    let save = ShellCommand::rekindle("save")
+        .location(archive.store().location())
+        .flag("--fingerprint", fingerprint);
+    match writer {
+        Some(writer) if writer.has_fingerprint => format!(
+            "set the archive's fingerprint in {} to {fingerprint}, and reload the agent",
+            writer.config.display()
+        ),
+        Some(writer) => format!("run: {}", writer.add_flags(save)),
+        None => format!("run: {save}"),
+    }
+}
+
+/// Replaces the advice to add `--fingerprint`, a flag that neither `init` nor the agent has.
+pub(crate) fn with_agent_remedy(
+    failure: Failure,
+    archive: &Archive,
+    writer: &AgentWriter,
+) -> Failure {
+    // The other failures are about unusable pin files.
+    if failure.code != rekindle_protocol::exit::Code::Refused {
+        return failure;
+    }
+    failure.remedy(format!(
+        "confirm the change with the owner of the archive's keys. If rekindle archive rekey printed exactly \
+         this fingerprint, {}",
+        confirmation_advice(archive, Some(writer))
+    ))
+}
