@@ -34,7 +34,7 @@ pub use keep::Keep;
 pub use name_pattern::{fill_pattern, parse_date_from_name};
 pub use reference::{reference, schema};
 pub use retention::EffectiveRetention;
-pub use store::{LockMode, Sse, Store, is_same_location};
+pub use store::{LockMode, Sse, Store, VariableKind, is_same_location};
 pub use units::{Bytes, Period, Secret, parse_bytes, parse_duration};
 
 use schemars::JsonSchema;
@@ -130,7 +130,11 @@ impl Config {
         let passwords = self.clusters.iter().filter_map(|cluster| cluster.password.as_ref());
         let archives = self.clusters.iter().flat_map(|it| &it.archives).map(|it| &it.store);
         let snapshots = self.clusters.iter().flat_map(|it| &it.snapshots).map(|it| &it.store);
-        let variables = archives.chain(snapshots).flat_map(|store| store.variables.values());
+        let is_secret = |name: &str| {
+            VariableKind::of(name) == VariableKind::Credential && !name.ends_with("_ID")
+        };
+        let variables = archives.chain(snapshots).flat_map(|store| &store.variables);
+        let variables = variables.filter_map(|(name, value)| is_secret(name).then_some(value));
         let tokens = self.http.access.iter().filter_map(|access| access.token.as_ref());
         headers
             .chain(webhooks)

@@ -97,6 +97,35 @@ impl Store {
     }
 }
 
+/// What the value of a storage provider's variable is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VariableKind {
+    /// The path of a file.
+    Path,
+    /// A secret, or the ID of a key.
+    Credential,
+    /// Any other setting.
+    Setting,
+}
+
+impl VariableKind {
+    /// Classifies a variable by its name.
+    #[must_use]
+    pub fn of(name: &str) -> Self {
+        const PATHS: [&str; 4] =
+            ["_FILE", "_PATH", "_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT"];
+        const CREDENTIALS: [&str; 7] =
+            ["KEY", "SECRET", "TOKEN", "SAS", "PASSWORD", "PROXY", "CONNECTION_STRING"];
+        if PATHS.iter().any(|end| name.ends_with(end)) {
+            Self::Path
+        } else if CREDENTIALS.iter().any(|part| name.contains(part)) {
+            Self::Credential
+        } else {
+            Self::Setting
+        }
+    }
+}
+
 fn provider_of(variable: &str) -> &str {
     variable.split('_').next().unwrap_or_default()
 }

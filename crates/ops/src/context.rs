@@ -81,11 +81,6 @@ impl Context {
         &self.host_configs
     }
 
-    /// The configuration given with `--config`, and its path.
-    pub(crate) fn config(&self) -> Option<(&Path, &Config)> {
-        self.selection.as_deref().map(|selection| (selection.path.as_path(), &selection.config))
-    }
-
     /// Sets the function with which [`Context::suggest`] completes a command.
     #[must_use]
     pub fn with_access_flags(self, add_access_flags: fn(ShellCommand) -> ShellCommand) -> Self {

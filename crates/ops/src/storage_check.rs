@@ -87,8 +87,8 @@ pub fn ensure_checks_passed(store: &Store, findings: &[ProbeFinding]) -> Result<
              single-writer mode:{problems}"
         ))
         .remedy(
-            "if only one host will write to the archive, create it with `rekindle archive init` or \
-             `rekindle archive copy` and add --single-writer. Otherwise keep plain snapshots here \
+            "if only one host will write to the archive, add --single-writer to `rekindle init`, \
+             `rekindle archive init` or `rekindle archive copy`. Otherwise keep plain snapshots here \
              with `rekindle save`, or use other storage",
         ));
     }

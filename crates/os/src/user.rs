@@ -48,6 +48,13 @@ impl User {
         }
     }
 
+    /// Looks up a user by login name.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        let account = nix::unistd::User::from_name(name).ok()??;
+        Some(Self::find(account.uid.into(), account.gid.into()))
+    }
+
     /// Runs `work` on a thread that has this user's permissions. Other threads are not affected.
     ///
     /// # Errors

@@ -227,6 +227,13 @@ impl Store {
         &self.inner.location
     }
 
+    /// The region that an S3 server has named for the bucket, if it differs from the one that was tried first.
+    #[must_use]
+    pub fn discovered_region(&self) -> Option<String> {
+        let s3 = self.inner.s3.as_ref()?;
+        Some(s3.target().region).filter(|region| *region != s3.settings().target.region)
+    }
+
     /// The object's name prefixed with the store's location, for display.
     #[must_use]
     pub fn full_name(&self, name: &str) -> String {

@@ -223,7 +223,7 @@ impl SnapshotWorker {
             true => Ok(()),
             false => Err(format!(
                 "not enough free space in {}: {} is free, and the snapshot may need {}; \
-                 free some space, or choose another directory with --spool",
+                 free some space, or choose another directory with --spool (for the agent: stateDir)",
                 self.spool.display(),
                 rekindle_os::text::format_bytes(free),
                 rekindle_os::text::format_bytes(need)

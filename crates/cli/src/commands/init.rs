@@ -38,6 +38,9 @@ pub(crate) struct SetupArgs {
     /// Also encrypt to this age public key (age1...) instead of generating a recovery key; can be repeated
     #[arg(long = "recipient", value_name = "PUBLIC-KEY")]
     pub recipients: Vec<Recipient>,
+    /// Declare that only this host writes to the archive, for storage without conditional writes
+    #[arg(long)]
+    pub single_writer: bool,
     /// Print the plan and exit without changing anything
     #[arg(long)]
     pub dry_run: bool,
@@ -62,6 +65,7 @@ impl From<&SetupArgs> for SetupOptions {
             cluster_name,
             listen,
             recipients,
+            single_writer,
             dry_run,
             yes,
             store,
@@ -76,6 +80,7 @@ impl From<&SetupArgs> for SetupOptions {
             cluster_name: cluster_name.clone(),
             listen: listen.clone(),
             recipients: recipients.clone(),
+            single_writer: *single_writer,
             dry_run: *dry_run,
             yes: *yes,
             store: store.into(),

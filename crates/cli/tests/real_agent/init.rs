@@ -3,7 +3,7 @@
 use crate::harness::{DEADLINE, Guarding, rekindle, told};
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER};
-use rekindle_testkit::stores::{Bucket, Minio};
+use rekindle_testkit::stores::{Bucket, Minio, S3Server};
 use rekindle_testkit::{Version, poll_again};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ impl Host {
     }
 
     /// The paths are relative, and have characters that YAML must quote.
-    fn init(&self, archive: &str) -> Command {
+    pub fn init(&self, archive: &str) -> Command {
         let mut init = self.command(["init", archive, "--listen=127.0.0.1:0", "-w=json"]);
         init.args(["--write-config=etc/config.yaml", "--keys-dir=keys #1", "--state-dir=state: 1"]);
         init
@@ -270,4 +270,86 @@ spec:
     );
     assert!(!config.contains("endpoints:") && !config.contains("cacert:"), "{config}");
     host.expect(0, &mut host.command(["archive", "verify", "archive", "--identity=own.txt"]));
+}
+
+fn init_in_bucket(host: &Host, cluster: &Cluster, bucket: &Bucket) -> Command {
+    let mut init = host.init(&bucket.url("etcd"));
+    init.args(["--yes", "--endpoints", cluster.member(0).client_url()]);
+    init.args(["--endpoint-url", &bucket.endpoint_url]).envs(bucket.variables.clone());
+    init
+}
+
+#[test]
+fn the_discovered_region_is_saved_and_settings_are_not_taken_for_secrets() {
+    let (cluster, host) = (Cluster::start(Version::LATEST, Members(1)), Host::new());
+    let minio = Minio::start_in_region("eu-west-1");
+    let mut init = init_in_bucket(&host, &cluster, &minio.bucket("backup"));
+    let output = init.env_remove("AWS_REGION").output().unwrap();
+    assert!(output.status.success() && !told(&output).contains("secrets"), "{}", told(&output));
+    let config = fs::read_to_string(host.config()).unwrap();
+    let region = "      region: \"eu-west-1\"\n";
+    assert!(config.contains(region) && config.contains("AWS_EC2_METADATA_DISABLED"), "{config}");
+    host.expect_unchanged(0, &mut init);
+    // Earlier releases wrote no region.
+    fs::write(host.config(), config.replace(region, "")).unwrap();
+    host.expect_unchanged(0, &mut init);
+}
+
+#[test]
+fn storage_without_conditional_writes_requires_single_writer_mode() {
+    let (cluster, host) = (Cluster::start(Version::LATEST, Members(1)), Host::new());
+    let server = S3Server::without_conditional_writes();
+    let mut init = init_in_bucket(&host, &cluster, &server.bucket("backup"));
+    host.expect(4, &mut init);
+    assert_eq!(host.expect(0, init.arg("--single-writer"))["verified"], true);
+}
+
+/// Runs a shell script as root of a namespace that has its own `/etc` and `/var/lib`.
+fn run_as_root(host: &Host, cluster: &Cluster, script: &str) -> String {
+    let script = format!("mount -t tmpfs tmpfs /etc; mount -t tmpfs tmpfs /var/lib; {script}");
+    let mut command = Command::new("unshare");
+    command.args(["--map-root-user", "--mount", "sh", "-ec", &script]).current_dir(host.path(""));
+    command.env_clear().env("PATH", "/usr/bin:/bin").env("REKINDLE_LOCAL_ETCD", "none");
+    command.env("rekindle", env!("CARGO_BIN_EXE_rekindle"));
+    let output = command.env("ETCDCTL_ENDPOINTS", cluster.member(0).client_url()).output().unwrap();
+    assert!(output.status.success(), "{}", told(&output));
+    told(&output)
+}
+
+#[test]
+fn the_files_of_an_etcd_host_are_saved() {
+    let (cluster, host) = (Cluster::start(Version::LATEST, Members(1)), Host::new());
+    let script = "echo ETCD_NAME=one >/etc/etcd.env
+        $rekindle init archive --yes --listen=off
+        $rekindle restore-files archive --identity /etc/rekindle/identity.txt --host $(uname -n) --to restored
+        grep CAP_DAC_READ_SEARCH /etc/rekindle/systemd-drop-in.conf";
+    run_as_root(&host, &cluster, script);
+    assert_eq!(fs::read_to_string(host.path("restored/etc/etcd.env")).unwrap(), "ETCD_NAME=one\n");
+}
+
+#[test]
+fn a_command_without_the_configuration_shares_the_pin_of_the_default_agent() {
+    let (cluster, host) = (Cluster::start(Version::LATEST, Members(1)), Host::new());
+    // The configuration is hidden during the rekey, as if that ran on another host.
+    let script = "$rekindle init archive --yes --listen=off
+        mv /etc/rekindle/config.yaml .
+        old=$(grep -o 'age1.*' /etc/rekindle/recovery-key.txt)
+        $rekindle archive rekey archive --identity /etc/rekindle/identity.txt --remove $old --yes >rekey.txt
+        mv config.yaml /etc/rekindle/
+        $rekindle save archive && exit 1
+        $rekindle $(sed -n 's/.*run: rekindle //p' rekey.txt)
+        $rekindle agent --check --strict";
+    run_as_root(&host, &cluster, script);
+}
+
+#[test]
+fn the_advice_about_secrets_leaves_the_configuration_readable_for_the_service() {
+    let (cluster, host) = (Cluster::start(Version::LATEST, Members(1)), Host::new());
+    let script = "echo rekindle:x:990:991::/:/bin/false >/etc/passwd
+        $rekindle init archive --yes --listen=off
+        echo 'http: {access: [{name: a, token: 0123456789abcdef}]}' >>/etc/rekindle/config.yaml
+        $rekindle agent --check";
+    let printed = run_as_root(&host, &cluster, script);
+    let advice = "chgrp 991 /etc/rekindle/config.yaml && chmod g=r,o= /etc/rekindle/config.yaml";
+    assert!(printed.contains(advice), "{printed}");
 }

@@ -18,6 +18,7 @@ mod init;
 mod inside;
 mod logging;
 mod repair;
+mod rotation;
 mod runbook;
 mod samples;
 mod schedules;

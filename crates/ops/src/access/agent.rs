@@ -4,12 +4,13 @@ use crate::configured;
 use crate::context::Context;
 use rekindle_config::{Archive, Cluster, Config};
 use rekindle_os::command::ShellCommand;
+use rekindle_os::user::User;
 use rekindle_protocol::diagnostics::ORIGINAL_CONFIG_VARIABLE;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The user and the group of the systemd service.
-const SERVICE_ACCOUNT: &str = "rekindle";
+/// The user of the systemd service.
+const SERVICE_USER: &str = "rekindle";
 
 /// A cluster that this host's agent backs up to a certain archive.
 #[derive(Debug)]
@@ -28,7 +29,7 @@ impl AgentWriter {
     /// The writers of the archive at `location`: from `--config` if that lists the archive, and otherwise from this
     /// host's default configuration.
     pub fn find(context: &Context, location: &str) -> Vec<Self> {
-        let given = context.config().map(|(path, config)| {
+        let given = context.config().map(|(config, path)| {
             // A job gets the agent's private copy of the file.
             let original = std::env::var_os(ORIGINAL_CONFIG_VARIABLE).map(PathBuf::from);
             Self::in_config(original.as_deref().unwrap_or(path), config, location)
@@ -69,28 +70,12 @@ pub(crate) fn is_agent_job() -> bool {
     std::env::var_os(ORIGINAL_CONFIG_VARIABLE).is_some()
 }
 
-/// The account that an agent runs as, if it is not root.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct AgentAccount {
-    pub uid: u32,
-    pub gid: u32,
-}
-
-impl AgentAccount {
-    /// The owner of the state directory. Until that directory is handed over, the account of the systemd service.
-    pub(crate) fn of(config: &Config) -> Option<Self> {
-        let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-        let mut users = users.lines().filter_map(|line| {
-            let mut fields = line.split(':');
-            let name = fields.next()?;
-            let uid = fields.nth(1)?.parse().ok()?;
-            Some((name, Self { uid, gid: fields.next()?.parse().ok()? }))
-        });
-        let Some(state) = config.state.metadata().ok().filter(|state| state.uid() != 0) else {
-            let is_root = rustix::process::geteuid().is_root();
-            return users.find(|(name, _)| is_root && *name == SERVICE_ACCOUNT).map(|user| user.1);
-        };
-        let listed = users.map(|user| user.1).find(|account| account.uid == state.uid());
-        Some(listed.unwrap_or(Self { uid: state.uid(), gid: state.gid() }))
+/// The user that the agent runs as, unless that is root: the owner of the state directory. Until root has handed that
+/// directory over, it is the user of the systemd service.
+pub(crate) fn agent_user(config: &Config) -> Option<User> {
+    match config.state.metadata() {
+        Ok(state) if state.uid() != 0 => Some(User::find(state.uid(), state.gid())),
+        _ if rustix::process::geteuid().is_root() => User::named(SERVICE_USER),
+        _ => None,
     }
 }

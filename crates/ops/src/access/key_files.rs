@@ -12,7 +12,7 @@ use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
@@ -189,9 +189,17 @@ fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
                 "key file {} is accessible to other users (mode {mode:04o})",
                 path.display()
             );
+            let mut command =
+                ShellCommand::new("chmod").arg("600").location(path.display()).to_string();
+            // This user has read the file through the permissions that the command removes.
+            let user = rustix::process::geteuid();
+            if !user.is_root() && user.as_raw() != found.uid() {
+                let chown = ShellCommand::new("chown").arg(user.as_raw()).location(path.display());
+                command = format!("{chown} && {command}");
+            }
             return Err(Failure::refused(message).remedy(format!(
-                "run `{}`; if another user may have read the key, replace the key",
-                ShellCommand::new("chmod").arg("600").location(path.display())
+                "run `{command}`. If an agent uses the key, the agent's user must own the file. If \
+                 another user may have read the key, replace the key"
             )));
         }
         Ok(())

@@ -1,9 +1,11 @@
 //! The spool: a staging directory for snapshots in transit. Using it on etcd's own disk causes a
 //! warning.
 
+use super::agent::is_agent_job;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::text;
+use rekindle_config::Cluster;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -44,16 +46,7 @@ impl Spool {
     /// Warns if the staging directory shares a disk with etcd's WAL, because writing there delays
     /// etcd's own writes.
     pub fn warn_if_on_etcd_disk(&self) {
-        let existing_dir = self.directory().ancestors().find(|path| path.exists());
-        if existing_dir
-            .is_some_and(|existing_dir| is_same_device(existing_dir, Path::new(ETCD_WAL_DIR)))
-        {
-            self.context.warn(format!(
-                "the spool directory {} is on the same disk as etcd's WAL ({ETCD_WAL_DIR}), \
-                 so writing a snapshot there slows etcd down; use --spool to choose another disk",
-                self.directory().display()
-            ));
-        }
+        warn_if_on_etcd_disk(&self.context, self.directory(), how_to_move());
     }
 
     /// Refuses if a snapshot of `snapshot` bytes does not fit in the staging directory.
@@ -65,7 +58,10 @@ impl Spool {
         let leftover = std::fs::metadata(leftover).map_or(0, |found| found.len());
         let free = free_space(existing_dir)?.saturating_add(leftover);
         let need = snapshot.saturating_add(SPACE_MARGIN);
-        self.warn_if_on_etcd_disk();
+        // For the agent's jobs, `init` and the start of continuous backup have warned already.
+        if !(is_agent_job() && self.context.cluster().is_some_and(Cluster::has_capture)) {
+            self.warn_if_on_etcd_disk();
+        }
         if free >= need {
             return Ok(());
         }
@@ -76,7 +72,26 @@ impl Spool {
             text::format_bytes(need)
         );
         Err(Failure::refused(message)
-            .remedy("free some space, or use --spool to choose another staging directory"))
+            .remedy(format!("free some space, or {} to choose another disk", how_to_move())))
+    }
+}
+
+/// The setting that moves the spool. The user cannot add a flag to a command that the agent or `init` starts.
+fn how_to_move() -> &'static str {
+    if is_agent_job() { "set stateDir in the configuration" } else { "use --spool" }
+}
+
+/// See [`Spool::warn_if_on_etcd_disk`]. `how_to_move` names the setting that selects `spool`.
+pub(crate) fn warn_if_on_etcd_disk(context: &Context, spool: &Path, how_to_move: &str) {
+    let existing_dir = spool.ancestors().find(|path| path.exists());
+    if existing_dir
+        .is_some_and(|existing_dir| is_same_device(existing_dir, Path::new(ETCD_WAL_DIR)))
+    {
+        context.warn(format!(
+            "the spool directory {} is on the same disk as etcd's WAL ({ETCD_WAL_DIR}), \
+             so writing a snapshot there slows etcd down; {how_to_move} to choose another disk",
+            spool.display()
+        ));
     }
 }
 

@@ -72,6 +72,11 @@ pub(super) fn default_files(context: &Context) -> DefaultFiles {
     }
 }
 
+/// Whether this host has files of etcd or Kubernetes to save.
+pub(crate) fn has_etcd_files(context: &Context) -> bool {
+    default_files(context).paths.iter().any(|path| !path.starts_with("/etc/rekindle/"))
+}
+
 /// Whether a parent directory of `path` is not searchable.
 fn is_inaccessible(path: &Path) -> bool {
     fs::symlink_metadata(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)

@@ -11,6 +11,7 @@ mod save;
 mod write;
 
 pub use certificates::certificates_in_file;
+pub(crate) use defaults::has_etcd_files;
 pub use restore::{RestoreFilesOptions, restore};
 pub use save::{SaveFilesOptions, save};
 

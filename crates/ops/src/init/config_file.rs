@@ -16,6 +16,8 @@ pub(super) struct ConfigValues<'a> {
     pub etcd: &'a YamlEntries,
     pub storage: &'a YamlEntries,
     pub storage_env: &'a YamlEntries,
+    /// Whether the region in `storage` came from the server instead of the user.
+    pub is_region_discovered: bool,
     /// Whether the host's certificates and manifests are backed up too.
     pub host_files: bool,
 }

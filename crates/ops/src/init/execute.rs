@@ -1,16 +1,17 @@
 //! Carries out a [`SetupPlan`].
 
+use super::SetupOptions;
 use super::files::{PlannedFile, create_directory};
 use super::plan::{SetupPlan, directory_of, read_key};
 use super::storage::NETWORK_VARIABLES;
 use crate::context::Context;
 use crate::error::Failure;
-use crate::options::StorageOptions;
 use crate::storage_check::check_for_archive;
 use crate::time::now;
 use rekindle_archive::format::Fingerprint;
 use rekindle_archive::{Archive, EncryptionMode, Protection};
 use rekindle_os::fs::set_private_umask;
+use rekindle_protocol::diagnostics::ORIGINAL_CONFIG_VARIABLE;
 use rekindle_protocol::exit::Code;
 use serde::Deserialize;
 use std::process::{Command, Stdio};
@@ -20,6 +21,8 @@ pub(super) struct SetupOutcome {
     pub fingerprint: Fingerprint,
     /// The backup that this run took, if any.
     pub backup: Option<SaveOutput>,
+    /// Whether this run saved the host's files.
+    pub has_host_files: bool,
 }
 
 /// Part of the JSON output of `rekindle save`.
@@ -31,14 +34,14 @@ pub(super) struct SaveOutput {
 pub(super) fn execute(
     context: &Context,
     plan: &SetupPlan,
-    store: &StorageOptions,
+    options: &SetupOptions,
 ) -> Result<SetupOutcome, Failure> {
     set_private_umask();
     create_directory(&plan.paths.state, 0o700)?;
     create_directory(&plan.paths.state.join("clusters"), 0o700)?;
     let archive = match &plan.existing {
         Some(archive) => archive.clone(),
-        None => create_archive(context, plan, store)?,
+        None => create_archive(context, plan, options)?,
     };
     plan.files.iter().try_for_each(PlannedFile::write)?;
 
@@ -54,6 +57,7 @@ pub(super) fn execute(
             Failure::new(Code::Failed, format!("cannot parse the output of rekindle save: {error}"))
         })?);
     }
+    let has_host_files = plan.saves_host_files() && save_host_files(context, plan)?;
     if plan.verifies {
         let verify = ["archive", "verify", &place, "--latest", "--level=proven"];
         run_step(context, plan, "verification of the backup", &verify, Stdio::inherit())?;
@@ -65,7 +69,19 @@ pub(super) fn execute(
         &["agent", "--check", "--strict"],
         Stdio::piped(),
     )?;
-    Ok(SetupOutcome { fingerprint: archive.fingerprint(), backup })
+    Ok(SetupOutcome { fingerprint: archive.fingerprint(), backup, has_host_files })
+}
+
+/// Returns whether all files were saved. The backup of etcd is usable without them, so a failure is only a warning.
+fn save_host_files(context: &Context, plan: &SetupPlan) -> Result<bool, Failure> {
+    let save = ["save-files", &plan.location.to_string()];
+    match run_step(context, plan, "saving this host's files", &save, Stdio::inherit()) {
+        Err(failure) if failure.code != Code::Interrupted => {
+            context.warn("not all of this host's files were saved. The agent will try again");
+            Ok(false)
+        }
+        saved => saved.map(|_| true),
+    }
 }
 
 /// Creates the archive. Key files are never removed after a failure, because the archive may exist
@@ -73,12 +89,13 @@ pub(super) fn execute(
 fn create_archive(
     context: &Context,
     plan: &SetupPlan,
-    store: &StorageOptions,
+    options: &SetupOptions,
 ) -> Result<Archive, Failure> {
     if let Some(path) = directory_of(&plan.location) {
         create_directory(path, 0o700)?;
     }
-    let store = store.open(context, &plan.location)?;
+    let store =
+        options.store.open(context, &plan.location)?.with_single_writer(options.single_writer);
     check_for_archive(context, &store)?;
     plan.keys.iter().try_for_each(PlannedFile::write)?;
     let protection = Protection {
@@ -108,6 +125,7 @@ fn run_step(
         .arg(&plan.paths.config)
         .env_clear()
         .envs(kept.filter_map(|name| Some((name, std::env::var_os(name)?))))
+        .env(ORIGINAL_CONFIG_VARIABLE, &plan.paths.config)
         .stdin(Stdio::null())
         .stderr(stderr)
         .output()

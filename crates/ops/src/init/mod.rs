@@ -41,6 +41,8 @@ pub struct SetupOptions {
     pub listen: String,
     /// Public keys that replace the generated recovery key.
     pub recipients: Vec<Recipient>,
+    /// Create the archive in single-writer mode.
+    pub single_writer: bool,
     /// Return the plan and change nothing.
     pub dry_run: bool,
     /// Do not ask for confirmation.
@@ -66,6 +68,6 @@ pub fn run(context: &Context, options: &SetupOptions) -> Result<Output, Failure>
     if !options.yes && plan.changes_anything() {
         context.confirm("Set up backups as described?")?;
     }
-    let outcome = execute::execute(context, &plan, &options.store)?;
+    let outcome = execute::execute(context, &plan, options)?;
     Ok(report::output(&plan, Some(&outcome)))
 }

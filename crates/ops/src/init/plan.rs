@@ -5,11 +5,15 @@ use super::files::{PRIVATE_MODE, PUBLIC_MODE, PlannedFile, read_existing};
 use super::paths::{SetupPaths, absolute};
 use super::systemd::{self, InstalledService, ServiceAccess, ServiceSetup};
 use super::{SetupOptions, etcd, storage};
+use crate::access::agent::AgentWriter;
 use crate::access::cluster::env_var;
+use crate::access::host_pins::with_agent_remedy;
 use crate::access::key_files::load_identities;
 use crate::access::key_pin::KeyPin;
+use crate::access::spool::warn_if_on_etcd_disk;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::host_files::has_etcd_files;
 use crate::options::{ReadKeyOptions, StorageOptions};
 use crate::preflight::{check_dashboard, check_etcd};
 use crate::storage_check::ensure_empty;
@@ -59,9 +63,13 @@ impl SetupPlan {
         };
         paths.check(directory_of(&location))?;
         let etcd = etcd::resolve(context, &options.connect, &paths)?;
-        let storage = storage::resolve(&options.store, &location, &paths)?;
+        let cluster_description = check_etcd(&etcd.client)?;
+        let (existing, region) = find_archive(context, &options.store, &location)?;
+        let storage = storage::resolve(&options.store, &location, &paths, region)?;
+        // Only root can be expected to read the files of an etcd that was not discovered.
         let host_files =
-            etcd.local.as_ref().is_some_and(|it| !it.distribution.host_files.is_empty());
+            etcd.local.as_ref().is_some_and(|it| !it.distribution.host_files.is_empty())
+                || (is_root && has_etcd_files(context));
         if let Some(local) = &etcd.local {
             context.show(&local.summary());
         }
@@ -73,6 +81,7 @@ impl SetupPlan {
             etcd: &etcd.entries,
             storage: &storage.entries,
             storage_env: &storage.env,
+            is_region_discovered: storage.is_region_discovered,
             host_files,
         })?;
         check_listen(&config, &config_file)?;
@@ -80,8 +89,8 @@ impl SetupPlan {
         let mut plan = Self {
             program: program
                 .map_err(|error| Failure::io("locating", Path::new("rekindle"), &error))?,
-            cluster_description: check_etcd(&etcd.client)?,
-            existing: find_archive(context, &options.store, &location)?,
+            cluster_description,
+            existing,
             recipients: options.recipients.clone(),
             keys: Vec::new(),
             files: etcd.password.into_iter().chain(storage.files).chain([config_file]).collect(),
@@ -91,13 +100,9 @@ impl SetupPlan {
             service_commands: Vec::new(),
             paths,
             location,
-            host_files,
+            host_files: archives(&config).any(|archive| archive.host_files.is_some()),
         };
-        let spool = config.clusters.first().map(|it| config.spool_dir_of(it)).unwrap_or_default();
-        match plan.existing.clone() {
-            Some(archive) => plan.adopt_archive(&archive, &spool)?,
-            None => plan.plan_keys(&spool)?,
-        }
+        plan.plan_archive(context, options, &config)?;
         if is_root {
             plan.plan_service(context, &[etcd.inputs, storage.inputs].concat())?;
         }
@@ -113,6 +118,34 @@ impl SetupPlan {
 
     pub(super) fn changes_anything(&self) -> bool {
         self.takes_backup || self.all_files().any(|file| file.content.is_some())
+    }
+
+    pub(super) fn saves_host_files(&self) -> bool {
+        self.takes_backup && self.host_files
+    }
+
+    fn plan_archive(
+        &mut self,
+        context: &Context,
+        options: &SetupOptions,
+        config: &Config,
+    ) -> Result<(), Failure> {
+        for writer in AgentWriter::in_config(&self.paths.config, config, &self.location.to_string())
+        {
+            match self.existing.clone() {
+                Some(archive) => self.adopt_archive(&archive, &writer)?,
+                None => self.plan_keys(&writer.spool)?,
+            }
+            warn_if_on_etcd_disk(context, &writer.spool, "use --state-dir");
+        }
+        let is_shared =
+            self.existing.as_ref().is_some_and(|archive| !archive.store().is_single_writer());
+        if options.single_writer && is_shared {
+            context.warn(
+                "ignoring --single-writer, because the archive already exists without that mode",
+            );
+        }
+        Ok(())
     }
 
     /// Plans the keys of a new archive. Key files of an earlier run are used again.
@@ -140,7 +173,7 @@ impl SetupPlan {
     }
 
     /// Accepts an existing archive only if this host's private key decrypts it.
-    fn adopt_archive(&mut self, archive: &Archive, spool: &Path) -> Result<(), Failure> {
+    fn adopt_archive(&mut self, archive: &Archive, writer: &AgentWriter) -> Result<(), Failure> {
         let (place, path) = (&self.location, self.paths.identity());
         if !archive.is_encrypted() || !archive.signers().is_empty() {
             let kind =
@@ -179,7 +212,9 @@ impl SetupPlan {
                     .flag("--identity", path.display())
             )));
         }
-        self.takes_backup = KeyPin::check(spool, archive, None)?.is_new();
+        let pin = KeyPin::check(&writer.spool, archive, None);
+        self.takes_backup =
+            pin.map_err(|failure| with_agent_remedy(failure, archive, writer))?.is_new();
         let owner = directory_of(place).and_then(|path| path.metadata().ok()).map(|it| it.uid());
         self.verifies = self.takes_backup || owner.is_none_or(|uid| uid == geteuid().as_raw());
         self.keys
@@ -195,6 +230,7 @@ impl SetupPlan {
             archive: directory_of(&self.location),
             secrets: private.map(|file| file.path.as_path()).collect(),
             inputs: inputs.iter().map(PathBuf::as_path).collect(),
+            host_files: self.host_files,
         };
         let ServiceSetup { files, commands } =
             systemd::plan_service(&access, &InstalledService::detect(&self.program));
@@ -234,8 +270,9 @@ fn plan_config(settings: &ConfigValues<'_>) -> Result<(PlannedFile, Config), Fai
     })?;
     let file = PlannedFile::new(path.clone(), "agent configuration", PUBLIC_MODE, text.as_bytes());
     let Some(found) = read_existing(path)? else { return Ok((file, config)) };
-    if Config::parse(&String::from_utf8_lossy(&found)).is_ok_and(|found| found == config) {
-        return Ok((file.into_existing(), config));
+    let found = Config::parse(&String::from_utf8_lossy(&found)).ok();
+    if let Some(found) = found.filter(|found| has_same_settings(found, config, settings)) {
+        return Ok((file.into_existing(), found));
     }
     let path = path.display();
     let check =
@@ -244,6 +281,22 @@ fn plan_config(settings: &ConfigValues<'_>) -> Result<(PlannedFile, Config), Fai
         "rename the file, or pass another path with --write-config. To keep the existing settings, test \
          them with {check}"
     )))
+}
+
+fn archives(config: &Config) -> impl Iterator<Item = &rekindle_config::Archive> {
+    config.clusters.iter().flat_map(|cluster| &cluster.archives)
+}
+
+/// Compares an existing configuration with the planned one, apart from the settings that `init` discovers by itself.
+fn has_same_settings(found: &Config, mut planned: Config, settings: &ConfigValues<'_>) -> bool {
+    let planned_archives = planned.clusters.iter_mut().flat_map(|cluster| &mut cluster.archives);
+    for (planned, found) in planned_archives.zip(archives(found)) {
+        planned.host_files.clone_from(&found.host_files);
+        if settings.is_region_discovered && found.store.region.is_none() {
+            planned.store.region = None;
+        }
+    }
+    *found == planned
 }
 
 /// Tests the dashboard's address before it is written to the configuration, which a later run would not replace.
@@ -259,22 +312,25 @@ fn check_listen(config: &Config, file: &PlannedFile) -> Result<(), Failure> {
 }
 
 /// Opens the archive at a location. Returns `None` if the location is empty, and refuses one that has other content.
+/// Also returns the bucket's region, if the server has named another one than expected.
 fn find_archive(
     context: &Context,
     options: &StorageOptions,
     location: &Location,
-) -> Result<Option<Archive>, Failure> {
+) -> Result<(Option<Archive>, Option<String>), Failure> {
     let store = match options.open(context, location) {
         Err(failure) if failure.code == Code::NotFound && directory_of(location).is_some() => {
-            return Ok(None);
+            return Ok((None, None));
         }
         store => store?,
     };
-    match Archive::open(store.clone()) {
+    let archive = match Archive::open(store.clone()) {
         Err(Error::NoArchive { .. }) => {
             crate::old_versions::ensure_no_deleted_archive(context, &store)?;
-            ensure_empty(&store).map(|()| None)
+            ensure_empty(&store)?;
+            None
         }
-        opened => Ok(Some(opened?)),
-    }
+        opened => Some(opened?),
+    };
+    Ok((archive, store.discovered_region()))
 }

@@ -25,6 +25,7 @@ pub(super) fn output(plan: &SetupPlan, outcome: Option<&SetupOutcome>) -> Output
     out.add("fingerprint", "Fingerprint", outcome.map(|it| it.fingerprint.to_string()));
     out.add("revision", "Revision", outcome.and_then(|it| Some(it.backup.as_ref()?.revision)));
     out.add("verified", "Verified", outcome.is_some() && plan.verifies);
+    out.add("hostFilesSaved", "Host files saved", outcome.is_some_and(|it| it.has_host_files));
     let file =
         |file: &PlannedFile| json!({"path": shown(&file.path), "new": file.content.is_some()});
     out.json.insert("files".to_owned(), plan.all_files().map(file).collect::<Value>());
@@ -50,6 +51,9 @@ pub(super) fn plan_text(plan: &SetupPlan) -> String {
         format!("will {action} {} ({}{mode})\n", file.path.display(), file.purpose)
     };
     let backup = match plan.takes_backup {
+        true if plan.host_files => {
+            "will take the first backup, verify it, and save this host's files"
+        }
         true => "will take the first backup and verify it",
         false if plan.verifies => "will verify the latest backup",
         false => "will keep the existing backups, which the agent verifies",
@@ -75,6 +79,9 @@ pub(super) fn plan_text(plan: &SetupPlan) -> String {
 
 fn result_text(plan: &SetupPlan, outcome: &SetupOutcome) -> String {
     let backup = match &outcome.backup {
+        Some(backup) if outcome.has_host_files => {
+            format!("saved and verified revision {}, and saved this host's files", backup.revision)
+        }
         Some(backup) => format!("saved and verified revision {}", backup.revision),
         None if plan.verifies => "verified the latest backup".to_owned(),
         None => "kept the existing backups".to_owned(),

@@ -7,7 +7,7 @@ use super::paths::{SetupPaths, absolute};
 use crate::error::Failure;
 use crate::options::{LockMode, StorageOptions};
 use rekindle_archive::{Location, Provider, StoreOptions};
-use rekindle_config::{Bytes, Period};
+use rekindle_config::{Bytes, Period, VariableKind};
 use std::path::{Path, PathBuf};
 
 /// Variables that select a proxy or the trusted CAs. The configuration has no keys for them.
@@ -36,21 +36,26 @@ pub(super) struct StorageSetup {
     /// Existing files that the agent must be able to read.
     pub inputs: Vec<PathBuf>,
     pub warnings: Vec<String>,
+    pub is_region_discovered: bool,
 }
 
 pub(super) fn resolve(
     options: &StorageOptions,
     location: &Location,
     paths: &SetupPaths,
+    discovered_region: Option<String>,
 ) -> Result<StorageSetup, Failure> {
-    let mut storage = StorageSetup::default();
+    let mut storage = StorageSetup {
+        is_region_discovered: discovered_region.is_some(),
+        ..StorageSetup::default()
+    };
     let Location::Bucket { provider, .. } = location else { return Ok(storage) };
     let resolved = options.resolve(location)?;
     let mut add = |key: &str, value: Option<String>| {
         storage.entries.extend(value.map(|value| (key.to_owned(), value)));
     };
     add("endpointUrl", resolved.endpoint_url.as_deref().map(quote));
-    add("region", resolved.region.as_deref().map(quote));
+    add("region", discovered_region.as_deref().or(resolved.region.as_deref()).map(quote));
     add("virtualHostStyle", resolved.virtual_host_style.then(|| "true".to_owned()));
     add("bandwidth", resolved.bandwidth.map(|limit| quote(&Bytes(limit).to_string())));
     add("objectLock", options.object_lock.map(|period| Period(period).to_string()));
@@ -122,18 +127,13 @@ impl StorageSetup {
     }
 
     fn add_variable(&mut self, name: &str, value: &str, paths: &SetupPaths) -> Result<(), Failure> {
-        let is_path = name.ends_with("_FILE")
-            || name.ends_with("_PATH")
-            || ["GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT"].contains(&name);
-        let is_secret = ["KEY", "SECRET", "TOKEN", "SAS", "PASSWORD", "PROXY", "CONNECTION_STRING"]
-            .iter()
-            .any(|it| name.contains(it));
-        let entry = if is_path {
+        let kind = VariableKind::of(name);
+        let entry = if kind == VariableKind::Path {
             let path = absolute(Path::new(value))?;
             let entry = quote_path(&path);
             self.inputs.push(path);
             entry
-        } else if is_secret {
+        } else if kind == VariableKind::Credential {
             let path = paths.keys.join(name.to_ascii_lowercase().replace('_', "-"));
             let entry = file_reference(&path);
             self.files.push(PlannedFile::secret(path, name, &to_single_line(value))?);

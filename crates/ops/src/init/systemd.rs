@@ -52,6 +52,8 @@ pub(super) struct ServiceAccess<'a> {
     pub secrets: Vec<&'a Path>,
     /// Existing files, whose owner must not change.
     pub inputs: Vec<&'a Path>,
+    /// Whether the agent backs up the host's files, which include private keys.
+    pub host_files: bool,
 }
 
 /// The files to create next to the configuration, and the shell commands that install them and start the service.
@@ -133,7 +135,7 @@ impl ServiceAccess<'_> {
         let parents = own.iter().filter_map(|path| path.parent());
         let mut needed =
             parents.filter(|it| !it.starts_with(&self.paths.state)).chain(shared.iter().copied());
-        if !needed.all(is_open_to_others) {
+        if self.host_files || !needed.all(is_open_to_others) {
             text += "# Read files that only their owner can access, such as etcd's client key.
 AmbientCapabilities=CAP_DAC_READ_SEARCH
 CapabilityBoundingSet=CAP_DAC_READ_SEARCH
@@ -170,7 +172,13 @@ mod tests {
         };
         let identity = paths.identity();
         let (archive, secrets) = (archive.map(Path::new), vec![identity.as_path()]);
-        let access = ServiceAccess { paths: &paths, archive, secrets, inputs: inputs.to_vec() };
+        let access = ServiceAccess {
+            paths: &paths,
+            archive,
+            secrets,
+            inputs: inputs.to_vec(),
+            host_files: false,
+        };
         plan_service(
             &access,
             &InstalledService {

@@ -2,6 +2,7 @@
 
 use super::CheckSuccess;
 use super::storage::{fixed_prefix, validate_destination};
+use crate::access::agent::agent_user;
 use crate::access::cluster::{self, env_var};
 use crate::context::Context;
 use crate::drill::find_etcd;
@@ -19,10 +20,10 @@ pub(super) fn find_problems(context: &Context, path: &Path, config: &Config) -> 
     let mode = std::fs::metadata(path).map_or(0, |found| found.mode());
     if mode & 0o004 != 0 && config.has_secrets() {
         context.warn(format!(
-            "{} contains secrets and is readable by all users. Run {}, or \
+            "{} contains secrets and is readable by all users. Run `{}`, or \
              replace the secrets with file:PATH or ${{NAME}}",
             path.display(),
-            ShellCommand::new("chmod").arg("o=").location(path.display())
+            restrict_command(path, config)
         ));
     }
     let mut problems = HostProblems { context, found: Vec::new() };
@@ -42,6 +43,21 @@ pub(super) fn find_problems(context: &Context, path: &Path, config: &Config) -> 
         problems.check_cluster(cluster);
     }
     problems.found
+}
+
+/// The command that hides the configuration from other users, but not from the agent. The agent's user does not become
+/// the owner, because root runs commands that the file names.
+fn restrict_command(path: &Path, config: &Config) -> String {
+    let chmod = |mode| ShellCommand::new("chmod").arg(mode).location(path.display());
+    let owner = std::fs::metadata(path).map_or(0, |found| found.uid());
+    let agent = agent_user(config).filter(|agent| agent.id != owner);
+    match agent.and_then(|agent| agent.groups.first().copied()) {
+        Some(group) => {
+            let chgrp = ShellCommand::new("chgrp").arg(group).location(path.display());
+            format!("{chgrp} && {}", chmod("g=r,o="))
+        }
+        None => chmod("o=").to_string(),
+    }
 }
 
 struct HostProblems<'a> {
