@@ -1,7 +1,7 @@
 # certificates.sh DIR: creates a CA, a server certificate and a client certificate, named as kubespray names them.
 set -eu
 cd "$1"
-new_key="-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 30"
+new_key="-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 365"
 openssl req -x509 $new_key -subj /CN=etcd-ca -keyout ca-key.pem -out ca.pem
 for pair in member:serverAuth,clientAuth admin:clientAuth; do
     name=${pair%:*}

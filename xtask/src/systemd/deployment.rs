@@ -37,23 +37,51 @@ impl<'a> Deployment<'a> {
         fs::copy(rekindle, machine.path("/usr/local/bin/rekindle"))?;
         fs::copy(programs.join("etcd"), machine.path("/usr/local/bin/etcd"))?;
         let outside = tempfile::Builder::new().prefix("rekindle-layout-").tempdir()?;
-        if layout.has_tls {
-            let mut script = Command::new("sh");
-            script.args(["-c", include_str!("certificates.sh"), "sh"]).arg(outside.path());
-            checkout::run_quietly(&mut script)?;
-            fs::create_dir_all(machine.path(CERTIFICATES))?;
-            for file in fs::read_dir(outside.path())? {
-                let file = file?;
-                fs::copy(file.path(), machine.path(CERTIFICATES).join(file.file_name()))?;
-            }
-        }
         let Layout { user, service, .. } = layout;
         machine.run(&["useradd", "--system", "etcd"])?;
         machine.run(&["install", "-d", "-o", user, "-m", "700", "/var/lib/etcd"])?;
         let unit = format!("[Service]\nUser={user}\n{service}\nRestart=always\nRestartSec=1\n");
         machine.write("/etc/systemd/system/etcd.service", &unit)?;
         machine.run(&["systemctl", "daemon-reload"])?;
-        Ok(Self { machine, layout, programs, sites: Site::find(["m1", "m2", "m3"])?, outside })
+        let sites = Site::find(["m1", "m2", "m3"])?;
+        let deployment = Self { machine, layout, programs, sites, outside };
+        if layout.has_tls {
+            deployment.issue_certificates()?;
+        }
+        Ok(deployment)
+    }
+
+    /// Creates a new CA and its certificates, and installs them in the machine.
+    pub(super) fn issue_certificates(&self) -> Result<()> {
+        let mut script = Command::new("sh");
+        script.args(["-c", include_str!("certificates.sh"), "sh"]).arg(self.outside.path());
+        checkout::run_quietly(&mut script)?;
+        let installed = self.machine.path(CERTIFICATES);
+        fs::create_dir_all(&installed)?;
+        for file in fs::read_dir(self.outside.path())? {
+            let file = file?;
+            fs::copy(file.path(), installed.join(file.file_name()))?;
+        }
+        Ok(())
+    }
+
+    /// The client URL of the machine's member.
+    pub(super) fn endpoint(&self) -> String {
+        self.client_url(&self.sites[0])
+    }
+
+    /// Changes the password of an etcd user.
+    pub(super) fn change_password(&self, user: &str, password: &str) -> Result<()> {
+        // etcdctl reads a new password only from standard input.
+        let input = self.outside.path().join("password");
+        fs::write(&input, format!("{password}\n"))?;
+        let mut etcdctl = self.etcdctl_command();
+        etcdctl
+            .args(["user", "passwd", user, "--interactive=false"])
+            .stdin(fs::File::open(&input)?);
+        let output = etcdctl.output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(fs::remove_file(input)?)
     }
 
     pub fn run(&self) -> Result<String> {
@@ -144,7 +172,7 @@ impl<'a> Deployment<'a> {
     }
 
     /// Starts an empty cluster, and returns its members outside the machine.
-    fn start_new_cluster(&self, size: usize) -> Result<Vec<Etcd>> {
+    pub(super) fn start_new_cluster(&self, size: usize) -> Result<Vec<Etcd>> {
         let Layout { data_dir, settings_file, render, .. } = self.layout;
         let (sites, outside) = (&self.sites[..size], self.outside.path().display().to_string());
         self.machine.run(&["systemctl", "stop", "etcd"])?;
@@ -193,18 +221,18 @@ impl<'a> Deployment<'a> {
         self.machine.run(&[&["rekindle"], words].concat())
     }
 
+    fn etcdctl_command(&self) -> Command {
+        let mut etcdctl = etcd::command(&[self.programs.join("etcdctl")]);
+        etcdctl.current_dir(self.outside.path()).args(["--endpoints", &self.endpoint()]);
+        if self.layout.has_tls {
+            etcdctl.args(["--cacert=ca.pem", "--cert=admin.pem", "--key=admin-key.pem"]);
+        }
+        etcdctl
+    }
+
     /// Runs etcdctl against the machine's member, once that member is healthy.
-    fn etcdctl(&self, words: &[&str]) -> Result<String> {
-        let run = |words: &[&str]| {
-            let mut etcdctl = etcd::command(&[self.programs.join("etcdctl")]);
-            etcdctl
-                .current_dir(self.outside.path())
-                .args(["--endpoints", &self.client_url(&self.sites[0])]);
-            if self.layout.has_tls {
-                etcdctl.args(["--cacert=ca.pem", "--cert=admin.pem", "--key=admin-key.pem"]);
-            }
-            checkout::run_quietly(etcdctl.args(words))
-        };
+    pub(super) fn etcdctl(&self, words: &[&str]) -> Result<String> {
+        let run = |words: &[&str]| checkout::run_quietly(self.etcdctl_command().args(words));
         self.machine
             .wait_for("etcd is healthy", WITHIN, |_| Ok(run(&["endpoint", "health"]).ok()))?;
         Ok(String::from_utf8_lossy(&run(words)?.stdout).into_owned())

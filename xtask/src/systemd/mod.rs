@@ -8,6 +8,7 @@ mod init;
 mod layouts;
 pub mod machine;
 mod recover;
+mod start;
 mod steps;
 
 use std::process::ExitCode;
@@ -20,13 +21,14 @@ use crate::{Command, checkout, tools};
 use deployment::Deployment;
 use layouts::LAYOUTS;
 use machine::Machine;
+use start::GettingStarted;
 use steps::Trial;
 
 pub const COMMAND: Command = Command {
     name: "systemd",
     summary: "Test the units of dist/systemd under a real systemd in an isolated test machine",
     help: "
-Usage: cargo xtask systemd [--layouts]
+Usage: cargo xtask systemd [--start | --layouts]
 
 Requires root and access to Debian packages. The first run creates a root filesystem with mmdebstrap. It is cached in
 $REKINDLE_MACHINES, or by default next to the tools of `cargo xtask tools`.
@@ -35,6 +37,9 @@ Boots systemd in separate namespaces and a separate cgroup, and installs rekindl
   - starts, kills, freezes, reloads and stops the agent
   - saves a snapshot from a timer
   - fences and recovers an etcd unit with the commands in docs/runbooks
+
+Then follows docs/start.md on a second machine, with the service user. As root, it runs every command that writes and changes
+etcd's password and certificates. Every job must still succeed. --start runs only this part, which needs port 8379.
 
 Then boots one machine for each unit layout in docs/deployments.md, and backs up and recovers its etcd without flags.
 --layouts runs only this part.
@@ -45,11 +50,20 @@ Uses the newest pinned etcd. The etcd that the agent backs up runs outside the m
 
 const ETCD: &str = "etcd-3.7";
 
+/// A part of the lane that can run alone.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Part {
+    Units,
+    Start,
+    Layouts,
+}
+
 fn run(mut args: Parser) -> Result<ExitCode> {
-    let mut only_layouts = false;
+    let mut only = None;
     while let Some(arg) = args.next()? {
         match arg {
-            Arg::Long("layouts") => only_layouts = true,
+            Arg::Long("layouts") => only = Some(Part::Layouts),
+            Arg::Long("start") => only = Some(Part::Start),
             other => return Err(other.unexpected().into()),
         }
     }
@@ -59,11 +73,18 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     let rekindle = checkout::build_workspace("rekindle")?;
     interrupt.check()?;
     let mut has_passed = true;
-    if !only_layouts {
+    let runs = |part| only.is_none_or(|only| only == part);
+    if runs(Part::Units) {
         let trial = Trial::begin(Machine::boot(&root, &interrupt)?, &etcd, &rekindle, &interrupt)?;
         has_passed &= report(&trial.machine, trial.run())?;
     }
-    for layout in &LAYOUTS {
+    if runs(Part::Start) {
+        let machine = Machine::boot(&root, &interrupt)?;
+        let layout = LAYOUTS.iter().find(|layout| layout.has_tls).context("no layout has TLS")?;
+        let etcd = Deployment::install(&machine, layout, &etcd, &rekindle)?;
+        has_passed &= report(&machine, GettingStarted { machine: &machine, etcd: &etcd }.run())?;
+    }
+    for layout in LAYOUTS.iter().filter(|_| runs(Part::Layouts)) {
         let machine = Machine::boot(&root, &interrupt)?;
         let result = Deployment::install(&machine, layout, &etcd, &rekindle)?.run();
         let printed = result.map(|line| println!("{:<12} {line}", layout.name));
