@@ -67,6 +67,7 @@ pub use read::lookup::{FoundRecord, KeyVersions, WriteTime};
 pub use read::past_revision::TruncatedBase;
 pub use read::survey::{LogCursor, Survey};
 pub use read::{BaseRecords, objects_to_read, read_base};
+pub use rekindle_net::tls::CaBundle;
 pub use stats::{AgeUsage, KindUsage, Stats, dead, stats};
 pub use store::{HiddenObjects, Omission};
 pub use store::{

@@ -2,7 +2,8 @@
 
 use crate::{Bytes, Period, Secret};
 use rekindle_archive::{
-    Location, ObjectSettings, Retention, RetentionMode, ServerSideEncryption, StoreOptions,
+    CaBundle, Location, ObjectSettings, Retention, RetentionMode, ServerSideEncryption,
+    StoreOptions,
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -189,9 +190,8 @@ pub fn is_same_location(one: &str, other: &str) -> bool {
     one == other || canonical(one) == canonical(other)
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
-    rekindle_os::fs::read_small(path)
-        .map_err(|error| format!("reading {}: {error}", path.display()))
+fn read(path: &Path) -> Result<CaBundle, String> {
+    CaBundle::read(path).map_err(|error| format!("reading {}: {error}", path.display()))
 }
 
 #[cfg(test)]

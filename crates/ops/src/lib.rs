@@ -14,6 +14,7 @@ mod fixtures;
 pub mod host_files;
 pub mod import;
 pub mod init;
+pub mod kubernetes;
 pub mod local_etcd;
 pub mod old_versions;
 pub mod options;

@@ -7,12 +7,11 @@
 //! exception is a server that has never responded: its address is probably wrong, so the user
 //! should see the error without delay.
 
-use super::insecure_tls::InsecureVerifier;
 use super::location::Provider;
 pub(super) use super::response::ErrorResponse;
 use super::response::{embedded_error, may_embed_error};
 use super::throttle::RateLimiter;
-use super::{retry, traffic};
+use super::{StoreOptions, retry, traffic};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -25,8 +24,8 @@ use object_store::client::{
     HttpResponse, HttpResponseBody, HttpService,
 };
 use parking_lot::Mutex;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use rekindle_net::proxy::Proxies;
+use rekindle_net::tls::{Authorities, Verifier, describe};
 use std::error::Error as StdError;
 use std::io;
 use std::sync::Arc;
@@ -79,48 +78,44 @@ impl RequestError {
     }
 }
 
-/// The policy for verifying the storage server's certificate.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum TrustPolicy<'a> {
-    /// Trust the system's certificate authorities, and optionally the CA certificates in this PEM
-    /// data.
-    Authorities(Option<&'a [u8]>),
-    /// Accept any certificate.
-    AnyCertificate,
+/// A request extension that marks a request for this host's own credentials, which never uses a
+/// proxy.
+#[derive(Clone, Copy)]
+pub(super) struct HostLocal;
+
+/// Whether the request is for a credential endpoint of this host or its container. The metadata
+/// services of Google and Azure require these headers, also from `object_store` and from
+/// credential files.
+fn is_host_local(request: &HttpRequest) -> bool {
+    request.extensions().get::<HostLocal>().is_some()
+        || ["metadata-flavor", "metadata"].iter().any(|name| request.headers().contains_key(*name))
 }
 
-/// Plugs this module's HTTP client into `object_store`.
-#[derive(Clone, Debug)]
-pub(super) struct Connector {
+/// The connections to one group of servers.
+#[derive(Debug)]
+struct Route {
     client: reqwest::Client,
-    /// The provider whose rules decide which errors are retried.
-    provider: Provider,
-    limiter: Option<Arc<RateLimiter>>,
     /// Whether any request has received a response. Until then, connection failures are not
     /// retried.
-    has_responded: Arc<AtomicBool>,
+    has_responded: AtomicBool,
 }
 
-impl Connector {
-    pub(super) fn new(trust: TrustPolicy<'_>, pace: Option<RateLimiter>) -> Result<Self, String> {
-        let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls_config(trust)?)
+impl Route {
+    fn new(options: &StoreOptions, proxies: Proxies) -> Result<Arc<Self>, String> {
+        let verifier = if options.skip_tls_verify {
+            Verifier::insecure()
+        } else {
+            let authorities = Authorities::system_and(options.ca.clone());
+            Verifier::new(authorities.map_err(|error| error.to_string())?)
+        };
+        let client = rekindle_net::http_client(verifier, proxies)
             .connect_timeout(CONNECT_TIMEOUT)
-            // HTTP/2 puts all requests on one connection, which is slower here.
-            .http1_only()
             // The user specifies the bucket's location. A redirect is reported as an error, not
             // followed.
             .redirect(reqwest::redirect::Policy::none())
-            .user_agent(concat!("rekindle/", env!("CARGO_PKG_VERSION")))
             .build();
         let client = client.map_err(|error| root_cause(&error))?;
-        let (provider, limiter) = (Provider::S3, pace.map(Arc::new));
-        Ok(Self { client, provider, limiter, has_responded: Arc::default() })
-    }
-
-    /// Applies the retry rules of `provider` instead of those of S3.
-    pub(super) fn with_provider(self, provider: Provider) -> Self {
-        Self { provider, ..self }
+        Ok(Arc::new(Self { client, has_responded: AtomicBool::new(false) }))
     }
 
     fn convert_error(&self, host: &str, error: &reqwest::Error) -> HttpError {
@@ -128,7 +123,7 @@ impl Connector {
         let tls = tls_error(error);
         let (fault, is_retryable) = match tls {
             Some(rustls::Error::InvalidCertificate(why)) => {
-                (RequestError::Certificate { host, cause: describe_certificate_error(why) }, false)
+                (RequestError::Certificate { host, cause: describe(why) }, false)
             }
             Some(error) => (RequestError::Tls { host, cause: error.to_string() }, false),
             None if error.is_connect() || error.is_timeout() => {
@@ -138,6 +133,29 @@ impl Connector {
             None => (RequestError::ConnectionLost { host, cause }, true),
         };
         http_error(fault, is_retryable)
+    }
+}
+
+/// Plugs this module's HTTP client into `object_store`.
+#[derive(Clone, Debug)]
+pub(super) struct Connector {
+    /// The route to the storage and to token services.
+    remote: Arc<Route>,
+    /// The route to this host's credential endpoints.
+    host_local: Arc<Route>,
+    /// The provider whose rules decide which errors are retried.
+    provider: Provider,
+    limiter: Option<Arc<RateLimiter>>,
+}
+
+impl Connector {
+    pub(super) fn new(options: &StoreOptions, provider: Provider) -> Result<Self, String> {
+        Ok(Self {
+            remote: Route::new(options, Proxies::from_env())?,
+            host_local: Route::new(options, Proxies::default())?,
+            provider,
+            limiter: options.bandwidth.map(RateLimiter::new).map(Arc::new),
+        })
     }
 
     fn to_reqwest(
@@ -212,18 +230,19 @@ impl Connector {
             None => host.to_owned(),
         };
         let inspects_body = may_embed_error(self.provider, request.method(), request.uri());
+        let route = if is_host_local(&request) { &self.host_local } else { &self.remote };
         let progress = Arc::new(StallTimer::default());
         let request = self.to_reqwest(request, &progress)?;
-        let answered = self.has_responded.load(Ordering::Relaxed);
+        let answered = route.has_responded.load(Ordering::Relaxed);
         let time = if answered { STALL_TIMEOUT } else { FIRST_RESPONSE_TIMEOUT };
         let answer = tokio::select! {
-            answer = self.client.execute(request) => answer,
+            answer = route.client.execute(request) => answer,
             () = progress.stalled(time) => {
                 return Err(http_error(RequestError::Stalled { host, time }, answered));
             }
         };
-        let answer = answer.map_err(|error| self.convert_error(&host, &error))?;
-        self.has_responded.store(true, Ordering::Relaxed);
+        let answer = answer.map_err(|error| route.convert_error(&host, &error))?;
+        route.has_responded.store(true, Ordering::Relaxed);
         let (parts, body) = http::Response::<reqwest::Body>::from(answer).into_parts();
         let body = response_stream(body, self.limiter.clone(), host.clone());
         let answer = if parts.status.is_success() {
@@ -247,6 +266,19 @@ impl Connector {
         }
         Err(http_error(RequestError::Response(answer), is_retryable))
     }
+}
+
+/// The error response that a request failed with, if the server responded.
+pub(super) fn error_response(error: &HttpError) -> Option<&ErrorResponse> {
+    match error.source()?.downcast_ref()? {
+        RequestError::Response(response) => Some(response),
+        _ => None,
+    }
+}
+
+/// Wraps an error that a retry would not resolve.
+pub(super) fn fatal(error: impl StdError + Send + Sync + 'static) -> HttpError {
+    HttpError::new(HttpErrorKind::Unknown, error)
 }
 
 /// Wraps a request error for `object_store`, which retries errors of kind `Request` because it
@@ -353,33 +385,6 @@ async fn read_error_body(body: impl Stream<Item = Result<Frame<Bytes>, HttpError
     start
 }
 
-fn tls_config(trust: TrustPolicy<'_>) -> Result<rustls::ClientConfig, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?;
-    let TrustPolicy::Authorities(ca) = trust else {
-        let verifier = Arc::new(InsecureVerifier(provider));
-        let config = config.dangerous().with_custom_certificate_verifier(verifier);
-        return Ok(config.with_no_client_auth());
-    };
-    let mut roots = rustls::RootCertStore::empty();
-    // Missing system CAs are not an error here: the store may use plain HTTP or a custom CA.
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    if let Some(pem) = ca {
-        let mut count = 0;
-        for certificate in CertificateDer::pem_slice_iter(pem) {
-            let certificate = certificate.map_err(|error| error.to_string())?;
-            roots.add(certificate).map_err(|error| error.to_string())?;
-            count += 1;
-        }
-        if count == 0 {
-            return Err("the file contains no PEM certificate".to_owned());
-        }
-    }
-    Ok(config.with_root_certificates(roots).with_no_client_auth())
-}
-
 /// Finds the rustls error in an error chain. Also inspects the inner error of an `io::Error`, which
 /// `source()` skips.
 fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Error> {
@@ -395,21 +400,6 @@ fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Erro
         };
     }
     None
-}
-
-fn describe_certificate_error(why: &rustls::CertificateError) -> String {
-    use rustls::CertificateError as C;
-    match why {
-        C::UnknownIssuer => "certificate signed by unknown authority".to_owned(),
-        C::Expired | C::ExpiredContext { .. } => "the certificate has expired".to_owned(),
-        C::NotValidYet | C::NotValidYetContext { .. } => {
-            "the certificate is not valid yet".to_owned()
-        }
-        C::NotValidForName | C::NotValidForNameContext { .. } => {
-            "the certificate is not valid for this host name".to_owned()
-        }
-        other => other.to_string(),
-    }
 }
 
 /// The message of the innermost cause. The outer errors repeat the URL, which may contain secrets.

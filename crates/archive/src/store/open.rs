@@ -4,14 +4,14 @@ use super::azure::connection_string;
 use super::azure::settings::CONNECTION_STRING;
 use super::endpoint::Endpoint;
 use super::error::classify_error;
-use super::http::{Connector, TrustPolicy};
+use super::http::Connector;
 use super::keys::PrefixedStore;
 use super::location::{Location, Provider, invalid_option};
 use super::s3::AwsSetup;
-use super::throttle::RateLimiter;
 use super::{ObjectSettings, Retention, Store, StoreError, StoreErrorKind};
 use crate::format::header::Moment;
 use object_store::{BackoffConfig, ObjectStore, RetryConfig};
+use rekindle_net::tls::CaBundle;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU64;
@@ -40,8 +40,8 @@ pub struct StoreOptions {
     pub region: Option<String>,
     /// Whether to put the bucket name into the host name even with a custom endpoint.
     pub virtual_host_style: bool,
-    /// CA certificates in PEM format, trusted in addition to the system's.
-    pub ca: Option<Vec<u8>>,
+    /// CA certificates that are trusted in addition to the system's.
+    pub ca: Option<CaBundle>,
     /// Whether to accept any server certificate. This allows man-in-the-middle attacks.
     pub skip_tls_verify: bool,
     /// Bandwidth limit in bytes per second, for uploads and downloads combined.
@@ -128,15 +128,9 @@ impl Store {
         };
         let aws = (provider == Provider::S3).then(|| AwsSetup::resolve(&mut options));
         let (aws, options) = (aws.transpose().map_err(|cause| environment(&cause))?, &options);
-        let trust = match options.skip_tls_verify {
-            true => TrustPolicy::AnyCertificate,
-            false => TrustPolicy::Authorities(options.ca.as_deref()),
-        };
-        let connector = Connector::new(trust, options.bandwidth.map(RateLimiter::new));
-        let connector = connector.map_err(|cause| {
+        let connector = Connector::new(options, provider).map_err(|cause| {
             settings(&format!("cannot load the CA certificates for the storage server: {cause}"))
         })?;
-        let connector = connector.with_provider(provider);
         let endpoint = Endpoint::resolve(options, provider, bucket);
         let endpoint = endpoint.map_err(|cause| settings(&cause))?;
         let has_endpoint = endpoint.is_some();
@@ -231,7 +225,7 @@ mod tests {
         assert_eq!(error.kind, StoreErrorKind::InvalidEnvironment);
         assert!(error.to_string().contains("SecretAccessKey"), "{error}");
         assert!(!error.to_string().contains("canary"), "{error}");
-        let bad = StoreOptions { ca: Some(b"none".to_vec()), ..options(&[]) };
+        let bad = StoreOptions { ca: Some(b"none".to_vec().into()), ..options(&[]) };
         let error = Store::open(&location, &bad).unwrap_err();
         assert_eq!(error.kind, StoreErrorKind::InvalidOption);
         assert!(error.to_string().contains("no PEM certificate"), "{error}");

@@ -122,7 +122,7 @@ fn certificates() {
     assert_eq!(untrusted.kind, StoreErrorKind::Certificate, "{untrusted}");
     assert!(untrusted.to_string().contains("unknown authority"), "{untrusted}");
     let pem = std::fs::read(ca.path()).unwrap();
-    let trusted = fault(StoreOptions { ca: Some(pem), ..options(&bucket) });
+    let trusted = fault(StoreOptions { ca: Some(pem.into()), ..options(&bucket) });
     assert_eq!(trusted.kind, StoreErrorKind::NotFound, "{trusted}");
     let anybody = fault(StoreOptions { skip_tls_verify: true, ..options(&bucket) });
     assert_eq!(anybody.kind, StoreErrorKind::NotFound, "{anybody}");

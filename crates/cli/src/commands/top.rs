@@ -9,13 +9,15 @@ use jiff::Timestamp;
 use rekindle_agent::monitor::overview::{Standing, headline};
 use rekindle_agent::text::{format_age, format_utc};
 use rekindle_config::parse_duration;
+use rekindle_net::proxy::{Proxies, is_loopback};
+use rekindle_net::tls::{Authorities, CaBundle, Verifier};
 use rekindle_ops::calls::CallRunner;
 use rekindle_ops::configured;
 use rekindle_ops::error::Failure;
 use rekindle_ops::report::Tone;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
-use reqwest::{Certificate, Client, StatusCode};
+use reqwest::{Client, StatusCode};
 use serde::Deserialize;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -153,18 +155,22 @@ impl AgentClient {
             (None, None) => DEFAULT_URL.to_owned(),
         };
         args.token_file.as_deref().map(read_token).transpose()?;
-        // This fails only if the same provider is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut client = Client::builder().timeout(REQUEST_TIMEOUT);
-        if let Some(path) = &args.ca {
-            let senseless = |_| {
-                Failure::usage(format!("{} is not a valid PEM certificate bundle", path.display()))
-            };
-            client = client.tls_certs_merge(
-                Certificate::from_pem_bundle(read_file(path)?.as_bytes()).map_err(senseless)?,
-            );
-        }
-        let client = client.build();
+        let authorities = match &args.ca {
+            None => Authorities::system(),
+            Some(path) => {
+                let bundle =
+                    CaBundle::read(path).map_err(|error| Failure::io("reading", path, &error))?;
+                Authorities::system_and(Some(bundle)).map_err(|_| {
+                    let path = path.display();
+                    Failure::usage(format!("{path} is not a valid PEM certificate bundle"))
+                })?
+            }
+        };
+        // A proxy cannot reach this host's agent, and must not see its token.
+        let is_local = url.parse().is_ok_and(|url| is_loopback(&url));
+        let proxies = if is_local { Proxies::default() } else { Proxies::from_env() };
+        let client = rekindle_net::http_client(Verifier::new(authorities), proxies);
+        let client = client.timeout(REQUEST_TIMEOUT).build();
         let client = client.map_err(|error| {
             Failure::new(Code::Failed, format!("cannot initialize TLS: {error}"))
         })?;

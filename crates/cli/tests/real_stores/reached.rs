@@ -1,7 +1,7 @@
 //! Reaching object storage through a proxy, and with temporary cloud credentials.
 
 use crate::command::{bare, done, endpoint, failed, rekindle};
-use rekindle_testkit::certs::{Ca, Leaf};
+use rekindle_testkit::certs::{Ca, CertFiles, Leaf, Openssl};
 use rekindle_testkit::stores::Minio;
 use std::io::{BufRead, BufReader, Read, Write, copy};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
@@ -114,10 +114,62 @@ fn connects_through_proxy() {
     assert!(!asked_for.is_empty() && asked_for.iter().all(|it| it == at), "{asked_for:?}");
     // Hosts in `NO_PROXY` are contacted directly.
     done(archive(&["stats"]).env("NO_PROXY", "127.0.0.1"));
+    done(archive(&["stats"]).env("NO_PROXY", format!("example.invalid,{at}")));
     assert_eq!(asked.try_iter().count(), 0);
     let nobody = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap();
     let told = failed(5, archive(&["stats"]).env("HTTPS_PROXY", format!("http://{nobody}")));
     assert!(told.contains("cannot connect to") && told.contains("what to do: "), "{told}");
+}
+
+/// A certificate as `openssl req -x509` makes it, with `CA:TRUE`.
+fn self_signed(pki: &Openssl, name: &str) -> CertFiles {
+    pki.issue(name, "P-256", name, &format!("{} {}", Openssl::CA, Openssl::SERVER))
+}
+
+#[test]
+fn trusts_a_self_signed_server_certificate() {
+    let pki = Openssl::default();
+    let own = self_signed(&pki, "minio");
+    let minio = Minio::start_tls(&own);
+    let bucket = minio.bucket("bucket");
+    let init = |trusted: &CertFiles| {
+        let mut command = rekindle(&bucket);
+        command.args(["archive", "init", "--unencrypted", &bucket.url("x"), &endpoint(&bucket)]);
+        command.arg("--store-cacert").arg(&trusted.cert);
+        command
+    };
+    let told = failed(1, &mut init(&self_signed(&pki, "minio.other")));
+    assert!(told.contains("unknown authority"), "{told}");
+    done(&mut init(&own));
+}
+
+/// MinIO stands in for the API server: its error response shows that the handshake succeeded.
+#[test]
+fn the_kubernetes_client_has_the_same_rules() {
+    let pki = Openssl::default();
+    let own = self_signed(&pki, "api");
+    let minio = Minio::start_tls(&own);
+    let server = minio.bucket("bucket").endpoint_url;
+    let (url, asked) = proxy();
+    let request = |trusted: &CertFiles, no_proxy: &str| {
+        let config = serde_json::json!({
+            "current-context": "a",
+            "contexts": [{"name": "a", "context": {"cluster": "a"}}],
+            "clusters": [{"name": "a", "cluster": {"server": server, "certificate-authority": trusted.cert}}],
+        });
+        std::fs::write(pki.path("kubeconfig"), config.to_string()).unwrap();
+        let mut command = bare();
+        command.args(["operator", "backup", "a", "--kubeconfig"]).arg(pki.path("kubeconfig"));
+        command.env_remove("RUST_LOG").env("HTTPS_PROXY", &url).env("NO_PROXY", no_proxy);
+        String::from_utf8(command.output().unwrap().stderr).unwrap()
+    };
+    let has_response = |told: &str| told.contains("<Error>");
+    let told = request(&own, server.strip_prefix("https://").unwrap());
+    assert!(has_response(&told) && asked.try_iter().count() == 0, "{told}");
+    let told = request(&own, "");
+    assert!(has_response(&told) && asked.try_iter().count() > 0, "{told}");
+    let told = request(&self_signed(&pki, "api.other"), "*");
+    assert!(!has_response(&told), "{told}");
 }
 
 /// Temporary credentials for a role, as AWS STS returns them.

@@ -11,7 +11,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use etcd::EtcdFault;
-pub use tls::{CertificateSummary, TlsFault, UnsupportedAlgorithm};
+pub use rekindle_net::tls::UnsupportedAlgorithm;
+pub use tls::{CertificateSummary, TlsFault};
 pub use tonic::Code;
 
 use crate::discovery::Identity;

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use rekindle_net::tls::UnsupportedAlgorithm;
 use time::OffsetDateTime;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -67,50 +68,6 @@ pub enum TlsFault {
     PeerIsTls,
     /// Anything else, in the words of the TLS library.
     Other(String),
-}
-
-/// A key or a signature that is too weak or too rare to be supported.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum UnsupportedAlgorithm {
-    /// The certificate's own key.
-    #[error(
-        "unsupported key type: certificate {subject:?} has {found}, but only RSA with 2048 to 8192 \
-         bits, P-256, P-384, P-521 and Ed25519 are supported"
-    )]
-    Key {
-        /// The certificate's subject.
-        subject: String,
-        /// The key, as in "a 1024-bit RSA key".
-        found: String,
-    },
-    /// The hash in the issuer's signature.
-    #[error(
-        "unsupported signature algorithm: certificate {subject:?} is signed with {hash}, but only \
-         SHA-256, SHA-384 and SHA-512 are supported"
-    )]
-    Hash {
-        /// The certificate's subject.
-        subject: String,
-        /// The name of the hash function.
-        hash: &'static str,
-    },
-}
-
-impl UnsupportedAlgorithm {
-    /// How to obtain a supported certificate.
-    #[must_use]
-    pub fn remedy(&self) -> &'static str {
-        match self {
-            Self::Key { .. } => {
-                "create a new key with `openssl genrsa -out new.key 2048`, and reissue that \
-                 certificate for it"
-            }
-            Self::Hash { .. } => {
-                "reissue that certificate with SHA-256 (add -sha256 to the openssl command that \
-                 signs it; kubeadm: `kubeadm certs renew all`)"
-            }
-        }
-    }
 }
 
 /// What one certificate says.

@@ -1,8 +1,8 @@
 //! From what the TLS library says to what an administrator can act on.
 
+use rekindle_net::tls::{describe, in_words, parse, unsupported_signature};
 use rustls::{AlertDescription, CertificateError, Error};
 
-use super::certificate::{parse, unsupported_signature};
 use super::{Tls, Verifier};
 use crate::error::{CertificateSummary, TlsFault, UnsupportedAlgorithm};
 
@@ -95,56 +95,9 @@ fn certificate_fault(
             wanted: server_name.to_owned(),
             presented: presented.map(|summary| summary.names).unwrap_or_default(),
         },
-        other => match cause::<UnsupportedAlgorithm>(other) {
+        other => match UnsupportedAlgorithm::of(other) {
             Some(algorithm) => TlsFault::Unsupported(algorithm.clone()),
             None => TlsFault::BadCertificate { presented, reason: describe(other) },
         },
     }
-}
-
-fn cause<T: std::error::Error + 'static>(reason: &CertificateError) -> Option<&T> {
-    match reason {
-        CertificateError::Other(other) => other.0.downcast_ref(),
-        _ => None,
-    }
-}
-
-fn describe(reason: &CertificateError) -> String {
-    use CertificateError as Reason;
-    use webpki::Error as Path;
-    let text = match (reason, cause::<Path>(reason)) {
-        (Reason::BadEncoding, _) => super::INVALID_CERTIFICATE,
-        (Reason::BadSignature, _) => "the server did not prove that it has the private key",
-        (Reason::InvalidPurpose | Reason::InvalidPurposeContext { .. }, _) => {
-            "its extended key usage, or that of an intermediate CA, does not include serverAuth"
-        }
-        (Reason::UnsupportedSignatureAlgorithmContext { .. }, _) => {
-            "its signature algorithm is not supported (RSA-PSS needs a salt as long as the hash)"
-        }
-        (_, Some(Path::CaUsedAsEndEntity)) => {
-            "it has CA:TRUE, so the CA file must contain this certificate or its direct issuer, \
-             and that issuer must be within its validity period, allow serverAuth, and have no name \
-             constraints or unknown critical extensions"
-        }
-        (_, Some(Path::EndEntityUsedAsCa)) => "its issuer is not a CA",
-        (_, Some(Path::NameConstraintViolation)) => {
-            "its CA may not issue certificates for its names"
-        }
-        (_, Some(Path::UnsupportedCriticalExtension)) => "it has an unknown critical extension",
-        (_, Some(other)) => return in_words(other),
-        (other, None) => return in_words(other),
-    };
-    text.to_owned()
-}
-
-/// Spells out the name of an enum variant: `UnknownCA` becomes `unknown CA`.
-fn in_words(variant: &impl std::fmt::Debug) -> String {
-    let mut words = String::new();
-    for letter in format!("{variant:?}").chars().take_while(char::is_ascii_alphanumeric) {
-        if letter.is_ascii_uppercase() && !words.is_empty() {
-            words.push(' ');
-        }
-        words.push(letter.to_ascii_lowercase());
-    }
-    words.replace(" c a", " CA")
 }

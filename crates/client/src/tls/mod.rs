@@ -2,18 +2,15 @@
 //!
 //! Files that change on disk are used from the next call on, over a new connection.
 
-mod algorithms;
-mod certificate;
 mod explain;
 mod key;
 #[cfg(test)]
 mod tests;
-mod trust;
-mod verify;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use rekindle_net::tls::{INVALID_CERTIFICATE, Trust, Verifier, parse, unsupported_key};
 use rekindle_os::reload::Reloading;
 use rustls::ClientConfig;
 use rustls::pki_types::pem::{self, PemObject};
@@ -22,10 +19,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use crate::Error;
 use crate::error::{FileFault, FileRole};
-use trust::Trust;
-use verify::Verifier;
 
-pub use certificate::{is_issued_by, unsupported_algorithm};
 pub(crate) use explain::{handshake_fault, session_fault};
 
 /// The files and choices behind a TLS connection; all of them may be left out.
@@ -81,17 +75,12 @@ impl std::fmt::Debug for TlsSource {
 impl TlsFiles {
     /// Reads the files and checks that they can be used together.
     pub(crate) fn load(&self) -> Result<Tls, Error> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
         let trust = match &self.ca_cert {
             None if self.insecure_skip_verify => None,
             None => Some(system_trust()?),
             Some(path) => Some(file_trust(path)?).filter(|_| !self.insecure_skip_verify),
         };
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| unusable(FileRole::CaCert, Path::new(""), &error.to_string()))?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Verifier::new(trust.clone())));
+        let builder = verifier(trust.clone()).into_config();
         let (mut config, identity) = match self.identity_files()? {
             None => (builder.with_no_client_auth(), None),
             Some((cert, key)) => {
@@ -122,7 +111,7 @@ impl TlsFiles {
 impl Tls {
     /// The configuration of one connection, with the verifier that records what the server presents.
     pub(crate) fn for_one_connection(&self) -> (Arc<ClientConfig>, Arc<Verifier>) {
-        let verifier = Arc::new(Verifier::new(self.trust.clone()));
+        let verifier = Arc::new(verifier(self.trust.clone()));
         let mut config = self.config.clone();
         config.dangerous().set_certificate_verifier(verifier.clone());
         (Arc::new(config), verifier)
@@ -135,7 +124,9 @@ impl Tls {
     }
 }
 
-const INVALID_CERTIFICATE: &str = "the certificate is not valid X.509";
+fn verifier(trust: Option<Arc<Trust>>) -> Verifier {
+    trust.map_or_else(Verifier::insecure, |trust| Verifier::new(trust.into()))
+}
 
 fn file_trust(path: &Path) -> Result<Arc<Trust>, Error> {
     let trust = Trust::new(certificates(FileRole::CaCert, path)?);
@@ -145,13 +136,7 @@ fn file_trust(path: &Path) -> Result<Arc<Trust>, Error> {
 /// The system's authorities, read once.
 fn system_trust() -> Result<Arc<Trust>, Error> {
     static TRUST: OnceLock<Option<Arc<Trust>>> = OnceLock::new();
-    let trust = TRUST.get_or_init(|| {
-        let found = rustls_native_certs::load_native_certs();
-        for error in &found.errors {
-            tracing::debug!(%error, "cannot read some of the system's CA certificates");
-        }
-        Trust::new(found.certs).map(Arc::new)
-    });
+    let trust = TRUST.get_or_init(|| Trust::of_system().map(Arc::new));
     let path = Path::new("(system trust store)");
     trust.clone().ok_or_else(|| file_error(FileRole::CaCert, path, FileFault::NoCertificate))
 }
@@ -164,9 +149,9 @@ fn load_identity(cert: &Path, key: &Path) -> Result<CertifiedKey, Error> {
         return Err(error);
     }
     let chain = certificates(FileRole::Cert, cert)?;
-    let leaf = chain.first().and_then(|der| certificate::parse(der).ok());
+    let leaf = chain.first().and_then(|der| parse(der).ok());
     let leaf = leaf.ok_or_else(|| unusable(FileRole::Cert, cert, INVALID_CERTIFICATE))?;
-    if let Some(algorithm) = certificate::unsupported_key(&leaf) {
+    if let Some(algorithm) = unsupported_key(&leaf) {
         return Err(file_error(FileRole::Cert, cert, FileFault::Unsupported(Box::new(algorithm))));
     }
     let signing_key = key::load(secret?.secret_der()).ok_or_else(|| {

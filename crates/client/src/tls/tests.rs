@@ -1,5 +1,6 @@
 //! Handshakes in memory, with TLS 1.2 and TLS 1.3.
 
+use rekindle_net::tls::ALGORITHMS;
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf, Openssl};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{ServerName, UnixTime};
@@ -7,7 +8,6 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
 
-use super::algorithms::ALGORITHMS;
 use super::*;
 
 const CA: &str = Openssl::CA;
@@ -235,7 +235,7 @@ fn unsupported_algorithms_are_named() {
     use rustls::client::danger::ServerCertVerifier;
     let der = certificates(FileRole::Cert, &weak.cert).unwrap().remove(0);
     let name = ServerName::try_from(HOST).unwrap();
-    Verifier::new(None).verify_server_cert(&der, &[], &name, &[], UnixTime::now()).unwrap_err();
+    Verifier::insecure().verify_server_cert(&der, &[], &name, &[], UnixTime::now()).unwrap_err();
 }
 
 #[test]

@@ -10,8 +10,10 @@ use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use rekindle_agent::monitor::overview::ClusterView;
+use rekindle_net::proxy::Proxies;
+use rekindle_net::tls::{Authorities, Verifier};
 use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, Method, RequestBuilder};
+use reqwest::{Client, Method, RequestBuilder};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
@@ -186,11 +188,9 @@ struct Span {
 
 impl AgentClient {
     fn new(address: IpAddr, access: &Access) -> Option<Self> {
-        let certificate = Certificate::from_pem(access.get("tls.crt")?).ok()?;
-        let client = Client::builder()
-            .tls_certs_only([certificate])
+        let authorities = Authorities::only(access.get("tls.crt")?.clone().into()).ok()?;
+        let client = rekindle_net::http_client(Verifier::new(authorities), Proxies::default())
             .resolve(AGENT, SocketAddr::new(address, PORT))
-            .no_proxy()
             .redirect(Policy::none())
             .connect_timeout(REQUEST_TIMEOUT)
             .timeout(REQUEST_TIMEOUT)

@@ -8,7 +8,7 @@ use crate::error::Failure;
 use crate::options::{LocationRole, LockMode, OtherStorageOptions, StorageOptions};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    Location, ObjectSettings, Provider, Retention, RetentionMode, Store, StoreOptions,
+    CaBundle, Location, ObjectSettings, Provider, Retention, RetentionMode, Store, StoreOptions,
 };
 use rekindle_config::parse_duration;
 use std::collections::{BTreeMap, BTreeSet};
@@ -168,7 +168,7 @@ impl StorageOptions {
 
     /// Overrides the configured `options` with the flags that were given.
     fn override_options(&self, options: StoreOptions) -> Result<StoreOptions, Failure> {
-        let ca = self.store_ca.as_deref().map(read_file).transpose()?;
+        let ca = self.store_ca.as_deref().map(read_ca).transpose()?;
         Ok(StoreOptions {
             endpoint_url: self.endpoint_url.clone().or(options.endpoint_url),
             region: self.region.clone().or(options.region),
@@ -257,12 +257,12 @@ impl StorageOptions {
         }
         let bundle = variables.get("AWS_CA_BUNDLE").filter(|_| trusted.is_none());
         let ca = self.store_ca.clone().or_else(|| bundle.map(PathBuf::from));
-        let ca = ca.map(|path| read_file(&path)).transpose()?;
+        let ca = ca.map(|path| read_ca(&path)).transpose()?;
         Ok(StoreOptions {
             endpoint_url,
             region,
             virtual_host_style: self.virtual_host_style,
-            ca: ca.or(trusted),
+            ca: ca.or(trusted.map(CaBundle::from)),
             skip_tls_verify: false,
             bandwidth: self.bandwidth,
             retention: self.retention(),
@@ -280,7 +280,7 @@ fn configured_options(
 ) -> Result<StoreOptions, Failure> {
     let mut options = store.options(variables).map_err(Failure::usage)?;
     let trusted = credentials::load_into(&mut options.variables)?;
-    options.ca = options.ca.or(trusted);
+    options.ca = options.ca.or(trusted.map(CaBundle::from));
     Ok(options)
 }
 
@@ -294,8 +294,8 @@ pub fn open_configured(
     Ok(Store::open(location, &configured_options(store, variables)?)?)
 }
 
-fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
-    rekindle_os::fs::read_small(path).map_err(|error| Failure::io("reading", path, &error))
+fn read_ca(path: &Path) -> Result<CaBundle, Failure> {
+    CaBundle::read(path).map_err(|error| Failure::io("reading", path, &error))
 }
 
 /// All environment variables whose name and value are valid UTF-8.

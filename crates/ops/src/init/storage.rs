@@ -6,7 +6,7 @@ use super::files::{PUBLIC_MODE, PlannedFile};
 use super::paths::{SetupPaths, absolute};
 use crate::error::Failure;
 use crate::options::{LockMode, StorageOptions};
-use rekindle_archive::{Location, Provider, StoreOptions};
+use rekindle_archive::{CaBundle, Location, Provider, StoreOptions};
 use rekindle_config::{Bytes, Period, VariableKind};
 use std::path::{Path, PathBuf};
 
@@ -107,10 +107,10 @@ impl StorageSetup {
         resolved: &StoreOptions,
         paths: &SetupPaths,
     ) -> Result<(), Failure> {
-        let Some(ca) = &resolved.ca else { return Ok(()) };
+        let Some(ca) = resolved.ca.as_ref().map(CaBundle::pem) else { return Ok(()) };
         let named =
             options.store_ca.clone().or(resolved.variables.get("AWS_CA_BUNDLE").map(PathBuf::from));
-        let path = match named.filter(|path| std::fs::read(path).is_ok_and(|found| found == *ca)) {
+        let path = match named.filter(|path| std::fs::read(path).is_ok_and(|found| found == ca)) {
             Some(path) => absolute(&path)?,
             // etcdbrctl's credential files contain the certificate itself.
             None => {

@@ -61,7 +61,7 @@ impl KubeClient {
                 config.map_err(|error| unusable(&describe_kubeconfig_error(&error)))?;
             config.read_timeout = Some(REQUEST_TIMEOUT);
             let server = config.cluster_url.to_string();
-            let client = Client::try_from(config)
+            let client = crate::kubernetes::client(config)
                 .map_err(|error| unusable(&describe_client_error(&error)))?;
             Ok::<_, Failure>((server, client))
         })?;

@@ -1,6 +1,9 @@
 //! Sends one HTTP request to a receiver. Errors never contain a URL, because it may be a secret.
 
 use jiff::Timestamp;
+use rekindle_net::http_client;
+use rekindle_net::proxy::Proxies;
+use rekindle_net::tls::{Authorities, Verifier};
 use reqwest::header::{CONTENT_TYPE, HeaderName, LOCATION, RETRY_AFTER};
 use reqwest::{Client, Method, Request, RequestBuilder, Response, Url, redirect};
 use std::io;
@@ -50,14 +53,12 @@ pub(super) enum BodySecrecy {
 /// A blocking HTTP client.
 pub(super) struct Transport {
     runtime: Runtime,
-    /// Created on first use, and again after a failure such as missing CA certificates.
+    /// Created on first use.
     client: Option<Client>,
 }
 
 impl Transport {
     pub(super) fn new() -> io::Result<Self> {
-        // Install the process-wide TLS provider. An error means that it is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         Ok(Self { runtime, client: None })
     }
@@ -72,7 +73,9 @@ impl Transport {
             Some(client) => client,
             None => {
                 // reqwest's own redirects turn a POST into a GET, and send the URL as `Referer`.
-                let builder = Client::builder().redirect(redirect::Policy::none());
+                let builder =
+                    http_client(Verifier::new(Authorities::system()), Proxies::from_env());
+                let builder = builder.redirect(redirect::Policy::none());
                 // The runtime is idle between requests and would not notice a closed connection.
                 let builder = builder.timeout(REQUEST_TIMEOUT).pool_max_idle_per_host(0);
                 self.client.insert(builder.user_agent(USER_AGENT).build()?)

@@ -289,7 +289,7 @@ async fn kube_client(kubeconfig: Option<&Path>) -> Result<Client, Failure> {
         }
         None => Config::infer().await.map_err(|error| unusable(&error))?,
     };
-    Client::try_from(config).map_err(|error| unusable(&error))
+    rekindle_ops::kubernetes::client(config).map_err(|error| unusable(&error))
 }
 
 #[cfg(test)]

@@ -8,9 +8,13 @@ use x509_parser::public_key::PublicKey;
 use x509_parser::x509::X509Version;
 
 use super::algorithms::{ALGORITHMS, is_signed};
-use crate::error::UnsupportedAlgorithm;
+use super::reason::UnsupportedAlgorithm;
 
-pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
+/// Parses one certificate.
+///
+/// # Errors
+/// `der` is not exactly one X.509 certificate.
+pub fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Error> {
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) => Ok(certificate),
         _ => Err(CertificateError::BadEncoding.into()),
@@ -56,7 +60,9 @@ pub fn unsupported_algorithm(
     })
 }
 
-pub(super) fn unsupported_key(certificate: &X509Certificate<'_>) -> Option<UnsupportedAlgorithm> {
+/// The certificate's key, if it is too weak or too rare to be supported.
+#[must_use]
+pub fn unsupported_key(certificate: &X509Certificate<'_>) -> Option<UnsupportedAlgorithm> {
     let key = certificate.public_key();
     let kind = &key.algorithm.algorithm;
     let found = if let Ok(PublicKey::RSA(rsa)) = key.parsed() {
@@ -83,9 +89,8 @@ pub(super) fn unsupported_key(certificate: &X509Certificate<'_>) -> Option<Unsup
 }
 
 /// The signature of a self-signed certificate is never checked, so its hash does not matter.
-pub(super) fn unsupported_signature(
-    certificate: &X509Certificate<'_>,
-) -> Option<UnsupportedAlgorithm> {
+#[must_use]
+pub fn unsupported_signature(certificate: &X509Certificate<'_>) -> Option<UnsupportedAlgorithm> {
     let hash = match certificate.signature_algorithm.algorithm.to_id_string().as_str() {
         "1.2.840.113549.1.1.4" => "MD5",
         "1.2.840.113549.1.1.5" | "1.3.14.3.2.29" | "1.2.840.10045.4.1" => "SHA-1",

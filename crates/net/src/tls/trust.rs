@@ -17,11 +17,11 @@ use x509_parser::x509::X509Version;
 
 use super::algorithms::ALGORITHMS;
 use super::certificate::{is_issued_by, may_issue, names_as_issuer, parse, unsupported_algorithm};
-use crate::error::UnsupportedAlgorithm;
+use super::reason::UnsupportedAlgorithm;
 
 /// The certificates of a CA file, or of the system.
 #[derive(Debug)]
-pub(super) struct Trust {
+pub struct Trust {
     certificates: Vec<CertificateDer<'static>>,
     /// Those of them that may sign other certificates.
     roots: RootCertStore,
@@ -29,7 +29,8 @@ pub(super) struct Trust {
 
 impl Trust {
     /// Skips certificates that cannot be parsed, as Go does. Returns `None` if none is left.
-    pub(super) fn new(mut certificates: Vec<CertificateDer<'static>>) -> Option<Self> {
+    #[must_use]
+    pub fn new(mut certificates: Vec<CertificateDer<'static>>) -> Option<Self> {
         let mut roots = RootCertStore::empty();
         certificates.retain(|der| {
             let Ok(certificate) = parse(der) else { return false };
@@ -41,8 +42,19 @@ impl Trust {
         (!certificates.is_empty()).then_some(Self { certificates, roots })
     }
 
+    /// Reads the system's certificates. Returns `None` if there are none.
+    #[must_use]
+    pub fn of_system() -> Option<Self> {
+        let found = rustls_native_certs::load_native_certs();
+        for error in &found.errors {
+            tracing::debug!(%error, "cannot read some of the system's CA certificates");
+        }
+        Self::new(found.certs)
+    }
+
     /// The subjects of the certificates, for error messages.
-    pub(super) fn names(&self) -> Vec<String> {
+    #[must_use]
+    pub fn names(&self) -> Vec<String> {
         let name = |certificate: X509Certificate<'_>| {
             let note = if may_issue(&certificate) { "" } else { " (not a CA)" };
             format!("{}{note}", certificate.subject())
@@ -51,7 +63,10 @@ impl Trust {
     }
 
     /// Checks a server certificate's issuer, validity period, extended key usage and name.
-    pub(super) fn verify(
+    ///
+    /// # Errors
+    /// The certificate is not trusted.
+    pub fn verify(
         &self,
         der: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],

@@ -1,33 +1,53 @@
-//! The verifier of one connection.
+//! The verifier that rustls calls during a handshake.
 
 use std::sync::{Arc, OnceLock};
 
+use rustls::client::WantsClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::verify_tls13_signature_with_raw_key;
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, PeerMisbehaved, SignatureScheme};
+use rustls::{ClientConfig, ConfigBuilder};
 
 use super::algorithms::{ALGORITHMS, is_signed};
+use super::authorities::Authorities;
 use super::certificate::{parse, unsupported_key};
-use super::trust::{Trust, unsupported};
+use super::trust::unsupported;
 
-/// Verifies a server, and keeps its certificate for the error message: rustls forgets a
+/// Verifies servers, and keeps the first certificate for the error message: rustls forgets a
 /// certificate that it refused.
 #[derive(Debug)]
-pub(crate) struct Verifier {
-    /// `None` accepts every certificate. The server must still prove that it holds the key.
-    trust: Option<Arc<Trust>>,
+pub struct Verifier {
+    /// `None` accepts every certificate.
+    authorities: Option<Authorities>,
     presented: OnceLock<CertificateDer<'static>>,
 }
 
 impl Verifier {
-    pub(super) fn new(trust: Option<Arc<Trust>>) -> Self {
-        Self { trust, presented: OnceLock::new() }
+    /// Accepts the certificates that `authorities` trust.
+    #[must_use]
+    pub fn new(authorities: Authorities) -> Self {
+        Self { authorities: Some(authorities), presented: OnceLock::new() }
     }
 
-    /// What the server presented, if it came that far.
-    pub(crate) fn presented(&self) -> Option<&CertificateDer<'static>> {
+    /// Accepts every certificate. The server must still prove that it holds the key.
+    #[must_use]
+    pub fn insecure() -> Self {
+        Self { authorities: None, presented: OnceLock::new() }
+    }
+
+    /// The certificate of the first handshake, if it came that far.
+    pub fn presented(&self) -> Option<&CertificateDer<'static>> {
         self.presented.get()
+    }
+
+    /// Starts a TLS configuration with this verifier. The process's default provider is not used.
+    pub fn into_config(self) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("ring supports TLS 1.2 and TLS 1.3")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(self))
     }
 }
 
@@ -44,8 +64,8 @@ impl ServerCertVerifier for Verifier {
         if let Some(algorithm) = unsupported_key(&parse(end_entity)?) {
             return Err(unsupported(algorithm));
         }
-        if let Some(trust) = &self.trust {
-            trust.verify(end_entity, intermediates, server_name, now)?;
+        if let Some(authorities) = &self.authorities {
+            authorities.check(|trust| trust.verify(end_entity, intermediates, server_name, now))?;
         }
         Ok(ServerCertVerified::assertion())
     }

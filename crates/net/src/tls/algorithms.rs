@@ -12,7 +12,7 @@ use webpki::RawPublicKeyEntity;
 use webpki::ring as builtin;
 
 /// In TLS 1.3 a scheme means only its first algorithm. In TLS 1.2 it does not fix the curve.
-pub(super) static ALGORITHMS: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
+pub static ALGORITHMS: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
     all: &[
         builtin::ECDSA_P256_SHA256,
         builtin::ECDSA_P256_SHA384,
