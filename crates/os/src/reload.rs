@@ -60,6 +60,12 @@ impl<T: Clone> Reloading<T> {
         Self { files: FileWatch::new(paths), state }
     }
 
+    /// Sets the value that the caller has loaded from the files since [`Self::new`].
+    #[must_use]
+    pub fn starting_with(self, value: T) -> Self {
+        Self { state: Mutex::new(State { value: Some(value), is_current: true }), ..self }
+    }
+
     /// Returns the value, after calling `load` if a file has changed. A failed reload is logged once.
     ///
     /// # Errors

@@ -10,6 +10,7 @@ pub mod content;
 pub mod doubles;
 pub mod etcd;
 pub mod fault_store;
+pub mod http_mock;
 pub mod network;
 pub mod oracle;
 mod ports;

@@ -4,11 +4,12 @@
 //! the bucket name by other rules.
 
 use super::error::classify_error;
+use super::gcs::metadata;
 use super::location::Provider;
 use super::{StoreError, StoreErrorKind, StoreInner, StoreOptions};
 use futures_util::StreamExt;
+use rekindle_net::proxy::is_loopback;
 use reqwest::Url;
-use std::net::IpAddr;
 
 /// `object_store`'s own variable, whose value may include the bucket.
 const AWS_ENDPOINT: &str = "AWS_ENDPOINT";
@@ -16,7 +17,7 @@ const AWS_ENDPOINT: &str = "AWS_ENDPOINT";
 const GCS_EMULATOR: &str = "STORAGE_EMULATOR_HOST";
 /// Another address of the real Google Cloud Storage, such as a private endpoint.
 const GCS_BASE_URL: &str = "GOOGLE_BASE_URL";
-/// Variables that give Google credentials explicitly.
+/// Variables that give Google credentials explicitly, in addition to those of the metadata server.
 const GCS_CREDENTIALS: [&str; 5] = [
     "GOOGLE_APPLICATION_CREDENTIALS",
     "GOOGLE_SERVICE_ACCOUNT",
@@ -49,9 +50,19 @@ pub(super) struct Endpoint {
     pub url: String,
     /// Whether the bucket is addressed as `BUCKET.HOST` instead of `HOST/BUCKET`.
     pub virtual_host: bool,
-    /// Whether the endpoint is a Google Cloud Storage emulator, for which credentials are neither
-    /// looked up nor sent.
-    pub anonymous: bool,
+    /// Whether the endpoint is Google Cloud Storage or an emulator of it.
+    pub google: GoogleService,
+}
+
+/// What is behind an endpoint for Google Cloud Storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum GoogleService {
+    /// A server that gets credentials.
+    Real,
+    /// An emulator, for which credentials are neither looked up nor sent.
+    Emulator,
+    /// A server that gets this host's identity. It is taken for an emulator if there is none.
+    Unknown,
 }
 
 impl Endpoint {
@@ -88,7 +99,8 @@ impl Endpoint {
         value: &str,
     ) -> Result<Self, &'static str> {
         // The only case of plain HTTP without `http://`: nothing leaves the host, and no token is sent.
-        let is_local_emulator = variable == Some(GCS_EMULATOR) && is_loopback(value);
+        let is_local_emulator = variable == Some(GCS_EMULATOR)
+            && format!("http://{value}").parse().is_ok_and(|url| is_loopback(&url));
         let url = if is_local_emulator { format!("http://{value}") } else { value.to_owned() };
         let Some(("http" | "https", rest)) = url.split_once("://") else {
             return Err(MISSING_SCHEME_MESSAGE);
@@ -105,11 +117,22 @@ impl Endpoint {
                  name",
             );
         }
-        let has_credentials = GCS_CREDENTIALS.iter().any(|name| options.variable(name).is_some());
+        let mut credentials = GCS_CREDENTIALS.iter().chain(&metadata::VARIABLES);
+        let has_credentials = credentials.any(|name| options.variable(name).is_some());
+        let google = if is_local_emulator {
+            GoogleService::Emulator
+        } else if has_credentials || variable == Some(GCS_BASE_URL) {
+            GoogleService::Real
+        } else if variable == Some(GCS_EMULATOR) || parsed.scheme() == "http" {
+            // A token that the user did not name is never sent unencrypted.
+            GoogleService::Emulator
+        } else {
+            GoogleService::Unknown
+        };
         Ok(Self {
             url: url.trim_end_matches('/').to_owned(),
             virtual_host: options.virtual_host_style,
-            anonymous: is_local_emulator || !(has_credentials || variable == Some(GCS_BASE_URL)),
+            google,
         })
     }
 
@@ -133,13 +156,6 @@ impl Endpoint {
             None => Ok(self),
         }
     }
-}
-
-/// Whether `address`, a host with an optional port and no scheme, is this machine.
-fn is_loopback(address: &str) -> bool {
-    let Ok(url) = Url::parse(&format!("http://{address}")) else { return false };
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 impl StoreInner {
@@ -231,15 +247,22 @@ mod tests {
         for address in ["127.0.0.1:9", "localhost:9", "[::1]:9"] {
             let found = resolve(Provider::Gcs, None, &[(GCS_EMULATOR, address), key]);
             let found = found.unwrap().unwrap();
-            assert_eq!((found.url, found.anonymous), (format!("http://{address}"), true));
+            assert_eq!(
+                (found.url, found.google),
+                (format!("http://{address}"), GoogleService::Emulator)
+            );
             resolve(Provider::Gcs, Some(address), &[key]).unwrap_err();
         }
-        let anonymous = |variables: &[(&str, &str)]| {
-            resolve(Provider::Gcs, None, variables).unwrap().unwrap().anonymous
+        let service = |flag, variables: &[(&str, &str)]| {
+            resolve(Provider::Gcs, flag, variables).unwrap().unwrap().google
         };
-        assert!(anonymous(&[(GCS_EMULATOR, "http://a")]));
-        assert!(!anonymous(&[(GCS_EMULATOR, "https://a"), key]));
-        assert!(!anonymous(&[(GCS_BASE_URL, "https://a")]));
+        let metadata = ("GCE_METADATA_HOST", "127.0.0.1:9");
+        assert_eq!(service(None, &[(GCS_EMULATOR, "https://a")]), GoogleService::Emulator);
+        assert_eq!(service(None, &[(GCS_EMULATOR, "https://a"), key]), GoogleService::Real);
+        assert_eq!(service(None, &[(GCS_BASE_URL, "https://a")]), GoogleService::Real);
+        assert_eq!(service(Some("http://a"), &[]), GoogleService::Emulator);
+        assert_eq!(service(Some("http://a"), &[metadata]), GoogleService::Real);
+        assert_eq!(service(Some("https://a"), &[]), GoogleService::Unknown);
     }
 
     #[test]

@@ -6,8 +6,18 @@
 
 use super::error::lacks_error_code;
 use super::keys::object_path;
-use super::{StoreError, StoreInner};
+use super::{Store, StoreError, StoreErrorKind, StoreInner};
 use object_store::{ObjectMeta, ObjectStoreExt};
+
+impl Store {
+    /// Whether the store refuses to reveal if this object exists. Amazon S3 denies access to a
+    /// missing object unless the host may list the bucket.
+    #[must_use]
+    pub fn is_concealed(&self, name: &str) -> bool {
+        let is_denied = |error: StoreError| error.kind == StoreErrorKind::Denied;
+        self.open_ranged(name).is_err_and(is_denied) && self.modified(name).is_err_and(is_denied)
+    }
+}
 
 impl StoreInner {
     /// The size and modification time of an object. An error without a code is resolved by a GET.

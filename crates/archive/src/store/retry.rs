@@ -1,8 +1,11 @@
 //! Decides which error responses are transient. Each provider's rules are those of its own SDK.
 
 use super::location::Provider;
+use super::open::retry_config;
 use http::HeaderMap;
+use object_store::client::{HttpError, HttpErrorKind};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The error codes that the AWS SDK treats as throttling, whatever their status.
 pub(super) const AWS_THROTTLING_CODES: &[&str] = &[
@@ -57,6 +60,27 @@ pub(super) fn requested_delay(provider: Provider, headers: &HeaderMap) -> Option
         Provider::Azure => Some(Duration::from_secs(number("retry-after")?.min(30))),
         Provider::Gcs => None,
     }
+}
+
+/// Repeats a request that bypasses `object_store` after transient failures, within the same limits.
+pub(super) async fn with_retries<T, F>(attempt: impl Fn() -> F) -> Result<T, HttpError>
+where
+    F: Future<Output = Result<T, HttpError>>,
+{
+    let retry = retry_config();
+    let began = Instant::now();
+    let mut wait = retry.backoff.init_backoff;
+    for _ in 0..retry.max_retries {
+        match attempt().await {
+            Err(error)
+                if matches!(error.kind(), HttpErrorKind::Request | HttpErrorKind::Interrupted)
+                    && began.elapsed() <= retry.retry_timeout => {}
+            result => return result,
+        }
+        tokio::time::sleep(wait).await;
+        wait = retry.backoff.max_backoff.min(wait * 2);
+    }
+    attempt().await
 }
 
 #[cfg(test)]

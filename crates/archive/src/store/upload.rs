@@ -28,6 +28,8 @@ pub struct Upload {
     runtime: Arc<Runtime>,
     name: String,
     part_bytes: usize,
+    /// Whether the upload must not replace an object; see [`Self::if_absent`].
+    requires_absent: bool,
     buffered: VecDeque<Bytes>,
     buffered_bytes: usize,
     bytes: u64,
@@ -51,6 +53,7 @@ impl Store {
             runtime: Arc::clone(&self.runtime),
             name: name.to_owned(),
             part_bytes: PART_BYTES,
+            requires_absent: false,
             buffered: VecDeque::new(),
             buffered_bytes: 0,
             bytes: 0,
@@ -110,6 +113,23 @@ impl Store {
 }
 
 impl Upload {
+    /// Makes the completion fail with [`StoreErrorKind::Exists`] if the name is taken. Only S3 is
+    /// asked for this, because only there can a host overwrite an object that it cannot detect.
+    #[must_use]
+    pub fn if_absent(mut self) -> Self {
+        self.requires_absent = true;
+        self
+    }
+
+    /// Sends the request that makes the object visible.
+    fn publish<T>(&self, request: impl Future<Output = T>) -> T {
+        if self.requires_absent {
+            self.runtime.block_on(super::s3::if_absent(request))
+        } else {
+            self.runtime.block_on(request)
+        }
+    }
+
     /// Appends bytes to the upload.
     ///
     /// # Errors
@@ -135,7 +155,7 @@ impl Upload {
         if self.parts.is_none() {
             let path = object_path(&self.name);
             self.check_destination()?;
-            let put = self.runtime.block_on(self.objects.store.put(&path, rest));
+            let put = self.publish(self.objects.store.put(&path, rest));
             put.map_err(|error| self.error(&error))?;
             return self.check_size();
         }
@@ -146,7 +166,7 @@ impl Upload {
             self.wait_for_oldest_part()?;
         }
         let Some(mut parts) = self.parts.take() else { return Ok(()) };
-        if let Err(error) = self.runtime.block_on(parts.complete()) {
+        if let Err(error) = self.publish(parts.complete()) {
             let fault = self.error(&error);
             // Do not abort an upload that the store may have completed.
             if !fault.may_have_succeeded() {

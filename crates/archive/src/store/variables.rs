@@ -2,6 +2,7 @@
 
 use super::azure;
 use super::gcs::executable::ALLOW_EXECUTABLES;
+use super::gcs::metadata;
 use super::location::Provider;
 use object_store::aws::AmazonS3ConfigKey;
 use object_store::gcp::GoogleConfigKey;
@@ -18,6 +19,7 @@ impl Provider {
             }
             Self::Gcs => {
                 name == ALLOW_EXECUTABLES
+                    || metadata::VARIABLES.contains(&name)
                     || name.starts_with("GOOGLE_") && key.parse::<GoogleConfigKey>().is_ok()
             }
             Self::Azure => azure::settings::reads_variable(name),

@@ -6,6 +6,7 @@ mod keyspaces;
 mod store_check;
 
 mod aws_profiles;
+mod mocked;
 mod old_versions;
 mod real_object_lock;
 mod real_stores;

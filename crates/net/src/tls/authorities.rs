@@ -1,10 +1,11 @@
 //! The certificate authorities (CAs) that a client trusts, kept up to date with their files.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fmt, io};
 
 use parking_lot::Mutex;
+use rekindle_os::reload::Reloading;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{CertificateError, Error};
@@ -53,49 +54,44 @@ impl CaBundle {
         }
         Trust::new(certificates).map(Arc::new).ok_or(InvalidBundle(INVALID_CERTIFICATE))
     }
-
-    /// The file's new contents, if it has changed. A pipe cannot be read again.
-    fn changed(&self) -> Option<Self> {
-        let path = self.path.as_deref().filter(|path| path.is_file())?;
-        Self::read(path).ok().filter(|current| current != self)
-    }
 }
 
 /// The user's CAs, the system's, or both.
-#[derive(Debug)]
 pub struct Authorities {
-    own: Option<Mutex<OwnAuthorities>>,
+    own: Option<OwnAuthorities>,
     /// `None` if the system's CAs are not trusted. They are read on first use.
     system: Option<Mutex<Option<Trust>>>,
 }
 
-#[derive(Debug)]
-struct OwnAuthorities {
-    trust: Arc<Trust>,
-    /// The bundle as it was last read.
-    bundle: Option<CaBundle>,
+enum OwnAuthorities {
+    Fixed(Arc<Trust>),
+    File(PathBuf, Reloading<Arc<Trust>>),
 }
 
 impl OwnAuthorities {
-    /// An invalid file leaves the previous CAs in use, because it may be half written.
-    fn current(&mut self) -> Arc<Trust> {
-        if let Some(bundle) = self.bundle.as_ref().and_then(CaBundle::changed) {
-            match bundle.parse() {
-                Ok(trust) => self.trust = trust,
-                Err(error) => {
-                    let path = bundle.path.clone().unwrap_or_default();
-                    tracing::warn!("ignoring the change to CA file {}: {error}", path.display());
-                }
-            }
-            self.bundle = Some(bundle);
-        }
-        Arc::clone(&self.trust)
+    fn current(&self) -> Result<Arc<Trust>, Error> {
+        let (path, trust) = match self {
+            Self::Fixed(trust) => return Ok(Arc::clone(trust)),
+            Self::File(path, trust) => (path, trust),
+        };
+        let load = || {
+            let invalid = |cause: &dyn fmt::Display| format!("{}: {cause}", path.display());
+            let bundle = CaBundle::read(path).map_err(|error| invalid(&error))?;
+            bundle.parse().map_err(|error| invalid(&error))
+        };
+        trust.get(load).map_err(Error::General)
     }
 }
 
 impl From<Arc<Trust>> for Authorities {
     fn from(trust: Arc<Trust>) -> Self {
-        Self { own: Some(Mutex::new(OwnAuthorities { trust, bundle: None })), system: None }
+        Self { own: Some(OwnAuthorities::Fixed(trust)), system: None }
+    }
+}
+
+impl fmt::Debug for Authorities {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Authorities").finish_non_exhaustive()
     }
 }
 
@@ -111,8 +107,10 @@ impl Authorities {
     /// # Errors
     /// The bundle contains no valid certificate.
     pub fn only(bundle: CaBundle) -> Result<Self, InvalidBundle> {
-        let own = OwnAuthorities { trust: bundle.parse()?, bundle: Some(bundle) };
-        Ok(Self { own: Some(Mutex::new(own)), system: None })
+        let trust = bundle.parse()?;
+        let Some(path) = bundle.path else { return Ok(trust.into()) };
+        let trust = Reloading::new([path.clone()]).starting_with(trust);
+        Ok(Self { own: Some(OwnAuthorities::File(path, trust)), system: None })
     }
 
     /// The system's CAs, and those in `bundle` if there is one.
@@ -128,7 +126,7 @@ impl Authorities {
     pub(super) fn check(&self, verify: impl Fn(&Trust) -> Result<(), Error>) -> Result<(), Error> {
         let unknown = Error::from(CertificateError::UnknownIssuer);
         let own = match &self.own {
-            Some(own) => verify(&own.lock().current()),
+            Some(own) => verify(&*own.current()?),
             None => Err(unknown.clone()),
         };
         let (Err(own_error), Some(system)) = (&own, &self.system) else { return own };

@@ -127,6 +127,15 @@ impl S3Server {
         }
     }
 
+    /// The same bucket with credentials restricted by an AWS policy, on a server that was started
+    /// by [`Self::minio`].
+    pub fn limited(&self, bucket: &Bucket, policy: &str) -> Bucket {
+        match &self.0 {
+            Implementation::Minio(_, minio) => minio.limited(bucket, policy),
+            _ => panic!("only MinIO issues restricted credentials"),
+        }
+    }
+
     /// The proxy of a server that was started by [`Self::minio`].
     pub fn proxy(&self) -> &S3Proxy {
         match &self.0 {

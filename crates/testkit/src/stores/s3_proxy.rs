@@ -27,6 +27,7 @@ struct Shared {
     server: String,
     rule: Mutex<Rule>,
     ignores_conditions: AtomicBool,
+    denies_missing_keys: AtomicBool,
     stopping: AtomicBool,
 }
 
@@ -39,6 +40,7 @@ impl S3Proxy {
             server: address,
             rule: Mutex::new(rule),
             ignores_conditions: false.into(),
+            denies_missing_keys: false.into(),
             stopping: false.into(),
         };
         let (address, shared) = (listener.local_addr().expect("it is bound"), Arc::new(shared));
@@ -63,6 +65,11 @@ impl S3Proxy {
     /// The header itself is signed, so it cannot be removed.
     pub(super) fn ignore_if_none_match(&self) {
         self.shared.ignores_conditions.store(true, Ordering::SeqCst);
+    }
+
+    /// Answers a read of a missing key with 403, as Amazon S3 does to a host that may not list the bucket.
+    pub fn deny_missing_keys(&self) {
+        self.shared.denies_missing_keys.store(true, Ordering::SeqCst);
     }
 
     /// Rejects the requests for which `rule` returns a status and an S3 error code, replacing any earlier rule. The
@@ -93,12 +100,7 @@ impl Shared {
         from_client.take(length.unwrap_or(0)).read_to_end(&mut body)?;
         let rejection = self.rule.lock().unwrap_or_else(PoisonError::into_inner)(&head);
         if let Some((status, code)) = rejection {
-            let error = format!("<Error><Code>{code}</Code></Error>");
-            let sent = if head.starts_with("HEAD ") { "" } else { &error };
-            let headers = format!("Content-Length: {}\r\nConnection: close", error.len());
-            return client.write_all(
-                format!("HTTP/1.1 {status} Error\r\n{headers}\r\n\r\n{sent}").as_bytes(),
-            );
+            return reject(client, &head, status, code);
         }
         if length.is_some_and(|length| length > body.len() as u64) {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -108,6 +110,13 @@ impl Shared {
         server.write_all(&body)?;
         let mut from_server = BufReader::new(server);
         let response = read_head(&mut from_server, &VENDOR_HEADERS)?;
+        let is_read = head.starts_with("GET ") || head.starts_with("HEAD ");
+        if is_read
+            && response.starts_with("HTTP/1.1 404")
+            && self.denies_missing_keys.load(Ordering::SeqCst)
+        {
+            return reject(client, &head, 403, "AccessDenied");
+        }
         let is_refused_upload = head.starts_with("PUT ") && response.starts_with("HTTP/1.1 412");
         if is_refused_upload && self.ignores_conditions.load(Ordering::SeqCst) {
             return client.write_all(
@@ -118,6 +127,14 @@ impl Shared {
         io::copy(&mut from_server, &mut client)?;
         client.shutdown(Shutdown::Write)
     }
+}
+
+/// Answers the request whose head is `head` with an S3 error.
+fn reject(mut client: &TcpStream, head: &str, status: u16, code: &str) -> io::Result<()> {
+    let error = format!("<Error><Code>{code}</Code></Error>");
+    let sent = if head.starts_with("HEAD ") { "" } else { &error };
+    let headers = format!("Content-Length: {}\r\nConnection: close", error.len());
+    client.write_all(format!("HTTP/1.1 {status} Error\r\n{headers}\r\n\r\n{sent}").as_bytes())
 }
 
 /// Reads the head of a request or response, without the `removed` headers and with `Connection: close`.

@@ -1,9 +1,11 @@
 //! Builds the client for Azure Blob Storage.
 
 pub(super) mod connection_string;
+mod delete;
 pub(super) mod settings;
 
 use super::open::{BackendBuilder, BackendResult, retry_config};
+use delete::SingleDeletes;
 use object_store::azure::MicrosoftAzureBuilder;
 use std::sync::Arc;
 
@@ -14,15 +16,15 @@ impl BackendBuilder<'_> {
             object_store::Error::Generic { store: "Azure", source: cause.into() }
         })?;
         let mut builder = MicrosoftAzureBuilder::new();
-        for (key, value) in settings {
-            builder = builder.with_config(key, value);
+        for (key, value) in &settings {
+            builder = builder.with_config(*key, value);
         }
         let store = builder
             .with_container_name(self.bucket)
             .with_allow_http(true)
             .with_retry(retry_config())
-            .with_http_connector(self.connector)
+            .with_http_connector(self.connector.clone())
             .build()?;
-        Ok(Arc::new(store))
+        Ok(Arc::new(SingleDeletes::new(store, &settings, self.bucket, self.connector)?))
     }
 }

@@ -92,7 +92,7 @@ pub(super) fn resolve(options: &StoreOptions, endpoint: Option<&str>) -> Result<
     Ok(settings)
 }
 
-fn is_enabled(settings: &Settings, key: Key) -> bool {
+pub(super) fn is_enabled(settings: &Settings, key: Key) -> bool {
     let is_true = |value: &str| ["1", "true", "on", "yes", "y"].contains(&value);
     settings.get(&key).is_some_and(|value| is_true(&value.to_ascii_lowercase()))
 }

@@ -4,6 +4,7 @@ use super::client::{TokenRequest, failure};
 use super::file::ExternalAccount;
 use crate::format::hex;
 use crate::store::StoreOptions;
+use crate::store::s3::region;
 use http::{HeaderValue, Method};
 use jiff::Timestamp;
 use object_store::Result;
@@ -14,8 +15,10 @@ use ring::{digest, hmac};
 use serde::Deserialize;
 use serde_json::json;
 
-const VERIFICATION_URL: &str =
-    "https://sts.{region}.amazonaws.com?Action=GetCallerIdentity&Version=2011-06-15";
+/// The URL of the request, unless the credential file has one.
+fn verification_url(region: &str) -> String {
+    format!("https://{}?Action=GetCallerIdentity&Version=2011-06-15", region::host("sts", region))
+}
 
 /// The instance metadata service, at the URLs in the credential file.
 struct Metadata<'a> {
@@ -27,7 +30,12 @@ struct Metadata<'a> {
 impl Metadata<'_> {
     async fn get(&self, url: &str) -> Result<String> {
         let headers = self.session.iter().map(|it| ("x-aws-ec2-metadata-token", it.trim()));
-        let request = TokenRequest { url, headers: headers.collect(), ..TokenRequest::default() };
+        let request = TokenRequest {
+            url,
+            headers: headers.collect(),
+            is_host_local: true,
+            ..TokenRequest::default()
+        };
         Ok(request.send(self.client).await?.trim().to_owned())
     }
 
@@ -73,7 +81,13 @@ pub(super) async fn subject_token(
         && (region.is_none() || keys.is_none())
     {
         let headers = vec![("x-aws-ec2-metadata-token-ttl-seconds", "300")];
-        let request = TokenRequest { method: Method::PUT, url, headers, ..TokenRequest::default() };
+        let request = TokenRequest {
+            method: Method::PUT,
+            url,
+            headers,
+            is_host_local: true,
+            ..TokenRequest::default()
+        };
         metadata.session = Some(request.send(client).await?);
     }
     let region = match region {
@@ -86,8 +100,8 @@ pub(super) async fn subject_token(
         }
         None => metadata.credential(source.url.as_deref()).await?,
     };
-    let url = source.regional_cred_verification_url.as_deref().unwrap_or(VERIFICATION_URL);
-    let url = url.replace("{region}", &region);
+    let url = source.regional_cred_verification_url.as_ref();
+    let url = url.map_or_else(|| verification_url(&region), |url| url.replace("{region}", &region));
     let headers = signed_headers(&url, &region, &credential, &account.audience, Timestamp::now())
         .ok_or_else(|| {
         failure("the AWS credentials, region or verification URL are invalid")
@@ -144,7 +158,7 @@ mod tests {
     fn signature_equals_that_of_googles_client() {
         let (key_id, secret_key) = ("ID".to_owned(), "secret".to_owned());
         let credential = AwsCredential { key_id, secret_key, token: Some("session".to_owned()) };
-        let url = VERIFICATION_URL.replace("{region}", "eu-west-1");
+        let url = verification_url("eu-west-1");
         let now = "2026-01-02T03:04:05Z".parse().unwrap();
         let headers = signed_headers(&url, "eu-west-1", &credential, "//iam/pool", now).unwrap();
         assert_eq!(

@@ -1,12 +1,11 @@
 //! Sends requests to token services, and keeps their secrets out of errors.
 
 use super::file::MAX_BYTES;
-use crate::store::http::RequestError;
+use crate::store::http::{HostLocal, error_response};
 use http::{HeaderValue, Method};
 use http_body_util::{BodyExt, Limited};
 use object_store::client::{HttpClient, HttpError, HttpErrorKind};
 use object_store::{Error, Result};
-use std::error::Error as _;
 use std::io;
 use std::time::Duration;
 
@@ -25,6 +24,8 @@ pub(super) struct TokenRequest<'a> {
     pub body: String,
     /// The secrets in the body. The header values are redacted too.
     pub secrets: Vec<&'a str>,
+    /// Whether the server belongs to this host, so that no proxy is used.
+    pub is_host_local: bool,
 }
 
 impl TokenRequest<'_> {
@@ -35,6 +36,9 @@ impl TokenRequest<'_> {
             let mut request = http::Request::builder().method(&self.method).uri(self.url);
             for (name, value) in &self.headers {
                 request = request.header(*name, *value);
+            }
+            if self.is_host_local {
+                request = request.extension(HostLocal);
             }
             if self.method != Method::GET {
                 request = request.header("content-length", HeaderValue::from(self.body.len()));
@@ -57,12 +61,13 @@ impl TokenRequest<'_> {
 
     /// Converts an error response to text, so that its status cannot pass for that of an object.
     fn convert_error(&self, error: HttpError) -> Error {
-        let Some(RequestError::Response(response)) =
-            error.source().and_then(|it| it.downcast_ref())
-        else {
+        let Some(response) = error_response(&error) else {
             return Error::Generic { store: "GCS", source: Box::new(error) };
         };
-        let headers = self.headers.iter().filter(|(name, _)| *name != "content-type");
+        let headers = self
+            .headers
+            .iter()
+            .filter(|(name, _)| !["content-type", "metadata-flavor"].contains(name));
         let query = self.url.split_once('?').map(|(_, query)| query);
         let secrets = headers.map(|(_, value)| *value).chain(query).chain(self.secrets.clone());
         let cause = redact_parts(&response.to_string(), secrets);

@@ -6,6 +6,7 @@ use super::{aws_source, executable};
 use crate::store::StoreOptions;
 use object_store::Result;
 use object_store::client::HttpClient;
+use rekindle_net::proxy::is_loopback;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -63,7 +64,10 @@ pub(super) async fn fetch(
         CredentialSource { url: Some(url), headers, .. } => {
             let headers = headers.iter().flatten().map(|(name, value)| (&**name, &**value));
             let headers = headers.collect();
-            TokenRequest { url, headers, ..TokenRequest::default() }.send(client).await?
+            let is_host_local = url.parse().is_ok_and(|url| is_loopback(&url));
+            TokenRequest { url, headers, is_host_local, ..TokenRequest::default() }
+                .send(client)
+                .await?
         }
         CredentialSource { executable: Some(program), .. } => {
             let token = executable::subject_token(program, account, options).await;

@@ -102,6 +102,18 @@ impl Cloud {
 }
 
 #[test]
+fn a_changed_credential_file_is_read_again() {
+    let cloud = Cloud::start();
+    let account = |token: &str| cloud.account("/sts", json!({"file": cloud.write(token, token)}));
+    let store = cloud.open(&account("first"), &[]).unwrap();
+    cloud.check(&store, &["subject_token=first;"]);
+    cloud.write("credentials.json", "{");
+    assert_eq!(cloud.check(&store, &["Bearer federated"]), 1, "a half-written file is ignored");
+    cloud.write("credentials.json", &account("second").to_string());
+    cloud.check(&store, &["subject_token=second;"]);
+}
+
+#[test]
 fn a_token_is_cached_and_renewed_with_the_current_subject_token() {
     let cloud = Cloud::start();
     let source = json!({"file": cloud.write("token", "first\n")});

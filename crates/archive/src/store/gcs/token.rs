@@ -1,7 +1,9 @@
-//! Obtains and renews access tokens for the credential types that `object_store` lacks.
+//! Obtains and renews access tokens for the metadata server, and for the credential types that
+//! `object_store` lacks.
 
 use super::client::{TokenRequest, failure};
 use super::file::{Credentials, ExternalAccount, User};
+use super::metadata::MetadataServer;
 use super::subject_token;
 use crate::store::StoreOptions;
 use async_trait::async_trait;
@@ -29,14 +31,14 @@ const RENEWAL_MARGIN: Duration = Duration::from_secs(300);
 /// Delay after a failed renewal, while the current token is still valid.
 const RENEWAL_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-struct Token {
+pub(super) struct Token {
     credential: Arc<GcpCredential>,
     renew_at: Instant,
     expires_at: Instant,
 }
 
 impl Token {
-    fn new(bearer: String, lifetime: Duration) -> Result<Self> {
+    pub(super) fn new(bearer: String, lifetime: Duration) -> Result<Self> {
         if bearer.is_empty() || !bearer.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(invalid_response());
         }
@@ -44,11 +46,29 @@ impl Token {
         let renew_at = expires_at - RENEWAL_MARGIN.min(lifetime / 2);
         Ok(Self { credential: Arc::new(GcpCredential { bearer }), renew_at, expires_at })
     }
+
+    /// Parses the response to an OAuth token request.
+    pub(super) fn from_oauth(body: &str) -> Result<Self> {
+        #[derive(Deserialize)]
+        struct Response {
+            access_token: String,
+            expires_in: Option<u32>,
+        }
+        let response: Response = serde_json::from_str(body).map_err(|_| invalid_response())?;
+        let seconds = response.expires_in.unwrap_or(DEFAULT_LIFETIME_SECONDS);
+        Self::new(response.access_token, Duration::from_secs(seconds.into()))
+    }
+}
+
+/// Where access tokens come from.
+pub(super) enum TokenSource {
+    File(Credentials),
+    Metadata(MetadataServer),
 }
 
 /// Supplies the access token for each storage request.
 pub(super) struct TokenProvider {
-    credentials: Credentials,
+    source: TokenSource,
     options: StoreOptions,
     client: HttpClient,
     /// Locked during a renewal, so that concurrent requests share it.
@@ -70,7 +90,11 @@ impl CredentialProvider for TokenProvider {
         if let Some(token) = current.as_ref().filter(|token| Instant::now() < token.renew_at) {
             return Ok(Arc::clone(&token.credential));
         }
-        match self.fetch(&self.credentials).await {
+        let fetched = match &self.source {
+            TokenSource::File(credentials) => self.fetch(credentials).await,
+            TokenSource::Metadata(server) => server.fetch(&self.client).await,
+        };
+        match fetched {
             Ok(token) => Ok(Arc::clone(&current.insert(token).credential)),
             Err(error) => {
                 let now = Instant::now();
@@ -83,8 +107,8 @@ impl CredentialProvider for TokenProvider {
 }
 
 impl TokenProvider {
-    pub(super) fn new(credentials: Credentials, options: StoreOptions, client: HttpClient) -> Self {
-        Self { credentials, options, client, current: Mutex::default() }
+    pub(super) fn new(source: TokenSource, options: StoreOptions, client: HttpClient) -> Self {
+        Self { source, options, client, current: Mutex::default() }
     }
 
     async fn fetch(&self, credentials: &Credentials) -> Result<Token> {
@@ -160,22 +184,21 @@ impl TokenProvider {
         client: Option<(&str, &str)>,
         secret: &str,
     ) -> Result<Token> {
-        #[derive(Deserialize)]
-        struct Response {
-            access_token: String,
-            expires_in: Option<u32>,
-        }
         let basic = client
             .map(|(id, secret)| format!("Basic {}", STANDARD.encode(format!("{id}:{secret}"))));
         let mut headers = vec![("content-type", "application/x-www-form-urlencoded")];
         headers.extend(basic.as_deref().map(|basic| ("authorization", basic)));
         let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
         let secrets = vec![secret, client.unwrap_or_default().1];
-        let request = TokenRequest { method: Method::POST, url, headers, body, secrets };
-        let response: Response = serde_json::from_str(&request.send(&self.client).await?)
-            .map_err(|_| invalid_response())?;
-        let seconds = response.expires_in.unwrap_or(DEFAULT_LIFETIME_SECONDS);
-        Token::new(response.access_token, Duration::from_secs(seconds.into()))
+        let request = TokenRequest {
+            method: Method::POST,
+            url,
+            headers,
+            body,
+            secrets,
+            is_host_local: false,
+        };
+        Token::from_oauth(&request.send(&self.client).await?)
     }
 
     /// Exchanges `source` for a token of the service account in `url`.
@@ -202,6 +225,7 @@ impl TokenProvider {
             headers: vec![("content-type", "application/json"), ("authorization", &bearer)],
             body: body.to_string(),
             secrets: vec![&source.credential.bearer],
+            is_host_local: false,
         };
         let response: Response = serde_json::from_str(&request.send(&self.client).await?)
             .map_err(|_| invalid_response())?;

@@ -7,24 +7,36 @@
 use super::checksum::ChecksumFallback;
 use super::credentials::redact_credential;
 use super::region::{self, BucketUrl};
-use crate::store::http::{Connector, RequestError};
+use crate::store::StoreErrorKind;
+use crate::store::codes::classify_response;
+use crate::store::http::{Connector, RequestError, error_response, fatal};
 use crate::store::lock::{Lock, ObjectLock};
-use crate::store::open::retry_config;
 use crate::store::response::ErrorResponse;
+use crate::store::retry::with_retries;
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::header::AUTHORIZATION;
-use http::{HeaderMap, Method, Request};
+use http::header::{AUTHORIZATION, IF_NONE_MATCH};
+use http::{HeaderMap, HeaderValue, Method, Request};
 use object_store::ClientOptions;
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
 };
 use parking_lot::Mutex;
-use std::error::Error as StdError;
 use std::fmt::{self, Write};
 use std::sync::{Arc, OnceLock};
-use tokio::time::Instant;
+
+tokio::task_local! {
+    /// Set by [`if_absent`]. `object_store` has no option that reaches the request which completes
+    /// a multipart upload.
+    static IF_ABSENT: ();
+}
+
+/// Runs `completion`, the last request of an upload, on the condition that the name is free. This
+/// has no effect on other providers, or on a server that does not implement the condition.
+pub(in crate::store) async fn if_absent<T>(completion: impl Future<Output = T>) -> T {
+    IF_ABSENT.scope((), completion).await
+}
 
 /// Where the requests for a bucket go.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,31 +130,15 @@ impl S3Client {
         body: Bytes,
     ) -> object_store::Result<(HeaderMap, Bytes)> {
         let url = request_url(&self.settings.target.bucket_url, key, query);
-        let (retry, began) = (retry_config(), Instant::now());
-        let (mut wait, mut retries) = (retry.backoff.init_backoff, 0);
-        loop {
-            let attempt = async {
-                let request = Request::builder().method(method.clone()).uri(&url);
-                let mut request: HttpRequest = request.body(body.clone().into()).map_err(fatal)?;
-                request.headers_mut().clone_from(&headers);
-                let (parts, body) = self.call(request).await?.into_parts();
-                Ok::<_, HttpError>((parts.headers, body.bytes().await?))
-            };
-            let error = match attempt.await {
-                Ok(response) => return Ok(response),
-                Err(error) => error,
-            };
-            let is_transient =
-                matches!(error.kind(), HttpErrorKind::Request | HttpErrorKind::Interrupted);
-            if !is_transient
-                || retries >= retry.max_retries
-                || began.elapsed() > retry.retry_timeout
-            {
-                return Err(object_store::Error::Generic { store: "S3", source: Box::new(error) });
-            }
-            tokio::time::sleep(wait).await;
-            (wait, retries) = (retry.backoff.max_backoff.min(wait * 2), retries + 1);
-        }
+        let attempt = || async {
+            let request = Request::builder().method(method.clone()).uri(&url);
+            let mut request: HttpRequest = request.body(body.clone().into()).map_err(fatal)?;
+            request.headers_mut().clone_from(&headers);
+            let (parts, body) = self.call(request).await?.into_parts();
+            Ok((parts.headers, body.bytes().await?))
+        };
+        let result = with_retries(attempt).await;
+        result.map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })
     }
 
     /// Sends the request that creates the object `name`, with the additional headers.
@@ -248,20 +244,19 @@ impl HttpService for S3Client {
                 None => self.send(request).await,
             }
         };
+        let is_write = [Method::PUT, Method::POST].contains(request.method());
+        if is_write && IF_ABSENT.try_with(|()| ()).is_ok() {
+            let mut conditional = request.clone();
+            conditional.headers_mut().insert(IF_NONE_MATCH, HeaderValue::from_static("*"));
+            conditional.headers_mut().remove(AUTHORIZATION);
+            let result = self.checksums.send(conditional, send).await;
+            let refusal = result.as_ref().err().and_then(error_response);
+            if refusal.map(classify_response) != Some(StoreErrorKind::Unsupported) {
+                return result;
+            }
+        }
         self.checksums.send(request, send).await
     }
-}
-
-fn error_response(error: &HttpError) -> Option<&ErrorResponse> {
-    match error.source()?.downcast_ref()? {
-        RequestError::Response(response) => Some(response),
-        _ => None,
-    }
-}
-
-/// Wraps an error that a retry would not resolve.
-fn fatal(error: impl StdError + Send + Sync + 'static) -> HttpError {
-    HttpError::new(HttpErrorKind::Unknown, error)
 }
 
 /// The name, relative to the store, of the object that the request creates or starts to upload.

@@ -4,12 +4,12 @@ mod checksum;
 mod client;
 mod credentials;
 mod profile;
-mod region;
+pub(super) mod region;
 pub(super) mod retention;
 mod setup;
 pub(super) mod versions;
 
-pub(super) use client::S3Client;
+pub(super) use client::{S3Client, if_absent};
 pub(super) use setup::{AwsSetup, is_setup_variable};
 
 use super::lock::ObjectLock;
@@ -39,10 +39,10 @@ impl BackendBuilder<'_> {
                 self.options.virtual_host_style || !(aws.path_style || self.bucket.contains('.'))
             }
         };
-        // `object_store` does not know the domain of the regions in China.
-        let in_china = region::is_in_china(&aws.region)
-            .then(|| format!("https://{}", region::host("s3", &aws.region)));
-        if let Some(url) = self.endpoint.as_ref().map(|it| &it.url).or(in_china.as_ref()) {
+        // `object_store` knows only the domain of the main AWS partition.
+        let in_partition = region::partition_domain(&aws.region)
+            .map(|_| format!("https://{}", region::host("s3", &aws.region)));
+        if let Some(url) = self.endpoint.as_ref().map(|it| &it.url).or(in_partition.as_ref()) {
             let endpoint = match virtual_host {
                 true => url.replacen("://", &format!("://{}.", self.bucket), 1),
                 false => url.clone(),
@@ -61,8 +61,17 @@ impl BackendBuilder<'_> {
             .with_allow_http(true)
             .with_retry(retry_config());
         // Requests for credentials must use the plain connector; see `client`.
-        let credentials =
+        let mut credentials =
             credentials::provider(aws.source, &self.connector, &self.options.variables)?;
+        if let Some(files) = aws.credential_files {
+            let options = self.options.clone();
+            let connector = self.connector.clone();
+            credentials = files.reloading(credentials, move || {
+                let source = AwsSetup::profile_source(&options)?;
+                credentials::provider(source, &connector, &options.variables)
+                    .map_err(|error| error.to_string())
+            });
+        }
         let is_set = |key| {
             let value = builder.get_config_value(&key).unwrap_or_default().to_ascii_lowercase();
             ["1", "true", "on", "yes", "y", "requester"].contains(&value.as_str())

@@ -13,6 +13,16 @@ pub(super) const DEFAULT_REGION: &str = "us-east-1";
 /// Maximum length of a DNS label.
 const MAX_REGION_LEN: usize = 63;
 
+/// The AWS partitions that have their own domain, by the start of their regions' names.
+const PARTITIONS: [(&str, &str); 6] = [
+    ("cn-", "amazonaws.com.cn"),
+    ("eusc-", "amazonaws.eu"),
+    ("us-iso-", "c2s.ic.gov"),
+    ("us-isob-", "sc2s.sgov.gov"),
+    ("eu-isoe-", "cloud.adc-e.uk"),
+    ("us-isof-", "csp.hci.ic.gov"),
+];
+
 /// The region from the options or the environment.
 pub(super) fn configured(options: &StoreOptions) -> Option<&str> {
     let variables = || options.variable("AWS_REGION").or(options.variable("AWS_DEFAULT_REGION"));
@@ -39,15 +49,14 @@ pub(super) fn named(response: &ErrorResponse) -> Option<&str> {
     region.filter(|_| [301, 307, 400].contains(&response.status))
 }
 
-/// Whether the region belongs to the AWS partition in China, which has its own domain.
-pub(super) fn is_in_china(region: &str) -> bool {
-    region.starts_with("cn-")
+/// The domain of the region's partition, unless it is `amazonaws.com`.
+pub(super) fn partition_domain(region: &str) -> Option<&'static str> {
+    PARTITIONS.iter().find(|(start, _)| region.starts_with(start)).map(|(_, domain)| *domain)
 }
 
 /// The host name of an AWS service.
-pub(super) fn host(service: &str, region: &str) -> String {
-    let suffix = if is_in_china(region) { ".cn" } else { "" };
-    format!("{service}.{region}.amazonaws.com{suffix}")
+pub(in crate::store) fn host(service: &str, region: &str) -> String {
+    format!("{service}.{region}.{}", partition_domain(region).unwrap_or("amazonaws.com"))
 }
 
 /// How the URL of a bucket depends on its region.
@@ -93,11 +102,20 @@ mod tests {
     }
 
     #[test]
-    fn regions_in_china_have_their_own_domain() {
+    fn each_partition_has_its_own_domain() {
         let (by_host, by_path) = (BucketUrl::VirtualHost("b".into()), BucketUrl::Path("b".into()));
         assert_eq!(by_host.in_region("eu-west-1"), "https://b.s3.eu-west-1.amazonaws.com");
         assert_eq!(by_host.in_region("cn-north-1"), "https://b.s3.cn-north-1.amazonaws.com.cn");
         assert_eq!(by_path.in_region("cn-north-1"), "https://s3.cn-north-1.amazonaws.com.cn/b");
-        assert_eq!(host("sts", "cn-northwest-1"), "sts.cn-northwest-1.amazonaws.com.cn");
+        for (region, domain) in [
+            ("us-gov-west-1", "amazonaws.com"),
+            ("eusc-de-east-1", "amazonaws.eu"),
+            ("us-iso-east-1", "c2s.ic.gov"),
+            ("us-isob-east-1", "sc2s.sgov.gov"),
+            ("eu-isoe-west-1", "cloud.adc-e.uk"),
+            ("us-isof-south-1", "csp.hci.ic.gov"),
+        ] {
+            assert_eq!(host("sts", region), format!("sts.{region}.{domain}"));
+        }
     }
 }

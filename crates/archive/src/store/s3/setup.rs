@@ -7,15 +7,19 @@
 use super::credentials::{Chain, Source};
 use super::profile::{self, Profile, Profiles};
 use super::region::{self, DEFAULT_REGION};
+use crate::store::reload::CredentialFiles;
 use crate::store::{Provider, StoreOptions};
+use object_store::aws::AwsCredential;
+use rekindle_net::tls::CaBundle;
 use std::path::PathBuf;
 
 /// The variables that are read here in addition to those of `object_store` and the profile.
-const VARIABLES: [&str; 5] = [
+const VARIABLES: [&str; 6] = [
     "AWS_CONTAINER_AUTHORIZATION_TOKEN",
     "AWS_EC2_METADATA_DISABLED",
     "AWS_EC2_METADATA_SERVICE_ENDPOINT",
     "AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE",
+    "AWS_EC2_METADATA_V1_DISABLED",
     "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS",
 ];
 
@@ -31,6 +35,8 @@ pub(in crate::store) struct AwsSetup {
     pub(super) region: String,
     /// Whether the profile asks for `HOST/BUCKET` addressing.
     pub(super) path_style: bool,
+    /// The profile files, if the credentials come from them.
+    pub(super) credential_files: Option<CredentialFiles<AwsCredential>>,
     uses_profile: bool,
 }
 
@@ -38,6 +44,8 @@ impl AwsSetup {
     /// Reads the profiles, and fills in the endpoint, addressing style and CA that `options` lack.
     pub(in crate::store) fn resolve(options: &mut StoreOptions) -> Result<Self, String> {
         let given = options.clone();
+        let paths = profile::paths(&given).into_iter().filter_map(|(_, path)| path);
+        let files = CredentialFiles::watch(paths);
         let is_selected = profile::variables().any(|name| given.variable(name).is_some());
         let (profiles, unreadable) = match Profiles::read(&given) {
             Ok(profiles) => (profiles, None),
@@ -57,7 +65,7 @@ impl AwsSetup {
         }
         let bundle = given.variable("AWS_CA_BUNDLE").or(setting("ca_bundle"));
         if let Some(path) = bundle.filter(|_| given.ca.is_none() && !given.skip_tls_verify) {
-            let ca = profile::read_file(&profile::expand_home(path, &given));
+            let ca = CaBundle::read(&profile::expand_home(path, &given));
             let ca = ca.map_err(|error| format!("cannot read the CA bundle {path}: {error}"))?;
             options.ca = Some(ca);
         }
@@ -69,8 +77,17 @@ impl AwsSetup {
             source,
             region: region.to_owned(),
             path_style: style == Some("path"),
+            credential_files: is_from_profile.then_some(files),
             uses_profile: profile.is_some(),
         })
+    }
+
+    /// Reads the current profile's credentials again. No other source can replace them.
+    pub(super) fn profile_source(options: &StoreOptions) -> Result<Source, String> {
+        let profiles = Profiles::read(options)?;
+        let chain = Chain { options, profiles: &profiles, profile: profiles.current(options)? };
+        let missing = || format!("the AWS profile has no credentials in {}", profiles.searched);
+        chain.current_profile()?.ok_or_else(missing)
     }
 }
 
@@ -141,8 +158,8 @@ mod tests {
             Source::Keys(keys) => format!("keys {}", keys.key_id),
             Source::Process(words) => format!("process {}", words.join("|")),
             Source::Role(role, source) => format!("role {} by {}", role.arn, describe(source)),
-            Source::Builtin(settings) => format!("builtin {}", settings[0].1),
-            Source::Container { .. } => "container".to_owned(),
+            Source::WebIdentity(settings) => format!("builtin {}", settings[0].1),
+            Source::Container(_) => "container".to_owned(),
             Source::Instance { tried, .. } => format!("instance after {tried}"),
         }
     }
@@ -236,7 +253,7 @@ mod tests {
     #[test]
     fn web_identity_in_china_uses_the_local_token_service() {
         let (setup, _) = resolve("", "", &format!("{WEB_IDENTITY} AWS_REGION=cn-north-1")).unwrap();
-        let Source::Builtin(settings) = setup.source else { panic!("not a web identity") };
+        let Source::WebIdentity(settings) = setup.source else { panic!("not a web identity") };
         assert!(settings.iter().any(|(_, it)| it == "https://sts.cn-north-1.amazonaws.com.cn"));
     }
 }

@@ -1,5 +1,6 @@
 //! Fetches AWS credentials from their source, and renews them before they expire.
 
+mod host;
 mod process;
 mod source;
 
@@ -11,12 +12,12 @@ use crate::store::open::retry_config;
 use crate::store::{StoreError, StoreErrorKind as K, redact};
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use host::{Container, MetadataService};
+use http::header::CONTENT_TYPE;
 use jiff::{SignedDuration, Timestamp};
 use object_store::CredentialProvider;
 use object_store::aws::{AmazonS3Builder, AwsAuthorizer, AwsCredential, AwsCredentialProvider};
-use object_store::client::{HttpErrorKind, HttpRequest, HttpRequestBody, HttpService};
-use reqwest::Url;
+use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpService};
 use serde::Deserialize;
 use source::Role;
 use std::collections::BTreeMap;
@@ -33,7 +34,7 @@ const RETRY_DELAYS: [Duration; 3] =
 /// Credentials and the time at which they expire, if they do.
 type Expiring = (Arc<AwsCredential>, Option<Timestamp>);
 
-/// Credentials as a process, STS and a container endpoint return them.
+/// Credentials as a process, STS, a container endpoint and the metadata service return them.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Document {
@@ -79,20 +80,19 @@ pub(super) fn provider(
     connector: &Connector,
     variables: &BTreeMap<String, String>,
 ) -> object_store::Result<AwsCredentialProvider> {
-    let builtin = |settings: source::BuiltinSettings| {
-        let builder = AmazonS3Builder::new().with_bucket_name("unused").with_retry(retry_config());
-        let builder = settings.into_iter().fold(builder, |all, (key, it)| all.with_config(key, it));
-        let client = builder.with_http_connector(connector.clone()).build();
-        client.map(|client| Arc::clone(client.credentials()))
-    };
     let fetcher = match source {
-        Source::Builtin(settings) => return builtin(settings),
-        Source::Instance { settings, tried } => {
-            return Ok(Arc::new(InstanceRole { inner: settings.map(builtin).transpose()?, tried }));
+        Source::WebIdentity(settings) => {
+            let builder =
+                AmazonS3Builder::new().with_bucket_name("unused").with_retry(retry_config());
+            let builder =
+                settings.into_iter().fold(builder, |all, (key, it)| all.with_config(key, it));
+            let client = builder.with_http_connector(connector.clone()).build()?;
+            return Ok(Arc::clone(client.credentials()));
         }
+        Source::Instance { service, tried } => Fetcher::Instance { service, tried },
         Source::Keys(keys) => Fetcher::Keys(keys),
         Source::Process(words) => Fetcher::Process { words, variables: variables.clone() },
-        Source::Container { url, token } => Fetcher::Container { url, token },
+        Source::Container(container) => Fetcher::Container(container),
         Source::Role(role, source) => {
             Fetcher::Role { role, source: provider(*source, connector, variables)? }
         }
@@ -108,44 +108,22 @@ pub(super) fn redact_credential(credential: &AwsCredential, text: &str) -> Strin
     redact(&parts.cloned().collect::<Vec<_>>(), text)
 }
 
-/// The last source of the chain. Its error lists all sources that were tried.
-#[derive(Debug)]
-struct InstanceRole {
-    /// `None` if the metadata service is disabled.
-    inner: Option<AwsCredentialProvider>,
-    tried: String,
-}
-
-#[async_trait]
-impl CredentialProvider for InstanceRole {
-    type Credential = AwsCredential;
-
-    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let result = match &self.inner {
-            None => "is disabled by AWS_EC2_METADATA_DISABLED".to_owned(),
-            Some(inner) => match inner.get_credential().await {
-                Ok(credential) => return Ok(credential),
-                Err(error) => {
-                    let mut cause: &dyn std::error::Error = &error;
-                    while let Some(inner) = cause.source() {
-                        cause = inner;
-                    }
-                    format!("provided none ({cause})")
-                }
-            },
-        };
-        let tried = &self.tried;
-        Err(wrap(unusable(format!(
-            "no storage credentials were found: {tried}the instance metadata service {result}"
-        ))))
-    }
-}
-
 enum Fetcher {
     Keys(Arc<AwsCredential>),
-    Process { words: Vec<String>, variables: BTreeMap<String, String> },
-    Container { url: Url, token: Option<String> },
-    Role { role: Role, source: AwsCredentialProvider },
+    Process {
+        words: Vec<String>,
+        variables: BTreeMap<String, String>,
+    },
+    Container(Container),
+    /// The last source of the chain. Its error lists the sources that were `tried` before.
+    Instance {
+        service: Option<MetadataService>,
+        tried: String,
+    },
+    Role {
+        role: Role,
+        source: AwsCredentialProvider,
+    },
 }
 
 struct Cached {
@@ -207,24 +185,26 @@ impl Renewing {
                 let result = run_process(words.clone(), variables.clone()).await;
                 (result, "credential_process failed".to_owned())
             }
-            Fetcher::Container { url, token } => {
-                let result = self.container(url, token.as_deref()).await;
+            Fetcher::Container(container) => {
+                let result = container.fetch(&self.connector).await;
                 (result, "cannot get the container's credentials".to_owned())
+            }
+            Fetcher::Instance { service, tried } => {
+                let outcome = match service {
+                    None => "is disabled by AWS_EC2_METADATA_DISABLED".to_owned(),
+                    Some(service) => match service.fetch(&self.connector).await {
+                        Ok(credentials) => return Ok(credentials),
+                        Err(error) => format!("provided none ({})", error.cause),
+                    },
+                };
+                let error = unusable(format!("{tried}the instance metadata service {outcome}"));
+                (Err(error), "no storage credentials were found".to_owned())
             }
             Fetcher::Role { role, source } => {
                 (self.assume(role, source).await, format!("cannot assume role {}", role.arn))
             }
         };
         result.map_err(|error| StoreError { cause: format!("{context}: {}", error.cause), ..error })
-    }
-
-    async fn container(&self, url: &Url, token: Option<&str>) -> Result<Expiring, StoreError> {
-        let mut request = http::Request::get(url.as_str());
-        if let Some(token) = token {
-            request = request.header(AUTHORIZATION, token);
-        }
-        let request = request.body(HttpRequestBody::empty()).map_err(unusable)?;
-        Document::from_json(&self.send(request).await?)?.checked()
     }
 
     async fn assume(
@@ -245,30 +225,29 @@ impl Renewing {
             .map_err(unusable)?;
         let signer = AwsAuthorizer::new(&credential, "sts", &role.region);
         signer.try_authorize(&mut request, None).map_err(unusable)?;
-        let body = self.send(request).await.map_err(|error| StoreError {
-            cause: redact_credential(&credential, &error.cause),
-            ..error
+        let body = send(&self.connector, request).await.map_err(|error| {
+            let error = classify(&wrap(error));
+            StoreError { cause: redact_credential(&credential, &error.cause), ..error }
         })?;
         let response: AssumeRoleResponse = quick_xml::de::from_reader(&body[..])
             .map_err(|_| unusable("the response contains no credentials"))?;
         response.assume_role_result.credentials.checked()
     }
+}
 
-    /// Sends a request, and repeats it after transient failures.
-    async fn send(&self, request: HttpRequest) -> Result<Bytes, StoreError> {
-        let mut delays = RETRY_DELAYS.into_iter();
-        loop {
-            let result = match self.connector.call(request.clone()).await {
-                Ok(response) => response.into_body().bytes().await,
-                Err(error) => Err(error),
-            };
-            match (result, delays.next()) {
-                (Ok(body), _) => return Ok(body),
-                (Err(error), Some(delay)) if error.kind() == HttpErrorKind::Request => {
-                    tokio::time::sleep(delay).await;
-                }
-                (Err(error), _) => return Err(classify(&wrap(error))),
+/// Sends a request, and repeats it after transient failures.
+async fn send(connector: &Connector, request: HttpRequest) -> Result<Bytes, HttpError> {
+    let mut delays = RETRY_DELAYS.into_iter();
+    loop {
+        let result = match connector.call(request.clone()).await {
+            Ok(response) => response.into_body().bytes().await,
+            Err(error) => Err(error),
+        };
+        match (result, delays.next()) {
+            (Err(error), Some(delay)) if error.kind() == HttpErrorKind::Request => {
+                tokio::time::sleep(delay).await;
             }
+            (result, _) => return result,
         }
     }
 }

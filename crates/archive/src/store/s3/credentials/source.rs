@@ -1,11 +1,13 @@
 //! Selects the source of AWS credentials, in the order of the AWS CLI.
 
+use super::host::{Container, MetadataService};
 use crate::store::StoreOptions;
 use crate::store::s3::profile::{Profile, Profiles, expand_home, is_true};
 use crate::store::s3::region::{self, DEFAULT_REGION};
 use object_store::aws::{AmazonS3ConfigKey as Key, AwsCredential};
+use rekindle_net::proxy::is_loopback;
 use reqwest::Url;
-use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The link-local addresses at which ECS and EKS serve credentials.
@@ -23,16 +25,12 @@ pub(in crate::store::s3) enum Source {
     Process(Vec<String>),
     /// A role, and the source of the credentials that assume it.
     Role(Role, Box<Source>),
-    /// A web identity or a container endpoint that `object_store` supports.
-    Builtin(BuiltinSettings),
-    /// A container endpoint without a token file.
-    Container {
-        url: Url,
-        token: Option<String>,
-    },
+    /// A web identity, which `object_store` exchanges.
+    WebIdentity(BuiltinSettings),
+    Container(Container),
     /// The instance metadata service, unless it is disabled. `tried` lists the earlier sources.
     Instance {
-        settings: Option<BuiltinSettings>,
+        service: Option<MetadataService>,
         tried: String,
     },
 }
@@ -100,7 +98,7 @@ impl Chain<'_> {
                 settings.push((Key::StsEndpoint, format!("https://{}", region::host("sts", name))));
             }
         }
-        is_complete.then_some(Source::Builtin(settings))
+        is_complete.then_some(Source::WebIdentity(settings))
     }
 
     /// The credentials of the current profile, if it has any.
@@ -157,7 +155,7 @@ impl Chain<'_> {
         let (endpoint, region) = self.sts().map_err(|cause| invalid(&cause))?;
         let session = profile.get("role_session_name").unwrap_or("rekindle").to_owned();
         if let Some(file) = profile.get("web_identity_token_file") {
-            return Ok(Source::Builtin(vec![
+            return Ok(Source::WebIdentity(vec![
                 (Key::WebIdentityTokenFile, expand_home(file, self.options).display().to_string()),
                 (Key::RoleArn, arn.to_owned()),
                 (Key::RoleSessionName, session),
@@ -214,32 +212,29 @@ impl Chain<'_> {
     fn container(&self) -> Result<Option<Source>, String> {
         const RELATIVE: &str = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI";
         const FULL: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
-        const TOKEN_FILE: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
         let get = |name| self.options.variable(name);
-        if get(RELATIVE).is_some() || get(FULL).and(get(TOKEN_FILE)).is_some() {
-            return Ok(Some(Source::Builtin(self.settings(&[
-                (Key::ContainerCredentialsRelativeUri, RELATIVE),
-                (Key::ContainerCredentialsFullUri, FULL),
-                (Key::ContainerAuthorizationTokenFile, TOKEN_FILE),
-            ]))));
-        }
-        let Some(url) = get(FULL) else { return Ok(None) };
-        let url = parse_url(url, FULL)?;
+        let url = match (get(RELATIVE), get(FULL)) {
+            (Some(path), _) => {
+                parse_url(&format!("http://{}{path}", CONTAINER_HOSTS[0]), RELATIVE)?
+            }
+            (None, Some(url)) => parse_url(url, FULL)?,
+            (None, None) => return Ok(None),
+        };
+        let token_file = get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").map(PathBuf::from);
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-        let is_local = host == "localhost"
-            || CONTAINER_HOSTS.contains(&host)
-            || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
-        if url.scheme() == "http" && !is_local {
+        let is_local = is_loopback(&url) || CONTAINER_HOSTS.contains(&host);
+        // Released versions accept any address together with a token file.
+        if url.scheme() == "http" && !is_local && token_file.is_none() {
             return Err(format!("{FULL} must use https://, or a loopback, ECS or EKS address"));
         }
         let token = get("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(str::to_owned);
-        Ok(Some(Source::Container { url, token }))
+        Ok(Some(Source::Container(Container { url, token, token_file })))
     }
 
     fn instance(&self, tried: String) -> Result<Source, String> {
         let get = |name| self.options.variable(name);
         if is_true(get("AWS_EC2_METADATA_DISABLED")) {
-            return Ok(Source::Instance { settings: None, tried });
+            return Ok(Source::Instance { service: None, tried });
         }
         let mode = get("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE")
             .or(self.setting("ec2_metadata_service_endpoint_mode"));
@@ -247,13 +242,14 @@ impl Chain<'_> {
         let endpoint = get("AWS_METADATA_ENDPOINT")
             .or(get("AWS_EC2_METADATA_SERVICE_ENDPOINT"))
             .or(self.setting("ec2_metadata_service_endpoint"))
-            .or(is_ipv6.then_some("http://[fd00:ec2::254]"));
-        let mut settings = self.settings(&[(Key::ImdsV1Fallback, "AWS_IMDSV1_FALLBACK")]);
-        if let Some(endpoint) = endpoint {
-            let url = parse_url(endpoint, "the instance metadata endpoint")?;
-            settings.push((Key::MetadataEndpoint, url.as_str().trim_end_matches('/').to_owned()));
-        }
-        Ok(Source::Instance { settings: Some(settings), tried })
+            .unwrap_or(if is_ipv6 { "http://[fd00:ec2::254]" } else { "http://169.254.169.254" });
+        let endpoint = parse_url(endpoint, "the instance metadata endpoint")?;
+        let v1_disabled =
+            get("AWS_EC2_METADATA_V1_DISABLED").or(self.setting("ec2_metadata_v1_disabled"));
+        let is_off =
+            |value: &str| ["0", "false", "off", "no", "n"].contains(&&*value.to_lowercase());
+        let allows_v1 = !is_true(v1_disabled) && !get("AWS_IMDSV1_FALLBACK").is_some_and(is_off);
+        Ok(Source::Instance { service: Some(MetadataService { endpoint, allows_v1 }), tried })
     }
 
     /// A setting of the current profile.

@@ -14,7 +14,7 @@ const PROFILE_VARIABLES: [&str; 2] = ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"];
 const FILES: [(&str, &str); 2] =
     [("AWS_CONFIG_FILE", ".aws/config"), ("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")];
 const DEFAULT_PROFILE: &str = "default";
-/// Maximum size of a profile file or a CA bundle.
+/// Maximum size of a profile file or a token file.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// The contents of the `config` and `credentials` files.
