@@ -47,7 +47,7 @@ pub enum CaptureEvent {
         /// The error message.
         cause: String,
     },
-    /// Writing to an archive failed, and will be retried.
+    /// An attempt to write to an archive failed, and will be repeated.
     ArchiveFailed {
         /// Index of the archive.
         archive: usize,

@@ -94,6 +94,9 @@ pub struct ArchiveLine {
     pub base_time: Option<Timestamp>,
     /// The newest revision at which this process verified the archive against a snapshot.
     pub proven: Option<i64>,
+    /// The error that currently keeps this process from writing changes or base backups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
 }
 
 /// The changes that `capture` received in one period, as a writer or as a standby.

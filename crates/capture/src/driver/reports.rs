@@ -4,7 +4,7 @@ use super::api::Error;
 use super::bases::SpooledSnapshot;
 use super::shared::WorkerReport;
 use super::standby::BaseDemand;
-use super::writer::WriterCommand;
+use super::writer::{WriterCommand, requires_reopen};
 use super::{ArchiveHandle, Driver, witness};
 use crate::machine::events::{Event, WatchUpdate};
 use crate::status::{CaptureEvent, Notice};
@@ -245,7 +245,13 @@ impl Driver {
                 // The base backup is retried with the new keys. If they are refused, the writer reports that.
                 let _ = destination.commands.send(WriterCommand::Reopen);
             }
-            Err(error) => emit(CaptureEvent::BaseFailed { archive, error }),
+            Err(error) => {
+                // Before the first base backup, no write to the change log notices stale credentials.
+                if destination.claim.is_none() && requires_reopen(&error) {
+                    let _ = destination.commands.send(WriterCommand::Reopen);
+                }
+                emit(CaptureEvent::BaseFailed { archive, error });
+            }
         }
         Ok(Some(Event::Base { archive, revision: base, is_new_timeline: moved }))
     }

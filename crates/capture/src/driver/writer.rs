@@ -75,7 +75,7 @@ pub(super) struct WriterThread {
 /// The command channel is closed, so the thread must exit.
 struct Shutdown;
 
-/// State of a series of failures. Only the first is reported, and the backoff grows with each.
+/// State of a series of failures. The backoff grows with each.
 struct FailureStreak {
     is_reported: bool,
     backoff: Backoff,
@@ -184,10 +184,10 @@ impl WriterThread {
         }
     }
 
+    /// Reports every failed attempt, because reopening the archive may have reported a recovery.
     fn report_failure(&self, cause: String, failures: &mut FailureStreak) {
-        if !std::mem::replace(&mut failures.is_reported, true) {
-            self.emit(CaptureEvent::ArchiveFailed { archive: self.index, cause });
-        }
+        failures.is_reported = true;
+        self.emit(CaptureEvent::ArchiveFailed { archive: self.index, cause });
     }
 
     /// Waits for `time`, or until a command arrives.
@@ -518,7 +518,7 @@ impl WriterThread {
 
 /// Whether `error` means that the archive or its credentials have changed, so that the open handle
 /// is useless.
-fn requires_reopen(error: &Error) -> bool {
+pub(super) fn requires_reopen(error: &Error) -> bool {
     use StoreErrorKind as K;
     match error {
         Error::ClaimMissing { .. } | Error::KeysChanged { .. } => true,
@@ -530,6 +530,7 @@ fn requires_reopen(error: &Error) -> bool {
                 | K::WrongSecret
                 | K::UploadDenied
                 | K::Kms
+                | K::Certificate
                 | K::AccountDisabled
                 | K::Firewall
                 | K::NoCredentials

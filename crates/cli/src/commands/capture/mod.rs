@@ -1,5 +1,6 @@
 //! `rekindle capture`: continuous backup in the foreground.
 
+mod failures;
 mod output;
 
 use crate::args::keys::CaptureKeyArgs;

@@ -1,5 +1,6 @@
 //! The output of `capture`: a log line for each event, and a live status line on a terminal.
 
+use super::failures::ArchiveFailures;
 use crate::progress;
 use indicatif::ProgressBar;
 use jiff::Timestamp;
@@ -23,6 +24,8 @@ use std::time::{Duration, Instant};
 
 /// Interval between status lines if there is no terminal.
 const STATUS_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// Interval between status lines while an archive fails.
+const FAILING_STATUS_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval at which an ongoing failure is logged again.
 const FAILURE_REPEAT_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of distinct failure messages remembered to suppress repeats.
@@ -50,6 +53,9 @@ pub(super) struct CaptureReporter {
     bar: Option<ProgressBar>,
     line: Option<Instant>,
     failures: BTreeMap<String, Instant>,
+    archive_failures: ArchiveFailures,
+    /// The time of the last status line that reported a failing archive.
+    warned_at: Option<Instant>,
     /// The stop flag, if JSON lines are printed. It is set when standard output is closed.
     stop_on_closed_stdout: Option<Arc<AtomicBool>>,
 }
@@ -62,6 +68,8 @@ impl CaptureReporter {
             bar,
             line: None,
             failures: BTreeMap::new(),
+            archive_failures: ArchiveFailures::default(),
+            warned_at: None,
             stop_on_closed_stdout: listener,
         }
     }
@@ -71,7 +79,11 @@ impl CaptureReporter {
             return self.report_status(status);
         }
         let line = self.line(event);
+        let is_repeated = self.archive_failures.is_repeated(event);
+        self.archive_failures.apply(event);
         match &line {
+            // The status line reports it.
+            _ if is_repeated => {}
             CaptureLine::Note { failed: true, text, .. }
             | CaptureLine::Base { revision: None, text, .. } => {
                 self.report_failure(text);
@@ -181,7 +193,7 @@ impl CaptureReporter {
     }
 
     fn status_line(&self, status: &CaptureStatus) -> CaptureLine {
-        let archive = |(location, it): (&String, &ArchiveStatus)| ArchiveLine {
+        let archive = |(index, (location, it)): (usize, (&String, &ArchiveStatus))| ArchiveLine {
             archive: location.clone(),
             written: it.written.map(Revision::get),
             stands_by: it.is_standby,
@@ -190,13 +202,20 @@ impl CaptureReporter {
             base: it.base.map(|(revision, _)| revision.get()),
             base_time: it.base.and_then(|(_, at)| Timestamp::from_millisecond(at.0).ok()),
             proven: it.verified.map(Revision::get),
+            failure: self.archive_failures.cause(index, it).cloned(),
         };
         CaptureLine::Status {
             head: status.head.map(Revision::get),
             behind: status.lag_revisions,
             behind_seconds: status.lag_duration.as_secs_f64(),
             silent_seconds: status.silent_for.map(|silent| silent.as_secs_f64()),
-            archives: self.locations.iter().zip(&status.archives).map(archive).collect(),
+            archives: self
+                .locations
+                .iter()
+                .zip(&status.archives)
+                .enumerate()
+                .map(archive)
+                .collect(),
             activity: activity_line(&status.activity),
         }
     }
@@ -241,12 +260,23 @@ impl CaptureReporter {
         if let Some(bar) = &self.bar {
             bar.set_message(state);
             bar.tick();
+        } else if !self.format_failures(status).is_empty() {
+            if self.warned_at.is_none_or(|at| at.elapsed() >= FAILING_STATUS_INTERVAL) {
+                self.warned_at = Some(Instant::now());
+                tracing::warn!("{state}");
+            }
         } else if self.line.is_none_or(|line| line.elapsed() >= STATUS_INTERVAL)
             && status.archives.iter().any(|archive| archive.written.is_some())
         {
             self.line = Some(Instant::now());
             tracing::info!("{state}");
         }
+    }
+
+    fn format_failures(&self, status: &CaptureStatus) -> String {
+        let headline =
+            |(index, archive)| self.archive_failures.headline(index, archive, self.location(index));
+        status.archives.iter().enumerate().filter_map(headline).collect()
     }
 
     pub(super) fn format_status(&self, status: &CaptureStatus) -> String {
@@ -260,6 +290,7 @@ impl CaptureReporter {
                 format!("NOT BACKING UP: no member has responded for {} s; ", silent.as_secs())
             }
         };
+        text += &self.format_failures(status);
         text += &format!("last received revision: {}", revision(status.head));
         if status.lag_revisions > 0 {
             let seconds = status.lag_duration.as_secs_f64();
