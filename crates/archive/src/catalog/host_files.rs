@@ -108,6 +108,20 @@ impl Archive {
         Ok((found, unreadable))
     }
 
+    /// The name and time of a host's newest backup that is not known to be corrupt. A host that
+    /// only saves may list these objects, but not read them.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn newest_host_files(&self, host: &str) -> Result<Option<(String, Moment)>, Error> {
+        let (found, unreadable) = self.list_host_files()?;
+        let is_own = |name: &&String| names::parse_files(name) == Some(host);
+        let newest_unreadable = unreadable.iter().filter(is_own).max();
+        let refused = newest_unreadable.filter(|name| self.store().read_refusal(name).is_some());
+        let newest = found.iter().map(|entry| &entry.name).filter(is_own).chain(refused).max();
+        Ok(newest.and_then(|name| Some((name.clone(), names::parse_files_time(name)?))))
+    }
+
     /// Reads a host file backup. Requires a private key.
     ///
     /// # Errors

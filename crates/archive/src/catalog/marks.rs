@@ -163,6 +163,23 @@ pub(crate) fn remove_void_mark(
     remove(archive, &mark.name)
 }
 
+/// Lets a host that writes backups continue if it may not read the deletion marks, as with the
+/// policy that earlier releases recommended. Returns `None` in that case.
+pub(crate) fn unless_denied<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+    match read {
+        Err(Error::Store(error)) if error.kind == StoreErrorKind::Denied => {
+            tracing::warn!(
+                "cannot read the deletion marks, so base backups do not reuse the change log and \
+                 its segments are not merged. Allow this host to read the objects below {}/ (in \
+                 S3: s3:GetObject). The error was: {error}",
+                names::PRUNE
+            );
+            Ok(None)
+        }
+        read => read.map(Some),
+    }
+}
+
 /// Reads all deletion marks.
 pub(crate) fn marks(archive: &Archive) -> Result<Vec<DeletionMark>, Error> {
     let store = archive.store();

@@ -156,7 +156,7 @@ impl Archive {
         let Some(newest) = listing.bases.iter().rev().find(matching) else { return Ok(None) };
         let facts = &newest.header.facts;
         let (timeline, base, base_at) = (facts.timeline, facts.last, facts.state_at);
-        let erased = ErasedObjects::read(self)?;
+        let erased = ErasedObjects::read_to_continue(self)?;
         let inventory = self.inventory(std::iter::once(timeline))?;
         let living = erased.live_segments(&inventory, timeline);
         let reached = base.later(1).map(|next| cover_from(&living, next)).unwrap_or_default();

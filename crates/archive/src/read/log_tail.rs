@@ -155,7 +155,17 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`].
     pub fn log_ranges(&self) -> Result<Vec<LogRange>, Error> {
-        Ok(ranges_of(&self.live_inventory(&BTreeSet::new())?))
+        Ok(ranges_of(&self.live_inventory(&ErasedObjects::read(self)?, &BTreeSet::new())?))
+    }
+
+    /// Like [`Self::log_ranges`], for detecting a rollback before a base backup. It needs no
+    /// permission to read the deletion marks.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn prior_log_ranges(&self) -> Result<Vec<LogRange>, Error> {
+        let erased = ErasedObjects::read_to_compare(self)?;
+        Ok(ranges_of(&self.live_inventory(&erased, &BTreeSet::new())?))
     }
 
     /// Like [`Self::log_ranges`], but only the ranges restorable from the listed base backups. After a
@@ -172,7 +182,7 @@ impl Archive {
             ) => BTreeSet::new(),
             marked => marked?,
         };
-        let inventory = self.live_inventory(&going)?;
+        let inventory = self.live_inventory(&ErasedObjects::read(self)?, &going)?;
         let mut ranges = Vec::new();
         for timeline in inventory.timelines() {
             let bases = listing.bases.iter().map(|base| &base.header.facts);
@@ -187,8 +197,11 @@ impl Archive {
     }
 
     /// Lists all packs and segments, except erased ones and those in `going`.
-    fn live_inventory(&self, going: &BTreeSet<String>) -> Result<Inventory, Error> {
-        let erased = ErasedObjects::read(self)?;
+    fn live_inventory(
+        &self,
+        erased: &ErasedObjects,
+        going: &BTreeSet<String>,
+    ) -> Result<Inventory, Error> {
         let listed = self.store().list(names::TIMELINES)?.into_iter();
         Ok(Inventory::from_listing(
             listed.filter(|it| !going.contains(&it.name) && !erased.contains(&it.name)),
@@ -248,6 +261,18 @@ impl ErasedObjects {
             ) => Ok(Self(None)),
             erased => Ok(Self(Some(erased?))),
         }
+    }
+
+    /// Like [`Self::read`], for a host that continues the log. If it may not read the marks, every
+    /// segment counts as erased, so that it relies on none.
+    pub(crate) fn read_to_continue(archive: &Archive) -> Result<Self, Error> {
+        Ok(marks::unless_denied(Self::read(archive))?.unwrap_or(Self(None)))
+    }
+
+    /// Like [`Self::read`], for a host that only compares or reports the log. If it may not
+    /// read the marks, no segment counts as erased, so that it still detects a rollback.
+    pub(crate) fn read_to_compare(archive: &Archive) -> Result<Self, Error> {
+        Ok(marks::unless_denied(Self::read(archive))?.unwrap_or(Self(Some(BTreeSet::new()))))
     }
 
     /// Whether the named object is in this set of erased objects, which must not be restored. True

@@ -38,7 +38,7 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`].
     pub fn survey(&self) -> Result<Survey<'_>, Error> {
-        let erased = ErasedObjects::read(self)?;
+        let erased = ErasedObjects::read_to_compare(self)?;
         let objects = self.store().list(names::TIMELINES)?;
         let live = objects.iter().filter(|object| !erased.contains(&object.name));
         let inventory = Inventory::from_listing(live.cloned());

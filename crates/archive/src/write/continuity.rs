@@ -140,7 +140,7 @@ impl<S: ReadAt> ContinuityCheck<'_, S> {
     /// The segments that `capture` wrote, including heartbeats.
     fn captured_log(&self) -> Result<Vec<SegmentEntry>, Error> {
         let archive = self.request.archive;
-        let erased = ErasedObjects::read(archive)?;
+        let erased = ErasedObjects::read_to_compare(archive)?;
         let inventory = archive.inventory(std::iter::once(self.timeline))?;
         let mut log = erased.live_segments(&inventory, self.timeline);
         log.retain(|segment| segment.epoch != Epoch::NONE);

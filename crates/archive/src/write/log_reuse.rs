@@ -233,14 +233,16 @@ fn select_segments(
     tail: Vec<SegmentEntry>,
 ) -> Result<Option<(Vec<SegmentEntry>, bool)>, Error> {
     // The segments were listed first, so any erasure since then has a mark by now.
-    let [erased, going] = match marks::erased_and_soon_deleted(request.archive, (request.now)()) {
+    let marked = marks::erased_and_soon_deleted(request.archive, (request.now)());
+    let marked = match marks::unless_denied(marked) {
         Err(
             Error::Json { .. }
             | Error::UnsupportedVersion { .. }
             | Error::UnsupportedFeature { .. },
-        ) => return Ok(None),
+        ) => None,
         marked => marked?,
     };
+    let Some([erased, going]) = marked else { return Ok(None) };
     if tail.iter().any(|segment| segment.is_redacted() || erased.contains(&segment.name)) {
         return Ok(None);
     }

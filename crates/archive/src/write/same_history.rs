@@ -34,7 +34,7 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`], [`Error::Journal`].
     pub fn has_observed_log_end(&self, log: &JournalView) -> Result<bool, Error> {
-        let erased = ErasedObjects::read(self)?;
+        let erased = ErasedObjects::read_to_continue(self)?;
         let inventory = self.inventory(std::iter::once(log.timeline))?;
         let mut segments = erased.live_segments(&inventory, log.timeline);
         segments.retain(|segment| !segment.is_redacted());

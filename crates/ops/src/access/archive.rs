@@ -8,6 +8,9 @@ use rekindle_archive::{Archive, Error, Location, Store, StoreErrorKind};
 use rekindle_protocol::exit::Code;
 use std::io::ErrorKind;
 
+/// The object that identifies a location as an archive.
+pub(crate) const ARCHIVE_MARKER: &str = "archive.json";
+
 /// Opens the archive named by an argument or by etcdbrctl's storage flags.
 pub fn open_archive(
     context: &Context,
@@ -62,6 +65,33 @@ pub fn try_open_archive(
     location: &str,
     store: &StorageOptions,
 ) -> Result<Option<Archive>, Failure> {
+    open_if_archive(context, location, store, |_| false)
+}
+
+/// Like [`try_open_archive`], for a location that may name a snapshot object instead. A host that
+/// only handles snapshots may lack the permission to list, and S3 then denies it access to a
+/// missing `archive.json`.
+pub(crate) fn try_open_archive_or_snapshot(
+    context: &Context,
+    location: &str,
+    store: &StorageOptions,
+) -> Result<Option<Archive>, Failure> {
+    let names_object = !location.ends_with('/')
+        && Location::parse(location).is_ok_and(|location| location.split_object().is_some());
+    open_if_archive(context, location, store, |store| {
+        names_object
+            && store.is_empty().unwrap_or_else(|error| error.kind == StoreErrorKind::Denied)
+            && store.is_concealed(ARCHIVE_MARKER)
+    })
+}
+
+/// After access was denied, `is_absent` decides whether the store counts as having no archive.
+fn open_if_archive(
+    context: &Context,
+    location: &str,
+    store: &StorageOptions,
+    is_absent: impl FnOnce(&Store) -> bool,
+) -> Result<Option<Archive>, Failure> {
     if location.is_empty() {
         return Ok(None);
     }
@@ -78,10 +108,14 @@ pub fn try_open_archive(
             Err(error) => return Err(Failure::io("opening", path, &error)),
         }
     }
-    let opened = open_and_record(context, &store.open(context, &location)?);
+    let store = store.open(context, &location)?;
+    let opened = open_and_record(context, &store);
     match opened.inspect(|archive| context.record_archive(archive.store().location())) {
         Ok(archive) => Ok(Some(archive)),
         Err(Error::NoArchive { .. }) => Ok(None),
+        Err(Error::Store(error)) if error.kind == StoreErrorKind::Denied && is_absent(&store) => {
+            Ok(None)
+        }
         Err(error) => Err(error.into()),
     }
 }

@@ -16,8 +16,8 @@ use crate::report::Output;
 use crate::text::{self, group_digits};
 use crate::time::{format_time, now};
 use jiff::Timestamp;
+use rekindle_archive::Archive;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, HostFilesEntry};
 use rekindle_etcd::digest::SnapshotDigest;
 use rekindle_os::directory::Directory;
 use rekindle_os::fs::{Durability, set_private_umask, write_atomic};
@@ -79,9 +79,7 @@ pub fn save(context: &Context, options: &SaveFilesOptions) -> Result<Outcome, Fa
         false => known.find_unchanged(&archive, &digest)?,
     };
     let saved = match existing {
-        Some(entry) => {
-            SavedFiles { name: entry.name, unchanged_since: Some(format_time(entry.saved_at)) }
-        }
+        Some((name, saved_at)) => SavedFiles { name, unchanged_since: Some(format_time(saved_at)) },
         None => {
             // Write the local digest first: if that keeps failing, every run would upload the files
             // again.
@@ -130,7 +128,7 @@ impl LastSaveRecord {
         &self,
         archive: &Archive,
         digest: &str,
-    ) -> Result<Option<HostFilesEntry>, Failure> {
+    ) -> Result<Option<(String, Moment)>, Failure> {
         let read = std::fs::read(&self.path).unwrap_or_default();
         let known: Value = serde_json::from_slice(&read).unwrap_or_default();
         let is = |field: &str, value: &str| known.get(field).and_then(Value::as_str) == Some(value);
@@ -139,10 +137,9 @@ impl LastSaveRecord {
         if !(is("digest", digest) && is("host", &self.host) && is("fingerprint", &fingerprint)) {
             return Ok(None);
         }
-        let newest =
-            archive.list_host_files()?.0.into_iter().rfind(|entry| entry.host == self.host);
+        let newest = archive.newest_host_files(&self.host)?;
         let at = known.get("at").and_then(Value::as_i64);
-        Ok(newest.filter(|entry| at == Some(entry.saved_at.0)))
+        Ok(newest.filter(|(_, saved_at)| at == Some(saved_at.0)))
     }
 
     fn write(&self, archive: &Archive, digest: &str, at: Moment) -> Result<(), Failure> {

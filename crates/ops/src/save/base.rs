@@ -52,7 +52,7 @@ impl ArchiveTarget {
         // The keys are checked before the first request to the cluster.
         let pin = HostPins::check(context, spool.directory(), &archive, options.keys.fingerprint)?;
         let archive = with_signing_key(context, archive, &options.keys)?;
-        let initial_log_ranges = archive.log_ranges()?;
+        let initial_log_ranges = archive.prior_log_ranges()?;
         // Saving must work without a private key, and with one that no longer fits.
         let reader = unlock(context, archive.clone(), &ReadKeyOptions::default())
             .unwrap_or_else(|_| archive.clone());

@@ -12,7 +12,7 @@ mod shared;
 #[cfg(test)]
 mod tests;
 
-use crate::access::archive::try_open_archive;
+use crate::access::archive::{ARCHIVE_MARKER, try_open_archive_or_snapshot};
 use crate::access::cluster::{connect, explain};
 use crate::access::discovery::single_cluster_client;
 use crate::access::host_pins::HostPins;
@@ -162,7 +162,7 @@ impl SaveTarget {
         }
         let is_url = pattern.contains("://");
         let text = if is_url { expand_date_patterns(&pattern, named_at)? } else { pattern.clone() };
-        if let Some(archive) = try_open_archive(context, &text, &options.store)? {
+        if let Some(archive) = try_open_archive_or_snapshot(context, &text, &options.store)? {
             if !recipients.is_empty() {
                 let message = format!(
                     "cannot set recipients for {text}: it is an archive, and an archive's \
@@ -179,7 +179,7 @@ impl SaveTarget {
         }
         if let Some((place, point)) = text.rsplit_once('@')
             && !point.contains('/')
-            && try_open_archive(context, place, &options.store)?.is_some()
+            && try_open_archive_or_snapshot(context, place, &options.store)?.is_some()
         {
             let message =
                 format!("cannot save to {text}: it names a restore point of archive {place}");
@@ -301,9 +301,6 @@ fn expand_date_patterns(text: &str, at: Timestamp) -> Result<String, Failure> {
         )
     })
 }
-
-/// The file that marks a directory as an archive.
-const ARCHIVE_MARKER: &str = "archive.json";
 
 /// Expands the date fields in a file name. Refuses a directory, and an existing file that must not
 /// be overwritten.

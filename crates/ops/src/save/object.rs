@@ -7,7 +7,7 @@ use super::SaveOptions;
 use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
-use rekindle_archive::{Location, Store, Upload};
+use rekindle_archive::{Location, Store, StoreErrorKind, Upload};
 
 /// Maximum length of a staging file's name, without the extension.
 const MAX_SPOOL_NAME_LEN: usize = 100;
@@ -20,6 +20,8 @@ pub(super) struct ObjectTarget {
     pub url: String,
     /// The staging file in which the snapshot is verified.
     pub spool: Spool,
+    /// Whether an existing object could not be checked for a rollback, and so must not be replaced.
+    requires_absent: bool,
 }
 
 /// The staging file for a target. Its name is stable, so the next run replaces what a killed run
@@ -57,11 +59,29 @@ impl ObjectTarget {
         let store = options.store.open(context, &place)?;
         let spool = spool_for(context, pattern, options)?;
         let url = store.full_name(&name);
-        Ok(Self { store, name, url, spool })
+        let requires_absent = !options.allow_history_loss && store.is_concealed(&name);
+        Ok(Self { store, name, url, spool, requires_absent })
     }
 
     /// Starts the upload. An upload that is dropped before completion leaves nothing behind.
     pub(super) fn start_upload(&self) -> Upload {
-        self.store.upload(&self.name)
+        let upload = self.store.upload(&self.name);
+        if self.requires_absent { upload.if_absent() } else { upload }
+    }
+
+    /// Makes the uploaded object visible.
+    pub(super) fn complete(&self, upload: Upload) -> Result<(), Failure> {
+        upload.complete().map_err(|error| {
+            if !self.requires_absent || error.kind != StoreErrorKind::Exists {
+                return error.into();
+            }
+            let message = format!(
+                "refusing to overwrite {}: the object exists, and this host could not read it to \
+                 check for a rollback",
+                self.url
+            );
+            Failure::refused(message)
+                .remedy("allow this host to read the object (s3:GetObject), or choose another name")
+        })
     }
 }

@@ -72,7 +72,7 @@ impl SaveAttempt<'_> {
                         saved.size = spooled.copy(encryption, self.calls, write)?;
                     }
                     let kept = keep_previous()?;
-                    upload.complete()?;
+                    object.complete(upload)?;
                     Ok::<_, Failure>(kept)
                 })?;
                 (object.url.clone(), kept)

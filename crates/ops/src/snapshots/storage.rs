@@ -147,7 +147,9 @@ impl Storage {
         let revision = stored.lineage.as_ref().map(|lineage| format!("-r{}", lineage.revision()));
         let time = time.strftime("%Y%m%dT%H%M%SZ");
         let copy = format!("{name}.kept-{time}{}", revision.unwrap_or_default());
-        if self.modified(&copy)?.is_some() {
+        // A copy that cannot be detected is written again, with the same contents.
+        let is_concealed = matches!(self, Self::Objects(store) if store.is_concealed(&copy));
+        if !is_concealed && self.modified(&copy)?.is_some() {
             return Ok(copy);
         }
         let Self::Objects(store) = self else {

@@ -1,7 +1,7 @@
 //! Parses `ARCHIVE@POINT` and the options that select a restore point.
 
 use super::split_entry;
-use crate::access::archive::{open_archive_at, try_open_archive};
+use crate::access::archive::{open_archive_at, try_open_archive, try_open_archive_or_snapshot};
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{MomentOptions, PointOptions, StorageOptions};
@@ -191,7 +191,7 @@ pub fn parse_source(
     let is_url = text.contains("://");
     // A file name may contain @. Bucket names and archive object names do not.
     if !(is_url && text.contains('@'))
-        && let Some(archive) = try_open_archive(context, text, store)?
+        && let Some(archive) = try_open_archive_or_snapshot(context, text, store)?
     {
         return Ok(Some((archive, PointSpec::Latest)));
     }
