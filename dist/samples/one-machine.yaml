@@ -14,4 +14,4 @@ clusters:
   snapshots:                                     # snapshot files that etcdutl can restore
   - name: minutely
     schedule: '@every 1m'
-    destinations: [/backup/snapshot.db]
+    destinations: [/backup/snapshot.db]          # in object storage, overwritten copies may still be billed

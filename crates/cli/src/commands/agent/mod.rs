@@ -454,7 +454,7 @@ mod tests {
             "verify-main",
             "drill-main",
             "base",
-            "snapshot-minutely",
+            "snapshot-offsite",
             "snapshot-daily",
         ];
         assert_eq!(names, want);
