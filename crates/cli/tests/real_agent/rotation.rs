@@ -2,7 +2,7 @@
 
 use crate::harness::{DEADLINE, Guarding, told};
 use crate::init::{Host, Servers};
-use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER};
 use rekindle_testkit::stores::Minio;
 use rekindle_testkit::{Version, poll_again};
 use std::fs;
@@ -114,4 +114,21 @@ fn a_running_capture_reopens_the_archive_when_a_credential_file_changes() {
     fs::write(&path, secret).unwrap();
     back_up(&host, &cluster, "after");
     agent.stop();
+}
+
+#[test]
+fn a_drill_of_a_point_with_an_older_password_checks_the_files() {
+    let (cluster, host) = (Cluster::with(Version::LATEST).auth().start(), Host::new());
+    let login = format!("{ROOT_USER}:{ROOT_PASSWORD}");
+    host.expect(0, init(&host, "archive", &cluster).env("ETCDCTL_USER", login));
+    let drill = || {
+        let mut drill = host.command(["drill", "--config=etc/config.yaml", "-w=json"]);
+        drill.arg("--etcd").arg(Version::LATEST.binary("etcd"));
+        drill
+    };
+    assert_eq!(host.expect(0, &mut drill())["booted"], true);
+    fs::write(host.path("keys #1/etcd-password"), "changed later").unwrap();
+    assert_eq!(host.expect(0, &mut drill())["booted"], false);
+    host.expect(3, drill().arg("--probe=key"));
+    host.expect(3, drill().arg("--user=root:wrong"));
 }

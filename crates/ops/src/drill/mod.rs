@@ -118,16 +118,27 @@ fn restore_and_check(
     let expected_hash = history.expected_hash().map_err(suggest)?;
     let (client_url, peer_url) = (free_loopback_url()?, free_loopback_url()?);
     let (data_dir, restore_started) = (directory.data_dir(), Instant::now());
-    let size =
-        restore_for_drill(context, &history, quota.unwrap_or(u64::MAX), &data_dir, &peer_url);
-    let quota = quota::temporary_etcd_bytes(context, quota, size.map_err(suggest)?);
+    let restore = || {
+        restore_for_drill(context, &history, quota.unwrap_or(u64::MAX), &data_dir, &peer_url)
+            .map_err(suggest)
+    };
+    let quota = quota::temporary_etcd_bytes(context, quota, restore()?);
     let restore_duration = restore_started.elapsed();
     let probes = &settings.probes;
     let results = match &settings.etcd_binary {
         Some(program) => {
             let etcd = directory.start_etcd(program, &client_url, &peer_url, quota)?;
             let checks = EtcdChecks { context, options, calls, client_url: &client_url, probes };
-            checks.run(etcd, &expected_hash)?
+            match checks.run(etcd, &expected_hash)? {
+                Some(results) => results,
+                None => {
+                    // etcd has written to the files, so they are restored again.
+                    std::fs::remove_dir_all(&data_dir)
+                        .map_err(|error| Failure::io("removing", &data_dir, &error))?;
+                    restore()?;
+                    check_without_etcd(&history, &data_dir, &expected_hash)?
+                }
+            }
         }
         None => check_without_etcd(&history, &data_dir, &expected_hash)?,
     };
@@ -180,7 +191,7 @@ struct DrillResults {
     duration: Duration,
     /// The recorded member hash that matched the restored data, if one was compared.
     witness: Option<WitnessEntry>,
-    /// Whether an etcd was started on the restored data.
+    /// Whether an etcd was started on the restored data, and was queried.
     has_started_etcd: bool,
     /// The result of the final write; `None` if it could not be tried.
     write_result: Option<Result<(), String>>,
@@ -196,7 +207,12 @@ struct EtcdChecks<'a> {
 }
 
 impl EtcdChecks<'_> {
-    fn run(&self, mut etcd: EtcdProcess, expected: &HashKv) -> Result<DrillResults, Failure> {
+    /// Returns `None` if etcd rejects the configured login, and the files must be checked instead.
+    fn run(
+        &self,
+        mut etcd: EtcdProcess,
+        expected: &HashKv,
+    ) -> Result<Option<DrillResults>, Failure> {
         let Self { context, options, calls, client_url, probes } = self;
         let starting = Instant::now();
         let (endpoints, user) = (Some((*client_url).to_owned()), options.user.clone());
@@ -204,10 +220,13 @@ impl EtcdChecks<'_> {
             connect(context, &ConnectOptions { endpoints, user, ..ConnectOptions::default() })?
                 .client;
         loop {
-            match calls.wait(client.linearizable_revision()) {
+            match calls.wait(async { Ok::<_, Failure>(client.linearizable_revision().await) })? {
                 Ok(_) => break,
-                Err(failure) if failure.code == Code::Interrupted => return Err(failure),
-                Err(failure) => {
+                Err(error) if error.etcd_fault() == Some(EtcdFault::AuthFailed) => {
+                    return self.accept_rejected_login().map(|()| None);
+                }
+                Err(error) => {
+                    let failure = Failure::from(error);
                     etcd.check_startup(&failure, starting.elapsed() >= options.start_timeout)?;
                 }
             }
@@ -236,14 +255,28 @@ impl EtcdChecks<'_> {
             }
             answer => Some(answer.map(drop).map_err(|error| error.to_string())),
         };
-        Ok(DrillResults {
+        Ok(Some(DrillResults {
             hash_matches: is_same,
             probe_counts: found,
             duration: took,
             witness: None,
             has_started_etcd: true,
             write_result: write,
-        })
+        }))
+    }
+
+    /// A restore point has the passwords of its own time, so the configured password need not work on it. The drill
+    /// continues without etcd, unless the user gave the login or requires probes of this very point.
+    fn accept_rejected_login(&self) -> Result<(), Failure> {
+        let message = "the restored etcd rejected the login: a backup has the users and passwords of its own time";
+        let DrillOptions { user, random, .. } = self.options;
+        let is_configured = user.is_none() && self.context.cluster().is_some();
+        if is_configured && (*random || self.probes.is_empty()) {
+            self.context.warn(format!("{message}. The drill checks only the restored files"));
+            return Ok(());
+        }
+        Err(Failure::new(Code::BadData, message)
+            .remedy("set --user to a login that was valid at this restore point"))
     }
 }
 

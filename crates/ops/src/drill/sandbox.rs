@@ -81,6 +81,8 @@ impl DrillDirectory {
         command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
         command.args(["--initial-cluster", &format!("drill={peer}")]);
         command.arg(format!("--quota-backend-bytes={quota}"));
+        // etcd would report its own readiness to the agent's systemd unit.
+        command.env_remove("NOTIFY_SOCKET");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(output);
         let child = command.spawn().map_err(|error| {
             Failure::io("starting", program, &error)
