@@ -3,7 +3,7 @@
 use super::Machine;
 use super::destination::Destination;
 use super::destination::base::RunningBase;
-use super::events::{Action, CaptureSettings, EventTime};
+use super::events::{Action, CaptureSettings, EventTime, SNAPSHOT_RETRY};
 use super::timeouts::{LOG_CATCH_UP_TIMEOUT, SNAPSHOT_PROGRESS_INTERVAL};
 use crate::status::Notice;
 use rekindle_archive::format::segment::AuthState;
@@ -102,7 +102,12 @@ impl Machine {
         }
     }
 
+    /// Makes a base backup of every archive due. It ends the backoff after failed snapshots, because
+    /// their cause, such as an old password, may be gone.
     pub(super) fn request_bases(&mut self, now: EventTime) {
+        if self.bases.failures > 0 {
+            self.bases.next_snapshot = self.bases.next_snapshot.min(now.elapsed + SNAPSHOT_RETRY);
+        }
         self.bases.job.iter_mut().for_each(|job| job.predates_request = true);
         self.archives.iter_mut().for_each(|it| it.base.request(now.elapsed));
     }

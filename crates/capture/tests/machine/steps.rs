@@ -1087,6 +1087,26 @@ fn a_capture_of_a_busy_cluster_ends_with_one_segment() {
     }
 }
 
+#[test]
+fn a_request_ends_the_backoff_after_failed_snapshots() {
+    let mut scene = a_minute_after_a_base();
+    let takes_snapshot_within = |scene: &mut Scene, seconds| {
+        (0..seconds).any(|_| {
+            scene.say(0, WatchUpdate::Progress { revision: revision(5) });
+            scene.tick(Duration::from_secs(1)).contains(&Action::TakeSnapshot)
+        })
+    };
+    assert!(scene.hear(Event::BaseRequested).contains(&Action::TakeSnapshot));
+    for _ in 0..4 {
+        scene.hear(Event::SnapshotFailed);
+        assert!(takes_snapshot_within(&mut scene, 100));
+    }
+    scene.hear(Event::SnapshotFailed);
+    assert!(!takes_snapshot_within(&mut scene, 30));
+    scene.hear(Event::BaseRequested);
+    assert!(takes_snapshot_within(&mut scene, 11));
+}
+
 /// A standby whose journal matches the change log takes over without a base backup.
 #[test]
 fn standby_with_matching_journal_continues_immediately() {

@@ -40,8 +40,8 @@ const FOREIGN_ENDPOINTS_MESSAGE: &str = "ignoring endpoints that belong to a dif
      start capture with only its endpoints)";
 const AUTH_REQUIRED_MESSAGE: &str = "cannot take base backups: etcd requires a user with the root role. The user is missing, \
      lacks this role, or has a new password. Key changes are still backed up, but users and \
-     passwords are not, so a restored cluster may have no access control. Restart capture with \
-     --user root";
+     passwords are not, so a restored cluster may have no access control. Update the password \
+     file, or configure such a user (for capture: --user root)";
 
 fn join_endpoints(endpoints: &[Endpoint]) -> String {
     endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
