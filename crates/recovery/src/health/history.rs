@@ -70,6 +70,9 @@ pub(crate) struct HealthHistory {
     /// Time since which the cluster has been below `revision` without a sign of a restore.
     #[serde(default, rename = "rolledBackSince", skip_serializing_if = "Option::is_none")]
     rolled_back_since: Option<Timestamp>,
+    /// The cluster's ID, if it showed a restore at `revision`. That restore explains no later loss.
+    #[serde(default, rename = "restoredCluster", skip_serializing_if = "Option::is_none")]
+    restored_cluster: Option<u64>,
 }
 
 /// A cluster that has lost revisions, and that was not restored from a backup.
@@ -92,6 +95,7 @@ impl Default for HealthHistory {
             membership: Membership::default(),
             revision: None,
             rolled_back_since: None,
+            restored_cluster: None,
         }
     }
 }
@@ -137,15 +141,17 @@ impl HealthHistory {
             statuses.filter(|it| observed.cluster.is_none_or(|id| id == it.header.cluster_id));
         let status = own.max_by_key(|status| status.header.revision)?;
         let to = status.header.revision;
-        if let Some(from) =
-            self.revision.filter(|from| to < *from && !observed.shows_restore(status))
-        {
+        let restored_cluster = observed.shows_restore(status).then_some(status.header.cluster_id);
+        let is_new_restore = restored_cluster.is_some_and(|id| self.restored_cluster != Some(id));
+        if let Some(from) = self.revision.filter(|from| to < *from && !is_new_restore) {
             let since = *self.rolled_back_since.get_or_insert(observed.at);
             if observed.at.duration_since(since).abs() < ROLLBACK_REPORT_DURATION {
                 return Some(Rollback { from, to });
             }
         }
-        (self.revision, self.rolled_back_since) = (Some(to), None);
+        self.revision = Some(to);
+        self.rolled_back_since = None;
+        self.restored_cluster = restored_cluster;
         None
     }
 
@@ -368,6 +374,9 @@ mod tests {
         assert_eq!(lost_from(2, 20, 24), Some(100));
         // A restore keeps the revisions and starts a new raft log.
         assert_eq!(lost_from(3, 80, 4), None);
+        // The restored cluster is set back to an image of its disk.
+        assert_eq!(lost_from(4, 70, 4), Some(80));
+        assert_eq!(lost_from(5, 80, 4), None);
         assert_eq!(lost_from(10, 1, 4), Some(80));
         assert_eq!(lost_from(1449, 2, 5), Some(80));
         assert_eq!(lost_from(1450, 2, 5), None);
