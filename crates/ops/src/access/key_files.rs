@@ -7,7 +7,7 @@ use super::cluster::env_var;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{ReadKeyOptions, WriteKeyOptions};
-use rekindle_archive::{Archive, Error, Identity, KeyError, Recipient, Signer, SigningKey, Store};
+use rekindle_archive::{Archive, Identity, KeyError, Recipient, Signer, SigningKey, Store};
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::fs::{File, OpenOptions};
@@ -25,19 +25,18 @@ pub fn unlock(
     archive: Archive,
     keys: &ReadKeyOptions,
 ) -> Result<Archive, Failure> {
-    unlock_with(context, archive, keys, Archive::with_identities)
+    unlock_with(context, archive, keys, None)
 }
 
-/// Like [`unlock`], but reads missing key objects from a copy of the archive.
+/// Like [`unlock`], but reads missing key objects from a copy of the archive. The private keys that
+/// are configured for either location apply.
 pub fn unlock_with_copy(
     context: &Context,
     archive: Archive,
     keys: &ReadKeyOptions,
     copy: &Store,
 ) -> Result<Archive, Failure> {
-    unlock_with(context, archive, keys, |archive, identities| {
-        archive.with_identities_or_copy(identities, copy)
-    })
+    unlock_with(context, archive, keys, Some(copy))
 }
 
 /// Refuses an archive whose keys do not have the expected fingerprint.
@@ -61,7 +60,7 @@ fn unlock_with(
     context: &Context,
     archive: Archive,
     keys: &ReadKeyOptions,
-    open: impl FnOnce(Archive, &[Identity]) -> Result<Archive, Error>,
+    copy: Option<&Store>,
 ) -> Result<Archive, Failure> {
     check_fingerprint(&archive, context.fingerprint(keys.fingerprint, archive.store()))?;
     if !archive.is_encrypted() {
@@ -70,10 +69,14 @@ fn unlock_with(
         }
         return Ok(archive);
     }
-    let configured = context.archive(archive.store()).map(|it| it.identities.clone());
+    let settings = context.archive(archive.store()).or_else(|| context.archive(copy?));
+    let configured = settings.map(|settings| settings.identities.clone());
     let identities =
         load_identities(archive.store().location(), keys, configured.unwrap_or_default())?;
-    Ok(open(archive, &identities)?)
+    Ok(match copy {
+        Some(copy) => archive.with_identities_or_copy(&identities, copy)?,
+        None => archive.with_identities(&identities)?,
+    })
 }
 
 /// The private keys that were given for the archive in `store`. There may be none.
