@@ -61,13 +61,13 @@ impl std::fmt::Debug for NewSnapshot<'_> {
 
 impl NewSnapshot<'static> {
     /// Like [`Self::create`], for a destination of the agent. The file and new directories belong to
-    /// the owner of their directory, because the agent compares, replaces and prunes them.
+    /// `agent`, because the agent compares, replaces and prunes them.
     ///
     /// # Errors
     /// As [`Self::create`].
-    pub fn for_agent(path: &Path) -> Result<Self, Error> {
-        let directory = Directory::create(&parent(path)).at("creating", path)?;
-        let files = create_part(&directory, path, Owner::Directory)?;
+    pub fn for_agent(path: &Path, agent: Owner) -> Result<Self, Error> {
+        let directory = Directory::create_as(&parent(path), agent).at("creating", path)?;
+        let files = create_part(&directory, path, agent)?;
         Ok(Self::new(&RealDisk, path, Box::new(files)))
     }
 

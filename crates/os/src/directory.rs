@@ -30,6 +30,8 @@ const PRIVATE_MARKER: &str = ".uid";
 pub enum Owner {
     /// The owner of its directory. For what the agent uses: archive objects, journals, locks, state.
     Directory,
+    /// This user and group, whoever owns the directory. For the agent's scheduled snapshots.
+    User(u32, u32),
     /// Root. For keys, exports and decrypted data.
     Creator,
 }
@@ -67,7 +69,15 @@ impl Directory {
     /// # Errors
     /// A directory cannot be created, or root would have to follow an unsafe link.
     pub fn create(path: &Path) -> io::Result<Self> {
-        Self::start_of(path)?.create_below(path, DIRECTORY_MODE)
+        Self::create_as(path, Owner::Directory)
+    }
+
+    /// Like [`Self::create`], with a choice of the owner of new directories.
+    ///
+    /// # Errors
+    /// As [`Self::create`].
+    pub fn create_as(path: &Path, owner: Owner) -> io::Result<Self> {
+        Self::start_of(path)?.create_missing(path, DIRECTORY_MODE, owner)
     }
 
     /// Like [`Self::open`], for a path that is relative to this directory.
@@ -84,9 +94,13 @@ impl Directory {
     /// # Errors
     /// As [`Self::create`].
     pub fn create_below(self, path: &Path, mode: u32) -> io::Result<Self> {
+        self.create_missing(path, mode, Owner::Directory)
+    }
+
+    fn create_missing(self, path: &Path, mode: u32, owner: Owner) -> io::Result<Self> {
         path.iter().try_fold(self, |parent, name| match parent.enter(name, 0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                parent.create_directory(name, mode)?;
+                parent.create_directory(name, mode, owner)?;
                 parent.enter(name, 0)
             }
             entered => entered,
@@ -100,9 +114,7 @@ impl Directory {
     pub fn create_file(&self, name: &OsStr, mode: u32, owner: Owner) -> io::Result<File> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
         let file = open_at(&self.descriptor, name, flags, mode)?;
-        if owner == Owner::Directory
-            && let Err(error) = self.give_to_owner(&file)
-        {
+        if let Err(error) = self.give_to(owner, &file) {
             let _ = self.remove_file(name);
             return Err(error);
         }
@@ -220,7 +232,7 @@ impl Directory {
     }
 
     /// Creates a subdirectory durably. Succeeds if another process has just created it.
-    fn create_directory(&self, name: &OsStr, mode: u32) -> io::Result<()> {
+    fn create_directory(&self, name: &OsStr, mode: u32, owner: Owner) -> io::Result<()> {
         match rustix::fs::mkdirat(&self.descriptor, name, Mode::from_raw_mode(mode)) {
             Err(Errno::EXIST) => return Ok(()),
             created => created?,
@@ -232,7 +244,7 @@ impl Directory {
         let mut entries = rustix::fs::Dir::read_from(&created)?;
         let is_dot = |entry: rustix::fs::DirEntry| [c".", c".."].contains(&entry.file_name());
         if entries.all(|entry| entry.is_ok_and(is_dot)) {
-            self.give_to_owner(&created)?;
+            self.give_to(owner, &created)?;
         }
         match self.sync() {
             // A directory may be writable without being readable.
@@ -241,18 +253,23 @@ impl Directory {
         }
     }
 
-    /// If this process is root, gives a newly created file or directory to this directory's owner.
-    fn give_to_owner(&self, created: &OwnedFd) -> io::Result<()> {
+    /// If this process is root, gives a file or directory that it has just created here to `owner`.
+    fn give_to(&self, owner: Owner, created: &OwnedFd) -> io::Result<()> {
         if !rustix::process::geteuid().is_root() {
             return Ok(());
         }
-        let directory = rustix::fs::fstat(&self.descriptor)?;
-        if directory.st_uid == 0 || directory.st_uid == rustix::fs::fstat(created)?.st_uid {
+        let (user, group) = match owner {
+            Owner::Creator => return Ok(()),
+            Owner::User(user, group) => (user, group),
+            Owner::Directory => {
+                let directory = rustix::fs::fstat(&self.descriptor)?;
+                (directory.st_uid, directory.st_gid)
+            }
+        };
+        if user == 0 || user == rustix::fs::fstat(created)?.st_uid {
             return Ok(());
         }
-        let user = Uid::from_raw(directory.st_uid);
-        let group = Gid::from_raw(directory.st_gid);
-        match rustix::fs::fchown(created, Some(user), Some(group)) {
+        match rustix::fs::fchown(created, Some(Uid::from_raw(user)), Some(Gid::from_raw(group))) {
             // The mount has no owners, or its server does not trust root.
             Err(Errno::PERM | Errno::ACCESS) => Ok(()),
             changed => ignore_unsupported(changed.map_err(io::Error::from)),

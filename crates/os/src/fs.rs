@@ -93,7 +93,7 @@ pub fn write_atomic_as(
 ) -> io::Result<()> {
     let (parent, name) = split(path)?;
     let directory = match owner {
-        Owner::Directory => Directory::open(parent)?,
+        Owner::Directory | Owner::User(..) => Directory::open(parent)?,
         Owner::Creator => Directory::open_trusted(parent)?,
     };
     let prefix = format!(".{}.", name.display());

@@ -115,6 +115,10 @@ fn what_root_creates_for_the_agent_belongs_to_the_agent() {
         host.cluster.etcdctl(["put", "key", "value"]);
         succeeds(host.as_root(words));
     }
+    let copy = host.path("copy");
+    succeeds(host.as_root(&["archive", "copy", &archive, &copy]));
+    fs::remove_dir_all(host.path("archive/host")).unwrap();
+    succeeds(host.as_root(&["archive", "repair", &archive, "--from", &copy]));
     // An agent that root tries in a terminal writes the journal, job runs and all other state.
     let mut agent = Guarding::run(host.as_root(&["agent"]));
     agent.wait_for("continuous backup started");
@@ -136,6 +140,18 @@ fn what_root_creates_for_the_agent_belongs_to_the_agent() {
         host.cluster.etcdctl(["put", "key", "value"]);
         succeeds(host.as_service(words));
     }
+}
+
+/// The agent may have access to a destination through its group or an ACL.
+#[test]
+fn a_scheduled_snapshot_belongs_to_the_agent_in_a_directory_of_root() {
+    let Some(host) = Host::new() else { return };
+    chown(host.path("snapshots"), Some(0), None).unwrap();
+    fs::set_permissions(host.path("snapshots"), fs::Permissions::from_mode(0o770)).unwrap();
+    let save = ["save", &host.path("snapshots/%Y/latest.db")];
+    succeeds(host.as_root(&save));
+    assert_eq!(host.owned_by_root(), [PathBuf::from(host.path("snapshots"))]);
+    succeeds(host.as_service(&save));
 }
 
 #[test]

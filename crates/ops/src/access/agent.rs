@@ -70,12 +70,18 @@ pub(crate) fn is_agent_job() -> bool {
     std::env::var_os(ORIGINAL_CONFIG_VARIABLE).is_some()
 }
 
-/// The user that the agent runs as, unless that is root: the owner of the state directory. Until root has handed that
-/// directory over, it is the user of the systemd service.
+/// The IDs of the agent's user and group, which own the state directory. `None` if root owns it.
+pub(crate) fn state_owner(config: &Config) -> Option<(u32, u32)> {
+    let state = config.state.metadata().ok().filter(|state| state.uid() != 0)?;
+    Some((state.uid(), state.gid()))
+}
+
+/// The user that the agent runs as, unless that is root. Until root has handed the state directory over, it is the user
+/// of the systemd service.
 pub(crate) fn agent_user(config: &Config) -> Option<User> {
-    match config.state.metadata() {
-        Ok(state) if state.uid() != 0 => Some(User::find(state.uid(), state.gid())),
-        _ if rustix::process::geteuid().is_root() => User::named(SERVICE_USER),
-        _ => None,
+    match state_owner(config) {
+        Some((user, group)) => Some(User::find(user, group)),
+        None if rustix::process::geteuid().is_root() => User::named(SERVICE_USER),
+        None => None,
     }
 }

@@ -4,6 +4,7 @@
 //! so ACLs and the rules of network file systems count.
 
 use super::storage::fixed_prefix;
+use crate::access::agent::state_owner;
 use crate::error::Failure;
 use crate::local_etcd::unit_properties;
 use rekindle_archive::{Location, is_archive_folder};
@@ -110,14 +111,14 @@ impl From<UnusableFiles> for Failure {
     }
 }
 
-/// The agent's user, if it is not root and this process may act as that user.
-pub(super) fn agent_user(config: &Config) -> Option<User> {
-    let state = config.state.metadata().ok().filter(|state| state.uid() != 0)?;
+/// The agent's user with the privileges of its service, if this process may act as that user.
+pub(super) fn user_to_check(config: &Config) -> Option<User> {
+    let (id, group) = state_owner(config)?;
     let own = rustix::process::geteuid();
-    if !own.is_root() && own.as_raw() != state.uid() {
+    if !own.is_root() && own.as_raw() != id {
         return None;
     }
-    let mut user = User::find(state.uid(), state.gid());
+    let mut user = User::find(id, group);
     let unit = unit_properties("rekindle.service", "User,AmbientCapabilities,SupplementaryGroups");
     if unit.get("User") == Some(&user.name) {
         let capabilities = unit.get("AmbientCapabilities").unwrap_or_default();
@@ -133,7 +134,7 @@ pub(super) fn agent_user(config: &Config) -> Option<User> {
 /// # Errors
 /// Root may not act as the agent's user, as in a container without `CAP_SETUID`.
 pub fn find_unusable_files(config: &Config, path: &Path) -> Result<Option<UnusableFiles>, Failure> {
-    let Some(user) = agent_user(config) else { return Ok(None) };
+    let Some(user) = user_to_check(config) else { return Ok(None) };
     let path = std::path::absolute(path).unwrap_or_default();
     let trees = trees_of(config);
     let search = || {
@@ -295,16 +296,27 @@ fn describe(user: &User, problems: &[Problem]) -> UnusableFiles {
     let repairs: BTreeSet<_> = problems.iter().map(|problem| problem.repair).collect();
     let commands = repairs.iter().filter_map(|repair| command(user, *repair, problems));
     let commands: Vec<_> = commands.map(|command| command.to_string()).collect();
-    let mount_advice = "On a mount without file owners, set its uid option instead, and for FUSE \
-                        also allow_other";
     let remedy = if commands.is_empty() {
         "check the mount's options and the log of SELinux or AppArmor. A FUSE mount requires \
          allow_other"
             .to_owned()
+    } else if paths.iter().any(|path| may_lack_owners(path)) {
+        format!(
+            "run `{}` as root. If the mount has no file owners, set its uid option to {} instead",
+            commands.join(" && "),
+            user.id
+        )
     } else {
-        format!("run `{}` as root. {mount_advice}", commands.join(" && "))
+        format!("run `{}` as root", commands.join(" && "))
     };
     UnusableFiles { message, remedy }
+}
+
+/// Whether a path is on a FUSE, SMB or FAT mount, which may ignore `chown`.
+fn may_lack_owners(path: &Path) -> bool {
+    // The magic numbers of statfs(2).
+    const KINDS: [u64; 5] = [0x6573_5546, 0xff53_4d42, 0xfe53_4d42, 0x4d44, 0x2011_bab0];
+    rustix::fs::statfs(path).is_ok_and(|found| KINDS.contains(&(found.f_type as u64)))
 }
 
 fn command(user: &User, repair: Repair, problems: &[Problem]) -> Option<ShellCommand> {

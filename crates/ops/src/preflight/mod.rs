@@ -131,7 +131,7 @@ fn start_host_checks(config: &Config, path: &Path) -> Vec<RunningCheck> {
         RunningCheck::start("state directory".to_owned(), move || storage::check_directory(&state)),
         RunningCheck::start("dashboard".to_owned(), move || host::check_listener(&own)),
     ];
-    if let Some(user) = access::agent_user(config) {
+    if let Some(user) = access::user_to_check(config) {
         let config = config.clone();
         let path = path.to_owned();
         checks.push(RunningCheck::start(

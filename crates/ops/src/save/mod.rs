@@ -12,6 +12,7 @@ mod shared;
 #[cfg(test)]
 mod tests;
 
+use crate::access::agent::state_owner;
 use crate::access::archive::{ARCHIVE_MARKER, try_open_archive_or_snapshot};
 use crate::access::cluster::{connect, explain};
 use crate::access::discovery::single_cluster_client;
@@ -39,6 +40,7 @@ use rekindle_capture::snapshot::{
 use rekindle_client::{Client, Error, Member, Status as MemberStatus};
 use rekindle_datadir::{FileSource, NewSnapshot, RealDisk, is_in_use};
 use rekindle_etcd::{Backend, ClusterId, Facts, KeyCount, MemberId, Status, Version, advisories};
+use rekindle_os::directory::Owner;
 use rekindle_protocol::exit::Code;
 use report::SavedSnapshot;
 use std::fs::File;
@@ -585,10 +587,10 @@ impl SaveAttempt<'_> {
     /// Creates a snapshot file. It stays with its creator, unless the configuration makes it one of
     /// the agent's scheduled snapshots.
     fn create_destination(&self, path: &Path) -> Result<NewSnapshot<'static>, Failure> {
-        Ok(if is_scheduled_snapshot(self.context, path) {
-            NewSnapshot::for_agent(path)?
-        } else {
-            NewSnapshot::create(&RealDisk, path)?
+        let agent = self.context.config().and_then(|(config, _)| state_owner(config));
+        Ok(match agent.filter(|_| is_scheduled_snapshot(self.context, path)) {
+            Some((user, group)) => NewSnapshot::for_agent(path, Owner::User(user, group))?,
+            None => NewSnapshot::create(&RealDisk, path)?,
         })
     }
 
