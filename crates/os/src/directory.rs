@@ -30,7 +30,7 @@ const PRIVATE_MARKER: &str = ".uid";
 pub enum Owner {
     /// The owner of its directory. For what the agent uses: archive objects, journals, locks, state.
     Directory,
-    /// This user and group, whoever owns the directory. For the agent's scheduled snapshots.
+    /// This user and group, in any directory. For the agent's scheduled snapshots.
     User(u32, u32),
     /// Root. For keys, exports and decrypted data.
     Creator,

@@ -69,7 +69,7 @@ impl ArchiveCheck {
     }
 }
 
-/// The stored results of an archive's verifications and drills, whoever ran them.
+/// The stored results of an archive's verifications and drills, by agents and users.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VerificationHistory {
     /// The result for each base backup, by object name.
