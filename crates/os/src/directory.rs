@@ -5,10 +5,11 @@
 //! another location. Three rules prevent that:
 //!
 //! - A directory is opened once, and every later call is relative to its descriptor.
-//! - Only the descriptor of a new file or directory is given away, never a path.
+//! - Only the descriptor of a new file is given away, never a path. A directory is created as its owner.
 //! - Root follows a link that another user could have placed only to a directory of that user.
 
 use crate::fs::{Durability, close, ignore_unsupported};
+use crate::user::User;
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, RenameFlags, Uid};
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
@@ -232,19 +233,21 @@ impl Directory {
     }
 
     /// Creates a subdirectory durably. Succeeds if another process has just created it.
+    ///
+    /// Root creates it as its owner. Changing the owner afterwards would be too late for another
+    /// writer that has entered it, and mkdir(2) returns no descriptor that proves it to be new.
     fn create_directory(&self, name: &OsStr, mode: u32, owner: Owner) -> io::Result<()> {
-        match rustix::fs::mkdirat(&self.descriptor, name, Mode::from_raw_mode(mode)) {
+        let create = || rustix::fs::mkdirat(&self.descriptor, name, Mode::from_raw_mode(mode));
+        let as_owner =
+            self.recipient(owner)?.map(|(user, group)| User::find(user, group).run(create));
+        let created = match as_owner {
+            // A mount without owners may admit only the user who mounted it.
+            None | Some(Err(_) | Ok(Err(Errno::ACCESS | Errno::PERM))) => create(),
+            Some(Ok(created)) => created,
+        };
+        match created {
             Err(Errno::EXIST) => return Ok(()),
             created => created?,
-        }
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW;
-        let created = open_at(&self.descriptor, name, flags, 0)?;
-        // mkdir(2) returns no descriptor, so the owner could have put a private directory of root
-        // in its place.
-        let mut entries = rustix::fs::Dir::read_from(&created)?;
-        let is_dot = |entry: rustix::fs::DirEntry| [c".", c".."].contains(&entry.file_name());
-        if entries.all(|entry| entry.is_ok_and(is_dot)) {
-            self.give_to(owner, &created)?;
         }
         match self.sync() {
             // A directory may be writable without being readable.
@@ -253,22 +256,25 @@ impl Directory {
         }
     }
 
-    /// If this process is root, gives a file or directory that it has just created here to `owner`.
-    fn give_to(&self, owner: Owner, created: &OwnedFd) -> io::Result<()> {
+    /// The user and group that get what this process creates here. `None` if it keeps that itself.
+    fn recipient(&self, owner: Owner) -> io::Result<Option<(u32, u32)>> {
         if !rustix::process::geteuid().is_root() {
-            return Ok(());
+            return Ok(None);
         }
         let (user, group) = match owner {
-            Owner::Creator => return Ok(()),
+            Owner::Creator => return Ok(None),
             Owner::User(user, group) => (user, group),
             Owner::Directory => {
                 let directory = rustix::fs::fstat(&self.descriptor)?;
                 (directory.st_uid, directory.st_gid)
             }
         };
-        if user == 0 || user == rustix::fs::fstat(created)?.st_uid {
-            return Ok(());
-        }
+        Ok((user != 0).then_some((user, group)))
+    }
+
+    /// Gives a file that this process has just created here to `owner`.
+    fn give_to(&self, owner: Owner, created: &OwnedFd) -> io::Result<()> {
+        let Some((user, group)) = self.recipient(owner)? else { return Ok(()) };
         match rustix::fs::fchown(created, Some(Uid::from_raw(user)), Some(Gid::from_raw(group))) {
             // The mount has no owners, or its server does not trust root.
             Err(Errno::PERM | Errno::ACCESS) => Ok(()),
@@ -435,7 +441,7 @@ impl Drop for TemporaryName {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::symlink;
+    use std::os::unix::fs::{MetadataExt, symlink};
 
     fn partial(directory: &Path, content: &str) -> PartialFile {
         let directory = Directory::open(directory).unwrap();
@@ -454,6 +460,23 @@ mod tests {
         drop(partial(path, "abandoned"));
         assert_eq!(std::fs::read_to_string(path.join("a")).unwrap(), "first");
         assert_eq!(path.read_dir().unwrap().count(), 1);
+    }
+
+    /// Packs and job runs are written in parallel, into directories that do not exist yet.
+    #[test]
+    fn parallel_writers_agree_on_the_owner() {
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path();
+        // Only root can give the directory away. Other users test that they keep their files.
+        let _ = std::os::unix::fs::chown(path, Some(4321), Some(4321));
+        let owner = path.metadata().unwrap().uid();
+        let write = || {
+            for round in 0..200 {
+                open_lock_file(&path.join(format!("{round}/a/b/lock"))).unwrap();
+                assert_eq!(path.join(format!("{round}/a/b")).metadata().unwrap().uid(), owner);
+            }
+        };
+        std::thread::scope(|threads| (0..4).for_each(|_| drop(threads.spawn(write))));
     }
 
     #[test]
