@@ -38,9 +38,6 @@ impl Stretch {
 
 impl<'a> HistoryReader<'a> {
     /// Joins the timelines of the listed base backups.
-    ///
-    /// # Errors
-    /// As [`Archive::histories`].
     pub fn new(archive: &'a Archive, listing: &'a Listing) -> Result<Self, Error> {
         Ok(Self { archive, listing, histories: archive.histories(listing)? })
     }
@@ -71,9 +68,6 @@ impl<'a> HistoryReader<'a> {
 
     /// Finds all versions of a key up to revision `to`: in `timeline`, in the timelines that it
     /// continues, and in their ancestors up to each fork. `base` is the restore point's base backup.
-    ///
-    /// # Errors
-    /// As [`Archive::versions`].
     pub fn versions(
         &self,
         timeline: TimelineId,

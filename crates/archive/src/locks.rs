@@ -14,9 +14,6 @@ use std::collections::BTreeSet;
 
 impl Archive {
     /// Extends the locks of the objects that a new base backup with these parts needs.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub(crate) fn lock_base(&self, timeline: TimelineId, parts: &[Part]) -> Result<(), Error> {
         if !self.store().has_object_lock() {
             return Ok(());
@@ -28,9 +25,6 @@ impl Archive {
 
     /// Extends the locks for the segments among the objects that a base backup wrote. Their
     /// revisions are restore points that need the preceding base backup.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub(crate) fn lock_new_segments(
         &self,
         timeline: TimelineId,
@@ -48,9 +42,6 @@ impl Archive {
     /// Extends the locks of the objects that the restore points from revision `first` to the end of
     /// the log need: their base backups, the parts of those, and the log in between. Returns false
     /// if the timeline has no base backup yet.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub(crate) fn lock_log(&self, timeline: TimelineId, first: Revision) -> Result<bool, Error> {
         let listed = self.store().list(&names::bases(timeline))?;
         let bases = self.read_base_headers(listed)?;

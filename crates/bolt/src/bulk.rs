@@ -101,9 +101,6 @@ pub struct Finished<W> {
 
 impl<W: Write> BulkWriter<W> {
     /// Begins a file at the start of `out` with two blank pages where the metas will go.
-    ///
-    /// # Errors
-    /// [`BulkError::Write`].
     pub fn new(out: W, layout: Layout) -> Result<Self, BulkError> {
         let mut pages = Pages { out, layout, next: format::FIRST_DATA_PAGE, head: Vec::new() };
         pages.out.write_all(&vec![0; layout.page_size * 2])?;
@@ -111,9 +108,6 @@ impl<W: Write> BulkWriter<W> {
     }
 
     /// Begins the next bucket; names ascend.
-    ///
-    /// # Errors
-    /// [`BulkError::Order`], [`BulkError::KeySize`].
     pub fn bucket(mut self, name: &[u8]) -> Result<BucketWriter<W>, BulkError> {
         check_key("bucket", name, &self.root.last_key)?;
         self.root.last_key = name.to_vec();
@@ -122,9 +116,6 @@ impl<W: Write> BulkWriter<W> {
     }
 
     /// Writes the root and makes the metas.
-    ///
-    /// # Errors
-    /// [`BulkError::Write`].
     pub fn finish(mut self) -> Result<Finished<W>, BulkError> {
         let root = self.pages.append(&mut self.root)?;
         let freelist = self.pages.append(&mut OpenPage::new(Kind::Freelist))?;
@@ -154,10 +145,6 @@ pub struct BucketWriter<W> {
 
 impl<W: Write> BucketWriter<W> {
     /// Adds a pair; keys ascend.
-    ///
-    /// # Errors
-    /// [`BulkError::Order`], [`BulkError::KeySize`], [`BulkError::ValueSize`],
-    /// [`BulkError::Write`].
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), BulkError> {
         if value.len() > format::VALUE_SIZE_MAX {
             let (size, max) = (value.len(), format::VALUE_SIZE_MAX);
@@ -181,9 +168,6 @@ impl<W: Write> BucketWriter<W> {
 
     /// Ends the bucket and hands the file back. A small one goes inline into the root, as bbolt does it (`bucket.go`,
     /// `inlineable`).
-    ///
-    /// # Errors
-    /// [`BulkError::Write`].
     pub fn finish(mut self) -> Result<BulkWriter<W>, BulkError> {
         let inline_max = self.writer.pages.layout.page_size / 4;
         let mut value = vec![0; bucket::SIZE];

@@ -26,9 +26,6 @@ impl<S: ReadAt> Db<S> {
     /// start, else one at 1 KiB, 2 KiB … 16 MiB; of two valid ones that with the later
     /// transaction (bbolt `db.go`, `getPageSize` and `meta`). Bytes behind the last page are
     /// allowed: a live file has grown ahead, a snapshot file carries its digest.
-    ///
-    /// # Errors
-    /// [`Error::Empty`], [`Error::NotBolt`], or [`Error::Read`].
     pub fn open(source: S) -> Result<Self, Error> {
         let size = source.size();
         if size == 0 {

@@ -18,9 +18,6 @@ pub trait ReadAt {
 
     /// Fills `buf` with these pieces, one behind the other; its old content is lost, and it may
     /// come back as another buffer.
-    ///
-    /// # Errors
-    /// As [`Self::read_exact_at`].
     fn read_pieces(&self, buf: &mut Vec<u8>, pieces: &[Piece]) -> io::Result<()> {
         read_one_by_one(self, buf, pieces)
     }
@@ -31,9 +28,6 @@ pub trait ReadAt {
 }
 
 /// What [`ReadAt::read_pieces`] does where nothing better is known.
-///
-/// # Errors
-/// As [`ReadAt::read_exact_at`].
 pub fn read_one_by_one<S: ReadAt + ?Sized>(
     source: &S,
     buf: &mut Vec<u8>,

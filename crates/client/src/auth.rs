@@ -65,9 +65,6 @@ impl Client {
     }
 
     /// Adds a user, without any role. A write.
-    ///
-    /// # Errors
-    /// [`EtcdFault::UserExists`](crate::EtcdFault::UserExists).
     pub async fn user_add(&self, user: &str, password: &str) -> Result<(), Error> {
         let (name, password) = (user.to_owned(), password.to_owned());
         let request = pb::AuthUserAddRequest { name, password, options: None };
@@ -75,27 +72,17 @@ impl Client {
     }
 
     /// Gives a user a role. A write.
-    ///
-    /// # Errors
-    /// [`EtcdFault::UserNotFound`](crate::EtcdFault::UserNotFound),
-    /// [`EtcdFault::RoleNotFound`](crate::EtcdFault::RoleNotFound).
     pub async fn user_grant_role(&self, user: &str, role: &str) -> Result<(), Error> {
         let request = pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
         self.write(&pb::USER_GRANT_ROLE, request).await.map(drop)
     }
 
     /// Adds a role that may do nothing yet. A write.
-    ///
-    /// # Errors
-    /// [`EtcdFault::RoleExists`](crate::EtcdFault::RoleExists).
     pub async fn role_add(&self, role: &str) -> Result<(), Error> {
         self.write(&pb::ROLE_ADD, pb::AuthRoleAddRequest { name: role.to_owned() }).await.map(drop)
     }
 
     /// Lets a role do something with keys. A write.
-    ///
-    /// # Errors
-    /// [`EtcdFault::RoleNotFound`](crate::EtcdFault::RoleNotFound).
     pub async fn role_grant(&self, role: &str, access: Access, keys: Keys) -> Result<(), Error> {
         let perm_type = permission::Type::from(access).into();
         let Keys { key, range_end } = keys;

@@ -32,10 +32,6 @@ pub struct Client {
 
 impl Client {
     /// Checks the configuration and reads its files. Connects to nothing yet.
-    ///
-    /// # Errors
-    /// [`Error::Endpoint`], [`Error::NoEndpoints`], [`Error::File`], [`Error::HalfIdentity`],
-    /// [`Error::KeyMismatch`].
     pub fn new(config: Config) -> Result<Self, Error> {
         let tls = TlsSource::new(config.tls.clone().unwrap_or_default());
         Self::with_tls(config, tls)

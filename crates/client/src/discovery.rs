@@ -40,9 +40,6 @@ impl fmt::Display for Identity {
 
 impl Member {
     /// Checks the identity in an answer from this endpoint. A given endpoint accepts any.
-    ///
-    /// # Errors
-    /// [`Error::WrongMember`].
     pub fn verify(&self, found: Identity) -> Result<(), Error> {
         match self.expected().filter(|expected| *expected != found) {
             Some(expected) => {

@@ -57,9 +57,6 @@ impl Endpoint {
     /// and for `unix`, `tls_by_default` says so, like etcd's own client
     /// (`client/v3/internal/endpoint`). The port is 2379 unless given. An IPv6 address with a port
     /// stands in brackets.
-    ///
-    /// # Errors
-    /// [`Error::Endpoint`].
     pub fn parse(text: &str, tls_by_default: bool) -> Result<Self, Error> {
         parse(text.trim(), tls_by_default).map(|parts| Self(Arc::new(parts))).map_err(|fault| {
             let shown = text.rsplit('@').next().unwrap_or_default();

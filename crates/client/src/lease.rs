@@ -40,10 +40,6 @@ pub enum LeaseKeys {
 
 impl Client {
     /// Grants a lease of `ttl_s` seconds, under an id of etcd's choice for 0. A write.
-    ///
-    /// # Errors
-    /// [`EtcdFault::LeaseExists`](crate::EtcdFault::LeaseExists),
-    /// [`EtcdFault::LeaseTtlTooLarge`](crate::EtcdFault::LeaseTtlTooLarge).
     pub async fn lease_grant(&self, id: i64, ttl_s: i64) -> Result<Lease, Error> {
         let request = pb::LeaseGrantRequest { id, ttl: ttl_s };
         let granted = self.write(&pb::LEASE_GRANT, request).await?;
@@ -53,9 +49,6 @@ impl Client {
     }
 
     /// Ends a lease, and with it the keys attached to it. A write.
-    ///
-    /// # Errors
-    /// [`EtcdFault::LeaseNotFound`](crate::EtcdFault::LeaseNotFound).
     pub async fn lease_revoke(&self, id: i64) -> Result<(), Error> {
         self.write(&pb::LEASE_REVOKE, pb::LeaseRevokeRequest { id }).await.map(drop)
     }

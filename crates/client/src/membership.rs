@@ -70,12 +70,6 @@ impl Client {
     }
 
     /// Adds a member that is to be started at these peer URLs. A write.
-    ///
-    /// # Errors
-    /// [`EtcdFault::PeerUrlExists`](crate::EtcdFault::PeerUrlExists),
-    /// [`EtcdFault::TooFewStarted`](crate::EtcdFault::TooFewStarted),
-    /// [`EtcdFault::Unhealthy`](crate::EtcdFault::Unhealthy),
-    /// [`EtcdFault::TooManyLearners`](crate::EtcdFault::TooManyLearners).
     pub async fn member_add(
         &self,
         peer_urls: Vec<String>,
@@ -88,28 +82,16 @@ impl Client {
     }
 
     /// Removes a member. A write.
-    ///
-    /// # Errors
-    /// [`EtcdFault::MemberNotFound`](crate::EtcdFault::MemberNotFound),
-    /// [`EtcdFault::TooFewStarted`](crate::EtcdFault::TooFewStarted).
     pub async fn member_remove(&self, id: u64) -> Result<(), Error> {
         self.write(&pb::MEMBER_REMOVE, pb::MemberRemoveRequest { id }).await.map(drop)
     }
 
     /// Makes a learner a voter. A write.
-    ///
-    /// # Errors
-    /// [`EtcdFault::LearnerNotReady`](crate::EtcdFault::LearnerNotReady),
-    /// [`EtcdFault::NotLearner`](crate::EtcdFault::NotLearner).
     pub async fn member_promote(&self, id: u64) -> Result<(), Error> {
         self.write(&pb::MEMBER_PROMOTE, pb::MemberPromoteRequest { id }).await.map(drop)
     }
 
     /// Replaces a member's peer URLs. A write.
-    ///
-    /// # Errors
-    /// [`EtcdFault::MemberNotFound`](crate::EtcdFault::MemberNotFound),
-    /// [`EtcdFault::PeerUrlExists`](crate::EtcdFault::PeerUrlExists).
     pub async fn member_update(&self, id: u64, peer_urls: Vec<String>) -> Result<(), Error> {
         let request = pb::MemberUpdateRequest { id, peer_ur_ls: peer_urls };
         self.write(&pb::MEMBER_UPDATE, request).await.map(drop)

@@ -44,9 +44,6 @@ pub enum Fenced {
 }
 
 /// The id of the fence that stands at a place.
-///
-/// # Errors
-/// [`Error::Io`].
 pub fn fence_at(disk: &dyn Disk, place: &Place) -> Result<Option<String>, Error> {
     let data_dir = &place.data_dir;
     match is_directory(disk, data_dir)? {
@@ -63,9 +60,6 @@ pub fn fence_at(disk: &dyn Disk, place: &Place) -> Result<Option<String>, Error>
 
 impl<'a> Fence<'a> {
     /// With an id of letters, digits and `-`: that of what it is put up for.
-    ///
-    /// # Errors
-    /// [`Error::FenceId`].
     pub fn new(place: &Place, id: &'a str) -> Result<Self, Error> {
         let is_good = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
         match !id.is_empty() && id.len() <= ID_MAX && id.bytes().all(is_good) {
@@ -75,9 +69,6 @@ impl<'a> Fence<'a> {
     }
 
     /// Like [`Self::new`], but fences only `member` if the data directory holds other files.
-    ///
-    /// # Errors
-    /// [`Error::FenceId`], [`Error::Io`].
     pub fn locate(disk: &dyn Disk, place: &Place, id: &'a str) -> Result<Self, Error> {
         Self::new(&place.for_fence(disk, id)?, id)
     }
@@ -116,9 +107,6 @@ impl<'a> Fence<'a> {
     }
 
     /// Removes what was staged and not put in place.
-    ///
-    /// # Errors
-    /// [`Error::Io`].
     pub fn clear_staged(&self, disk: &dyn Disk) -> Result<(), Error> {
         match self.state(disk)? {
             Fenced::Opened => Ok(()),
@@ -235,9 +223,6 @@ impl<'a> Fence<'a> {
 
     /// Removes the fence for a member that starts with no data. The previous data is kept under its
     /// `fenced` name.
-    ///
-    /// # Errors
-    /// [`Error::NotFenced`]; [`Error::Io`].
     pub fn open_empty(&self, disk: &dyn Disk) -> Result<(), Error> {
         if self.state(disk)? == Fenced::No && !is_directory(disk, &self.set_aside())? {
             // Without previous data, an opened fence is indistinguishable from one that never

@@ -77,9 +77,6 @@ impl Place {
 
     /// The place for a new restore: only `member` is exchanged if the data directory holds anything
     /// else.
-    ///
-    /// # Errors
-    /// [`Error::Io`].
     pub fn for_restore(&self, disk: &dyn Disk) -> Result<Self, Error> {
         let has_other_files = names_in(disk, &self.data_dir)?.iter().any(|name| name != MEMBER);
         Ok(if has_other_files { self.member_only() } else { self.clone() })
@@ -87,9 +84,6 @@ impl Place {
 
     /// The place for resuming or rolling back the last restore, judged by its journal or by the data
     /// that it moved aside.
-    ///
-    /// # Errors
-    /// [`Error::Io`].
     pub fn for_last_restore(&self, disk: &dyn Disk) -> Result<Self, Error> {
         let (current, journal) = (self.for_restore(disk)?, self.journal());
         if current == *self || disk.stat(&journal).at("inspecting", &journal)?.is_some() {
@@ -124,9 +118,6 @@ impl Place {
     }
 
     /// Whether the data directory holds a file that suggests that etcd has used it.
-    ///
-    /// # Errors
-    /// [`Error::Io`].
     pub fn has_etcd_files(&self, disk: &dyn Disk) -> Result<bool, Error> {
         let is_known = |name: &String| {
             name.split(['.', '-', '_']).next() == Some(MEMBER) || KNOWN_FILES.contains(&&**name)

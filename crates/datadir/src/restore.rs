@@ -68,10 +68,6 @@ pub enum Ended {
 }
 
 /// Refuses what should not be begun: an unfinished restore, a running etcd, a file in the place.
-///
-/// # Errors
-/// [`Error::Unfinished`], [`Error::InUse`], [`Error::NotADirectory`], [`Error::InTheWay`],
-/// [`Error::Io`].
 pub fn check_target(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
     for place in place.whole().iter().chain([place]) {
         let path = place.journal();

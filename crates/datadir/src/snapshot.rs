@@ -62,9 +62,6 @@ impl std::fmt::Debug for NewSnapshot<'_> {
 impl NewSnapshot<'static> {
     /// Like [`Self::create`], for a destination of the agent. The file and new directories belong to
     /// `agent`, because the agent compares, replaces and prunes them.
-    ///
-    /// # Errors
-    /// As [`Self::create`].
     pub fn for_agent(path: &Path, agent: Owner) -> Result<Self, Error> {
         let directory = Directory::create_as(&parent(path), agent).at("creating", path)?;
         let files = create_part(&directory, path, agent)?;
@@ -73,9 +70,6 @@ impl NewSnapshot<'static> {
 
     /// Begins a snapshot in the staging directory, which is never published. It is not synced,
     /// because etcd may use the same disk. Only its creator can read it.
-    ///
-    /// # Errors
-    /// As [`Self::create`].
     pub fn staged(path: &Path) -> Result<Self, Error> {
         let (spool, name) = split(path).at("creating", path)?;
         let directory = Directory::create(spool).at("creating", spool)?;
@@ -151,9 +145,6 @@ impl<'a> NewSnapshot<'a> {
     }
 
     /// The next bytes, in pieces, each of them worth a write of its own.
-    ///
-    /// # Errors
-    /// [`Error::Io`].
     pub fn write(&mut self, pieces: &[impl AsRef<[u8]>]) -> Result<(), Error> {
         let mut pieces: Vec<_> = pieces.iter().map(|piece| IoSlice::new(piece.as_ref())).collect();
         let mut left = pieces.as_mut_slice();
@@ -168,9 +159,6 @@ impl<'a> NewSnapshot<'a> {
 
     /// Writes a database with the very content of `source` from front to back, and hands it to the
     /// file system. Its digest is still to come. `bump` is as for [`copy`].
-    ///
-    /// # Errors
-    /// [`Error::Rebuild`], [`Error::Io`], [`Error::Interrupted`].
     pub fn write_database<S: ReadAt>(
         &mut self,
         source: Source<'_, S>,
@@ -221,9 +209,6 @@ impl<'a> NewSnapshot<'a> {
     }
 
     /// Appends the checksum to a closed file.
-    ///
-    /// # Errors
-    /// As [`Self::close`].
     pub fn append_digest(&mut self, digest: &Sha256Digest) -> Result<(), Error> {
         // On SMB, a shared lock forbids every write.
         self.guard = None;
@@ -249,18 +234,12 @@ impl<'a> NewSnapshot<'a> {
     }
 
     /// Gives the file its name, durably, in place of an earlier file of that name.
-    ///
-    /// # Errors
-    /// [`Error::Io`].
     pub fn publish(self) -> Result<(), Error> {
         let path = self.path.clone();
         self.rename_with(&path, |disk, part| disk.rename(part, &path))
     }
 
     /// Like [`Self::publish`], but under another name in the same directory, which must be free.
-    ///
-    /// # Errors
-    /// [`Error::Io`].
     pub fn publish_new(self, path: &Path) -> Result<(), Error> {
         self.rename_with(path, |_, part| rekindle_os::fs::rename_no_replace(part, path))
     }

@@ -26,9 +26,6 @@ impl FileSource {
     }
 
     /// A file that is open already, and may have no name any more.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
     pub fn of(file: File) -> io::Result<Self> {
         let found = file.metadata()?;
         if !found.is_file() {

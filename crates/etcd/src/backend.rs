@@ -136,9 +136,6 @@ impl Facts {
 
 impl<S: ReadAt> Backend<S> {
     /// Opens a database and makes sure that it is etcd's.
-    ///
-    /// # Errors
-    /// [`Error::Bolt`], [`Error::NotEtcd`].
     pub fn open(source: S) -> Result<Self, Error> {
         let backend = Self { db: Db::open(source)? };
         backend.bucket(schema::KEY)?.ok_or(Error::NotEtcd)?;
@@ -164,9 +161,6 @@ impl<S: ReadAt> Backend<S> {
     }
 
     /// The bucket of that name.
-    ///
-    /// # Errors
-    /// [`Error::Bolt`].
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket>, Error> {
         Ok(self.db.bucket(&self.db.root(), name)?)
     }

@@ -119,9 +119,6 @@ impl SnapshotDigest {
     }
 
     /// The digest, if it is good.
-    ///
-    /// # Errors
-    /// [`DigestFault`].
     pub fn finish(self) -> Result<Sha256Digest, DigestFault> {
         let stored = self.tail.try_into().ok().filter(|_| has_digest(self.length));
         let stored = Sha256Digest(stored.ok_or(DigestFault::Length { length: self.length })?);

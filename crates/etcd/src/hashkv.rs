@@ -180,9 +180,6 @@ impl HashKvHasher {
     }
 
     /// Adds the next record; breaks at one that is of a later revision, as all behind it are.
-    ///
-    /// # Errors
-    /// [`Error::Record`], [`Error::TooManyRecords`].
     pub fn add(&mut self, pair: Pair<'_>) -> Result<ControlFlow<()>, Error> {
         let (key, kv) =
             read_record(pair).map_err(|fault| RecordDamage { key: pair.key.to_vec(), fault })?;

@@ -126,9 +126,6 @@ pub enum ClusterFault {
 
 impl InitialCluster {
     /// Reads `name=url,name=url`; a name that repeats has several URLs.
-    ///
-    /// # Errors
-    /// [`ClusterFault`].
     pub fn parse(text: &str) -> Result<Self, ClusterFault> {
         let mut peers: BTreeMap<String, Vec<Url>> = BTreeMap::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -164,9 +161,6 @@ impl InitialCluster {
     }
 
     /// The cluster that these members form under a token.
-    ///
-    /// # Errors
-    /// [`ClusterFault::SameId`].
     pub fn with_token(&self, token: &str) -> Result<Cluster, ClusterFault> {
         let mut members: Vec<_> = self
             .iter()

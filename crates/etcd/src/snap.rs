@@ -36,9 +36,6 @@ pub fn file_name(mark: &SnapshotMark) -> String {
 }
 
 /// Reads a `.snap` file: up to where it reaches, and its data.
-///
-/// # Errors
-/// [`SnapFault`].
 pub fn decode(file: &[u8]) -> Result<(SnapshotMark, &[u8]), SnapFault> {
     let (mut got, mut body) = (0, [].as_slice());
     for field in Fields::of(file) {

@@ -380,9 +380,6 @@ impl Visit for Walk<'_> {
 }
 
 /// Reads a pair of the `key` bucket, and checks that key and value speak of the same revision.
-///
-/// # Errors
-/// [`RecordFault`].
 pub fn read_record(pair: Pair<'_>) -> Result<(RecordKey, KeyValue<'_>), RecordFault> {
     let key = RecordKey::parse(pair.key)?;
     if pair.is_bucket {

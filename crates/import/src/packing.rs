@@ -217,9 +217,6 @@ pub fn is_zip(head: &[u8]) -> bool {
 }
 
 /// Like [`unpack`], for input that can be read only once. A snapshot that is not packed is copied.
-///
-/// # Errors
-/// As for [`unpack`].
 pub fn unpack_stream<'a>(
     input: impl Read + Send + 'a,
     entry: Option<&str>,

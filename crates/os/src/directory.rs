@@ -74,26 +74,17 @@ impl Directory {
     }
 
     /// Like [`Self::create`], with a choice of the owner of new directories.
-    ///
-    /// # Errors
-    /// As [`Self::create`].
     pub fn create_as(path: &Path, owner: Owner) -> io::Result<Self> {
         Self::start_of(path)?.create_missing(path, DIRECTORY_MODE, owner)
     }
 
     /// Like [`Self::open`], for a path that is relative to this directory.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
     pub fn open_below(self, path: &Path) -> io::Result<Self> {
         self.descend(path, 0)
     }
 
     /// Like [`Self::create`], for a path that is relative to this directory. New directories get
     /// `mode`, reduced by the umask.
-    ///
-    /// # Errors
-    /// As [`Self::create`].
     pub fn create_below(self, path: &Path, mode: u32) -> io::Result<Self> {
         self.create_missing(path, mode, Owner::Directory)
     }
@@ -309,9 +300,6 @@ pub fn split(path: &Path) -> io::Result<(&Path, &OsStr)> {
 }
 
 /// Like [`Directory::open_lock_file`], and also creates the file's directory.
-///
-/// # Errors
-/// As [`Directory::create`] and [`Directory::open_lock_file`].
 pub fn open_lock_file(path: &Path) -> io::Result<File> {
     let (directory, name) = split(path)?;
     Directory::create(directory)?.open_lock_file(name)
@@ -319,9 +307,6 @@ pub fn open_lock_file(path: &Path) -> io::Result<File> {
 
 /// Creates a private file that belongs to the owner of its directory. It replaces a file of that
 /// name, such as one that a killed process has left.
-///
-/// # Errors
-/// As [`Directory::open`] and [`Directory::create_file`].
 pub fn recreate_file(path: &Path) -> io::Result<File> {
     let (directory, name) = split(path)?;
     let directory = Directory::open(directory)?;
@@ -347,9 +332,6 @@ struct TemporaryName {
 
 impl PartialFile {
     /// Creates the file under the temporary name `name`.
-    ///
-    /// # Errors
-    /// As [`Directory::create_file`].
     pub fn create(
         directory: Directory,
         name: OsString,

@@ -34,9 +34,6 @@ pub fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {
 }
 
 /// Reads a small file that a user names.
-///
-/// # Errors
-/// As for [`read_bounded`].
 pub fn read_small(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     read_bounded(File::open(path)?)
 }
@@ -81,9 +78,6 @@ pub fn write_atomic(
 }
 
 /// Like [`write_atomic`], but with a choice of the owner. Keys require [`Owner::Creator`].
-///
-/// # Errors
-/// As [`write_atomic`].
 pub fn write_atomic_as(
     owner: Owner,
     path: &Path,

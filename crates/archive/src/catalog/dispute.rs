@@ -39,9 +39,6 @@ impl fmt::Display for Dispute {
 
 impl Archive {
     /// Finds the disputed logs among the timelines of the listed base backups.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn disputes(&self, listing: &Listing) -> Result<Vec<Dispute>, Error> {
         let timelines: BTreeSet<_> =
             listing.bases.iter().map(|it| it.header.facts.timeline).collect();

@@ -79,9 +79,6 @@ impl Archive {
     }
 
     /// Lists the host file backups, sorted by host and time, and the names of the unreadable ones.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn list_host_files(&self) -> Result<(Vec<HostFilesEntry>, Vec<String>), Error> {
         let mut listed = self.store().list(names::HOSTS)?;
         listed.retain(|found| names::parse_files(&found.name).is_some());
@@ -110,9 +107,6 @@ impl Archive {
 
     /// The name and time of a host's newest backup that is not known to be corrupt. A host that
     /// only saves may list these objects, but not read them.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn newest_host_files(&self, host: &str) -> Result<Option<(String, Moment)>, Error> {
         let (found, unreadable) = self.list_host_files()?;
         let is_own = |name: &&String| names::parse_files(name) == Some(host);

@@ -110,9 +110,6 @@ impl Listing {
 
 impl Archive {
     /// Creates an unencrypted archive in an empty location.
-    ///
-    /// # Errors
-    /// [`Error::ArchiveExists`], [`Error::NotEmpty`], [`Error::Store`].
     pub fn init_unencrypted(store: Store, created: Moment) -> Result<Self, Error> {
         let protection =
             Protection { encryption: EncryptionMode::Unencrypted, signers: Vec::new() };
@@ -121,9 +118,6 @@ impl Archive {
 
     /// Creates an archive in an empty location. The archive's secret key exists only in the store,
     /// encrypted to the recipients. The returned archive has only the public keys.
-    ///
-    /// # Errors
-    /// [`Error::ArchiveExists`], [`Error::NotEmpty`], [`Error::NoRecipients`], [`Error::Store`].
     pub fn init(store: Store, created: Moment, protection: &Protection) -> Result<Self, Error> {
         let place = store.location().to_owned();
         match store.read(names::ARCHIVE, MAX_JSON_BYTES) {
@@ -172,9 +166,6 @@ impl Archive {
 
     /// Whether an archive can be created in the store. The store must be empty, or contain only the
     /// unused key files of an interrupted initialisation and test objects that could not be deleted.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn can_init(store: &Store) -> Result<bool, Error> {
         store.check_storage_class()?;
         let is_key = |name: &str| matches!(names::parse_key(name), Some(KeyName::Secret(..)));
@@ -182,9 +173,6 @@ impl Archive {
     }
 
     /// Whether the store contains timelines. If it has no `archive.json`, that file was lost.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn has_timelines(store: &Store) -> Result<bool, Error> {
         Ok(!store.list(names::TIMELINES)?.is_empty())
     }
@@ -222,9 +210,6 @@ impl Archive {
 
     /// Like [`Self::with_identities`], but also reads the key files of a copy, in case this archive
     /// has lost its own.
-    ///
-    /// # Errors
-    /// As [`Self::with_identities`].
     pub fn with_identities_or_copy(
         self,
         identities: &[Identity],
@@ -250,9 +235,6 @@ impl Archive {
     }
 
     /// Sets the key that signs new objects. Does nothing if the archive has no signers.
-    ///
-    /// # Errors
-    /// [`Error::UntrustedSigningKey`].
     pub fn with_signing_key(self, key: SigningKey) -> Result<Self, Error> {
         if self.signers().is_empty() {
             return Ok(self);
@@ -268,9 +250,6 @@ impl Archive {
     }
 
     /// Checks that a signing key is set if the archive requires signatures.
-    ///
-    /// # Errors
-    /// [`Error::NoSigningKey`].
     pub fn check_writable(&self) -> Result<(), Error> {
         match self.signers().is_empty() || self.keys.signing.is_some() {
             true => Ok(()),
@@ -281,9 +260,6 @@ impl Archive {
     /// Checks that new objects will be readable by the current recipients and by no removed
     /// recipient. An intact key file must exist for this generation, and no newer generation may
     /// exist.
-    ///
-    /// # Errors
-    /// [`Error::KeyFileMissing`]; [`Error::KeysChanged`]; [`Error::Store`].
     pub(crate) fn check_recipients_current(&self) -> Result<(), Error> {
         if !self.is_encrypted() {
             return Ok(());
@@ -310,9 +286,6 @@ impl Archive {
     }
 
     /// Checks with a single request that no newer key generation exists.
-    ///
-    /// # Errors
-    /// [`Error::KeysChanged`]; [`Error::Store`].
     pub(crate) fn check_newest_keys(&self) -> Result<(), Error> {
         if !self.is_encrypted() {
             return Ok(());
@@ -325,9 +298,6 @@ impl Archive {
 
     /// Checks that the location still holds this archive. After an unmount, the same path refers to
     /// the directory under the mount point.
-    ///
-    /// # Errors
-    /// [`Error::NoArchive`]; [`Error::Misplaced`]; [`Error::Json`]; [`Error::Store`].
     pub(crate) fn check_location(&self) -> Result<(), Error> {
         let (_, existing) = ArchiveFile::read(&self.store)?;
         match existing == self.id {
@@ -387,9 +357,6 @@ impl Archive {
     }
 
     /// Plans a key change. Requires a private key that decrypts the newest generation.
-    ///
-    /// # Errors
-    /// [`Error::Rekey`]; [`Error::KeyUnavailable`].
     pub fn plan_rekey(&self, request: &RekeyRequest) -> Result<RekeyPlan, Error> {
         keys::plan(&self.keys, self.store.location(), request)
     }
@@ -458,9 +425,6 @@ impl Archive {
 
     /// Whether public keys were lost: a key file exists for a generation later than the newest
     /// known one.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn lacks_public_keys(&self) -> Result<bool, Error> {
         let keys = self.store.list(names::KEYS)?;
         let mut keys = keys.iter().filter_map(|key| names::parse_key(&key.name));
@@ -549,9 +513,6 @@ impl Archive {
 
     /// Reads the headers of the given base backups only, so that a caller can skip those it already
     /// knows.
-    ///
-    /// # Errors
-    /// As [`Self::list`].
     pub fn read_base_headers(&self, found: Vec<ListedObject>) -> Result<Listing, Error> {
         let starts = self.store.read_starts(found.clone(), MAX_HEADER_LEN as u64);
         let (mut listing, mut gone) = (Listing::default(), Vec::new());
@@ -578,9 +539,6 @@ impl Archive {
     }
 
     /// The names and sizes of all base backups. No object is read.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn list_base_objects(&self) -> Result<Vec<ListedObject>, Error> {
         let mut found = self.store.list(names::TIMELINES)?;
         found.retain(|found| found.name.ends_with(".base"));
@@ -589,9 +547,6 @@ impl Archive {
 
     /// The highest revision in any timeline of any cluster. Taken from object names, which is
     /// sufficient because no data is restored from it.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn highest_revision(&self) -> Result<Revision, Error> {
         let listed = self.store.list(names::TIMELINES)?;
         let last_of = |name: &str| {
@@ -632,9 +587,6 @@ impl Archive {
 
     /// Extends the object lock of the `needed` objects to that of a new object. Also extends the
     /// locks of `archive.json` and the keys, because nothing can be read without them.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub(crate) fn lock_with_keys(&self, mut needed: BTreeSet<String>) -> Result<(), Error> {
         if !self.store.has_object_lock() {
             return Ok(());

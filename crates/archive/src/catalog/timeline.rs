@@ -74,9 +74,6 @@ impl TimelineOrigin {
 impl Archive {
     /// The cluster's current timeline: the newest one that is not the parent of another timeline
     /// with a base backup. Clocks alone cannot determine it.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub(crate) fn current_timeline(
         &self,
         listing: &Listing,
@@ -107,9 +104,6 @@ impl Archive {
 
     /// The start time of a timeline's first base backup, even if that backup was pruned. `None` if
     /// unknown.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn timeline_start(&self, timeline: TimelineId) -> Result<Option<Moment>, Error> {
         let file = self.timeline_file(timeline)?;
         let began = file.and_then(|file| file.began.parse::<jiff::Timestamp>().ok());
@@ -166,9 +160,6 @@ impl Archive {
 
     /// Returns the ID of the cluster's timeline with this origin, and creates the timeline if
     /// necessary.
-    ///
-    /// # Errors
-    /// [`Error::Store`], [`Error::Json`].
     pub(crate) fn ensure_timeline(
         &self,
         cluster: ClusterId,

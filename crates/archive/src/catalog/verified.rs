@@ -153,25 +153,16 @@ impl Archive {
     }
 
     /// The stored verification result of each base backup, by object name.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn verified(&self) -> Result<BTreeMap<String, VerificationRecord>, Error> {
         Ok(self.verification_history()?.points)
     }
 
     /// All stored results of verifications and drills.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn verification_history(&self) -> Result<VerificationHistory, Error> {
         Ok(self.read_verified()?.1)
     }
 
     /// Stores that a check which started at `started_at` found no problem.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn save_passed_check(&self, check: ArchiveCheck, started_at: Moment) -> Result<(), Error> {
         // Results of base backups are not rewritten, because a concurrent prune may be removing
         // some. A file that supersedes such results must stay for as long as they do.
@@ -190,9 +181,6 @@ impl Archive {
 
     /// Stores the results of a verification. Passing only [`VerificationLevel::Listed`] and temporary storage
     /// failures are not recorded.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn save_verdict(&self, verdict: &Verdict, now: Moment) -> Result<(), Error> {
         let lost = verdict.findings.iter().filter(|found| found.kind == FindingKind::Lost);
         let lost: BTreeSet<_> = lost.flat_map(|found| &found.affected_bases).collect();
@@ -216,9 +204,6 @@ impl Archive {
 
     /// Removes the verification results of base backups that are being deleted, so that they are
     /// not reported as lost. Returns the removed results.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub(crate) fn remove_verified(
         &self,
         going: &BTreeSet<String>,
@@ -233,9 +218,6 @@ impl Archive {
     }
 
     /// Puts back the removed verification results of base backups that were not deleted after all.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub(crate) fn restore_verified(
         &self,
         results: BTreeMap<String, VerificationRecord>,
@@ -254,9 +236,6 @@ impl Archive {
     }
 
     /// Moves the verification result of a base backup to its verified replacement.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub(crate) fn move_verified(&self, old: &str, new: String) -> Result<(), Error> {
         self.amend_verified(|points| {
             let known = points.remove(old);
@@ -292,9 +271,6 @@ impl Archive {
 
     /// The verified base backups that are missing although they were not pruned, each with the time
     /// of its verification.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub(crate) fn find_lost_bases(&self) -> Result<Vec<(String, Moment)>, Error> {
         // List the backups first: prune removes a result before it deletes the backup.
         let existing = self.base_names()?;
@@ -314,9 +290,6 @@ impl Archive {
     /// The highest revision that the timeline is known to have reached after `last`, its last
     /// restorable revision. Returns a revision only if data after `last` is missing and was not
     /// pruned.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn lost_revision_after(
         &self,
         entry: &BaseEntry,

@@ -45,9 +45,6 @@ pub struct WitnessEntry {
 
 impl Archive {
     /// Stores a member hash in a timeline, and returns the object name.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn add_witness(
         &self,
         timeline: TimelineId,
@@ -82,9 +79,6 @@ impl Archive {
     }
 
     /// Stores member hashes, except those of a revision for which the timeline has hashes already.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn add_new_witnesses(
         &self,
         timeline: TimelineId,
@@ -102,9 +96,6 @@ impl Archive {
 
     /// Lists the member hashes in revision order. Unreadable ones are skipped here and reported by
     /// verification.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn witnesses(&self) -> Result<Vec<WitnessEntry>, Error> {
         let mut listed = self.store().list(names::TIMELINES)?;
         listed.retain(|found| names::parse_witness(&found.name).is_some());

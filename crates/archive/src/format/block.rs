@@ -233,9 +233,6 @@ impl BlockCompressor {
     }
 
     /// Compresses a block. Returns the bytes to store and the block's index entry.
-    ///
-    /// # Errors
-    /// See [`Self::new`].
     pub(crate) fn compress(
         &mut self,
         block: &RawBlock,

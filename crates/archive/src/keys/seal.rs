@@ -273,9 +273,6 @@ pub(crate) fn encrypt(
 }
 
 /// Encrypts `bytes[start..]` in place to all recipients.
-///
-/// # Errors
-/// See [`encrypt`].
 pub(crate) fn encrypt_in_place(
     recipients: &[Recipient],
     bytes: &mut Vec<u8>,

@@ -48,9 +48,6 @@ impl WriterActivity {
 
 impl Archive {
     /// Observes the current writer of a timeline's log.
-    ///
-    /// # Errors
-    /// [`Error::Store`], [`Error::UnsupportedVersion`].
     pub fn activity(&self, timeline: TimelineId) -> Result<WriterActivity, Error> {
         let mut activity = WriterActivity {
             claim: None,
@@ -71,9 +68,6 @@ impl Archive {
     }
 
     /// Repeats an observation of the log's current writer.
-    ///
-    /// # Errors
-    /// As [`Self::activity`].
     pub fn activity_since(&self, before: &WriterActivity) -> Result<WriterActivity, Error> {
         let mut activity = self.log_activity_since(before)?;
         self.observe_bases(&mut activity)?;
@@ -82,9 +76,6 @@ impl Archive {
     }
 
     /// Repeats an observation for the segments only, with one listing.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn log_activity_since(&self, before: &WriterActivity) -> Result<WriterActivity, Error> {
         let mut activity = before.clone();
         self.observe_log(&mut activity)?;
@@ -93,9 +84,6 @@ impl Archive {
 
     /// Checks that the observed writer has not written since. A single-writer archive may be taken
     /// over only from a writer that has stopped.
-    ///
-    /// # Errors
-    /// [`Error::SecondWriter`]; [`Error::Store`].
     pub fn ensure_writer_silent(&self, before: &WriterActivity) -> Result<(), Error> {
         let mut now = self.log_activity_since(before)?;
         self.observe_claims(&mut now)?;
@@ -112,9 +100,6 @@ impl Archive {
     }
 
     /// Whether the observed claim was released or superseded. Makes one request, and no listing.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn has_claim_ended(&self, activity: &WriterActivity) -> Result<bool, Error> {
         let next = activity.epoch().next().ok_or(Error::Panicked)?;
         Ok(self.store().has_appeared(&names::claim(activity.timeline, next))?)

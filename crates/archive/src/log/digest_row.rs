@@ -29,9 +29,6 @@ pub(crate) struct ValueHasher(pub [u8; HASH_KEY_LEN]);
 
 impl ValueHasher {
     /// Generates a new hash key, for a digest table that does not continue another.
-    ///
-    /// # Errors
-    /// [`Error::Os`].
     pub(crate) fn random() -> Result<Self, Error> {
         let mut key = [0; HASH_KEY_LEN];
         getrandom::fill(&mut key).map_err(|error| Error::Os {

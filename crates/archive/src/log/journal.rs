@@ -50,9 +50,6 @@ impl Journal {
     /// Opens or creates the journal in a directory. A corrupt file is deleted together with all
     /// older files. A journal that received nothing for a day is cleared: by then, archives no
     /// longer record what was erased, and the journal must not reintroduce it.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn open(directory: &Path, max_bytes: u64, now: Moment) -> Result<Self, Error> {
         let path = directory.join("lock");
         let lock = open_lock_file(&path).map_err(|error| spool_error(&path, &error))?;
@@ -100,9 +97,6 @@ impl Journal {
 
     /// The newest entry in a journal directory, read without the lock. `None` if there is none, or
     /// if opening would clear the journal.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn newest_in(directory: &Path, now: Moment) -> Result<Option<JournalEntry>, Error> {
         let newest = list_files(directory, ENTRY_EXTENSION)?.into_iter().next_back();
         let newest = newest.and_then(|path| JournalEntry::open(&path));
@@ -151,9 +145,6 @@ impl Journal {
     }
 
     /// Records that this journal now continues `timeline` in `archive`.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn link(&mut self, archive: ArchiveId, timeline: TimelineId) -> Result<(), Error> {
         self.write_state_file(&self.link_path(archive), format!("{timeline}\n").as_bytes())?;
         self.mark_timeline_started(archive)
@@ -161,18 +152,12 @@ impl Journal {
 
     /// Records that the first base backup of the new timeline exists. Later base backups are
     /// compared with the first one instead of starting another timeline.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn mark_timeline_started(&mut self, archive: ArchiveId) -> Result<(), Error> {
         remove_if_exists(&self.abandoned_path(archive))
     }
 
     /// Records that the cluster has left `timeline`, so that the next base backup in `archive`
     /// starts a new timeline.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub(crate) fn abandon_timeline(
         &mut self,
         archive: ArchiveId,
@@ -182,9 +167,6 @@ impl Journal {
     }
 
     /// Calls [`Self::abandon_timeline`] for every archive that this journal's changes were written to.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn abandon_all_timelines(&mut self) -> Result<(), Error> {
         self.linked_timelines()?
             .into_iter()
@@ -205,9 +187,6 @@ impl Journal {
     /// Records that another host writes the same changes to `timeline` in `archive`. The first
     /// timeline recorded is kept until the journal is cleared, because a later one may belong to
     /// another history.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn link_as_standby(
         &mut self,
         archive: ArchiveId,
@@ -221,18 +200,12 @@ impl Journal {
     }
 
     /// Stops writing this journal to `archive` until the next base backup.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn unlink(&mut self, archive: ArchiveId) -> Result<(), Error> {
         remove_if_exists(&self.link_path(archive))
     }
 
     /// Withholds future journal entries from each archive until its next base backup. Existing
     /// entries may still be written.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn limit_all_links(&mut self) -> Result<(), Error> {
         let Some(until) = self.last() else { return self.unlink_all() };
         for path in list_files(&self.directory, LINK_EXTENSION)? {
@@ -247,9 +220,6 @@ impl Journal {
 
     /// Like [`Self::limit_all_links`] for one archive, in which another host now writes a different
     /// timeline.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn limit_link(&mut self, archive: ArchiveId) -> Result<(), Error> {
         match self.linked_timeline(archive).zip(self.last()) {
             Some((timeline, until)) => self.write_state_file(
@@ -277,9 +247,6 @@ impl Journal {
     }
 
     /// Stores the authentication status that [`Self::auth`] returns.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn set_auth(&mut self, (enabled, revision): (bool, u64)) -> Result<(), Error> {
         self.write_state_file(
             &self.directory.join(AUTH_FILE),
@@ -369,9 +336,6 @@ impl Journal {
     /// Appends a pending segment. If it overlaps the last entry, the journal is cleared first. The
     /// oldest entries are deleted when the journal exceeds its limit or the disk is full. If the
     /// new entry still does not fit on disk, it is kept in memory.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn add(&mut self, pending: &PendingSegment) -> Result<(), Error> {
         if self.last().is_some_and(|last| pending.first <= last) {
             self.clear()?;
@@ -399,9 +363,6 @@ impl Journal {
     /// Deletes entries older than two days, up to `settled`, a revision that every archive has in a
     /// base backup. This limits the data exposed if the host is compromised. Two days are needed
     /// because the daily merge reads the entries after the day has ended.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn evict_old(&mut self, settled: Revision, now: Moment) -> Result<(), Error> {
         let is_old =
             |kept: &JournalEntry| now.0.saturating_sub(kept.state_at.0) >= 2 * GRACE_PERIOD_MS;
@@ -436,9 +397,6 @@ impl Journal {
     }
 
     /// Deletes all entries and the links to archives, because the cluster's history has changed.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn clear(&mut self) -> Result<(), Error> {
         self.unlink_all()?;
         for path in list_files(&self.directory, STANDBY_EXTENSION)? {
@@ -502,9 +460,6 @@ impl Journal {
 
     /// The archives and timelines that this journal's changes were written to, by this host or
     /// another.
-    ///
-    /// # Errors
-    /// [`Error::Spool`].
     pub fn linked_timelines(&self) -> Result<BTreeMap<ArchiveId, TimelineId>, Error> {
         // This host's own entries come last, so that they take precedence.
         let marks = list_files(&self.directory, STANDBY_EXTENSION)?.into_iter();

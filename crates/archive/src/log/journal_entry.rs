@@ -191,17 +191,11 @@ impl JournalEntry {
     }
 
     /// Reads and verifies the entry.
-    ///
-    /// # Errors
-    /// [`Error::Journal`].
     pub fn read(&self) -> Result<PendingSegment, Error> {
         self.read_from(self.open_file())
     }
 
     /// Reads and verifies the entry from a handle returned by [`Self::open_file`].
-    ///
-    /// # Errors
-    /// [`Error::Journal`].
     pub fn read_from(&self, file: Option<File>) -> Result<PendingSegment, Error> {
         if let Some(pending) = &self.memory {
             return Ok(PendingSegment::clone(pending));
@@ -236,9 +230,6 @@ impl JournalEntry {
     }
 
     /// The time at which one of the entry's revisions was received.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub(crate) fn received_at(&self, revision: Revision) -> Result<Option<Moment>, Error> {
         let pending = self.read()?;
         let (meta, _) = segment::parse(&pending.content).map_err(|error| self.corrupt(&error))?;
@@ -246,17 +237,11 @@ impl JournalEntry {
     }
 
     /// The records of the entry's last revision.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub fn last_records(&self) -> Result<Vec<(RecordKey, Vec<u8>)>, Error> {
         self.records_from(self.last)
     }
 
     /// All records of the entry, in order.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
     pub fn records(&self) -> Result<Vec<(RecordKey, Vec<u8>)>, Error> {
         self.records_from(self.first)
     }

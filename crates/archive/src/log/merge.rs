@@ -106,9 +106,6 @@ impl MergeScheduler {
 
     /// Finds unmerged segments of earlier writer epochs whose entries are still in the journal. A
     /// restarted writer does not know them otherwise.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn load_unmerged(
         &mut self,
         Merger { tenure: turn }: &Merger,

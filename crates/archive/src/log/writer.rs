@@ -144,9 +144,6 @@ impl Archive {
     }
 
     /// The extent of a timeline. `None` if the timeline has no base backup.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn timeline_end(
         &self,
         listing: &Listing,
@@ -226,9 +223,6 @@ impl Archive {
 
     /// Like [`Self::claim`], but only if no claim is newer than the `observed` epoch. Of two standbys
     /// that saw the same writer fail, only one succeeds.
-    ///
-    /// # Errors
-    /// As [`Self::claim`].
     pub fn claim_after(
         &self,
         timeline: TimelineId,
@@ -378,18 +372,12 @@ impl ClaimHandle {
     }
 
     /// Checks that the claim is still the newest.
-    ///
-    /// # Errors
-    /// As [`LogWriter::check_claim`].
     pub fn check(&self) -> Result<(), Error> {
         self.tenure.check()
     }
 
     /// Releases the claim, so that the next writer need not wait. The claim's writer can append
     /// nothing afterwards.
-    ///
-    /// # Errors
-    /// As [`LogWriter::check_claim`].
     pub fn release(self, host: &str, now: Moment) -> Result<(), Error> {
         self.tenure.check()?;
         let WriterTenure { archive, timeline, epoch, writer } = self.tenure;
@@ -403,9 +391,6 @@ impl ClaimHandle {
 
 impl LivenessWriter {
     /// Writes a liveness marker and removes the previous one.
-    ///
-    /// # Errors
-    /// [`Error::WriterSuperseded`]; [`Error::ClaimMissing`]; [`Error::Store`].
     pub fn write_marker(&mut self) -> Result<(), Error> {
         let WriterTenure { archive, timeline, epoch, .. } = &self.tenure;
         let name = names::liveness_marker(*timeline, *epoch, object::random_id()?);

@@ -18,9 +18,6 @@ impl Archive {
     /// `None` if the log has recorded no compaction.
     ///
     /// A corrupt segment is skipped here. The restore reports it if it needs that segment's records.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn compact_revision_at(
         &self,
         timeline: TimelineId,

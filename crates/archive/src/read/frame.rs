@@ -44,9 +44,6 @@ impl Frame {
     }
 
     /// Appends a pair to a bucket. Pairs must be added in key order.
-    ///
-    /// # Errors
-    /// [`Error::FrameTooLarge`].
     pub(crate) fn add(&mut self, bucket: &[u8], pair: Pair<'_>) -> Result<(), Error> {
         self.bytes += pair.key.len() + pair.value.len();
         if self.bytes > MAX_CONTENT_BYTES {
@@ -72,9 +69,6 @@ impl Frame {
     }
 
     /// Copies the pairs of `bucket` from `other` whose keys this frame lacks.
-    ///
-    /// # Errors
-    /// [`Error::FrameTooLarge`].
     pub(crate) fn add_missing(&mut self, bucket: &[u8], mut other: Self) -> Result<(), Error> {
         let Some(theirs) = other.buckets.remove(bucket) else { return Ok(()) };
         let mut all: BTreeMap<_, _> = self.buckets.remove(bucket).into_iter().flatten().collect();

@@ -109,9 +109,6 @@ impl Tail {
 impl Archive {
     /// Whether all segments of a tail (the log to apply after a base backup) still exist, and none
     /// was affected by an erasure since the tail was planned.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn has_tail(&self, tail: &Tail) -> Result<bool, Error> {
         let erased = ErasedObjects::read(self)?;
         let inventory = self.inventory(std::iter::once(tail.timeline))?;
@@ -151,18 +148,12 @@ pub struct LogAfterBase<'a> {
 impl Archive {
     /// The contiguous ranges of each timeline's log in order, taken from object names. The
     /// revisions between two ranges are a gap.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn log_ranges(&self) -> Result<Vec<LogRange>, Error> {
         Ok(ranges_of(&self.live_inventory(&ErasedObjects::read(self)?, &BTreeSet::new())?))
     }
 
     /// Like [`Self::log_ranges`], for detecting a rollback before a base backup. It needs no
     /// permission to read the deletion marks.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn prior_log_ranges(&self) -> Result<Vec<LogRange>, Error> {
         let erased = ErasedObjects::read_to_compare(self)?;
         Ok(ranges_of(&self.live_inventory(&erased, &BTreeSet::new())?))
@@ -170,9 +161,6 @@ impl Archive {
 
     /// Like [`Self::log_ranges`], but only the ranges restorable from the listed base backups. After a
     /// prune, some segments are marked for deletion or have no base backup.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn restorable_log_ranges(&self, listing: &Listing) -> Result<Vec<LogRange>, Error> {
         let going = match marks::marked_objects(self) {
             Err(
@@ -210,9 +198,6 @@ impl Archive {
 
     /// The latest time at which the range's last revision is known to have been current, if a
     /// segment records it.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn log_end_time(&self, range: &LogRange) -> Result<Option<Moment>, Error> {
         let erased = ErasedObjects::read(self)?;
         let inventory = self.inventory(std::iter::once(range.timeline))?;
@@ -220,9 +205,6 @@ impl Archive {
     }
 
     /// Lists the change log after a base backup.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn log_after<'a>(&'a self, entry: &'a BaseEntry) -> Result<LogAfterBase<'a>, Error> {
         let facts = &entry.header.facts;
         let erased = ErasedObjects::read(self)?;
@@ -249,9 +231,6 @@ impl ErasedObjects {
     /// deletion.
     ///
     /// If a mark is invalid, every segment counts as erased. Base backups remain restorable.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub(crate) fn read(archive: &Archive) -> Result<Self, Error> {
         match marks::erased_objects(archive) {
             Err(
@@ -412,9 +391,6 @@ impl<'a> LogAfterBase<'a> {
 
     /// Returns the latest time at which [`Self::last`] is known to have been current, and the first
     /// logged revision after a gap, if any.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn end_time_and_gap(&self) -> Result<(Option<Moment>, Option<Revision>), Error> {
         let last = self.last();
         let until = last_current_time(self.archive, &self.log, last);

@@ -52,9 +52,6 @@ const SINGLE_THREAD_BYTES: u64 = 1 << 20;
 const QUEUE_CAPACITY: usize = 1;
 
 /// Reads and validates the body of a listed base backup.
-///
-/// # Errors
-/// [`Error::Store`], [`Error::Corrupt`].
 pub fn read_base(archive: &Archive, entry: &BaseEntry) -> Result<Base, Error> {
     let name = archive.store().full_name(&entry.name);
     let bytes = archive.store().read(&entry.name, entry.bytes.min(MAX_BASE_BYTES))?;
@@ -184,9 +181,6 @@ impl BaseRecords {
     }
 
     /// Like [`Self::new`], but continues with the change log after the base backup.
-    ///
-    /// # Errors
-    /// As [`Self::new`].
     pub fn with_tail(
         archive: &Archive,
         entry: &BaseEntry,
@@ -206,9 +200,6 @@ impl BaseRecords {
 
     /// Reads only the given log ranges of a base backup, skipping only the dead records, which do
     /// not belong to the backup. Each range is verified against the backup's description of it.
-    ///
-    /// # Errors
-    /// As [`Self::new`].
     pub(crate) fn from_log_parts(
         archive: &Archive,
         entry: &BaseEntry,

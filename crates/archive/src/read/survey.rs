@@ -34,9 +34,6 @@ pub struct LogCursor {
 
 impl Archive {
     /// Lists all timelines once.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn survey(&self) -> Result<Survey<'_>, Error> {
         let erased = ErasedObjects::read_to_compare(self)?;
         let objects = self.store().list(names::TIMELINES)?;
@@ -47,9 +44,6 @@ impl Archive {
 
     /// Moves `cursor` over the segments that continue it without a gap. Returns the last revision
     /// and the latest time at which it was current, or `None` if there is no later revision.
-    ///
-    /// # Errors
-    /// [`Error::Store`].
     pub fn advance(&self, cursor: &mut LogCursor) -> Result<Option<(Revision, Moment)>, Error> {
         let LogCursor { timeline, last, newest: (epoch, first) } = *cursor;
         let after = names::unmerged_list_start(timeline, epoch, first);

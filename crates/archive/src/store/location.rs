@@ -106,9 +106,6 @@ impl Location {
     }
 
     /// Refuses a path that looks like a mistyped URL, such as `s3:/bucket/x`.
-    ///
-    /// # Errors
-    /// [`StoreErrorKind::InvalidLocation`].
     pub fn check_not_mistyped(path: &str) -> Result<(), StoreError> {
         let Some(cause) = mistyped_url(path) else { return Ok(()) };
         let start = path.split([':', '/', '\\']).next().unwrap_or_default();

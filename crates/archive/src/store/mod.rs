@@ -154,9 +154,6 @@ impl Store {
     }
 
     /// Opens a directory as a store for temporary data. Writes are not synced to disk.
-    ///
-    /// # Errors
-    /// See [`Self::directory`].
     pub fn scratch(path: &std::path::Path) -> Result<Self, StoreError> {
         Self::in_directory(path, Durability::Cached)
     }
@@ -343,18 +340,12 @@ impl Store {
     }
 
     /// The objects whose names begin with `folder/`, sorted by name.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn list(&self, folder: &str) -> Result<Vec<ListedObject>, StoreError> {
         self.list_in(folder, None)
     }
 
     /// Like [`Self::list`], but returns only names that sort after `after`, which must be inside
     /// `folder`. Many stores can skip the earlier names on the server.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn list_after(&self, folder: &str, after: &str) -> Result<Vec<ListedObject>, StoreError> {
         self.list_in(folder, Some(&object_path(after)))
     }

@@ -9,9 +9,6 @@ impl Store {
     /// Returns `None` if there are more than `limit`.
     ///
     /// The listing stops at the first other name, so it may be incomplete in a store that does not list in order.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn list_prefix(
         &self,
         prefix: &str,

@@ -26,9 +26,6 @@ pub struct RangedObject {
 
 impl Store {
     /// Opens an object for random access. Returns `None` if it does not exist or is empty.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub fn open_ranged(&self, name: &str) -> Result<Option<RangedObject>, StoreError> {
         let options = GetOptions { range: Some((0..1).into()), ..GetOptions::default() };
         let found = self.runtime.block_on(self.inner.store.get_opts(&object_path(name), options));

@@ -419,9 +419,6 @@ impl<'a> Verification<'a> {
 
     /// Reads only the objects of a base backup that failed to restore. The verdict shows which
     /// other backups share its corruption or lack objects in the listing.
-    ///
-    /// # Errors
-    /// As [`Self::run`].
     pub fn run_for_base(
         mut self,
         base: &BaseEntry,

@@ -30,9 +30,6 @@ const MAX_SEGMENTS_COMPARED: usize = 16;
 impl Archive {
     /// Whether this host observed the end of a timeline's log at the same time as its writer, so
     /// that the journal continues that log.
-    ///
-    /// # Errors
-    /// [`Error::Store`], [`Error::Journal`].
     pub fn has_observed_log_end(&self, log: &JournalView) -> Result<bool, Error> {
         let erased = ErasedObjects::read_to_continue(self)?;
         let inventory = self.inventory(std::iter::once(log.timeline))?;

@@ -120,9 +120,6 @@ pub async fn query_statuses_within(client: &Client, time: Duration) -> Vec<Candi
 
 /// Returns the members whose revision is at least `floor`, best first. `first` is the result of
 /// [`query_statuses`]. Waits up to `catch_up_timeout` for lagging members.
-///
-/// # Errors
-/// See [`NoMemberError`].
 pub async fn pick(
     client: &Client,
     first: Vec<Candidate>,

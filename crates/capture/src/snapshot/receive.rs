@@ -74,9 +74,6 @@ pub enum ReceiveError<E> {
 
 /// Receives a snapshot and verifies its checksum. `next` returns the next batch, or an empty one at
 /// the end, and is dropped as soon as it is no longer needed. `now` is the clock.
-///
-/// # Errors
-/// See [`ReceiveError`].
 pub fn receive<E>(
     next: impl FnMut() -> Result<Vec<Bytes>, E>,
     now: impl Fn() -> Moment,

@@ -81,9 +81,6 @@ impl Compactor {
     }
 
     /// Adds the next record of the `key` bucket.
-    ///
-    /// # Errors
-    /// [`Error::Record`], [`Error::TooManyRecords`].
     pub fn add(&mut self, pair: Pair<'_>) -> Result<(), Error> {
         let (key, kv) =
             read_record(pair).map_err(|fault| RecordDamage { key: pair.key.to_vec(), fault })?;

@@ -105,9 +105,6 @@ pub struct Bump {
 
 impl Bump {
     /// Raises the revision `from` by `amount`.
-    ///
-    /// # Errors
-    /// [`BumpTooFar`].
     pub fn new(from: Revision, amount: u64) -> Result<Self, BumpTooFar> {
         from.later(amount).map(|to| Self { amount, to }).ok_or(BumpTooFar { from, amount })
     }
@@ -155,9 +152,6 @@ pub struct BumpTooFar {
 }
 
 /// Decides a restore.
-///
-/// # Errors
-/// [`BumpTooFar`].
 pub fn plan(source: &SourceFacts<'_>, request: &Request) -> Result<Plan, BumpTooFar> {
     let revision = source.facts.revision();
     let bump = request.bump.amount(source).map(|amount| Bump::new(revision, amount)).transpose()?;

@@ -93,9 +93,6 @@ pub(crate) enum FileRestoreError {
 }
 
 /// Restores host files under `options.root`.
-///
-/// # Errors
-/// See [`FileRestoreError`].
 pub(crate) fn restore_files(
     files: &HostFilesBackup,
     options: FileRestoreOptions<'_>,

@@ -153,9 +153,6 @@ impl Probe {
     }
 
     /// Like [`Self::run`], and also sends the requests that plain snapshots depend on.
-    ///
-    /// # Errors
-    /// As [`Self::run`].
     pub fn run_with_snapshots(store: &Store, unique: &str) -> Result<Self, StoreError> {
         let mut probe = Self::run(store, unique)?;
         let is_single_writer = probe.error(StoreCapability::CreateIfAbsent).is_some();
@@ -166,9 +163,6 @@ impl Probe {
     }
 
     /// Tests only [`StoreCapability::CreateIfAbsent`].
-    ///
-    /// # Errors
-    /// As [`Self::run`].
     pub fn run_create_if_absent(store: &Store, unique: &str) -> Result<ProbeFinding, StoreError> {
         let name = format!("{FOLDER}/{unique}");
         let error = create_and_check_condition(store, &name)?;
