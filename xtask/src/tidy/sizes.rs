@@ -1,5 +1,5 @@
-//! Limits the length of files. Clippy limits functions (`too_many_lines`), and that lint must not
-//! be silenced.
+//! Limits the length of files. Clippy limits functions (`too_many_lines`), and an exception to that
+//! lint must be an `#[expect]` with a reason.
 
 use super::Finding;
 use super::project::Project;
@@ -21,8 +21,9 @@ pub fn check(project: &Project) -> Vec<Finding> {
             findings.push(Finding::new(path, 1, "file-length", message));
         }
         for (number, line, _) in source.lines() {
-            if line.contains("clippy::too_many_lines") {
-                let message = "a function of more than 70 lines: split it";
+            let is_explained = line.contains("#[expect(") && line.contains("reason =");
+            if line.contains("clippy::too_many_lines") && !is_explained {
+                let message = "split the function, or use #[expect] with a reason on one line";
                 findings.push(Finding::new(path, number, "function-length", message));
             }
         }
@@ -70,8 +71,10 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_on_functions_is_not_silenced() {
-        let found = ["a.rs:1: function-length: a function of more than 70 lines: split it"];
+    fn a_long_function_needs_a_reason() {
+        let found = ["a.rs:1: function-length: split the function"];
+        let explained = "#[expect(clippy::too_many_lines, reason = \"a table\")]\nfn f() {}";
+        tests::check(check, &[("a.rs", explained)], &[]);
         tests::check(check, &[("a.rs", "#[allow(clippy::too_many_lines)]\nfn f() {}")], &found);
         tests::check(check, &[("a.rs", "#[expect(clippy::too_many_lines)]\nfn f() {}")], &found);
         tests::check(check, &[("a.rs", "#[allow(clippy::cast_lossless)]\nfn f() {}")], &[]);
