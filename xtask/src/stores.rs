@@ -11,13 +11,13 @@ use crate::{Command, checkout, packages, tools};
 const SERVERS: [&str; 3] = ["seaweedfs", "ceph", "garage"];
 /// The variable by which `crates/testkit` selects its S3 server.
 const SELECTOR: &str = "REKINDLE_TEST_S3";
-/// Filters for the tests of the `real_stores` binaries that use the selected server.
+/// Filters for the storage tests that use the selected server.
 const TESTS: [&str; 3] = ["standard_s3", "main_job", "undelete::"];
 /// The same for Garage, which has neither conditional writes nor versions.
 const GARAGE_TESTS: [&str; 2] = ["single_writer::one_capture", "standard_s3::plain_snapshot"];
 /// The name that selects the tests on FUSE mounts.
 const MOUNTS: &str = "mounts";
-/// The variable by which `real_stores/mounts.rs` selects the mounts, and all of its values.
+/// The variable by which `real/stores/mounts.rs` selects the mounts, and all of its values.
 const MOUNTS_SELECTOR: (&str, &str) = ("REKINDLE_TEST_MOUNTS", "rclone,rclone-cached,bindfs,sshfs");
 
 pub const COMMAND: Command = Command {
@@ -89,9 +89,9 @@ fn install(name: &str) -> Result<String> {
 fn tests_pass(name: &str) -> Result<bool> {
     let mut cargo = checkout::cargo();
     cargo.args(["test", "--locked", "--no-fail-fast"]).args(checkout::TESTED);
-    cargo.args(["--test", "real_stores", "--"]);
+    cargo.args(["--test", "real", "--test", "real_stores", "--"]);
     match name {
-        MOUNTS => cargo.arg("mounts::").env(MOUNTS_SELECTOR.0, MOUNTS_SELECTOR.1),
+        MOUNTS => cargo.arg("stores::mounts::").env(MOUNTS_SELECTOR.0, MOUNTS_SELECTOR.1),
         "garage" => cargo.args(GARAGE_TESTS).env(SELECTOR, name),
         _ => cargo.args(TESTS).env(SELECTOR, name),
     };

@@ -1,6 +1,6 @@
 //! The command line, the exit codes and the answers between hosts of the released versions still work.
 //!
-//! These checks need the binary's own types. `tests/real_compatibility` has the others.
+//! These checks need the binary's own types. `tests/real/compatibility` has the others.
 
 use crate::commands::Args;
 use clap::{Arg, Command, CommandFactory};

@@ -155,8 +155,14 @@ fn agents() -> Result<ExitCode> {
         tools::folder(name)?;
     }
     let mut cargo = checkout::cargo();
-    cargo.args(["test", "--locked", "--workspace", "--test", "real_agent", "--"]);
-    cargo.args(["fleet::", "hour::", "idle::", "--nocapture", "--test-threads=1"]);
+    cargo.args(["test", "--locked", "--workspace", "--test", "real", "--"]);
+    cargo.args([
+        "agent::fleet::",
+        "agent::hour::",
+        "agent::idle::",
+        "--nocapture",
+        "--test-threads=1",
+    ]);
     cargo.env("REKINDLE_FLEET", "20").env("REKINDLE_HOUR", "300").env("REKINDLE_IDLE", "60");
     let status = cargo.status().context("cargo test")?;
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -164,22 +170,22 @@ fn agents() -> Result<ExitCode> {
 
 /// Runs the continuous backup tests, which restore `revisions` revisions for each etcd version.
 fn captures(revisions: u64) -> Result<ExitCode> {
-    on_all_versions(["real_capture", "equality::"], "REKINDLE_REVISIONS", revisions)
+    on_all_versions("capture::equality::", "REKINDLE_REVISIONS", revisions)
 }
 
 /// Runs the salvage tests with `seeds` seeds for each kind of damage.
 fn salvages(seeds: u64) -> Result<ExitCode> {
     tools::folder("oracle")?;
-    on_all_versions(["real_restore", "salvage::seeded::"], "REKINDLE_SALVAGE_SEEDS", seeds)
+    on_all_versions("restore::salvage::seeded::", "REKINDLE_SALVAGE_SEEDS", seeds)
 }
 
-/// Runs the tests of `target` that match `filter`, with `variable` set to `size`.
-fn on_all_versions([target, filter]: [&str; 2], variable: &str, size: u64) -> Result<ExitCode> {
+/// Runs the real tests that match `filter`, with `variable` set to `size`.
+fn on_all_versions(filter: &str, variable: &str, size: u64) -> Result<ExitCode> {
     for name in ["etcd-3.4", "etcd-3.5", "etcd-3.6", "etcd-3.7"] {
         tools::folder(name)?;
     }
     let mut cargo = checkout::cargo();
-    cargo.args(["test", "--locked", "--workspace", "--test", target, "--", filter]);
+    cargo.args(["test", "--locked", "--workspace", "--test", "real", "--", filter]);
     cargo.env(variable, size.to_string());
     let status = cargo.status().context("cargo test")?;
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -1,0 +1,96 @@
+//! The dashboard's commands run as printed, in the state for which they are shown.
+
+use crate::agent::harness::{DEADLINE, Guarding, Place, done, told};
+use rekindle_testkit::content::program;
+use rekindle_testkit::etcd::{Hosts, Members};
+use rekindle_testkit::{Version, poll_again};
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+/// Writes each host's configuration, and `rekindle` and a stand-in for `ssh` for the shell's PATH.
+fn install(place: &Place, hosts: &Hosts) {
+    for host in hosts.iter() {
+        let member = serde_json::json!({
+            "name": host.name, "peerUrls": [host.peer_url], "dataDir": host.data_dir,
+            "start": host.start, "stop": host.stop,
+        });
+        let text = format!(
+            "state: {}\nlisten: 127.0.0.1:0\nclusters:\n- name: prod\n  endpoints: [{}]\n  \
+             archives: [{{place: {}}}]\n  capture: {{enabled: false}}\n  member: {member}\n  \
+             check: {{every: 1s}}\n",
+            place.path(&format!("state-{}", host.name)),
+            hosts.endpoints(),
+            place.path("archive"),
+        );
+        fs::write(place.path(&format!("{}.yaml", host.name)), text).unwrap();
+    }
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_rekindle"), place.path("rekindle")).unwrap();
+    // The arguments are `-o BatchMode=yes HOST COMMAND`.
+    let ssh =
+        format!("exec sh -c \"rekindle --config {}$3.yaml ${{4#*config.yaml }}\"", place.path(""));
+    program(place.path("ssh").as_ref(), &ssh);
+}
+
+/// Waits until a page contains `text`, and returns its `recover` commands.
+fn recover_lines(address: &str, page: &str, text: &str) -> Vec<String> {
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        let (mut stream, mut html) = (TcpStream::connect(address).unwrap(), String::new());
+        write!(
+            stream,
+            "GET /clusters/prod{page} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n"
+        )
+        .unwrap();
+        stream.read_to_string(&mut html).unwrap();
+        let html = html.replace("<span>", "").replace("</span>", "");
+        if html.contains(text) {
+            let blocks = html.split("<div class=\"command\"><code>").skip(1);
+            let lines = blocks.map(|block| block.split_once("</code>").unwrap().0.to_owned());
+            return lines.filter(|line| line.starts_with("rekindle recover ")).collect();
+        }
+        assert!(poll_again(deadline), "{text} is not in {html}");
+    }
+}
+
+/// Runs a line in a shell, with `--dry-run` if it lacks the flag.
+#[track_caller]
+fn preview(place: &Place, line: &str) {
+    assert_eq!(line.matches("--host=").count(), 3, "{line}");
+    let dry_run = if line.contains("--dry-run") { "" } else { " --dry-run" };
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", &format!("{line}{dry_run}")]).stdin(Stdio::null()).env_clear();
+    shell.env("PATH", format!("{}:/usr/bin:/bin", place.path("")));
+    let output = shell.env("REKINDLE_LOCAL_ETCD", "none").output().unwrap();
+    assert!(output.status.success(), "{line}: {}", told(&output));
+}
+
+#[test]
+fn recover_lines_run_when_healthy_and_without_quorum() {
+    let (hosts, place) = (Hosts::start(Version::LATEST, Members(3), false), Place::new());
+    install(&place, &hosts);
+    let config = place.path("m0.yaml");
+    hosts.put("/a", "1");
+    done(["save", &place.path("archive"), "--config", &config]);
+    let mut agent = Guarding::start(config.as_ref());
+    let healthy = recover_lines(&agent.address(), "/points", "--host=m2");
+    assert_eq!(healthy.len(), 2, "{healthy:?}");
+    assert_eq!(healthy[0].replace(" --dry-run", ""), healthy[1]);
+    preview(&place, &healthy[1]);
+    agent.stop();
+
+    // The agent restarts during the outage, so no member can tell it the member list.
+    hosts.host(0).end();
+    hosts.host(1).lose();
+    hosts.host(2).lose();
+    let mut agent = Guarding::start(config.as_ref());
+    let address = agent.address();
+    let card = recover_lines(&address, "", "Choose another restore point");
+    let down = recover_lines(&address, "/points", "whichever loses less");
+    assert_eq!(card, down[..1]);
+    assert!(!down[1].contains("--allow-healthy-cluster"), "{down:?}");
+    preview(&place, &down[1]);
+    agent.stop();
+}

@@ -1,0 +1,161 @@
+//! Health checks, and automatic repair of the member on the agent's host.
+
+use crate::agent::harness::{DEADLINE, Guarding, Place, done};
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::{Hosts, Members};
+use rekindle_testkit::poll_again;
+use rustix::process::Signal;
+use std::fs;
+use std::path::PathBuf;
+use std::time::Instant;
+
+/// The configuration of the agent on the host of the first member.
+fn configure(place: &Place, hosts: &Hosts, repair: bool) -> PathBuf {
+    let host = hosts.host(0);
+    let member = serde_json::json!({
+        "name": host.name, "peerUrls": [host.peer_url], "dataDir": host.data_dir,
+        "start": host.start, "stop": host.stop,
+    });
+    let text = format!(
+        "state: {}\nlisten: off\nclusters:\n- name: prod\n  endpoints: [{}]\n  archives: [{{place: {}}}]\n  capture: {{enabled: false}}\n  \
+         member: {member}\n  check: {{every: 1s, failsAfter: 2, repair: {repair}}}\n",
+        place.path("state"),
+        hosts.endpoints(),
+        place.path("archive"),
+    );
+    let path = PathBuf::from(place.path("agent.yaml"));
+    fs::write(&path, text).unwrap();
+    path
+}
+
+fn is_set_aside(hosts: &Hosts) -> bool {
+    let parent = hosts.host(0).data_dir.parent().unwrap();
+    let mut entries = fs::read_dir(parent).unwrap().map(|it| it.unwrap().file_name());
+    entries.any(|name| name.to_string_lossy().contains("fenced"))
+}
+
+#[test]
+fn a_crashed_member_is_started_again_and_a_lost_one_replaced() {
+    let hosts = Hosts::start(Version::LATEST, Members(3), false);
+    hosts.etcdctl(&["put", "/a", "1"]);
+    let place = Place::new();
+    let mut agent = Guarding::start(&configure(&place, &hosts, true));
+    agent.wait_for("agent started");
+    hosts.host(0).signal(Signal::KILL);
+    agent.wait_for("rekindle on-host start");
+    agent.wait_for("repair ended: Succeeded");
+    hosts.wait_until_they_serve();
+    assert!(!is_set_aside(&hosts), "a member with intact data must not be replaced");
+    hosts.host(0).lose();
+    agent.wait_for("rekindle replace --yes");
+    agent.wait_for("repair ended: Succeeded");
+    hosts.wait_until_they_serve();
+    assert_eq!(hosts.voters().len(), 3);
+    let made = place.records();
+    let repairs: Vec<_> = made.iter().filter(|record| record["job"] == "repair").collect();
+    assert_eq!(repairs.len(), 2, "{made:#?}");
+    assert!(repairs.iter().all(|record| record["outcome"] == "done"), "{repairs:#?}");
+}
+
+#[test]
+fn without_auto_repair_only_advice_is_given() {
+    let hosts = Hosts::start(Version::LATEST, Members(3), false);
+    let place = Place::new();
+    let mut agent = Guarding::start(&configure(&place, &hosts, false));
+    agent.wait_for("agent started");
+    hosts.host(0).lose();
+    let said = agent.wait_for("MemberUnwell m0 Down");
+    assert!(said.contains("ALERT"), "{said}");
+    let said = agent.wait_for("RecoveryWanted");
+    assert!(
+        said.contains("replace member m0") && said.contains("on this host: rekindle replace"),
+        "{said}"
+    );
+    hosts.host(1).lose();
+    agent.wait_for("NoQuorum");
+    agent.wait_for("What to do: run `rekindle recover");
+    assert!(!is_set_aside(&hosts));
+    assert!(place.records().is_empty());
+}
+
+/// Agents coordinate replacements through an archive. If it is unreachable, no member is replaced.
+#[test]
+fn no_member_is_replaced_without_agent_agreement() {
+    let hosts = Hosts::start(Version::LATEST, Members(3), false);
+    let place = Place::new();
+    let mut agent = Guarding::start(&configure(&place, &hosts, true));
+    agent.wait_for("agent started");
+    fs::rename(place.path("archive"), place.path("away")).unwrap();
+    hosts.host(0).lose();
+    agent.wait_for("cannot coordinate with the other agents");
+    assert!(!is_set_aside(&hosts) && !hosts.host(0).data_dir.exists());
+    assert_eq!(hosts.voters().len(), 3, "the member must not be removed");
+}
+
+/// A hanging member may still have intact data, so an administrator must decide whether to replace
+/// it.
+#[test]
+fn hung_member_is_not_replaced_automatically() {
+    let hosts = Hosts::start(Version::LATEST, Members(3), false);
+    let place = Place::new();
+    let mut agent = Guarding::start(&configure(&place, &hosts, true));
+    agent.wait_for("agent started");
+    hosts.host(0).signal(Signal::STOP);
+    let said = agent.wait_for("RecoveryWanted");
+    assert!(said.contains("its data may be intact"), "{said}");
+    assert!(!is_set_aside(&hosts) && hosts.host(0).runs());
+}
+
+/// Writes the key `/a` to a single-member cluster, starts its agent, and waits until automatic
+/// recovery is ready.
+fn guard_one(place: &Place, hosts: &Hosts) -> Guarding {
+    hosts.etcdctl(&["put", "/a", "1"]);
+    let key = place.path("host.key");
+    let public = done(["unattended", "--generate-key", &key]);
+    let host = hosts.host(0);
+    let unattended = serde_json::json!({
+        "signingKey": key, "after": "1s", "afterBoot": "0s", "within": "5s",
+        "hosts": [{"name": host.name, "peerUrls": [host.peer_url], "key": public.trim()}],
+    });
+    let path = configure(place, hosts, false);
+    let text = fs::read_to_string(&path).unwrap().replace("  capture: {enabled: false}\n", "");
+    fs::write(&path, format!("{text}  unattended: {unattended}\n")).unwrap();
+    let mut agent = Guarding::start(&path);
+    agent.wait_for("saved base backup of revision");
+    let standing = place.path("state/clusters/prod/unattended.standing.json");
+    let deadline = Instant::now() + DEADLINE;
+    while !fs::read_to_string(&standing).unwrap_or_default().contains("\"ready\"") {
+        assert!(poll_again(deadline), "{:?}", fs::read_to_string(&standing));
+    }
+    agent
+}
+
+/// Runs through the agent itself, which checks that `rekindle unattended` accepts the flags that
+/// the agent passes.
+#[test]
+fn single_member_cluster_recovers_automatically() {
+    let hosts = Hosts::start(Version::LATEST, Members(1), true);
+    let place = Place::new();
+    let mut agent = guard_one(&place, &hosts);
+    hosts.host(0).lose();
+    agent.wait_for("attempt 0");
+    hosts.wait_until_they_serve();
+    assert_eq!(hosts.etcdctl_json(&["get", "/a"])["count"], 1);
+    agent.stop();
+}
+
+/// The kubelet restarts etcd on the emptied directory, which gives an empty cluster that appears
+/// healthy.
+#[test]
+fn single_member_cluster_recovers_after_empty_restart() {
+    let hosts = Hosts::start(Version::LATEST, Members(1), true);
+    let place = Place::new();
+    let mut agent = guard_one(&place, &hosts);
+    hosts.host(0).lose();
+    hosts.host(0).begin_new();
+    agent.wait_for("etcd was started on an empty data directory");
+    agent.wait_for("started etcd in the restored cluster");
+    hosts.wait_until_they_serve();
+    assert_eq!(hosts.etcdctl_json(&["get", "/a"])["count"], 1);
+    agent.stop();
+}

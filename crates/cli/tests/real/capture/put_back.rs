@@ -1,0 +1,321 @@
+//! Tests of `rekindle put-back` into a real etcd and through a Kubernetes API. The selected keys
+//! are restored, and all others are unchanged.
+
+use crate::capture::api_server;
+use crate::capture::harness::{Place, Terminal, done, put, rekindle, signal, transaction};
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::{Cluster, Members};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Child, ChildStdout, Stdio};
+use std::time::{Duration, Instant};
+
+const SECRET: &str = r#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s","uid":"1"},"data":{"p":"aHVzaA=="}}"#;
+const MAP: &str = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"m","labels":{"app":"web"},"uid":"1"},"data":{"a":"b"}}"#;
+
+/// A running etcd, and a snapshot of its earlier state.
+struct Scene {
+    cluster: Cluster,
+    place: Place,
+    endpoints: String,
+    before: BTreeMap<String, Value>,
+}
+
+impl Scene {
+    fn new(fill: impl FnOnce(&Cluster)) -> Self {
+        let cluster = Cluster::start(Version::V3_6, Members(1));
+        fill(&cluster);
+        let endpoints = format!("--endpoints={}", cluster.client_urls().join(","));
+        let mut this = Self { cluster, place: Place::new(), endpoints, before: BTreeMap::new() };
+        done(["save", &this.snapshot(), &this.endpoints]);
+        this.before = this.records();
+        this
+    }
+
+    fn snapshot(&self) -> String {
+        self.place.path().join("snapshot.db").display().to_string()
+    }
+
+    /// Everything that etcd has, by key.
+    fn records(&self) -> BTreeMap<String, Value> {
+        let all = self.cluster.etcdctl_json(["get", "--prefix", ""]);
+        let all = all["kvs"].as_array().unwrap().iter();
+        all.map(|kv| (decoded(&kv["key"]), kv.clone())).collect()
+    }
+
+    fn words<'a>(&'a self, snapshot: &'a str, what: &[&'a str]) -> Vec<&'a str> {
+        [&["put-back", snapshot, "--as=raw", &self.endpoints], what].concat()
+    }
+
+    /// Runs `put-back`. Returns the exit code, and stdout for a dry run or stderr otherwise.
+    fn put_back(&self, what: &[&str]) -> (Option<i32>, String) {
+        let output = rekindle(self.words(&self.snapshot(), what)).output().unwrap();
+        let said = if what.contains(&"--dry-run") { output.stdout } else { output.stderr };
+        (output.status.code(), String::from_utf8(said).unwrap())
+    }
+
+    /// Asserts that keys with a `selected` prefix have their snapshot values, and that all others
+    /// still match `damaged`.
+    #[track_caller]
+    fn assert_back(&self, selected: &[&str], damaged: &BTreeMap<String, Value>) {
+        let now = self.records();
+        let is_selected = |key: &str| selected.iter().any(|prefix| key.starts_with(prefix));
+        for (key, then) in self.before.iter().filter(|(key, _)| is_selected(key)) {
+            assert_eq!(now.get(key).map(|kv| &kv["value"]), Some(&then["value"]), "{key}");
+        }
+        let rest = |all: &BTreeMap<String, Value>| -> BTreeMap<String, Value> {
+            let is_rest = |key: &String| !is_selected(key) || !self.before.contains_key(key);
+            all.iter()
+                .filter(|(key, _)| is_rest(key))
+                .map(|(k, v)| (k.clone(), v.clone()))
+                .collect()
+        };
+        assert_eq!(rest(&now), rest(damaged), "something else was written");
+    }
+}
+
+fn decoded(text: &Value) -> String {
+    use base64::Engine;
+    let bytes = base64::engine::general_purpose::STANDARD.decode(text.as_str().unwrap()).unwrap();
+    String::from_utf8(bytes).unwrap()
+}
+
+#[test]
+fn restores_only_selected_keys_and_objects() {
+    let scene = Scene::new(|cluster| {
+        transaction(cluster, "put app/1 one\nput app/2 two\nput app/3 three\nput other x\n");
+        put(cluster, "/registry/secrets/shop/s", SECRET);
+        put(cluster, "/registry/configmaps/shop/m", MAP);
+        put(cluster, "/registry/configmaps/bank/m", MAP);
+        put(cluster, "/registry/configmaps/shop/sealed", "k8s:enc:kms:v2:away:????");
+    });
+    let cluster = &scene.cluster;
+    transaction(cluster, "del app/1\nput app/2 wrong\nput app/4 new\nput other wrong\n");
+    cluster.etcdctl(["del", "--prefix", "/registry/"]);
+    let damaged = scene.records();
+
+    let prefix = ["app/", "--prefix"];
+    let (code, said) = scene.put_back(&[&prefix[..], &["--dry-run"]].concat());
+    let into = format!("Plan for {}:\n", cluster.member(0).client_url());
+    assert_eq!((code, said), (Some(0), format!("{into}  create  app/1\n  update  app/2\n")));
+    let (code, said) = scene.put_back(&prefix);
+    assert!(code == Some(4) && said.contains("--yes"), "{said}");
+    assert_eq!(scene.records(), damaged);
+    let (code, said) = scene.put_back(&[&prefix[..], &["--yes"]].concat());
+    assert!(code == Some(0) && said.contains("restored 2 of 2"), "{said}");
+    scene.assert_back(&["app/"], &damaged);
+    let after = scene.records();
+    let (code, said) = scene.put_back(&[&prefix[..], &["--yes"]].concat());
+    assert_eq!((code, said), (Some(0), format!("{into}nothing to restore\n")));
+    assert_eq!(scene.records(), after);
+    assert_eq!(scene.put_back(&["app/9", "--yes"]).0, Some(6));
+
+    // Select objects by name, including ones that are encrypted at rest.
+    let (code, said) = scene.put_back(&["secret/s", "cm/sealed", "-n=shop", "--yes"]);
+    assert!(code == Some(0) && said.contains("bypasses the Kubernetes API"), "{said}");
+    let objects = ["/registry/secrets/shop/s", "/registry/configmaps/shop/sealed"];
+    scene.assert_back(&objects, &after);
+    let after = scene.records();
+    let snapshot = scene.snapshot();
+    let result = done(scene.words(&snapshot, &["cm", "-A", "-l=app=web", "--yes", "-w=json"]));
+    let result: Value = serde_json::from_str(&result).unwrap();
+    assert_eq!(result["restored"], 2, "{result}");
+    assert_eq!(result["items"][0]["result"], "restored");
+    scene.assert_back(&["/registry/configmaps/shop/m", "/registry/configmaps/bank/m"], &after);
+}
+
+#[test]
+fn skips_keys_changed_after_planning() {
+    let scene = Scene::new(|cluster| transaction(cluster, "put a 1\nput b 1\nput c 1\nput d 1\n"));
+    let cluster = &scene.cluster;
+    transaction(cluster, "put a 2\nput b 2\ndel c\ndel d\n");
+    let snapshot = scene.snapshot();
+    let mut terminal = Terminal::run(&scene.words(&snapshot, &["a", "b", "c", "d"]));
+    terminal.wait_for("Type yes to continue: ");
+    transaction(cluster, "put a 3\nput c 3\n");
+    let (code, seen) = terminal.answer("yes");
+    assert_eq!(code, Some(1), "{seen}");
+    assert!(seen.contains("restored 2 of 4") && seen.contains("modified after the plan"), "{seen}");
+    let values = || cluster.etcdctl(["get", "--prefix", "", "--print-value-only"]);
+    assert_eq!(values(), "3\n1\n3\n1\n");
+    assert_eq!(scene.put_back(&["a", "b", "c", "d", "--yes"]).0, Some(0));
+    assert_eq!(values(), "1\n1\n1\n1\n");
+}
+
+/// Enough keys for their names to fill a pipe, so that `put-back` blocks until the test reads.
+const MANY: usize = 1000;
+
+/// Starts `put-back` and waits until it has restored at least one key. Its messages go to the file
+/// `said`.
+fn begin(scene: &Scene) -> (Child, BufReader<ChildStdout>) {
+    let snapshot = scene.snapshot();
+    let mut command = rekindle(scene.words(&snapshot, &["many/", "--prefix", "--yes"]));
+    let said = File::create(scene.place.path().join("said")).unwrap();
+    let mut child = command.stdout(Stdio::piped()).stderr(said).spawn().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap());
+    lines.read_line(&mut String::new()).unwrap();
+    (child, lines)
+}
+
+#[test]
+fn interrupted_run_can_be_repeated() {
+    let name = |number: usize| format!("many/{number:04}{}", "-".repeat(200));
+    let scene = Scene::new(|cluster| {
+        for hundred in 0..MANY / 100 {
+            let puts = (0..100).map(|it| format!("put {} x\n", name(hundred * 100 + it)));
+            transaction(cluster, &puts.collect::<String>());
+        }
+        put(cluster, "other", "x");
+    });
+    scene.cluster.etcdctl(["del", "--prefix", "many/"]);
+    let damaged = scene.records();
+    let missing = || MANY + 1 - scene.records().len();
+
+    let (mut killed, _lines) = begin(&scene);
+    killed.kill().unwrap();
+    killed.wait().unwrap();
+    let after_the_first = missing();
+    assert!((1..MANY).contains(&after_the_first), "{after_the_first} are missing");
+
+    let (mut interrupted, mut lines) = begin(&scene);
+    signal("-INT", interrupted.id());
+    lines.read_to_end(&mut Vec::new()).unwrap();
+    let code = interrupted.wait().unwrap().code();
+    let said = std::fs::read_to_string(scene.place.path().join("said")).unwrap();
+    assert_eq!(code, Some(130), "{said:.2000}");
+    let done = after_the_first - missing();
+    let so_far = format!("interrupted: restored {done} of {after_the_first} keys; run");
+    assert!(said.contains(&so_far), "{so_far}");
+
+    let (code, _) = scene.put_back(&["many/", "--prefix", "--yes"]);
+    assert_eq!((code, missing()), (Some(0), 0));
+    scene.assert_back(&["many/"], &damaged);
+}
+
+/// The manifests are suitable for kubectl. They omit cluster-generated fields, and omit secrets
+/// unless requested.
+#[test]
+fn prints_objects_as_manifests() {
+    let scene = Scene::new(|cluster| {
+        put(cluster, "/registry/secrets/shop/s", SECRET);
+        put(cluster, "/registry/configmaps/shop/m", MAP);
+    });
+    let snapshot = scene.snapshot();
+    let words = ["put-back", &snapshot, "-n=shop", "--as=manifest"];
+    let map = "---\napiVersion: v1\ndata:\n  a: b\nkind: ConfigMap\nmetadata:\n  labels:\n    app: web\n  name: m\n";
+    assert_eq!(done(words), map);
+    let shown = done(words.iter().chain(&["--show-secrets"]));
+    assert!(
+        shown.contains(map) && shown.contains("p: aHVzaA==") && !shown.contains("uid"),
+        "{shown}"
+    );
+}
+
+#[test]
+fn restores_objects_through_the_api() {
+    let object = |kind: &str, name: &str, more: &str| {
+        let metadata =
+            format!(r#"{{"name":"{name}","namespace":"shop","uid":"old-{name}"{more}}}"#);
+        format!(
+            r#"{{"apiVersion":"v1","kind":"{kind}","metadata":{metadata},"data":{{"a":"{name}"}}}}"#
+        )
+    };
+    let owner = r#","ownerReferences":[{"apiVersion":"v1","kind":"Secret","name":"owner","uid":"old-owner"}]"#;
+    let namespace = r#"{"apiVersion":"v1","kind":"Namespace","metadata":{"name":"shop"}}"#;
+    let scene = Scene::new(|cluster| {
+        put(cluster, "/registry/namespaces/shop", namespace);
+        put(cluster, "/registry/secrets/shop/owner", &object("Secret", "owner", ""));
+        put(cluster, "/registry/configmaps/shop/owned", &object("ConfigMap", "owned", owner));
+        put(cluster, "/registry/configmaps/bank/m", MAP);
+    });
+    let kubeconfig = scene.place.path().join("kubeconfig");
+    let kept = api_server::serve(&kubeconfig);
+    let (snapshot, flag) = (scene.snapshot(), format!("--kubeconfig={}", kubeconfig.display()));
+    let words = ["put-back", &snapshot, "-n=shop", &flag];
+    let put_back = || {
+        let output = rekindle(words.iter().chain(&["--yes"])).output().unwrap();
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    };
+
+    let plan = done(words.iter().chain(&["--dry-run", "-w=json"]));
+    let plan: Value = serde_json::from_str(&plan).unwrap();
+    assert_eq!((&plan["planned"], &plan["restored"]), (&3.into(), &0.into()));
+    assert_eq!(plan["items"][1]["notRestored"], serde_json::json!(["uid", "resourceVersion"]));
+    let (code, said) = put_back();
+    assert!(code == Some(0) && said.contains("Will not be restored:"), "{said}");
+    let shop = "/api/v1/namespaces/shop";
+    let (secret, owned) = (format!("{shop}/secrets/owner"), format!("{shop}/configmaps/owned"));
+    assert_eq!(kept.lock().unwrap().written, [shop, &secret, &owned], "each after what it needs");
+    {
+        let objects = &kept.lock().unwrap().objects;
+        let uid = &objects[&owned]["metadata"]["ownerReferences"][0]["uid"];
+        assert_eq!(uid, &objects[&secret]["metadata"]["uid"], "the owner of now");
+    }
+    let (code, said) = put_back();
+    assert!(code == Some(0) && said.contains("nothing to restore"), "{said}");
+
+    let change = |path: &str, value: &str| {
+        let mut kept = kept.lock().unwrap();
+        let mut object = kept.objects[path].clone();
+        object["data"]["a"] = value.into();
+        kept.put(path, object);
+    };
+    change(&owned, "wrong");
+    change(&secret, "wrong");
+    let mut terminal = Terminal::run(&words);
+    terminal.wait_for("Type yes to continue: ");
+    change(&owned, "newer");
+    let (code, seen) = terminal.answer("yes");
+    assert!(code == Some(1) && seen.contains("a: wrong -> owned"), "{seen}");
+    assert!(
+        seen.contains("configmaps/owned -n shop: modified in the cluster after the plan"),
+        "{seen}"
+    );
+    let value = |path: &str| kept.lock().unwrap().objects[path]["data"]["a"].clone();
+    assert_eq!((value(&secret), value(&owned)), ("owner".into(), "newer".into()));
+}
+
+/// An old backup has objects in API versions that are no longer served. Each is reported, without
+/// waiting for it.
+#[test]
+fn reports_resources_no_longer_served() {
+    let scene = Scene::new(|cluster| {
+        for number in 0..50 {
+            let budget = format!(
+                r#"{{"apiVersion":"policy/v1beta1","kind":"PodDisruptionBudget","metadata":{{"name":"{number}","namespace":"shop"}}}}"#
+            );
+            put(cluster, &format!("/registry/poddisruptionbudgets/shop/{number}"), &budget);
+        }
+        put(cluster, "/registry/configmaps/shop/m", MAP);
+    });
+    let kubeconfig = scene.place.path().join("kubeconfig");
+    let kept = api_server::serve(&kubeconfig);
+    let (snapshot, flag) = (scene.snapshot(), format!("--kubeconfig={}", kubeconfig.display()));
+    let begun = Instant::now();
+    let output = rekindle(["put-back", &snapshot, "-n=shop", "--yes", &flag]).output().unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(begun.elapsed() < Duration::from_secs(30), "each was waited for");
+    assert_eq!((output.status.code(), kept.lock().unwrap().written.len()), (Some(1), 1), "{said}");
+    assert!(
+        said.contains("poddisruptionbudgets.policy/49 -n shop: the server could not"),
+        "{said}"
+    );
+}
+
+/// The command reports that a namespace was restored without its secrets.
+#[test]
+fn unreadable_object_fails_the_command() {
+    let scene = Scene::new(|cluster| {
+        put(cluster, "/registry/secrets/shop/sealed", "k8s:enc:aescbc:v1:key1:????");
+        put(cluster, "/registry/configmaps/shop/m", MAP);
+    });
+    let kubeconfig = scene.place.path().join("kubeconfig");
+    let kept = api_server::serve(&kubeconfig);
+    let (snapshot, flag) = (scene.snapshot(), format!("--kubeconfig={}", kubeconfig.display()));
+    let output = rekindle(["put-back", &snapshot, "-n=shop", "--yes", &flag]).output().unwrap();
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert_eq!((output.status.code(), kept.lock().unwrap().written.len()), (Some(3), 1), "{said}");
+    assert!(said.contains("secrets/sealed") && said.contains("--encryption-config"), "{said}");
+}

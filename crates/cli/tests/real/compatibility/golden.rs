@@ -1,0 +1,141 @@
+//! Access to the golden files, and a scratch copy of the recorded data.
+
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+/// The directory in which the data was recorded.
+pub const RECORDED_IN: &str = "/srv/golden";
+/// Generous, for a busy machine.
+pub const DEADLINE: Duration = Duration::from_secs(120);
+
+/// The golden files of a released commit.
+#[derive(Clone, Copy)]
+pub struct Release {
+    pub directory: &'static str,
+    /// The first digits of the Unix time at which the data was recorded.
+    pub recorded_at: &'static str,
+    /// The month of that time, as parameters of the agent's API.
+    pub month: &'static str,
+    /// Number of recorded restores that were interrupted while they exchanged directories.
+    pub exchanges: usize,
+}
+
+impl Release {
+    pub const FIRST: Self = Self {
+        directory: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/474910f"),
+        recorded_at: "17205104",
+        month: "from=2024-07-01T00:00:00Z&to=2024-08-01T00:00:00Z",
+        exchanges: 3,
+    };
+    pub const SECOND: Self = Self {
+        directory: concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/9f43257c"),
+        recorded_at: "174169",
+        month: "from=2025-03-01T00:00:00Z&to=2025-04-01T00:00:00Z",
+        exchanges: 6,
+    };
+
+    pub fn text(self, name: &str) -> String {
+        fs::read_to_string(Path::new(self.directory).join(name)).unwrap()
+    }
+
+    pub fn list(self, name: &str) -> Vec<Value> {
+        serde_json::from_str(&self.text(name)).unwrap()
+    }
+}
+
+/// Turns functions that take a [`Release`] into a test for each release.
+macro_rules! for_each_release {
+    ($($test:ident),+ $(,)?) => {$(
+        mod $test {
+            #[test]
+            fn commit_474910f() {
+                super::$test($crate::compatibility::golden::Release::FIRST);
+            }
+
+            #[test]
+            fn commit_9f43257c() {
+                super::$test($crate::compatibility::golden::Release::SECOND);
+            }
+        }
+    )+};
+}
+pub(crate) use for_each_release;
+
+/// The recorded entries that are no longer there.
+pub fn lost(recorded: &BTreeSet<String>, current: &BTreeSet<String>) -> Vec<String> {
+    assert!(!recorded.is_empty(), "nothing was recorded");
+    recorded.difference(current).cloned().collect()
+}
+
+/// A temporary copy of the recorded data.
+pub struct Scratch(tempfile::TempDir);
+
+impl Scratch {
+    pub fn new(release: Release) -> Self {
+        let scratch = Self(tempfile::tempdir().unwrap());
+        scratch.copy(&Path::new(release.directory).join("data"), scratch.0.path());
+        scratch
+    }
+
+    fn copy(&self, from: &Path, to: &Path) {
+        for entry in fs::read_dir(from).unwrap() {
+            let entry = entry.unwrap();
+            let (from, to) = (entry.path(), to.join(entry.file_name()));
+            if from.is_dir() {
+                fs::create_dir(&to).unwrap();
+                self.copy(&from, &to);
+                continue;
+            }
+            let mut bytes = fs::read(&from).unwrap();
+            if from.extension().is_some_and(|it| it == "pin" || it == "yaml") {
+                bytes = String::from_utf8(bytes).unwrap().replace(RECORDED_IN, self.root()).into();
+            }
+            fs::write(&to, bytes).unwrap();
+            // Key files that others can read are refused.
+            fs::set_permissions(&to, fs::Permissions::from_mode(0o600)).unwrap();
+        }
+    }
+
+    pub fn root(&self) -> &str {
+        self.0.path().to_str().unwrap()
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// `rekindle` in this directory, with an empty environment.
+    pub fn rekindle(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
+        command
+            .env_clear()
+            .env("REKINDLE_LOCAL_ETCD", "none")
+            .current_dir(self.root())
+            .args(args)
+            .stdin(Stdio::null());
+        command
+    }
+
+    /// Runs `rekindle` and checks its exit code.
+    #[track_caller]
+    pub fn expect(&self, code: i32, args: &[&str]) {
+        let output = self.rekindle(args).output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{args:?}: {stderr}");
+    }
+}
+
+/// A process that is killed when the test ends.
+pub struct Running(pub Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}

@@ -1,0 +1,154 @@
+//! Replays recorded command lines: exit codes, machine-readable output, environment variables and archives.
+
+use crate::compatibility::golden::{self, DEADLINE, Release, Running, Scratch, for_each_release};
+use crate::compatibility::schema::{add_shape, elements, fields};
+use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::{HeldPort, Version};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+use std::sync::mpsc::channel;
+use std::time::Instant;
+
+/// The fields and types in a command's output.
+fn shape(format: &str, output: &str) -> BTreeSet<String> {
+    let kind = |text: &str| if text.parse::<f64>().is_ok() { "number" } else { "text" };
+    let mut lines = BTreeSet::new();
+    match format {
+        "json" => {
+            // `on-host` prints a plan before its answer.
+            let start = if output.starts_with(['{', '[']) { None } else { output.rfind("\n{") };
+            let json = serde_json::Deserializer::from_str(&output[start.unwrap_or(0)..]);
+            json.into_iter().for_each(|value| add_shape(&value.unwrap(), "", &mut lines));
+        }
+        "fields" => {
+            let pairs = output.lines().filter_map(|line| line.split_once(" : "));
+            lines.extend(
+                pairs.map(|(name, it)| format!("{}: {}", name.trim_matches('"'), kind(it))),
+            );
+        }
+        _ => {
+            let columns = output.lines().next().unwrap_or_default().split(", ").enumerate();
+            lines.extend(columns.map(|(number, it)| format!("{number}: {}", kind(it))));
+        }
+    }
+    lines
+}
+
+fn lost_fields(step: &Value, output: &str) -> Vec<String> {
+    let Some(format) = step["format"].as_str() else { return Vec::new() };
+    let recorded = elements(&step["shape"]).iter().map(|it| it.as_str().unwrap().to_owned());
+    golden::lost(&recorded.collect(), &shape(format, output))
+}
+
+/// Runs a command to its end, and returns how it differs from the recording. If the step names a
+/// `file`, that file counts as the output.
+fn differences(step: &Value, mut command: Command) -> Vec<String> {
+    let output = command.output().unwrap();
+    let stdout = match step["file"].as_str() {
+        Some(file) => {
+            std::fs::read_to_string(command.get_current_dir().unwrap().join(file)).unwrap()
+        }
+        None => String::from_utf8(output.stdout).unwrap(),
+    };
+    if step["exit"] != output.status.code().unwrap() {
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return vec![format!("{}, not {}: {stderr}", output.status, step["exit"])];
+    }
+    let mut found = lost_fields(step, &stdout);
+    if step["stdout"].as_str().is_some_and(|recorded| recorded != stdout) {
+        found.push(format!("printed {stdout:?}, not {}", step["stdout"]));
+    }
+    for (name, recorded) in fields(&step["values"]) {
+        let current = &serde_json::from_str::<Value>(&stdout).unwrap()[name];
+        if current != recorded {
+            found.push(format!("{name} is {current}, not {recorded}"));
+        }
+    }
+    found
+}
+
+/// Runs a command that has no end until it has printed all recorded fields.
+fn differences_of_stream(step: &Value, mut command: Command) -> Vec<String> {
+    let mut running =
+        Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+    let (stdout, (send, lines)) = (BufReader::new(running.0.stdout.take().unwrap()), channel());
+    std::thread::spawn(move || {
+        stdout.lines().map_while(Result::ok).try_for_each(|it| send.send(it))
+    });
+    let (deadline, mut output) = (Instant::now() + DEADLINE, String::new());
+    while !lost_fields(step, &output).is_empty()
+        && let Ok(line) = lines.recv_timeout(deadline.saturating_duration_since(Instant::now()))
+    {
+        output += &line;
+    }
+    lost_fields(step, &output)
+}
+
+fn replay(release: Release, session: &str, endpoint: &str) -> Scratch {
+    let (scratch, closed, etcd) =
+        (Scratch::new(release), HeldPort::new(), Version::LATEST.binary("etcd"));
+    let placeholders = [
+        ("{dir}", scratch.root()),
+        ("{golden}", release.directory),
+        ("{endpoint}", endpoint),
+        ("{etcd}", etcd.to_str().unwrap()),
+        ("{closed}", &format!("http://127.0.0.1:{}", closed.number())),
+        ("{closed-tls}", &format!("https://127.0.0.1:{}", closed.number())),
+    ];
+    let fill = |word: &str| {
+        placeholders.iter().fold(word.to_owned(), |word, (name, value)| word.replace(name, value))
+    };
+    let mut found = Vec::new();
+    for step in release.list(&format!("sessions/{session}.json")) {
+        let (line, mut command) = (step["run"].as_str().unwrap(), scratch.rekindle(&[]));
+        for word in line.split(' ') {
+            match word.split_once('=').filter(|_| word.starts_with(char::is_uppercase)) {
+                Some((name, value)) => command.env(name, fill(value)),
+                None => command.arg(fill(word)),
+            };
+        }
+        let run = if step["exit"].is_null() { differences_of_stream } else { differences };
+        found.extend(run(&step, command).iter().map(|difference| format!("{line}: {difference}")));
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+    scratch
+}
+
+fn released_archives_verify_and_restore(release: Release) {
+    let scratch = replay(release, "archives", "");
+    let restored = std::fs::read_to_string(scratch.path("files/srv/etc/settings.conf"));
+    assert_eq!(restored.unwrap(), "a file of the host\n");
+}
+
+fn commands_on_files_keep_their_output_and_exit_codes(release: Release) {
+    replay(release, "offline", "");
+}
+
+fn commands_on_a_cluster_keep_their_output_and_exit_codes(release: Release) {
+    let cluster = Cluster::start(Version::LATEST, Members(1));
+    cluster.etcdctl(["put", "/app/0", "live"]);
+    replay(release, "online", cluster.member(0).client_url());
+}
+
+#[test]
+fn the_jobs_of_an_etcd_restore_keep_their_messages() {
+    replay(Release::SECOND, "restore-job", "");
+}
+
+/// Most of these need a cloud provider or a pod to show an effect, so this only checks that the binary still knows the names.
+fn released_environment_variables_are_known(release: Release) {
+    let names = release.text("variables.txt");
+    let binary = std::fs::read(env!("CARGO_BIN_EXE_rekindle")).unwrap();
+    let binary = String::from_utf8_lossy(&binary);
+    let lost: Vec<_> = names.lines().filter(|name| !binary.contains(name)).collect();
+    assert!(lost.is_empty(), "{lost:?}");
+}
+
+for_each_release!(
+    released_archives_verify_and_restore,
+    commands_on_files_keep_their_output_and_exit_codes,
+    commands_on_a_cluster_keep_their_output_and_exit_codes,
+    released_environment_variables_are_known
+);

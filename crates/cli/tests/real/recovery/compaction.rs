@@ -1,0 +1,31 @@
+//! `recover --compact` and the quota check.
+
+use crate::recovery::harness::told;
+use crate::recovery::scene::Scene;
+
+#[test]
+fn a_recovery_that_exceeds_the_quota_is_refused_and_fits_with_compact() {
+    let scene = Scene::new(3);
+    (0..12).for_each(|_| scene.hosts.put("/0", &"x".repeat(100_000)));
+    scene.save();
+    let archive = scene.path("archive");
+    let words =
+        ["--from=backup", "--although-it-serves", "--quota-backend-bytes=1000000", &archive];
+    let compact = [&words[..], &["--compact"]].concat();
+
+    let refused = scene.run(&words);
+    assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
+    assert!(scene.hosts.iter().all(rekindle_testkit::etcd::Host::runs));
+
+    // A host with the first release does not report that it can compact.
+    scene.lie(&scene.hosts.host(1).name, "look", "s/,\"compacts\":true//");
+    let refused = scene.run(&compact);
+    assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
+    std::fs::remove_file(scene.path("lie")).unwrap();
+    scene.hosts.etcdctl(&["get", "/0", "--rev=2"]);
+
+    let recovered = scene.run(&compact);
+    assert!(recovered.status.success(), "{}", told(&recovered));
+    scene.has(1);
+    assert!(scene.hosts.try_etcdctl(&["get", "/0", "--rev=12"]).unwrap_err().contains("compacted"));
+}

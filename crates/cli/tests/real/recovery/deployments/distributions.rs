@@ -1,0 +1,220 @@
+//! Distributions that own etcd's membership. Their files are imitated around a real etcd.
+
+use super::host::{
+    ADDRESS, ARCHIVE, Host, NAME, SNAPSHOT, api_server_manifest, etcd_flags, manifest,
+};
+use crate::recovery::harness::told;
+use rekindle_testkit::Version;
+
+const LOCAL: &str = "127.0.0.1:2379";
+const PEER: &str = "https://127.0.0.11:2380";
+const CONFIG: &str = "--config=/etc/rekindle/config.yaml";
+
+/// The flags of a cluster's only member.
+fn single_member(data_dir: &str, client: &str, ca: &str, server: &str) -> Vec<String> {
+    let mut flags = etcd_flags(NAME, data_dir, [client, PEER], ca, server);
+    flags.push(format!("--initial-cluster={NAME}={PEER}"));
+    flags
+}
+
+/// Checks that recovery is refused without a change, and that the runbook has `restore_command`.
+#[track_caller]
+fn check_defers_to_distribution(host: &Host, endpoint: &str, restore_command: &str) {
+    let state = || host.etcdctl(endpoint, &["get", "/registry/saved", "-w=json"]);
+    let before = state();
+    for flags in [&[][..], &[CONFIG]] {
+        let recover = ["recover", SNAPSHOT, "--yes", "--allow-healthy-cluster"];
+        for command in [&["replace", "--yes"][..], &recover] {
+            let refusal = told(&host.rekindle(4, &[command, flags].concat()));
+            assert!(refusal.contains("rekindle runbook"), "{refusal}");
+        }
+        let runbook = told(&host.rekindle(0, &[&["runbook"], flags].concat()));
+        assert!(
+            runbook.contains(restore_command) && runbook.contains("archive export"),
+            "{runbook}"
+        );
+    }
+    // The header has the raft term, which a restart of etcd would raise.
+    assert_eq!(state(), before);
+}
+
+/// Checks that the default host files include `path`.
+#[track_caller]
+fn check_host_files_include(host: &Host, path: &str) {
+    host.rekindle(0, &["save-files", ARCHIVE, CONFIG]);
+    host.rekindle(0, &["restore-files", ARCHIVE, CONFIG, "--host", NAME, "--to=/var/lib/files"]);
+    assert!(host.path(&format!("/var/lib/files{path}")).is_file(), "{path}");
+}
+
+/// Writes the files of a k3s or RKE2 server, and returns the path of etcd's configuration file.
+fn install_rancher_server(host: &Host, product: &str) -> String {
+    let server = format!("/var/lib/rancher/{product}/server");
+    let (tls, data_dir) = (format!("{server}/tls/etcd"), format!("{server}/db/etcd"));
+    host.write(&format!("{server}/token"), "K10::server:secret\n");
+    host.install_ca(&format!("{tls}/server-ca.crt"));
+    host.install_ca(&format!("{tls}/peer-ca.crt"));
+    host.install_server(&format!("{tls}/server-client"));
+    host.install_server(&format!("{tls}/peer-server-client"));
+    host.install_client(&format!("{tls}/client"));
+    let security = |section: &str, stem: &str, ca: &str| {
+        format!(
+            "{section}-transport-security:\n  cert-file: {tls}/{stem}.crt\n  key-file: {tls}/{stem}.key\n  \
+             client-cert-auth: true\n  trusted-ca-file: {tls}/{ca}.crt\n"
+        )
+    };
+    let name = format!("{NAME}-5c1e77a2");
+    let config = format!(
+        "name: {name}\ndata-dir: {data_dir}\nadvertise-client-urls: https://{ADDRESS}:2379\n\
+         listen-client-urls: https://{LOCAL},https://{ADDRESS}:2379\nlisten-peer-urls: {PEER}\n\
+         initial-advertise-peer-urls: {PEER}\ninitial-cluster: {name}={PEER}\ninitial-cluster-state: new\n\
+         snapshot-count: 10000\nlog-outputs:\n- stderr\n{}{}",
+        security("client", "server-client", "server-ca"),
+        security("peer", "peer-server-client", "peer-ca"),
+    );
+    host.write(&format!("{data_dir}/name"), &name);
+    host.write(&format!("{data_dir}/config"), &config);
+    host.make_private(&data_dir);
+    format!("{data_dir}/config")
+}
+
+#[test]
+fn k3s() {
+    let mut host = Host::new(Version::V3_5);
+    let config = install_rancher_server(&host, "k3s");
+    // k3s embeds etcd, so the host has no process of that name.
+    host.start_remote_etcd(&[format!("--config-file={config}")]);
+    assert!(host.check_works_without_flags(LOCAL).contains("k3s"));
+    check_defers_to_distribution(&host, LOCAL, "k3s server --cluster-reset");
+    check_host_files_include(&host, "/var/lib/rancher/k3s/server/token");
+}
+
+#[test]
+fn k3s_without_etcd_and_its_data() {
+    const SERVER: &str = "/var/lib/rancher/k3s/server";
+    let host = Host::new(Version::V3_5);
+    install_rancher_server(&host, "k3s");
+    std::fs::remove_dir_all(host.path(&format!("{SERVER}/db"))).unwrap();
+    for (code, args) in [(10, ["doctor", "--timeout=1s"]), (0, ["runbook", "/srv/archive@42"])] {
+        let text = told(&host.rekindle(code, &args));
+        assert!(text.contains("k3s server --cluster-reset"), "{text}");
+        assert!(!text.contains("rekindle replace") && !text.contains("rekindle recover"), "{text}");
+    }
+    let keys = ["--generate-keys=/etc/one.txt", "--generate-keys=/etc/two.txt"];
+    host.rekindle(0, &[&["archive", "init", ARCHIVE][..], &keys].concat());
+    host.rekindle(0, &["save-files", ARCHIVE]);
+    std::fs::remove_file(host.path(&format!("{SERVER}/token"))).unwrap();
+    assert!(told(&host.rekindle(6, &["save-files", ARCHIVE])).contains("server/token"));
+}
+
+#[test]
+fn rke2() {
+    const SERVER: &str = "/var/lib/rancher/rke2/server";
+    let mut host = Host::new(Version::V3_6);
+    let flags = [format!("--config-file={}", install_rancher_server(&host, "rke2"))];
+    let pod = manifest("etcd", &flags, &[(SERVER, SERVER)]).replace("command:", "args:");
+    host.write("/var/lib/rancher/rke2/agent/pod-manifests/etcd.yaml", &pod);
+    host.start("etcd", &flags);
+    assert!(host.check_works_without_flags(LOCAL).contains("RKE2"));
+    check_defers_to_distribution(&host, LOCAL, "rke2 server --cluster-reset");
+    check_host_files_include(&host, &format!("{SERVER}/token"));
+}
+
+#[test]
+fn k0s() {
+    let mut host = Host::new(Version::V3_6);
+    let (ca, server) = ("/var/lib/k0s/pki/etcd/ca.crt", "/var/lib/k0s/pki/etcd/server");
+    host.install_ca(ca);
+    host.install_server(server);
+    host.install_client("/var/lib/k0s/pki/apiserver-etcd-client");
+    host.start("etcd", &single_member("/var/lib/k0s/etcd", "https://127.0.0.1:2379", ca, server));
+    assert!(host.check_works_without_flags(LOCAL).contains("k0s"));
+    check_defers_to_distribution(&host, LOCAL, "k0s restore");
+    check_host_files_include(&host, ca);
+}
+
+#[test]
+fn openshift() {
+    const ON_HOST: &str = "/etc/kubernetes/static-pod-resources/etcd-certs";
+    const IN_POD: &str = "/etc/kubernetes/static-pod-certs";
+    const CA: &str = "configmaps/etcd-all-bundles/server-ca-bundle.crt";
+    let mut host = Host::new(Version::V3_5);
+    let (ca, secrets) = (format!("{ON_HOST}/{CA}"), format!("{ON_HOST}/secrets/etcd-all-certs"));
+    host.install_ca(&ca);
+    // Each node has the certificates of all nodes.
+    for node in ["node0", NAME] {
+        host.install_server(&format!("{secrets}/etcd-peer-{node}"));
+        host.install_server(&format!("{secrets}/etcd-serving-{node}"));
+    }
+    let peer = format!("{IN_POD}/secrets/etcd-all-certs/etcd-peer-NODE_NAME");
+    let variables = format!(
+        "export ETCDCTL_CACERT=\"{IN_POD}/{CA}\"\nexport ETCDCTL_CERT=\"{peer}.crt\"\n\
+         export ETCDCTL_KEY=\"{peer}.key\"\nexport ETCDCTL_ENDPOINTS=\"https://{ADDRESS}:2379\"\n\
+         export ETCD_DATA_DIR=\"/var/lib/etcd\"\nexport NODE_{NAME}_ETCD_NAME=\"{NAME}\"\n\
+         export NODE_{NAME}_IP=\"{ADDRESS}\"\n"
+    );
+    host.write(&format!("{ON_HOST}/configmaps/etcd-scripts/etcd.env"), &variables);
+    let script = "'exec nice -n -19 etcd --listen-client-urls=https://0.0.0.0:2379'";
+    let command = ["/bin/sh", "-c", script].map(str::to_owned);
+    let mounts = [(ON_HOST, IN_POD), ("/var/lib/etcd", "/var/lib/etcd")];
+    host.write("/etc/kubernetes/manifests/etcd-pod.yaml", &manifest("etcd", &command, &mounts));
+    let urls = format!("https://{LOCAL},https://{ADDRESS}:2379");
+    let serving = format!("{secrets}/etcd-serving-{NAME}");
+    host.start("etcd", &single_member("/var/lib/etcd", &urls, &ca, &serving));
+    assert!(host.check_works_without_flags(LOCAL).contains("OpenShift"));
+    check_defers_to_distribution(&host, LOCAL, "cluster-restore.sh");
+    check_host_files_include(&host, &ca);
+}
+
+#[test]
+fn kops() {
+    const PKI: &str = "/etc/kubernetes/pki";
+    let mut host = Host::new(Version::V3_5_16);
+    let (ca, client) =
+        (format!("{PKI}/kube-apiserver/etcd-ca.crt"), format!("{PKI}/kube-apiserver/etcd-client"));
+    host.install_ca(&ca);
+    host.install_client(&client);
+    let api_server = api_server_manifest("https://127.0.0.1:4001", &ca, &client);
+    host.write("/etc/kubernetes/manifests/kube-apiserver.manifest", &api_server);
+    for (cluster, ports) in [("events", [4002, 2381]), ("main", [4001, 2380])] {
+        let (directory, name) =
+            (format!("{PKI}/etcd-manager-{cluster}"), format!("etcd-{cluster}-a"));
+        let (server, data_dir) =
+            (format!("{directory}/server"), format!("/var/lib/volume-{cluster}"));
+        host.install_server(&server);
+        let command = ["/bin/sh", "-c", "'exec /etcd-manager'"].map(str::to_owned);
+        let pod = manifest("etcd-manager", &command, &[(&directory, &directory)]);
+        host.write(&format!("/etc/kubernetes/manifests/etcd-{cluster}-a.manifest"), &pod);
+        let [client, peer] = ports.map(|port| format!("https://127.0.0.1:{port}"));
+        let mut flags = etcd_flags(&name, &data_dir, [&client, &peer], &ca, &server);
+        flags.push(format!("--initial-cluster={name}={peer}"));
+        host.start("etcd", &flags);
+    }
+    host.etcdctl("127.0.0.1:4002", &["put", "/registry/saved", "an event"]);
+    assert!(host.check_works_without_flags("127.0.0.1:4001").contains("kOps"));
+    check_defers_to_distribution(&host, "127.0.0.1:4001", "restore-backup");
+}
+
+/// Talos has no shell, so Rekindle runs on another host.
+#[test]
+fn talos() {
+    let mut host = Host::new(Version::V3_6);
+    host.install_ca("/etc/talos/ca.crt");
+    host.install_server("/var/lib/remote/server");
+    host.install_client("/etc/talos/admin");
+    let (endpoint, url) = (format!("{ADDRESS}:2379"), format!("https://{ADDRESS}:2379"));
+    let flags =
+        single_member("/var/lib/remote/etcd", &url, "/etc/talos/ca.crt", "/var/lib/remote/server");
+    host.start_remote_etcd(&flags);
+    host.etcdctl(&endpoint, &["put", "/registry/saved", "1"]);
+
+    let tls =
+        ["--cacert=/etc/talos/ca.crt", "--cert=/etc/talos/admin.crt", "--key=/etc/talos/admin.key"];
+    let init = ["init", ARCHIVE, "--yes", "--listen=off"];
+    for command in [&["save", SNAPSHOT][..], &["check"], &["doctor"], &init] {
+        host.rekindle(0, &[command, &["--endpoints", &url], &tls].concat());
+    }
+    let runbook = told(&host.rekindle(0, &["runbook", CONFIG, "--distribution=talos"]));
+    assert!(runbook.contains("--recover-from") && runbook.contains("archive export"), "{runbook}");
+    // Nothing describes a local member.
+    host.rekindle(2, &["replace", "--yes", CONFIG]);
+}

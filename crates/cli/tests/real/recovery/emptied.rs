@@ -1,0 +1,102 @@
+//! `check --state` with one endpoint, whose member loses its data or is changed on purpose.
+
+use crate::recovery::harness::{done, member, pasted, rekindle, told};
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::{Cluster, Host, Hosts, Members, etcdutl};
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// Checks the first member. Returns the exit code and the critical findings.
+fn check(hosts: &Hosts, state: &TempDir) -> (i32, Vec<Value>) {
+    let mut command = rekindle(["check", "-w=json", "--endpoints", &hosts.host(0).client_url]);
+    let output = command.arg("--state").arg(state.path().join("state.json")).output().unwrap();
+    let report: Value =
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", told(&output)));
+    let findings = report["findings"].as_array().unwrap().iter();
+    let critical = findings.filter(|finding| finding["severity"] == "urgent");
+    (output.status.code().unwrap(), critical.cloned().collect())
+}
+
+fn cluster_id(host: &Host) -> Value {
+    let output = rekindle(["check", "-w=json", "--endpoints", &host.client_url]).output().unwrap();
+    serde_json::from_slice::<Value>(&output.stdout).unwrap()["cluster"].clone()
+}
+
+#[test]
+fn a_member_with_its_own_cluster_is_reported_until_it_is_replaced() {
+    // The member that founded a cluster gets the same cluster ID again.
+    for has_same_id in [false, true] {
+        let setup = Hosts::with(Version::LATEST, Members(3));
+        let hosts = if has_same_id { setup.through_learners() } else { setup }.start();
+        let (state, first) = (tempfile::tempdir().unwrap(), hosts.host(0));
+        hosts.put("/a", "precious");
+        assert_eq!(check(&hosts, &state), (0, vec![]));
+        first.lose();
+        // With the same ID, the leader would take the member back if it reached the peer URL.
+        let cut_off = has_same_id.then(|| {
+            let setup = Cluster::with(Version::LATEST).also_listen(&first.client_url);
+            let setup = setup.flag(format!("--name={}", first.name));
+            let setup = setup.flag(format!("--initial-advertise-peer-urls={}", first.peer_url));
+            let setup = setup.flag("--initial-cluster-token=etcd-cluster");
+            setup.flag(format!("--initial-cluster={}", first.initial())).start()
+        });
+        if cut_off.is_none() {
+            first.begin_new();
+        }
+        hosts.wait_until_they_serve();
+        assert_eq!(cluster_id(first) == cluster_id(hosts.host(1)), has_same_id);
+        // The new cluster's revision is no evidence once clients have written enough.
+        for _ in 0..3 {
+            let put = format!("etcdctl --endpoints={} put /b 1", first.client_url);
+            done(pasted(&put, state.path()));
+        }
+        let [_, (code, findings)] = [check(&hosts, &state), check(&hosts, &state)];
+        assert_eq!((code, &findings[0]["name"]), (10, &Value::from("Split")), "{findings:?}");
+
+        drop(cut_off);
+        first.end();
+        let line = findings[0]["remedy"].as_str().unwrap().split('`').nth(1).unwrap();
+        let own = member(&hosts, first)[1..].join(" ");
+        done(pasted(&format!("{line} {own} --yes"), state.path()));
+        hosts.wait_until_they_serve();
+        assert_eq!(check(&hosts, &state), (0, vec![]));
+    }
+}
+
+#[test]
+fn a_removed_member_is_no_split() {
+    let hosts = Hosts::start(Version::LATEST, Members(3), false);
+    let state = tempfile::tempdir().unwrap();
+    assert_eq!(check(&hosts, &state), (0, vec![]));
+    let list = hosts.etcdctl(&["member", "list"]);
+    let id = list.lines().find(|line| line.contains(" m2,")).unwrap().split(',').next().unwrap();
+    hosts.host(2).end();
+    hosts.wait_until_serving(&["m0", "m1"]);
+    hosts.etcdctl(&["member", "remove", id]);
+    assert_eq!(check(&hosts, &state), (0, vec![]));
+}
+
+#[test]
+fn an_emptied_single_member_is_reported_until_it_is_restored() {
+    let hosts = Hosts::start(Version::LATEST, Members(1), false);
+    let (state, host) = (tempfile::tempdir().unwrap(), hosts.host(0));
+    let snapshot = state.path().join("older.db").display().to_string();
+    (0..5).for_each(|_| hosts.put("/a", "saved"));
+    hosts.etcdctl(&["snapshot", "save", &snapshot]);
+    hosts.put("/a", "later");
+    assert_eq!(check(&hosts, &state), (0, vec![]));
+    host.lose();
+    host.begin_new();
+    hosts.wait_until_they_serve();
+    let [_, (code, findings)] = [check(&hosts, &state), check(&hosts, &state)];
+    assert_eq!((code, &findings[0]["name"]), (10, &Value::from("WentBack")), "{findings:?}");
+
+    host.lose();
+    let (data_dir, initial) = (host.data_dir.display().to_string(), host.initial());
+    let words = ["snapshot", "restore", &snapshot, "--data-dir", &data_dir, "--name", &host.name];
+    let cluster = ["--initial-advertise-peer-urls", &host.peer_url, "--initial-cluster", &initial];
+    etcdutl(Version::LATEST, words.into_iter().chain(cluster));
+    host.begin();
+    hosts.wait_until_they_serve();
+    assert_eq!(check(&hosts, &state), (0, vec![]));
+}

@@ -1,0 +1,105 @@
+//! An etcd that cannot be given its settings, or that starts as another member than the expected one.
+
+use crate::recovery::harness::{done, member, rekindle, told};
+use crate::recovery::scene::Scene;
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::Host;
+use std::fs;
+use std::net::TcpStream;
+use std::process::Command;
+
+/// A command for a host's member, which is started as `how` says.
+fn command(scene: &Scene, host: &Host, words: &[&str], how: &[&str]) -> Command {
+    let mut command = rekindle(words);
+    let flags = member(&scene.hosts, host);
+    command.args(flags.iter().filter(|flag| !flag.contains("-command="))).args(how);
+    command
+}
+
+#[track_caller]
+fn ends_with(code: i32, mut command: Command) {
+    let output = command.output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{}", told(&output));
+}
+
+fn accepts_clients(host: &Host) -> bool {
+    TcpStream::connect(host.client_url.trim_start_matches("http://")).is_ok()
+}
+
+/// Refusals come before any change, so `systemctl` has only to describe `etcd.service`. `--dry-run` keeps a regression away from
+/// this machine's units.
+fn units_that_cannot_join_are_refused(scene: &Scene, host: &Host) {
+    let (etcd, k3s) = (scene.script("etcd", "exec etcd3 \"$@\""), "/usr/local/bin/k3s server");
+    let config = scene.path("missing.yml");
+    for (argv, state, code) in [
+        (&*etcd, "loaded", 0),
+        (&format!("/bin/sh -c GOMAXPROCS=$(nproc) {etcd}"), "loaded", 0),
+        (&format!("{etcd} --config-file {config}"), "loaded", 4),
+        (&etcd, "masked", 4),
+        ("/missing/bin/etcd", "loaded", 4),
+        (k3s, "loaded", 4),
+    ] {
+        let path = argv.split(' ').next().unwrap();
+        let exec = format!("{{ path={path} ; argv[]={argv} ; ignore_errors=no }}");
+        let shown = format!("Id=etcd.service\nLoadState={state}\nExecStart={exec}");
+        scene
+            .script("systemctl", &format!("case \"$*\" in *--value*) ;; *) echo '{shown}';; esac"));
+        let mut replace = command(scene, host, &["replace", "--dry-run"], &["--unit=etcd"]);
+        replace.env("PATH", scene.path(""));
+        ends_with(code, replace);
+    }
+}
+
+#[test]
+fn replace_leaves_no_empty_cluster_at_the_clients_address() {
+    let scene = Scene::grown(Version::V3_5_16);
+    scene.fill(0, 5);
+    let first = scene.hosts.host(0);
+    first.lose();
+    scene.hosts.wait_until_serving(&["m1", "m2"]);
+    units_that_cannot_join_are_refused(&scene, first);
+    let manifest = scene.path("etcd.yaml");
+    let yaml = "kind: Pod\nspec:\n  containers:\n  - command:\n    - etcd\n    - --config-file=/etcd.yml\n";
+    fs::write(&manifest, yaml).unwrap();
+    let how = format!("--from-manifest={manifest}");
+    ends_with(4, command(&scene, first, &["replace", "--dry-run"], &[&how]));
+
+    // It starts as it did when it founded the cluster, and so gets the same cluster ID.
+    let founding = format!(
+        "--start-command=ETCD_INITIAL_CLUSTER={} ETCD_INITIAL_CLUSTER_STATE=new {}",
+        first.initial(),
+        first.start
+    );
+    let stop = format!("--stop-command={}", first.stop);
+    let words = ["replace", "--yes", "--catch-up=5s"];
+    ends_with(1, command(&scene, first, &words, &[&founding, &stop]));
+    assert!(!accepts_clients(first));
+    assert!(first.data_dir.is_file(), "the empty cluster's data is fenced");
+
+    let mut replace = rekindle(["replace", "--yes"]);
+    replace.args(member(&scene.hosts, first));
+    done(replace);
+    scene.has(5);
+}
+
+#[test]
+fn recover_stops_an_etcd_that_starts_without_the_restored_data() {
+    let scene = Scene::new(1);
+    scene.fill(0, 5);
+    scene.save();
+    let (host, archive) = (scene.hosts.host(0), scene.path("archive"));
+    host.lose();
+    let start = format!(
+        "--start-command=rm -r {}; ETCD_INITIAL_CLUSTER_STATE=new {}",
+        host.data_dir.join("member").display(),
+        host.start
+    );
+    let stop = format!("--stop-command={}", host.stop);
+    ends_with(
+        1,
+        command(&scene, host, &["recover", &archive, "--yes", "--id=r1"], &[&start, &stop]),
+    );
+    assert!(!accepts_clients(host));
+    done(scene.recover(&[&archive, "--id=r2"]));
+    scene.has(5);
+}

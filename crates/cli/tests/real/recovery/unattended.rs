@@ -1,0 +1,300 @@
+//! Tests of automatic recovery (`rekindle unattended`) against real clusters.
+
+use crate::recovery::harness::{done, rekindle, told};
+use crate::recovery::scene::Scene;
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::Host;
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::{Duration, Instant};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// One `rekindle unattended` process for each host.
+struct Guards<'a> {
+    scene: &'a Scene,
+    running: Vec<Option<Guard>>,
+    keys: Vec<(String, String)>,
+}
+
+struct Guard {
+    process: Child,
+    /// The lines of the process's standard error.
+    said: Receiver<String>,
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Lets each process finish its step, because an etcd that is just being started would outlive the
+/// test.
+impl Drop for Guards<'_> {
+    fn drop(&mut self) {
+        for guard in self.running.iter_mut().flatten() {
+            let _ = kill_process(Pid::from_child(&guard.process), Signal::INT);
+            let _ = guard.process.wait();
+        }
+    }
+}
+
+impl<'a> Guards<'a> {
+    fn new(scene: &'a Scene) -> Self {
+        let members = scene.hosts.iter().count();
+        let mut guards = Self { scene, running: Vec::new(), keys: Vec::new() };
+        for number in 0..members {
+            guards.running.push(None);
+            guards.keys.push(guards.new_key(&format!("m{number}.key")));
+        }
+        guards.configure();
+        (0..members).for_each(|number| guards.begin(number));
+        guards
+    }
+
+    /// Creates a signing key, and returns its path and public key.
+    fn new_key(&self, name: &str) -> (String, String) {
+        let file = self.scene.path(name);
+        let made = rekindle(["unattended", "--generate-key", &file]).output().unwrap();
+        assert!(made.status.success(), "{}", told(&made));
+        (file, String::from_utf8(made.stdout).unwrap().trim().to_owned())
+    }
+
+    fn configure(&self) {
+        let hosts = self.scene.hosts.iter().zip(&self.keys).map(|(host, (_, key))| {
+            serde_json::json!({"name": host.name, "peerUrls": [host.peer_url], "key": key})
+        });
+        let hosts: Vec<_> = hosts.collect();
+        for (host, (file, _)) in self.scene.hosts.iter().zip(&self.keys) {
+            let settings = serde_json::json!({
+                "signingKey": file, "hosts": hosts, "after": "1s", "afterBoot": "0s", "within": "5s",
+            });
+            self.scene.configure(host, &host.stop, &format!("  unattended: {settings}\n"));
+        }
+    }
+
+    fn command(&self, number: usize, words: &[&str]) -> Command {
+        let name = &self.scene.hosts.host(number).name;
+        let mut command = rekindle(words);
+        command.args(["--config", &self.scene.path(&format!("{name}.yaml"))]);
+        command
+    }
+
+    fn begin(&mut self, number: usize) {
+        let log = File::create(self.scene.path(&format!("m{number}.standing"))).unwrap();
+        let mut command = self.command(number, &["unattended"]);
+        let mut process = command.stdout(log).stderr(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(process.stderr.take().unwrap()).lines().map_while(Result::ok);
+        let (say, said) = channel();
+        std::thread::spawn(move || lines.for_each(|line| drop(say.send(line))));
+        self.running[number] = Some(Guard { process, said });
+    }
+
+    fn end(&mut self, number: usize) {
+        self.running[number] = None;
+    }
+
+    /// Waits until a host's latest status contains `what`.
+    #[track_caller]
+    fn wait(&mut self, number: usize, what: &str) -> String {
+        let until = Instant::now() + DEADLINE;
+        let path = self.scene.path(&format!("m{number}.standing"));
+        loop {
+            let text = fs::read_to_string(&path).unwrap_or_default();
+            let last = text.lines().last().unwrap_or_default();
+            if last.contains(what) {
+                return last.to_owned();
+            }
+            let has_ended = |guard: &mut Guard| guard.process.try_wait().unwrap().is_some();
+            let ended = self.running[number].as_mut().is_some_and(has_ended);
+            let is_late = ended || Instant::now() >= until;
+            assert!(!is_late, "m{number} did not say {what}: {}", self.all());
+            std::thread::park_timeout(Duration::from_millis(50));
+        }
+    }
+
+    fn ready(&mut self) {
+        (0..self.running.len()).for_each(|number| _ = self.wait(number, "\"ready\""));
+    }
+
+    /// The statuses and logs of all hosts.
+    fn all(&self) -> String {
+        let mut text = String::new();
+        for (number, guard) in self.running.iter().enumerate() {
+            let path = self.scene.path(&format!("m{number}.standing"));
+            text += &format!("\n--- m{number}\n{}", fs::read_to_string(path).unwrap_or_default());
+            let said = guard.iter().flat_map(|guard| guard.said.try_iter());
+            said.for_each(|line| text += &format!("{line}\n"));
+        }
+        text
+    }
+
+    /// Waits until the cluster is recovered, and asserts that it has `keys` keys.
+    #[track_caller]
+    fn have(&self, keys: usize) {
+        let until = Instant::now() + DEADLINE;
+        let urls = self.scene.hosts.endpoints();
+        while self.scene.hosts.try_etcdctl(&["endpoint", "health"]).is_err() {
+            assert!(Instant::now() < until, "{urls} do not serve: {}", self.all());
+            std::thread::park_timeout(Duration::from_millis(50));
+        }
+        self.scene.has(keys);
+    }
+}
+
+#[test]
+fn recovers_automatically_after_losing_all_disks() {
+    let scene = Scene::new(3);
+    scene.fill(0, 10);
+    scene.save();
+    let mut guards = Guards::new(&scene);
+    guards.ready();
+    let before = scene.hosts.etcdctl_json(&["member", "list"])["header"]["cluster_id"].clone();
+    scene.hosts.iter().for_each(Host::lose);
+    guards.have(10);
+    let after = scene.hosts.etcdctl_json(&["member", "list"])["header"]["cluster_id"].clone();
+    assert_ne!(before, after, "a new history is a new cluster");
+    guards.ready();
+    // A second loss restores the same point, because nothing was saved since.
+    scene.hosts.iter().for_each(Host::lose);
+    guards.have(10);
+}
+
+/// After a power cut, the members restart with their data. One host has changed its signing key.
+#[test]
+fn restarts_intact_quorum_without_data_loss() {
+    let scene = Scene::grown(Version::V3_5_16);
+    scene.fill(0, 5);
+    scene.save();
+    let mut guards = Guards::new(&scene);
+    guards.ready();
+    (0..3).for_each(|number| guards.end(number));
+    guards.keys[2] = guards.new_key("m2.new.key");
+    guards.configure();
+    (0..3).for_each(|number| guards.begin(number));
+    guards.ready();
+    scene.fill(5, 9);
+    scene.hosts.iter().for_each(Host::end);
+    guards.have(9);
+    // A second power cut within a minute.
+    guards.ready();
+    scene.hosts.iter().for_each(Host::end);
+    guards.have(9);
+}
+
+/// One of three disks remains, and has newer data than the archive.
+#[test]
+fn restores_all_members_from_last_intact_disk() {
+    let scene = Scene::grown(Version::V3_5_16);
+    scene.fill(0, 5);
+    scene.save();
+    let mut guards = Guards::new(&scene);
+    guards.ready();
+    scene.fill(5, 9);
+    scene.hosts.wait_until_they_serve();
+    scene.hosts.host(1).end();
+    for number in [0, 2] {
+        scene.hosts.host(number).lose();
+    }
+    guards.have(9);
+}
+
+/// An unrestorable backup lifts the fences, so that an administrator can choose another source.
+/// Recovery succeeds once the backup is repaired.
+#[test]
+fn unrestorable_backup_lifts_the_fences() {
+    let scene = Scene::new(3);
+    scene.fill(0, 10);
+    scene.save();
+    let mut guards = Guards::new(&scene);
+    guards.ready();
+    let timelines = fs::read_dir(scene.path("archive/timelines")).unwrap();
+    let packs: Vec<_> = timelines.map(|it| it.unwrap().path().join("packs")).collect();
+    packs.iter().for_each(|packs| fs::rename(packs, packs.with_extension("away")).unwrap());
+    scene.hosts.iter().for_each(Host::lose);
+    let until = Instant::now() + DEADLINE;
+    loop {
+        let said = guards.running.iter().flatten().flat_map(|guard| guard.said.try_iter());
+        if said.into_iter().any(|line| line.contains("the recovery timed out")) {
+            break;
+        }
+        assert!(Instant::now() < until, "{}", guards.all());
+        std::thread::park_timeout(Duration::from_millis(50));
+    }
+    packs.iter().for_each(|packs| fs::rename(packs.with_extension("away"), packs).unwrap());
+    guards.have(10);
+}
+
+/// Recovery waits for a silent host, which may still be serving, until an administrator declares it
+/// dead.
+#[test]
+fn offline_host_raises_an_alert_and_returns_fenced() {
+    let scene = Scene::new(3);
+    scene.fill(0, 10);
+    scene.save();
+    let mut guards = Guards::new(&scene);
+    guards.ready();
+    guards.end(2);
+    let off = scene.hosts.host(2);
+    off.end();
+    for number in [0, 1] {
+        scene.hosts.host(number).lose();
+    }
+    let asked = guards.wait(0, "have not reported their state: m2");
+    assert!(asked.contains("--declare-dead m2 --reason"), "{asked}");
+    let words = ["recover", "--declare-dead", "m2", "--reason", "its mainboard burnt", "--yes"];
+    done(guards.command(0, &words));
+    scene.hosts.wait_until_serving(&["m0", "m1"]);
+    // The host is switched on again with data of the old cluster.
+    let start =
+        guards.command(2, &["reconfigure", "--initial-cluster", &off.initial()]).output().unwrap();
+    assert!(!start.status.success(), "{}", told(&start));
+    assert!(told(&start).contains("must not start: the cluster was recovered"), "{}", told(&start));
+    off.begin();
+    guards.begin(2);
+    let told = guards.wait(2, "without this host's member");
+    assert!(told.contains("rekindle replace") && !off.runs(), "{told}");
+    let mut replace = guards.command(2, &["replace", "--yes"]);
+    replace.args(scene.reaching());
+    done(replace);
+    scene.has(10);
+}
+
+/// One host's process is killed after each step, and resumes.
+#[test]
+fn resumes_after_kill_at_each_early_step() {
+    killed_after(1..4);
+}
+
+#[test]
+fn resumes_after_kill_at_each_late_step() {
+    killed_after(4..8);
+}
+
+fn killed_after(steps: std::ops::Range<usize>) {
+    let scene = Scene::new(3);
+    scene.fill(0, 10);
+    scene.save();
+    let mut guards = Guards::new(&scene);
+    guards.ready();
+    for steps in steps {
+        let victim = steps % 3;
+        scene.hosts.iter().for_each(Host::lose);
+        let said = &guards.running[victim].as_ref().unwrap().said;
+        for _ in 0..steps {
+            // Another host may execute the last steps.
+            if said.recv_timeout(Duration::from_secs(5)).is_err() {
+                break;
+            }
+        }
+        guards.end(victim);
+        guards.begin(victim);
+        guards.have(10);
+        guards.ready();
+    }
+}
