@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use rekindle_os::exec::shell_quote;
-pub use rekindle_os::text::format_bytes as bytes;
+pub use rekindle_os::text::{format_bytes as bytes, group_digits};
 
 /// Formats a time relative to `now`, such as "5 min ago". Must match `ages` in `http/script.js`.
 #[must_use]
@@ -46,20 +46,6 @@ pub fn format_utc(at: Timestamp) -> String {
 #[must_use]
 pub(crate) fn format_rfc3339(at: Timestamp) -> String {
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
-}
-
-/// Formats a number with thousands separators.
-#[must_use]
-pub fn group_digits(number: i64) -> String {
-    let digits = number.unsigned_abs().to_string();
-    let mut out = if number < 0 { "-".to_owned() } else { String::new() };
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
-            out.push(',');
-        }
-        out.push(digit);
-    }
-    out
 }
 
 /// Joins arguments into a command line, with shell quoting if needed.

@@ -3,6 +3,7 @@
 
 use crate::{Archive, Cluster, Store};
 use rekindle_archive::Identity;
+use rekindle_os::url::{host_of, is_loopback_host};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -129,21 +130,8 @@ fn colocation_reason(cluster: &Cluster, archive: &Archive) -> Option<&'static st
 
 /// Whether this host runs a member of the cluster.
 fn is_on_member(cluster: &Cluster) -> bool {
-    let is_own = |endpoint: &String| {
-        let host = host_of(endpoint);
-        host == "localhost" || host.starts_with("127.") || host == "::1"
-    };
+    let is_own = |endpoint: &String| is_loopback_host(host_of(endpoint));
     cluster.names_local_etcd() || cluster.endpoints.iter().any(is_own)
-}
-
-/// The host part of a URL or of `HOST:PORT`.
-fn host_of(url: &str) -> &str {
-    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let authority = rest.split('/').next().unwrap_or_default();
-    if let Some(rest) = authority.strip_prefix('[') {
-        return rest.split(']').next().unwrap_or_default();
-    }
-    authority.rsplit_once(':').map_or(authority, |(host, _)| host)
 }
 
 /// Counts an archive's recipients whose private keys are not on this host. Returns `None` if this

@@ -1,5 +1,6 @@
 //! Selects the proxy for a request from `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY`.
 
+use rekindle_os::url::{authority, is_loopback_host};
 use reqwest::Url;
 use std::net::IpAddr;
 
@@ -51,8 +52,7 @@ impl Proxies {
 /// Whether `url` names this host by a loopback address or as `localhost`.
 #[must_use]
 pub fn is_loopback(url: &Url) -> bool {
-    let host = host_of(url);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+    is_loopback_host(host_of(url))
 }
 
 /// The host of `url`, without brackets and without a trailing dot.
@@ -90,8 +90,7 @@ impl Exception {
     /// Returns `None` for an invalid entry. Other programs read the same list, so that is no error.
     fn parse(entry: &str) -> Option<Self> {
         let entry = entry.to_ascii_lowercase();
-        let entry = entry.split_once("://").map_or(entry.as_str(), |(_, rest)| rest);
-        let entry = entry.trim_end_matches('/');
+        let entry = authority(&entry);
         let parse_address = |text: &str| text.trim_matches(['[', ']']).parse::<IpAddr>().ok();
         if let Some((address, bits)) = entry.split_once('/') {
             let address = parse_address(address)?;

@@ -41,6 +41,14 @@ impl CallRunner {
         })
     }
 
+    /// Sleeps for `duration`, or fails when the stop flag is set.
+    pub fn sleep(&self, duration: Duration) -> Result<(), Failure> {
+        self.wait(async {
+            tokio::time::sleep(duration).await;
+            Ok::<_, Failure>(())
+        })
+    }
+
     /// The stop flag.
     pub fn stop(&self) -> &AtomicBool {
         &self.stop

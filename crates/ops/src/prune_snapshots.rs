@@ -13,6 +13,7 @@ use crate::time::{format_time, now};
 use jiff::Timestamp;
 use rekindle_archive::{Error, RetentionPolicy, RetentionReason, store_time};
 use rekindle_config::{fill_pattern, parse_date_from_name};
+use rekindle_os::fs::remove_if_exists;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{PruneSnapshotsOutput, SnapshotDecision};
 use std::fs::{File, TryLockError};
@@ -58,10 +59,7 @@ impl PartialFile {
     fn remove(&self) -> Result<(), String> {
         let path = Path::new(&self.name);
         let Some((_lock, _)) = lock_abandoned(path) else { return Ok(()) };
-        match std::fs::remove_file(path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.to_string()),
-            _ => Ok(()),
-        }
+        remove_if_exists(path).map_err(|error| error.to_string())
     }
 }
 

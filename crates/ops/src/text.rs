@@ -2,7 +2,7 @@
 
 use comfy_table::{CellAlignment, LineStyle, Table, presets};
 use rekindle_os::text::escape_controls_in_lines;
-pub use rekindle_os::text::format_bytes;
+pub use rekindle_os::text::{format_bytes, group_digits};
 
 /// A table as etcdutl draws it.
 pub fn table(header: &[&str], rows: &[Vec<String>]) -> String {
@@ -28,19 +28,6 @@ pub fn key_value_lines(rows: &[(&str, String)]) -> String {
             let name = if index == 0 { name } else { "" };
             text += &format!("{name:<width$}  {line}\n");
         }
-    }
-    text
-}
-
-/// Formats a number with thousands separators.
-pub fn group_digits(number: impl ToString) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
     }
     text
 }

@@ -99,6 +99,28 @@ pub fn write_atomic_as(
     file.publish(name, durability)
 }
 
+/// Replaces a file that only its creator may read, unless it already has these contents. Returns
+/// whether the file changed.
+pub fn write_private_if_changed(
+    path: &Path,
+    contents: &[u8],
+    durability: Durability,
+) -> io::Result<bool> {
+    if std::fs::read(path).is_ok_and(|old| old == contents) {
+        return Ok(false);
+    }
+    write_atomic_as(Owner::Creator, path, contents, 0o600, durability)?;
+    Ok(true)
+}
+
+/// Removes a file. A file that does not exist is not an error.
+pub fn remove_if_exists(path: impl AsRef<Path>) -> io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
+}
+
 /// Closes a file. Unlike dropping it, this reports a failure: some network file systems upload a
 /// file only when it is closed.
 ///

@@ -1,5 +1,7 @@
 //! Chooses the `--host` values with which a suggested `rekindle recover` reaches each member.
 
+use crate::url::host_of;
+
 /// The value of `--host` for the host on which the command runs.
 pub const LOCAL_HOST: &str = "here";
 
@@ -33,7 +35,8 @@ pub fn host_values(members: &[MemberHost<'_>]) -> Vec<String> {
     if hosts == [LOCAL_HOST] { Vec::new() } else { hosts }
 }
 
-/// Whether a URL or endpoint names the loopback interface.
+/// Whether a URL or endpoint names `localhost`, `127.0.0.1` or `::1`. Other loopback addresses
+/// count as hosts of their own.
 #[must_use]
 pub fn is_loopback(url: &str) -> bool {
     matches!(ssh_host(url), Some("localhost" | "127.0.0.1" | "::1"))
@@ -41,12 +44,7 @@ pub fn is_loopback(url: &str) -> bool {
 
 /// Extracts the host from a URL or endpoint, in the form that ssh accepts.
 fn ssh_host(url: &str) -> Option<&str> {
-    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let host = match rest.strip_prefix('[') {
-        Some(rest) => rest.split(']').next(),
-        None => rest.split([':', '/']).next(),
-    };
-    host.filter(|host| is_host_name(host))
+    Some(host_of(url)).filter(|host| is_host_name(host))
 }
 
 /// Whether ssh reads `text` as a host, and not as an option or a user.

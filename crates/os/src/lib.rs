@@ -1,6 +1,6 @@
 //! Operating system helpers that several crates share: child processes, thread priority, panics,
 //! suggested commands, terminal escaping, PATH lookup, file creation and ownership, reloading of
-//! credential files, a host-wide lock and backoff.
+//! credential files, a host-wide lock, backoff and the parts of etcd's URLs.
 
 pub mod backoff;
 pub mod child;
@@ -14,5 +14,6 @@ pub mod panics;
 pub mod priority;
 pub mod reload;
 pub mod text;
+pub mod url;
 pub mod user;
 pub mod watchdog;

@@ -1,4 +1,4 @@
-//! Escapes text from etcd or from users for terminals and logs, and formats sizes.
+//! Escapes text from etcd or from users for terminals and logs, and formats numbers and errors.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -68,6 +68,32 @@ pub fn format_bytes(count: u64) -> String {
     format!("{rounded:.digits$} {}", UNITS[unit])
 }
 
+/// Formats an integer with thousands separators.
+#[must_use]
+pub fn group_digits(number: impl ToString) -> String {
+    let number = number.to_string();
+    let digits = number.trim_start_matches('-');
+    let mut text = String::from(if digits == number { "" } else { "-" });
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// The message of an error's innermost cause. The outer errors of an HTTP client repeat the URL,
+/// which may contain secrets.
+#[must_use]
+pub fn root_cause(error: &dyn std::error::Error) -> String {
+    let mut cause = error;
+    while let Some(inner) = cause.source() {
+        cause = inner;
+    }
+    cause.to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -87,6 +113,12 @@ mod tests {
         ] {
             assert_eq!(format_bytes(count), want);
         }
+    }
+
+    #[test]
+    fn the_sign_is_not_grouped_with_the_digits() {
+        let grouped = [0, 123, -123, 1000, -1_234_567].map(group_digits);
+        assert_eq!(grouped, ["0", "123", "-123", "1,000", "-1,234,567"]);
     }
 
     #[test]

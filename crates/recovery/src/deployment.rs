@@ -10,7 +10,7 @@ use rekindle_ops::local_etcd::{
     LOCAL_ETCD_VAR, LocalEtcd, Selector, discover, distributions_on_host, selected,
 };
 use rekindle_ops::options::ConnectOptions;
-use std::net::IpAddr;
+use rekindle_os::url::{authority, host_of, is_loopback_host};
 
 /// Advice in place of a repair that would work against the distribution.
 pub(crate) const RUNBOOK_REMEDY: &str = "run `{runbook}` for the distribution's own \
@@ -97,9 +97,9 @@ fn is_same_cluster(
     let endpoints: Vec<_> = endpoints.split(',').map(address).collect();
     let is_reached = own_clients.iter().any(|url| endpoints.contains(&address(url)));
     // Unrelated single members on different hosts have the same loopback peer URL.
-    let has_local_endpoint = endpoints.iter().any(|endpoint| is_loopback(endpoint));
+    let has_local_endpoint = endpoints.iter().any(|endpoint| is_loopback_host(host_of(endpoint)));
     let is_listed = own_peers.iter().map(|url| address(url)).any(|own| {
-        (has_local_endpoint || !is_loopback(&own))
+        (has_local_endpoint || !is_loopback_host(host_of(&own)))
             && peer_urls.iter().any(|url| address(url) == own)
     });
     is_reached || is_listed
@@ -107,17 +107,11 @@ fn is_same_cluster(
 
 /// The host and port of a URL, with one spelling for `localhost`.
 fn address(url: &str) -> String {
-    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-    let address = rest.trim().trim_end_matches('/').to_ascii_lowercase();
+    let address = authority(url.trim()).to_ascii_lowercase();
     match address.rsplit_once(':') {
         Some(("localhost" | "0.0.0.0" | "[::]" | "[::1]", port)) => format!("127.0.0.1:{port}"),
         _ => address,
     }
-}
-
-fn is_loopback(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// The procedure of the distribution that owns the cluster, if one does. `etcd` is the result of

@@ -2,7 +2,7 @@
 //! owner. Segments are written from it, and base backups are compared with it. It is not part of an
 //! archive, and anything lost from it is recovered from a snapshot.
 
-use super::journal_entry::{ENTRY_EXTENSION, JournalEntry, remove_if_exists, spool_error};
+use super::journal_entry::{ENTRY_EXTENSION, JournalEntry, remove_spool_file, spool_error};
 use super::segment_builder::PendingSegment;
 use crate::catalog::marks::GRACE_PERIOD_MS;
 use crate::catalog::object;
@@ -153,7 +153,7 @@ impl Journal {
     /// Records that the first base backup of the new timeline exists. Later base backups are
     /// compared with the first one instead of starting another timeline.
     pub fn mark_timeline_started(&mut self, archive: ArchiveId) -> Result<(), Error> {
-        remove_if_exists(&self.abandoned_path(archive))
+        remove_spool_file(&self.abandoned_path(archive))
     }
 
     /// Records that the cluster has left `timeline`, so that the next base backup in `archive`
@@ -201,7 +201,7 @@ impl Journal {
 
     /// Stops writing this journal to `archive` until the next base backup.
     pub fn unlink(&mut self, archive: ArchiveId) -> Result<(), Error> {
-        remove_if_exists(&self.link_path(archive))
+        remove_spool_file(&self.link_path(archive))
     }
 
     /// Withholds future journal entries from each archive until its next base backup. Existing
@@ -261,7 +261,7 @@ impl Journal {
         loop {
             match write_small(path, bytes) {
                 Err(error) if is_disk_full(&error) && self.has_files() => self.evict_oldest()?,
-                Err(error) if is_disk_full(&error) => return remove_if_exists(path),
+                Err(error) if is_disk_full(&error) => return remove_spool_file(path),
                 written => return written.map_err(|error| spool_error(path, &error)),
             }
         }
@@ -400,7 +400,7 @@ impl Journal {
     pub fn clear(&mut self) -> Result<(), Error> {
         self.unlink_all()?;
         for path in list_files(&self.directory, STANDBY_EXTENSION)? {
-            remove_if_exists(&path)?;
+            remove_spool_file(&path)?;
         }
         while let Some(kept) = self.entries.pop_front() {
             kept.remove()?;

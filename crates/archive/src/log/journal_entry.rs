@@ -27,6 +27,7 @@ use crate::format::{DIGEST_LEN, DigestDomain, FormatError, segment};
 use crate::log::segment_builder::{PendingSegment, SourceMember};
 use rekindle_etcd::{ClusterId, MemberId, RaftTerm, RecordKey, Revision};
 use rekindle_os::directory::recreate_file;
+use rekindle_os::fs::remove_if_exists;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -274,15 +275,12 @@ impl JournalEntry {
     }
 
     pub(super) fn remove(&self) -> Result<(), Error> {
-        remove_if_exists(&self.path)
+        remove_spool_file(&self.path)
     }
 }
 
-pub(super) fn remove_if_exists(path: &Path) -> Result<(), Error> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(spool_error(path, &error)),
-        _ => Ok(()),
-    }
+pub(super) fn remove_spool_file(path: &Path) -> Result<(), Error> {
+    remove_if_exists(path).map_err(|error| spool_error(path, &error))
 }
 
 pub(super) fn spool_error(path: &Path, error: &io::Error) -> Error {

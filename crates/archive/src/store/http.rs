@@ -26,6 +26,7 @@ use object_store::client::{
 use parking_lot::Mutex;
 use rekindle_net::proxy::Proxies;
 use rekindle_net::tls::{Authorities, Verifier, describe};
+use rekindle_os::text::root_cause;
 use std::error::Error as StdError;
 use std::io;
 use std::sync::Arc;
@@ -400,13 +401,4 @@ fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a rustls::Erro
         };
     }
     None
-}
-
-/// The message of the innermost cause. The outer errors repeat the URL, which may contain secrets.
-fn root_cause(error: &(dyn StdError + 'static)) -> String {
-    let mut cause = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    cause.to_string()
 }

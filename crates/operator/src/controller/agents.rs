@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use rekindle_agent::monitor::overview::ClusterView;
 use rekindle_net::proxy::Proxies;
 use rekindle_net::tls::{Authorities, Verifier};
+use rekindle_os::text::root_cause;
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, RequestBuilder};
 use serde::Deserialize;
@@ -277,13 +278,4 @@ async fn response_error(answer: reqwest::Response) -> String {
         Ok(fault) => fault.error,
         Err(_) => format!("the agent returned HTTP status {status}"),
     }
-}
-
-/// Returns the innermost cause of `error`, which is the most specific one.
-pub(super) fn root_cause(error: &reqwest::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    cause.to_string()
 }

@@ -157,7 +157,7 @@ async fn forward(
         status: 502,
         message: format!(
             "cannot reach the agent on {agent}: {}",
-            super::agents::root_cause(&error)
+            rekindle_os::text::root_cause(&error)
         ),
         remedy: "try again, or check the agent's pod with `kubectl get pods` and `kubectl logs`",
     })?;

@@ -9,10 +9,10 @@ use crate::resources::{EtcdRestoreSpec, MemberOverride};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{self as core, ConfigMap, Container, PodSpec};
 use launch::{Launch, Pod, is_unresolved};
+use rekindle_os::url::EtcdUrl;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
 
 /// Maximum number of members. It bounds the work for one StatefulSet and the size of the status.
@@ -279,7 +279,7 @@ fn members(launches: &[Launch], overrides: &[MemberOverride]) -> Result<Vec<Targ
             ));
         }
         let given_url = given.and_then(|given| given.client_url.clone());
-        if let Some(url) = given_url.as_deref().filter(|url| Url::parse(url).is_none()) {
+        if let Some(url) = given_url.as_deref().filter(|url| parse_url(url).is_none()) {
             return Err(format!("invalid clientURL {url:?} in spec.overrides.members: {URL_FORM}"));
         }
         let client_url = given_url.or_else(|| own_client_url(launch, launches));
@@ -322,7 +322,7 @@ fn check_members(members: &[TargetMember]) -> Result<(), String> {
             return Err(format!("member {name} has no peer URL"));
         }
         for url in peer_urls {
-            if Url::parse(url).is_none() {
+            if parse_url(url).is_none() {
                 return Err(format!("invalid peer URL {url:?}: {URL_FORM}"));
             }
             if !urls.insert(url) {
@@ -335,30 +335,10 @@ fn check_members(members: &[TargetMember]) -> Result<(), String> {
 
 const URL_FORM: &str = "expected http://HOST:PORT or https://HOST:PORT";
 
-/// The parts of a URL in etcd's flags. The host may be unresolved.
-struct Url<'a> {
-    scheme: &'a str,
-    host: &'a str,
-    port: u16,
-}
-
-impl<'a> Url<'a> {
-    fn parse(text: &'a str) -> Option<Self> {
-        let (scheme, address) = text.split_once("://")?;
-        let (host, port) = address.rsplit_once(':')?;
-        let is_valid = ["http", "https"].contains(&scheme)
-            && !host.is_empty()
-            && !host.contains([',', '/', '@', ' ']);
-        is_valid.then_some(Self { scheme, host, port: port.parse().ok()? })
-    }
-
-    fn address(&self) -> Option<IpAddr> {
-        self.host.trim_matches(['[', ']']).parse().ok()
-    }
-
-    fn is_loopback(&self) -> bool {
-        self.host == "localhost" || self.address().is_some_and(|address| address.is_loopback())
-    }
+/// Parses a URL in etcd's flags. The host may be unresolved.
+fn parse_url(text: &str) -> Option<EtcdUrl<'_>> {
+    let url = EtcdUrl::parse(text)?;
+    (!url.host.is_empty() && !url.host.contains([',', '/', '@', ' '])).then_some(url)
 }
 
 fn split_urls(list: &str) -> Vec<String> {
@@ -375,10 +355,8 @@ fn own_client_url(launch: &Launch, launches: &[Launch]) -> Option<String> {
     let advertised = |launch: &Launch| urls_of(launch, "advertise-client-urls");
     advertised(launch).into_iter().find(|text| {
         // A pod's bare name has no DNS record.
-        let is_reachable = Url::parse(text).is_some_and(|url| {
-            let is_unspecified = url.address().is_some_and(|address| address.is_unspecified());
-            !url.is_loopback() && !is_unspecified && url.host != launch.pod
-        });
+        let is_reachable = parse_url(text)
+            .is_some_and(|url| !url.is_loopback() && !url.is_wildcard() && url.host != launch.pod);
         let users = launches.iter().filter(|other| advertised(other).contains(text));
         is_reachable && !is_unresolved(text) && users.count() == 1
     })
@@ -389,8 +367,8 @@ fn client_listener(launch: &Launch, client_url: Option<&str>) -> (String, u16) {
     let (listened, advertised) =
         (urls_of(launch, "listen-client-urls"), urls_of(launch, "advertise-client-urls"));
     let urls = listened.iter().map(String::as_str).chain(client_url);
-    let urls = urls.chain(advertised.iter().map(String::as_str)).filter_map(Url::parse);
-    let url = urls.min_by_key(Url::is_loopback);
+    let urls = urls.chain(advertised.iter().map(String::as_str)).filter_map(parse_url);
+    let url = urls.min_by_key(EtcdUrl::is_loopback);
     url.map_or(("http".to_owned(), DEFAULT_CLIENT_PORT), |url| (url.scheme.to_owned(), url.port))
 }
 

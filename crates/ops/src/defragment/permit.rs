@@ -46,9 +46,6 @@ pub fn wait_for_permit(
                 "waiting for {endpoint} to finish a snapshot or another defragmentation"
             ));
         }
-        calls.wait(async {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            Ok::<_, Failure>(())
-        })?;
+        calls.sleep(POLL_INTERVAL)?;
     }
 }

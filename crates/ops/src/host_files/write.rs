@@ -1,6 +1,7 @@
 //! Restores host files, and compares them with the files on disk.
 
 use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
+use rekindle_os::fs::remove_if_exists;
 use std::fs::{self, DirBuilder, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{
@@ -229,10 +230,7 @@ fn create_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let mut part = path.as_os_str().to_owned();
     part.push(format!(".{}.part", std::process::id()));
     let part = PathBuf::from(part);
-    match fs::remove_file(&part) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    remove_if_exists(&part)?;
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     // Another process may have created the path in the meantime.

@@ -4,9 +4,9 @@ use super::host::Host;
 use super::manifest::pod::Pod;
 use super::settings::{SettingSource, Settings};
 use super::static_pod::host_path;
-use super::url::Url;
 use crate::error::Failure;
 use rekindle_config::etcd_flags::flags_from_args;
+use rekindle_os::url::EtcdUrl;
 use std::path::{Path, PathBuf};
 
 /// Paths of the API server's manifest: kubeadm's, kOps's and RKE2's.
@@ -53,7 +53,7 @@ impl ApiServer {
         MANIFESTS.iter().find_map(|path| Self::read(host, Path::new(path)).ok()?)
     }
 
-    pub(super) fn servers(&self) -> Vec<Url<'_>> {
+    pub(super) fn servers(&self) -> Vec<EtcdUrl<'_>> {
         self.settings.urls("servers")
     }
 
@@ -65,7 +65,7 @@ impl ApiServer {
     /// Whether the API server connects to the etcd with these settings.
     pub(super) fn uses(&self, etcd: &Settings) -> bool {
         let own = [etcd.urls("listen-client-urls"), etcd.urls("advertise-client-urls")].concat();
-        let serves = |server: &Url<'_>| {
+        let serves = |server: &EtcdUrl<'_>| {
             own.iter().any(|url| url.scheme == server.scheme && url.accepts(server))
         };
         self.servers().iter().any(serves)

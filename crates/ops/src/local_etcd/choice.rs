@@ -4,12 +4,12 @@ use super::host::Host;
 use super::manifest::KUBEADM_PATH;
 use super::model::{LocalEtcd, Supervisor};
 use super::settings::SettingSource;
-use super::url::Url;
 use crate::error::Failure;
 use rekindle_os::command::quote_for_display;
+use rekindle_os::url::EtcdUrl;
 
 /// The URL that etcdctl connects to by default.
-const DEFAULT_URL: Url<'static> = Url { scheme: "http", host: "127.0.0.1", port: 2379 };
+const DEFAULT_URL: EtcdUrl<'static> = EtcdUrl { scheme: "http", host: "127.0.0.1", port: 2379 };
 
 /// What a command does with the local etcd, which decides how certain a search must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

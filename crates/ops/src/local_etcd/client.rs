@@ -2,8 +2,8 @@
 
 use super::host::Host;
 use super::model::{ClientSettings, LocalEtcd};
-use super::settings::{SettingSource, Settings};
-use super::url::Url;
+use super::settings::{SettingSource, Settings, known_urls};
+use rekindle_os::url::EtcdUrl;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use x509_parser::extensions::GeneralName;
@@ -41,7 +41,7 @@ fn endpoints(host: &Host, etcd: &LocalEtcd) -> Option<(Vec<String>, SettingSourc
     }
     let listed = etcd.own_api_server().and_then(|it| it.settings.values.get("servers"));
     let listed = listed.or(etcd.settings.etcdctl.get("endpoints"))?;
-    let urls = Url::list(&listed.value).iter().map(ToString::to_string).collect();
+    let urls = known_urls(&listed.value).iter().map(ToString::to_string).collect();
     Some((urls, listed.source.clone()))
 }
 
@@ -49,24 +49,26 @@ fn endpoints(host: &Host, etcd: &LocalEtcd) -> Option<(Vec<String>, SettingSourc
 fn member_endpoint(host: &Host, etcd: &LocalEtcd) -> Option<String> {
     let settings = &etcd.settings;
     let (wildcards, mut urls): (Vec<_>, Vec<_>) =
-        settings.urls("listen-client-urls").into_iter().partition(Url::is_wildcard);
+        settings.urls("listen-client-urls").into_iter().partition(EtcdUrl::is_wildcard);
     urls.sort_by_key(|url| !url.is_loopback());
     let advertised = settings.urls("advertise-client-urls");
     let loopback = wildcards
         .iter()
-        .flat_map(|url| ["127.0.0.1", "localhost"].map(|host| Url { host, ..*url }));
+        .flat_map(|url| ["127.0.0.1", "localhost"].map(|host| EtcdUrl { host, ..*url }));
     let certificate = server_certificate(settings).and_then(|(path, _)| read_pem(host, &path));
     // Without the certificate, the advertised URL is the one that it most likely covers.
     if certificate.is_none() && wildcards.iter().any(|url| url.scheme == "https") {
         urls.extend(advertised.iter().filter(|url| !url.is_wildcard()));
     }
     urls.extend(loopback.chain(advertised).chain(wildcards.iter().copied()));
-    let is_usable = |url: &&Url<'_>| {
+    let is_usable = |url: &&EtcdUrl<'_>| {
         url.scheme == "http" || certificate.as_ref().is_none_or(|pem| covers(pem, url.host))
     };
     match urls.iter().find(is_usable).or(urls.first()) {
-        Some(url @ Url { scheme: "http", host: "localhost", .. }) if etcd.manifest.is_none() => {
-            Some(Url { host: "127.0.0.1", ..*url }.to_string())
+        Some(url @ EtcdUrl { scheme: "http", host: "localhost", .. })
+            if etcd.manifest.is_none() =>
+        {
+            Some(EtcdUrl { host: "127.0.0.1", ..*url }.to_string())
         }
         Some(url) => Some(url.to_string()),
         None => {

@@ -9,8 +9,7 @@ use super::model::{ClientSettings, LocalEtcd, Supervisor};
 use super::search::search;
 use super::settings::{HostPath, SettingSource, Settings};
 use crate::error::Failure;
-use rekindle_os::directory::Owner;
-use rekindle_os::fs::{Durability, write_atomic_as};
+use rekindle_os::fs::{Durability, write_private_if_changed};
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -57,7 +56,7 @@ pub(super) fn export_from(host: &Host, directory: &Path, advice: &str) -> Result
         }
     };
     let json = serde_json::to_string(&exported).unwrap_or_default();
-    write_if_changed(&directory.join(EXPORT_FILE), &json)?;
+    write_file(&directory.join(EXPORT_FILE), &json)?;
     Ok(summary)
 }
 
@@ -76,7 +75,7 @@ fn copy_client(
     let paths = [cacert, cert, key];
     for (name, path) in TLS_FILES.iter().zip(paths) {
         if let Some(path) = path {
-            write_if_changed(&directory.join(name), &host.read(path)?)?;
+            write_file(&directory.join(name), &host.read(path)?)?;
         }
     }
     let flags = etcd.settings.values.iter().filter(|(_, setting)| setting.on_host.is_none());
@@ -89,12 +88,10 @@ fn copy_client(
     Ok((format!("using etcd at {}, from {}", endpoints.join(","), etcd.description()), exported))
 }
 
-fn write_if_changed(path: &Path, text: &str) -> Result<(), Failure> {
-    if std::fs::read(path).is_ok_and(|old| old == text.as_bytes()) {
-        return Ok(());
-    }
-    write_atomic_as(Owner::Creator, path, text.as_bytes(), 0o600, Durability::Cached)
-        .map_err(|error| Failure::io("writing", path, &error))
+fn write_file(path: &Path, text: &str) -> Result<(), Failure> {
+    write_private_if_changed(path, text.as_bytes(), Durability::Cached)
+        .map_err(|error| Failure::io("writing", path, &error))?;
+    Ok(())
 }
 
 /// Reads the export in `directory`. Fails with the exported error, if there is one.

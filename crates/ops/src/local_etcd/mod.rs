@@ -27,7 +27,6 @@ mod static_pod;
 #[cfg(test)]
 mod tests;
 mod unit;
-mod url;
 
 pub use choice::Purpose;
 pub(crate) use distribution::DISTRIBUTIONS;

@@ -234,12 +234,6 @@ impl LocalEtcd {
         })
     }
 
-    /// The `--etcd-servers` of the API server on this host, if it uses this etcd.
-    pub fn api_server_endpoints(&self) -> Vec<String> {
-        let servers = self.own_api_server().map(ApiServer::servers).unwrap_or_default();
-        servers.iter().map(ToString::to_string).collect()
-    }
-
     /// The prefixes of Kubernetes keys, such as `/registry`. Empty if they are unknown.
     pub fn key_prefixes(&self) -> Vec<String> {
         match &self.api_server {

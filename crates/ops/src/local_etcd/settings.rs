@@ -1,8 +1,8 @@
 //! etcd's settings, each with its source and with what is uncertain about it.
 
-use super::url::Url;
 use crate::error::Failure;
 use rekindle_config::etcd_flags::{Flags, flags_from_env};
+use rekindle_os::url::EtcdUrl;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -118,6 +118,12 @@ pub(super) fn is_unknown(value: &str) -> bool {
     value.contains("$(")
 }
 
+/// Parses a comma-separated list of URLs, without Unix sockets and hosts that are not known.
+pub(super) fn known_urls(list: &str) -> Vec<EtcdUrl<'_>> {
+    let urls = list.split(',').filter_map(|url| EtcdUrl::parse(url.trim().trim_end_matches('/')));
+    urls.filter(|url| !url.host.contains('$')).collect()
+}
+
 impl Setting {
     fn new(value: &str, source: &SettingSource, map: Option<PathMapper<'_>>) -> Self {
         let doubt = is_unknown(value)
@@ -151,8 +157,8 @@ impl Settings {
         Some(on_host.unwrap_or_else(|| PathBuf::from(&setting.value)))
     }
 
-    pub(super) fn urls(&self, name: &str) -> Vec<Url<'_>> {
-        Url::list(self.value(name).unwrap_or_default())
+    pub(super) fn urls(&self, name: &str) -> Vec<EtcdUrl<'_>> {
+        known_urls(self.value(name).unwrap_or_default())
     }
 
     pub(super) fn is_enabled(&self, name: &str) -> bool {
@@ -233,7 +239,7 @@ impl Settings {
             ("listen-client-urls", "advertise-client-urls", "http://localhost:2379"),
             ("listen-peer-urls", "initial-advertise-peer-urls", "http://localhost:2380"),
         ] {
-            if !self.urls(listen).iter().any(Url::is_wildcard) {
+            if !self.urls(listen).iter().any(EtcdUrl::is_wildcard) {
                 defaults.push((advertise, url));
             }
         }

@@ -100,10 +100,7 @@ impl KubeClient {
                 }
                 return self.write_outcome(response);
             }
-            self.calls.wait(async {
-                tokio::time::sleep(RETRY_INTERVAL).await;
-                Ok::<_, Failure>(())
-            })?;
+            self.calls.sleep(RETRY_INTERVAL)?;
         }
     }
 

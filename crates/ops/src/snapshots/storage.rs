@@ -10,7 +10,7 @@ use rekindle_bolt::ReadAt;
 use rekindle_datadir::FileSource;
 use rekindle_etcd::{Backend, Lineage};
 use rekindle_os::directory::{Directory, split};
-use rekindle_os::fs::{Durability, write_atomic};
+use rekindle_os::fs::{Durability, remove_if_exists, write_atomic};
 use rekindle_protocol::exit::Code;
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -125,10 +125,7 @@ impl Storage {
     /// retention policy or hold protects the object.
     pub(crate) fn remove(&self, name: &str) -> Result<bool, String> {
         match self {
-            Self::Files => match fs::remove_file(name) {
-                Err(error) if error.kind() != ErrorKind::NotFound => Err(error.to_string()),
-                _ => Ok(true),
-            },
+            Self::Files => remove_if_exists(name).map(|()| true).map_err(|error| error.to_string()),
             Self::Objects(store) => {
                 store.remove_unless_retained(name).map_err(|error| error.to_string())
             }

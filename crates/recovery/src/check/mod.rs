@@ -240,11 +240,7 @@ pub fn watch(
             )?;
         }
         before = Some(health);
-        let wait = async {
-            tokio::time::sleep(interval).await;
-            Ok::<_, Failure>(())
-        };
-        match calls.wait(wait) {
+        match calls.sleep(interval) {
             Err(failure) if failure.code == Code::Interrupted => return Ok(()),
             waited => waited?,
         }

@@ -3,6 +3,7 @@
 
 use super::observe::{EndpointProbe, ObservedMember};
 use rekindle_client::{MemberInfo, MemberList, Role};
+use rekindle_os::url::authority;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -126,12 +127,6 @@ fn is_host_local(url: &str) -> bool {
     let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     host == "localhost" || address.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
-}
-
-/// Host and port of a URL.
-fn authority(url: &str) -> &str {
-    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-    rest.trim_end_matches('/')
 }
 
 #[cfg(test)]

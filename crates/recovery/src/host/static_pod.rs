@@ -2,6 +2,7 @@
 
 use super::{HostError, START_STOP_TIMEOUT, StartSettings, io_error, patch};
 use rekindle_config::static_pod::{HELD_DIR, current_manifest_path, diff_lines, held_path};
+use rekindle_os::fs::remove_if_exists;
 use serde::Deserialize;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -140,12 +141,7 @@ pub(super) fn finish(manifest: &Path) -> Result<(), HostError> {
     back.iter().try_for_each(|path| release_manifest(path))?;
     wait_for(&back, true, START_STOP_TIMEOUT)?;
     let before = original_path(manifest);
-    match std::fs::remove_file(&before) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(io_error("removing", &before)(error))
-        }
-        _ => Ok(()),
-    }
+    remove_if_exists(&before).map_err(io_error("removing", &before))
 }
 
 pub(super) fn is_unfinished(manifest: &Path) -> bool {

@@ -7,6 +7,7 @@ use super::{HostError, START_STOP_TIMEOUT, StartSettings, command, edited_files,
 use rekindle_ops::local_etcd::properties::Properties;
 use rekindle_ops::local_etcd::read_unit;
 use rekindle_os::command::ShellCommand;
+use rekindle_os::fs::remove_if_exists;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -76,7 +77,7 @@ pub(super) fn start(unit: &str, settings: &StartSettings) -> Result<(), HostErro
         systemctl(&["daemon-reload"])?;
         apply(unit, &plan_join(unit, settings)?)?;
     }
-    remove_if_exists(&drop_in(unit, HOLD_DROP_IN))?;
+    remove(&drop_in(unit, HOLD_DROP_IN))?;
     systemctl(&["daemon-reload"])?;
     // The unit may have hit its start rate limit.
     let _ = systemctl(&["reset-failed", unit]);
@@ -207,8 +208,8 @@ pub(super) fn chown_to_etcd(unit: &str, directory: &Path) -> Result<(), HostErro
 /// Restores the unit and the edited files to their original state.
 pub(super) fn restore_settings(unit: &str) -> Result<(), HostError> {
     edited_files::restore(&drop_in(unit, JOIN_EDITS))?;
-    remove_if_exists(&drop_in(unit, JOIN_DROP_IN))?;
-    remove_if_exists(&drop_in(unit, JOIN_VARIABLES))?;
+    remove(&drop_in(unit, JOIN_DROP_IN))?;
+    remove(&drop_in(unit, JOIN_VARIABLES))?;
     restore_original(&drop_in(unit, SETTINGS_DROP_IN), &drop_in(unit, SAVED_DROP_IN))
 }
 
@@ -220,11 +221,11 @@ pub(super) fn finish(unit: &str) -> Result<(), HostError> {
     }
     restore_settings(unit)?;
     systemctl(&["daemon-reload"])?;
-    remove_if_exists(&drop_in(unit, SAVED_DROP_IN))
+    remove(&drop_in(unit, SAVED_DROP_IN))
 }
 
 pub(super) fn unblock_start(unit: &str) -> Result<(), HostError> {
-    remove_if_exists(&drop_in(unit, HOLD_DROP_IN))?;
+    remove(&drop_in(unit, HOLD_DROP_IN))?;
     finish(unit)
 }
 
@@ -248,18 +249,13 @@ fn restore_original(settings: &Path, before: &Path) -> Result<(), HostError> {
     match std::fs::read_to_string(before) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(io_error("reading", before)(error)),
-        Ok(text) if text.is_empty() => remove_if_exists(settings),
+        Ok(text) if text.is_empty() => remove(settings),
         Ok(text) => write(settings, &text),
     }
 }
 
-fn remove_if_exists(path: &Path) -> Result<(), HostError> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(io_error("removing", path)(error))
-        }
-        _ => Ok(()),
-    }
+fn remove(path: &Path) -> Result<(), HostError> {
+    remove_if_exists(path).map_err(io_error("removing", path))
 }
 
 fn drop_in(unit: &str, name: &str) -> PathBuf {
@@ -300,7 +296,7 @@ mod tests {
             save_original(&settings, &before).unwrap();
             restore_original(&settings, &before).unwrap();
             assert_eq!(std::fs::read_to_string(&settings).ok().as_deref(), was);
-            remove_if_exists(&before).unwrap();
+            remove(&before).unwrap();
             restore_original(&settings, &before).unwrap();
             assert_eq!(std::fs::read_to_string(&settings).ok().as_deref(), was);
         }

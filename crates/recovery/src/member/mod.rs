@@ -29,6 +29,7 @@ use rekindle_ops::local_etcd::process::etcd_processes;
 use rekindle_ops::local_etcd::{LocalEtcd, read_unit};
 use rekindle_ops::restore::real_path;
 use rekindle_os::command::ShellCommand;
+use rekindle_os::url::authority;
 use rekindle_protocol::exit::Code;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -198,8 +199,7 @@ impl LocalMember {
     /// Whether anything accepts connections at a peer URL.
     fn is_listening(&self) -> bool {
         let accepts = |url: &String| {
-            let address = url.split_once("://").map_or(&**url, |(_, rest)| rest);
-            let found = address.trim_end_matches('/').to_socket_addrs();
+            let found = authority(url).to_socket_addrs();
             found.is_ok_and(|mut found| {
                 found.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
             })

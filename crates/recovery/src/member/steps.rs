@@ -13,6 +13,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::restore::{RestoreOptions, restore};
 use rekindle_ops::source::Source;
+use rekindle_os::fs::remove_if_exists;
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -144,16 +145,11 @@ pub(crate) fn excluded_marker_path(paths: &Place) -> PathBuf {
 }
 
 pub(crate) fn clear_excluded_marker(paths: &Place) -> Result<(), Failure> {
-    remove_if_exists(&excluded_marker_path(paths))
+    remove(&excluded_marker_path(paths))
 }
 
-fn remove_if_exists(path: &Path) -> Result<(), Failure> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(Failure::io("removing", path, &error))
-        }
-        _ => Ok(()),
-    }
+fn remove(path: &Path) -> Result<(), Failure> {
+    remove_if_exists(path).map_err(|error| Failure::io("removing", path, &error))
 }
 
 /// Path of the file that records whether etcd was running before the recovery. It contains [`WAS_RUNNING`]
@@ -443,5 +439,5 @@ pub fn undo(
         ));
     }
     // Removed last, because this file marks that there is something to roll back.
-    remove_if_exists(&ran_note)
+    remove(&ran_note)
 }

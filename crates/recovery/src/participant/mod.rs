@@ -219,10 +219,7 @@ impl<'a> Participant<'a> {
     }
 
     fn sleep(&self, time: Duration) -> Result<(), Failure> {
-        self.calls.wait(async {
-            tokio::time::sleep(time).await;
-            Ok::<_, Failure>(())
-        })
+        self.calls.sleep(time)
     }
 
     /// Reads the shared recovery ledger and executes at most one step. Returns whether a step was

@@ -13,6 +13,7 @@ use rekindle_ops::access::cluster::connect;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::ConnectOptions;
+use rekindle_os::url::authority;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
@@ -83,8 +84,7 @@ pub fn declare_dead(
 
 fn ensure_unreachable(host: &UnattendedHost) -> Result<(), Failure> {
     for url in &host.peer_urls {
-        let address = url.split_once("://").map_or(&**url, |(_, rest)| rest);
-        let mut addresses = address.trim_end_matches('/').to_socket_addrs().map_err(|error| {
+        let mut addresses = authority(url).to_socket_addrs().map_err(|error| {
             Failure::refused(format!(
                 "cannot check whether {} is off: cannot resolve {url}: {error}",
                 host.name

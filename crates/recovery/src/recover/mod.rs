@@ -576,10 +576,7 @@ impl Recovery<'_> {
                      details",
                 ));
             }
-            self.calls.wait(async {
-                tokio::time::sleep(POLL_INTERVAL).await;
-                Ok::<_, Failure>(())
-            })?;
+            self.calls.sleep(POLL_INTERVAL)?;
         }
     }
 }

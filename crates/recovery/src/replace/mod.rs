@@ -400,10 +400,7 @@ impl Replacement<'_> {
     }
 
     fn sleep(&self) -> Result<(), Failure> {
-        self.calls.wait(async {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            Ok::<_, Failure>(())
-        })
+        self.calls.sleep(POLL_INTERVAL)
     }
 
     fn refusal_failure(&self, refusal: Refusal) -> Failure {

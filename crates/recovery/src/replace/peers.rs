@@ -13,6 +13,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::manifest::KUBEADM_PATH;
 use rekindle_ops::local_etcd::{self, Selector};
+use rekindle_os::url::EtcdUrl;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -136,9 +137,8 @@ impl Search<'_> {
 
 /// The URL with the scheme and port of `own`, and the host of `peer`.
 fn client_url_like(own: &str, peer: &str) -> Option<String> {
-    let (scheme, port) = (own.split_once("://")?.0, own.rsplit_once(':')?.1);
-    let (host, _) = peer.split_once("://")?.1.rsplit_once(':')?;
-    Some(format!("{scheme}://{host}:{port}"))
+    let host = EtcdUrl::parse(peer)?.host;
+    Some(EtcdUrl { host, ..EtcdUrl::parse(own)? }.to_string())
 }
 
 /// The peer URLs in etcd's `--initial-cluster`.

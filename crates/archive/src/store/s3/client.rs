@@ -23,6 +23,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
 };
 use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::fmt::{self, Write};
 use std::sync::{Arc, OnceLock};
 
@@ -284,14 +285,10 @@ fn request_url(bucket_url: &str, key: Option<&str>, query: &[(&str, &str)]) -> S
 }
 
 /// Encodes every byte except the unreserved characters, as Signature Version 4 requires.
-pub(in crate::store) fn percent_encode(text: &str) -> String {
-    text.bytes().fold(String::new(), |mut encoded, byte| {
-        let _ = match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            true => write!(encoded, "{}", char::from(byte)),
-            false => write!(encoded, "%{byte:02X}"),
-        };
-        encoded
-    })
+fn percent_encode(text: &str) -> String {
+    const RESERVED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 #[cfg(test)]

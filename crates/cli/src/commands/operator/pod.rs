@@ -16,8 +16,7 @@ use rekindle_ops::configured;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::{EXPORT_FILE, EXPORT_VAR};
-use rekindle_os::directory::Owner;
-use rekindle_os::fs::{Durability, write_atomic_as};
+use rekindle_os::fs::{Durability, write_private_if_changed};
 use rustix::process::{Signal, getpid, kill_process};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -133,9 +132,10 @@ pub(super) fn sync_mounted_files(
     fs::DirBuilder::new().recursive(true).mode(0o700).create(to)?;
     let mut is_new = false;
     for (name, value) in &files {
-        is_new |= write_if_changed(&to.join(name), value)?;
+        is_new |= write_private_if_changed(&to.join(name), value, Durability::Synced)?;
     }
-    is_new |= write_if_changed(&to.join(CONFIG_KEY), config.as_bytes())?;
+    is_new |=
+        write_private_if_changed(&to.join(CONFIG_KEY), config.as_bytes(), Durability::Synced)?;
     for entry in fs::read_dir(to)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -144,15 +144,6 @@ pub(super) fn sync_mounted_files(
         }
     }
     Ok(is_new)
-}
-
-/// Writes a file atomically unless it already has this content. Returns whether it changed.
-fn write_if_changed(path: &Path, value: &[u8]) -> io::Result<bool> {
-    if fs::read(path).is_ok_and(|old| old == value) {
-        return Ok(false);
-    }
-    write_atomic_as(Owner::Creator, path, value, 0o600, Durability::Synced)?;
-    Ok(true)
 }
 
 /// Copies this binary to the node, for recoveries in which nothing can be downloaded. It always

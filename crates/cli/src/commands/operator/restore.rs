@@ -266,10 +266,7 @@ impl Session<'_> {
     }
 
     fn pause(&self) -> Result<(), Failure> {
-        self.calls.wait(async {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            Ok::<_, Failure>(())
-        })
+        self.calls.sleep(POLL_INTERVAL)
     }
 
     /// Deletes a restore that has changed nothing.

@@ -110,10 +110,7 @@ where
             }
             Phase::Waiting | Phase::Running => {}
         }
-        calls.wait(async {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            Ok::<_, Failure>(())
-        })?;
+        calls.sleep(POLL_INTERVAL)?;
     }
 }
 
