@@ -11,7 +11,7 @@ use crate::format::{self, PageId, TxId, branch, bucket, leaf, page};
 use crate::meta::Meta;
 use std::io::{self, Read, Write};
 
-/// How pages are cut.
+/// The page size and the leaf size of the output file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
     page_size: usize,
@@ -19,9 +19,11 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Pages of `page_size` bytes (a power of two, 1 KiB to 16 MiB); leaves are filled up to
-    /// `leaf_bytes` (a multiple of the page size, at most 1 MiB or one page) and go on over
-    /// overflow pages. `None` where one is neither.
+    /// Returns `None` unless both sizes are valid.
+    ///
+    /// `page_size` must be a power of two from 1 KiB to 16 MiB. A leaf is filled up to
+    /// `leaf_bytes`, using overflow pages. `leaf_bytes` must be a multiple of the page size, and at
+    /// most 1 MiB or one page, whichever is larger.
     #[must_use]
     pub fn new(page_size: usize, leaf_bytes: usize) -> Option<Self> {
         let possible = format::PAGE_SIZE_MIN..=format::PAGE_SIZE_MAX;
@@ -33,7 +35,7 @@ impl Layout {
         sound.then_some(Self { page_size, leaf_bytes })
     }
 
-    /// Bytes a page.
+    /// The page size, in bytes.
     #[must_use]
     pub fn page_size(&self) -> usize {
         self.page_size
@@ -44,34 +46,34 @@ impl Layout {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BulkError {
-    /// The output failed.
+    /// Writing to the output failed.
     #[error(transparent)]
     Write(#[from] io::Error),
-    /// Buckets or keys were not handed over in ascending order, or twice.
+    /// A bucket name or a key is not greater than the previous one.
     #[error("{what} {} is out of order: bbolt requires unique names in ascending order", hex(.key))]
     Order {
         /// "bucket" or "key".
         what: &'static str,
-        /// The one that came too late.
+        /// The name or key that is out of order.
         key: Vec<u8>,
     },
-    /// A key or bucket name that bbolt would not take.
+    /// A key or bucket name is empty, or longer than bbolt allows.
     #[error("invalid key size: {size} bytes (bbolt allows 1 to {max})")]
     KeySize {
-        /// Its bytes.
+        /// The size of the key, in bytes.
         size: usize,
-        /// The most that are possible.
+        /// The maximum size, in bytes.
         max: usize,
     },
-    /// More buckets than one root page holds.
+    /// There are more buckets than one root page can hold.
     #[error("too many buckets: the maximum is 65,533")]
     TooManyBuckets,
-    /// A value that bbolt would not take.
+    /// A value is larger than bbolt allows.
     #[error("value too large: {size} bytes (bbolt allows at most {max})")]
     ValueSize {
-        /// Its bytes.
+        /// The size of the value, in bytes.
         size: usize,
-        /// The most that are possible.
+        /// The maximum size, in bytes.
         max: usize,
     },
 }
@@ -80,34 +82,34 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Writes one file.
+/// Writes a bbolt file, one bucket after another.
 #[derive(Debug)]
 pub struct BulkWriter<W> {
     pages: Pages<W>,
-    /// The root bucket, which is one leaf: names and bucket headers.
+    /// The only leaf of the root bucket. It maps bucket names to bucket headers.
     root: OpenPage,
 }
 
-/// A file that lacks only its metas.
+/// A file that is complete except for its two meta pages.
 #[derive(Debug)]
 pub struct Finished<W> {
     /// The output, with all pages written.
     pub out: W,
-    /// The first two pages, to be written at offset 0 once everything before is durable.
+    /// The two meta pages. The caller writes them at offset 0, after all other pages are durable.
     pub metas: Vec<u8>,
-    /// Bytes of the whole file, a multiple of the page size.
+    /// The size of the file in bytes, a multiple of the page size.
     pub size: u64,
 }
 
 impl<W: Write> BulkWriter<W> {
-    /// Begins a file at the start of `out` with two blank pages where the metas will go.
+    /// Starts a file at the beginning of `out`, with two zeroed pages in place of the meta pages.
     pub fn new(out: W, layout: Layout) -> Result<Self, BulkError> {
         let mut pages = Pages { out, layout, next: format::FIRST_DATA_PAGE, head: Vec::new() };
         pages.out.write_all(&vec![0; layout.page_size * 2])?;
         Ok(Self { pages, root: OpenPage::new(Kind::Leaf) })
     }
 
-    /// Begins the next bucket; names ascend.
+    /// Starts the next bucket. Buckets must be added in ascending order of their names.
     pub fn bucket(mut self, name: &[u8]) -> Result<BucketWriter<W>, BulkError> {
         check_key("bucket", name, &self.root.last_key)?;
         self.root.last_key = name.to_vec();
@@ -115,7 +117,7 @@ impl<W: Write> BulkWriter<W> {
         Ok(BucketWriter { writer: self, name: name.to_vec(), levels })
     }
 
-    /// Writes the root and makes the metas.
+    /// Writes the root bucket and the empty freelist, and returns the meta pages.
     pub fn finish(mut self) -> Result<Finished<W>, BulkError> {
         let root = self.pages.append(&mut self.root)?;
         let freelist = self.pages.append(&mut OpenPage::new(Kind::Freelist))?;
@@ -126,7 +128,7 @@ impl<W: Write> BulkWriter<W> {
             high_water: self.pages.next,
             txid: TxId(txid),
         };
-        // As after two commits: transaction T stands on page T mod 2.
+        // bbolt stores transaction T on meta page T mod 2. This is the state after two commits.
         let mut metas = meta(2).to_page(0);
         metas.extend(meta(1).to_page(1));
         let size = self.pages.next.0.saturating_mul(self.pages.layout.page_size as u64);
@@ -134,17 +136,17 @@ impl<W: Write> BulkWriter<W> {
     }
 }
 
-/// Writes one bucket.
+/// Writes the pairs of one bucket.
 #[derive(Debug)]
 pub struct BucketWriter<W> {
     writer: BulkWriter<W>,
     name: Vec<u8>,
-    /// The open page of each level, leaves first.
+    /// The page that is being filled at each tree level. Index 0 is the leaf level.
     levels: Vec<OpenPage>,
 }
 
 impl<W: Write> BucketWriter<W> {
-    /// Adds a pair; keys ascend.
+    /// Adds a key and its value. Keys must be added in ascending order.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), BulkError> {
         if value.len() > format::VALUE_SIZE_MAX {
             let (size, max) = (value.len(), format::VALUE_SIZE_MAX);
@@ -166,8 +168,8 @@ impl<W: Write> BucketWriter<W> {
         Ok(())
     }
 
-    /// Ends the bucket and hands the file back. A small one goes inline into the root, as bbolt does it (`bucket.go`,
-    /// `inlineable`).
+    /// Finishes the bucket and returns the writer of the file. A small bucket is stored inline in
+    /// the root bucket, as in bbolt (`bucket.go`, `inlineable`).
     pub fn finish(mut self) -> Result<BulkWriter<W>, BulkError> {
         let inline_max = self.writer.pages.layout.page_size / 4;
         let mut value = vec![0; bucket::SIZE];
@@ -191,13 +193,13 @@ impl<W: Write> BucketWriter<W> {
         Ok(self.writer)
     }
 
-    /// Writes all open pages; the topmost is the root.
+    /// Writes the open page of every level, and returns the root page of the tree.
     fn close_tree(&mut self) -> Result<PageId, BulkError> {
         let mut level = 0;
         loop {
             let is_top = level + 1 == self.levels.len();
             match self.levels.get_mut(level) {
-                // A branch with one child is no more than that child.
+                // A top branch with only one child is dropped, and the child becomes the root.
                 Some(top) if is_top => match top.only_child() {
                     Some(child) => return Ok(child),
                     None => return self.writer.pages.append(top),
@@ -209,7 +211,7 @@ impl<W: Write> BucketWriter<W> {
         }
     }
 
-    /// Writes the open page of a level and hands its id up to the next.
+    /// Writes the open page of `level`, and adds it as a child to the level above.
     fn close_page(&mut self, level: usize) -> Result<(), BulkError> {
         let Some(open) = self.levels.get_mut(level) else {
             return Ok(());
@@ -242,18 +244,18 @@ fn check_key(what: &'static str, key: &[u8], previous: &[u8]) -> Result<(), Bulk
     Ok(())
 }
 
-/// The output and the number of the next page.
+/// Appends pages to the output and numbers them.
 #[derive(Debug)]
 struct Pages<W> {
     out: W,
     layout: Layout,
     next: PageId,
-    /// Header and elements of the page that is being appended, kept for its capacity.
+    /// A reusable buffer for the header and the elements of the page that is being appended.
     head: Vec<u8>,
 }
 
 impl<W: Write> Pages<W> {
-    /// Appends an open page, which is empty afterwards.
+    /// Writes `open` to the output, empties it, and returns its page ID.
     fn append(&mut self, open: &mut OpenPage) -> Result<PageId, BulkError> {
         let page_size = self.layout.page_size;
         let used = open.used();
@@ -275,29 +277,29 @@ impl<W: Write> Pages<W> {
 enum Kind {
     Leaf,
     Branch,
-    /// Always empty.
+    /// The freelist of a new file, which is always empty.
     Freelist,
 }
 
-/// A page that is still being filled. Elements come before the data in the file, and their number
-/// is known only at the end, so the two are kept apart.
+/// A page that is being filled. In the file, the elements precede the keys and values, but their
+/// number is known only when the page is full. They are therefore collected separately.
 #[derive(Debug)]
 struct OpenPage {
     kind: Kind,
     slots: Vec<Slot>,
     data: Vec<u8>,
-    /// The greatest key so far, kept when the page is written.
+    /// The greatest key added so far. It is not reset when the page is written.
     last_key: Vec<u8>,
 }
 
-/// One element. bbolt's fields are 32 bits wide and so are these.
+/// One element of an open page. The sizes have 32 bits, as in bbolt.
 #[derive(Clone, Copy, Debug)]
 struct Slot {
-    /// Offset of the key in the data.
+    /// Offset of the key in [`OpenPage::data`].
     start: u32,
     key: u32,
     value: u32,
-    /// Of a leaf the flags, of a branch the child.
+    /// The flags of a leaf element, or the child page ID of a branch element.
     tag: u64,
 }
 
@@ -310,12 +312,12 @@ impl OpenPage {
         self.slots.len()
     }
 
-    /// Bytes of the page as it stands. Leaf and branch elements have the same size.
+    /// The current size of the page, in bytes. Leaf and branch elements have the same size.
     fn used(&self) -> usize {
         page::SIZE + self.slots.len() * leaf::SIZE + self.data.len()
     }
 
-    /// One more element with that much data keeps the page within `limit` bytes.
+    /// Whether one more element with `data` bytes of key and value fits within `limit` bytes.
     fn has_room(&self, data: usize, limit: usize) -> bool {
         let bytes = self.used().saturating_add(leaf::SIZE).saturating_add(data);
         bytes <= limit && self.slots.len() + 1 < format::ELEMENTS_MAX
@@ -342,7 +344,7 @@ impl OpenPage {
         self.data.get(..size).unwrap_or_default()
     }
 
-    /// The child of a branch that has one.
+    /// The child page, if this is a branch with exactly one child.
     fn only_child(&self) -> Option<PageId> {
         match (self.kind, self.slots.as_slice()) {
             (Kind::Branch, [slot]) => Some(PageId(slot.tag)),
@@ -350,14 +352,14 @@ impl OpenPage {
         }
     }
 
-    /// Appends page header and elements; the data follow them.
+    /// Appends the page header and the elements to `out`, without the keys and values.
     fn head(&self, id: PageId, overflow: usize, out: &mut Vec<u8>) {
         let flags = match self.kind {
             Kind::Leaf => page::FLAG_LEAF,
             Kind::Branch => page::FLAG_BRANCH,
             Kind::Freelist => page::FLAG_FREELIST,
         };
-        // Neither can be too wide: `has_room` keeps the count, `push` the bytes.
+        // Neither conversion can fail: `has_room` limits the count, and `push` limits the size.
         let count = u16::try_from(self.slots.len()).unwrap_or(u16::MAX);
         let overflow = u32::try_from(overflow).unwrap_or(u32::MAX);
         out.extend_from_slice(&id.0.to_le_bytes());
@@ -387,11 +389,11 @@ impl OpenPage {
     fn clear(&mut self) {
         self.slots.clear();
         self.data.clear();
-        // What one huge record has stretched does not stay so.
+        // Release the memory that a very large value needed.
         self.data.shrink_to(1 << 20);
     }
 }
 
-/// Bytes of an element, of a leaf as of a branch.
+/// The size of a leaf element and of a branch element, in bytes.
 const ELEMENT_SIZE: u32 = 16;
 const _: () = assert!(leaf::SIZE == ELEMENT_SIZE as usize && branch::SIZE == leaf::SIZE);

@@ -1,11 +1,11 @@
-//! The checker: all that is wrong with a file, not only the first thing.
+//! The consistency check of a bbolt file. It reports every problem, not only the first.
 //!
-//! It demands what bbolt's own checker demands (`tx_check.go`): each page referenced once, none in
-//! use that is free, none lost, pages of the right kind, keys in order and between their
-//! separators. Beyond that it checks both metas, the file's length, every element's bounds, empty
-//! keys and pages, inline buckets, the freelist's order, and that trees are no cycles.
+//! It includes the checks of bbolt's `tx_check.go`: every page is either referenced once or free,
+//! has the expected type, and has its keys in order and within the range that its parent gives it.
+//! It also checks both meta pages, the file length, the bounds of every element, empty keys and
+//! pages, inline buckets, the order of the freelist, and cycles in trees.
 //!
-//! What is handed to a [`Visit`] comes only out of pages that passed.
+//! A [`Visit`] receives keys and values only from pages that passed the check.
 
 use crate::db::{Bucket, Db};
 use crate::error::{Damage, Error, Reason};
@@ -16,49 +16,48 @@ use crate::scan::Scan;
 use crate::source::ReadAt;
 use std::convert::Infallible;
 
-/// Findings that are kept; those beyond are only counted.
+/// Maximum number of findings that a report lists. Further findings are only counted.
 const FINDINGS_MAX: usize = 1000;
-/// Entries of the freelist that are read at once.
+/// Number of freelist entries in each read.
 const FREELIST_CHUNK: usize = 8192;
 
-/// Is shown the content of the named buckets while they are checked, in the order of the file's
-/// keys, and may end the check at any point.
+/// A visitor that receives the top-level buckets and their pairs, in key order, during a check.
 pub trait Visit {
-    /// Why it ends the check; [`Infallible`] where it never does.
+    /// The error with which the visitor ends the check; [`Infallible`] if it never does.
     type Stop;
 
-    /// The pairs that follow are of this bucket.
+    /// Called at the start of each top-level bucket, before its pairs.
     ///
     /// # Errors
-    /// Ends the check.
+    /// An error ends the check.
     fn bucket(&mut self, name: &[u8]) -> Result<(), Self::Stop>;
 
-    /// The next pair of the bucket.
+    /// Called for each pair of the current bucket.
     ///
     /// # Errors
-    /// Ends the check.
+    /// An error ends the check.
     fn pair(&mut self, pair: Pair<'_>) -> Result<(), Self::Stop>;
 
-    /// Something is wrong; the check goes on behind it.
+    /// Called for each finding. The check then continues after the corrupt page.
     ///
     /// # Errors
-    /// Ends the check.
+    /// An error ends the check.
     fn damage(&mut self, _: Part, _: &Damage) -> Result<(), Self::Stop> {
         Ok(())
     }
 }
 
-/// What damage takes away.
+/// The part of a file that a finding affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Keys and values.
+    /// Keys or values are lost.
     Content,
     /// Only bbolt's bookkeeping is affected: the other meta page, the freelist or the file length.
     /// All keys and values were read, so a file rebuilt from them is valid.
     Bookkeeping,
 }
 
-/// Sees nothing.
+/// A visitor that ignores everything.
 impl Visit for () {
     type Stop = Infallible;
 
@@ -71,44 +70,44 @@ impl Visit for () {
     }
 }
 
-/// Why a check did not come to its end.
+/// Why a check ended early.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Halt<Stop> {
-    /// The medium failed: always [`Error::Read`].
+    /// The file could not be read. The error is always [`Error::Read`].
     Read(Error),
-    /// The [`Visit`] ended it.
+    /// The [`Visit`] returned this error.
     Stopped(Stop),
 }
 
-/// What a check found.
+/// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// What is wrong, in the order in which it was met; at most 1,000 are kept.
+    /// The first 1,000 findings, in the order in which they were found.
     pub findings: Vec<Damage>,
-    /// How many findings there were in all.
+    /// The total number of findings.
     pub findings_total: u64,
-    /// How many of them have cost keys or values.
+    /// The number of findings that lose keys or values.
     pub content_damage: u64,
-    /// What the pages are used for.
+    /// How many pages are in use.
     pub usage: Usage,
 }
 
 impl Report {
-    /// Nothing is wrong.
+    /// Whether the check found no problem.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.findings_total == 0
     }
 }
 
-/// Pages of a file by use.
+/// The total and the used pages of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// Bytes a page.
+    /// The page size, in bytes.
     pub page_size: u64,
-    /// Pages below the high-water mark.
+    /// Number of pages below the high-water mark.
     pub total: u64,
-    /// Metas, freelist and all that is reachable.
+    /// Number of pages in use: the meta pages, the freelist, and all pages that a tree reaches.
     pub in_use: u64,
 }
 
@@ -119,23 +118,23 @@ impl Usage {
         self.total.saturating_mul(self.page_size)
     }
 
-    /// Bytes in pages that are in use.
+    /// The size of the pages in use, in bytes.
     #[must_use]
     pub fn in_use_bytes(&self) -> u64 {
         self.in_use.saturating_mul(self.page_size)
     }
 
-    /// Bytes in pages that hold nothing: what a defragmentation would give back at the least.
+    /// The size of the free pages, in bytes. Defragmentation reclaims at least this much.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
         self.total.saturating_sub(self.in_use).saturating_mul(self.page_size)
     }
 }
 
-/// Checks a whole file and shows its content to `visit` on the way.
+/// Checks a whole file, and passes its buckets and pairs to `visit`.
 ///
 /// # Errors
-/// What is wrong with the file goes into the report and is no error.
+/// A read failed, or `visit` ended the check. Corruption is not an error: it goes into the report.
 pub fn check<S: ReadAt, V: Visit>(db: &Db<S>, visit: &mut V) -> Result<Report, Halt<V::Stop>> {
     let usage =
         Usage { page_size: db.page_size() as u64, total: db.meta().high_water.0, in_use: 0 };
@@ -163,7 +162,7 @@ struct Check<'a, S, V> {
     visit: &'a mut V,
     reached: PageSet,
     report: Report,
-    /// What findings are about now.
+    /// The part of the file that is being checked.
     part: Part,
 }
 
@@ -180,7 +179,7 @@ impl<S: ReadAt, V: Visit> Check<'_, S, V> {
         Ok(())
     }
 
-    /// Keeps damage as a finding and lets the medium's errors through.
+    /// Records corruption as a finding. A read error ends the check.
     fn keep(&mut self, error: Error) -> Checked<V> {
         match error {
             Error::Damaged(damage) => self.find(damage),
@@ -203,7 +202,8 @@ impl<S: ReadAt, V: Visit> Check<'_, S, V> {
         })
     }
 
-    /// `nesting` is 1 for a named bucket, whose pairs are shown, and more for those inside it.
+    /// Checks a bucket and the buckets nested in it. `nesting` is 1 for a top-level bucket, and
+    /// only the pairs of that level are passed to the visitor.
     fn bucket(&mut self, bucket: &Bucket, nesting: usize) -> Checked<V> {
         self.leaves(bucket, |check, leaf| {
             for pair in leaf.pairs() {
@@ -243,7 +243,7 @@ impl<S: ReadAt, V: Visit> Check<'_, S, V> {
         }
     }
 
-    /// A stored freelist and the pages in use must be all pages, and share none.
+    /// Checks that every page is either in use or on the stored freelist, and never both.
     fn freelist(&mut self) -> Checked<V> {
         let db = self.db;
         let Some(id) = db.meta().freelist else {
@@ -291,17 +291,17 @@ impl<S: ReadAt, V: Visit> Check<'_, S, V> {
     }
 }
 
-/// Bytes of one entry of the freelist.
+/// The size of a freelist entry, in bytes.
 const ENTRY: usize = 8;
 
 /// A freelist page whose header was checked.
 struct StoredFreelist {
     page: PageId,
-    /// The last page that it goes on over.
+    /// The freelist's last overflow page, or `page` if it has none.
     last: PageId,
     /// Byte offset of the first entry in the file.
     start: u64,
-    /// Entries.
+    /// Number of entries.
     count: u64,
 }
 
@@ -329,7 +329,7 @@ impl StoredFreelist {
         if last.0 >= high_water {
             return Err(place.damage(Reason::Overflow { overflow, high_water }).into());
         }
-        // A count too large for the header stands in the first entry (bbolt `page.go`,
+        // A count that does not fit into the header is stored as the first entry (bbolt `page.go`,
         // FreelistPageCount).
         let (skip, count) = match header.count {
             format::ELEMENTS_MAX => (ENTRY, u64_at(&head, page::SIZE).unwrap_or(0)),
@@ -354,7 +354,7 @@ impl StoredFreelist {
         self.start.saturating_add(index.saturating_mul(ENTRY as u64))
     }
 
-    /// Reads the entries from `first` on, a chunk of them at most.
+    /// Reads at most [`FREELIST_CHUNK`] entries, starting at index `first`.
     fn read<S: ReadAt>(&self, db: &Db<S>, first: u64, chunk: &mut Vec<u8>) -> Result<(), Error> {
         let left = usize::try_from(self.count.saturating_sub(first)).unwrap_or(usize::MAX);
         chunk.resize(left.min(FREELIST_CHUNK) * ENTRY, 0);

@@ -1,4 +1,4 @@
-//! A file that was found to be bbolt's: its page size, its newest meta, its buckets.
+//! An open bbolt file: its page size, its current meta page, and lookups in its buckets.
 
 use crate::error::{Damage, Error, Reason};
 use crate::format::{self, PageId, meta, page};
@@ -7,7 +7,7 @@ use crate::page::{Header, Leaf, Pair, Place, u64_at};
 use crate::scan::Scan;
 use crate::source::ReadAt;
 
-/// Bytes that hold a page header and a meta.
+/// The size of a page header and a meta structure together, in bytes.
 const META_END: usize = page::SIZE + meta::SIZE;
 
 /// An open bbolt file. Opening validates only the meta pages; every other page is validated when it
@@ -16,16 +16,18 @@ const META_END: usize = page::SIZE + meta::SIZE;
 pub struct Db<S> {
     source: S,
     meta: Meta,
-    /// Pages that are both below the high-water mark and in the file.
+    /// Number of pages that are below the high-water mark and present in the file.
     pages: u64,
     damage: Vec<Damage>,
 }
 
 impl<S: ReadAt> Db<S> {
-    /// Finds the page size and the newest valid meta, as bbolt's own opener does: the meta at the
-    /// start, else one at 1 KiB, 2 KiB … 16 MiB; of two valid ones that with the later
-    /// transaction (bbolt `db.go`, `getPageSize` and `meta`). Bytes behind the last page are
-    /// allowed: a live file has grown ahead, a snapshot file carries its digest.
+    /// Finds the page size and the newest valid meta page, as bbolt does (`db.go`, `getPageSize`
+    /// and `meta`).
+    ///
+    /// If the first meta page is invalid, the second one is searched for at 1 KiB, 2 KiB … 16 MiB.
+    /// If both are valid, the one with the later transaction is used. The file may have bytes after
+    /// its last page: bbolt preallocates space, and a snapshot ends with a SHA-256.
     pub fn open(source: S) -> Result<Self, Error> {
         let size = source.size();
         if size == 0 {
@@ -50,13 +52,13 @@ impl<S: ReadAt> Db<S> {
         Ok(Self { source, meta, pages: in_file.min(meta.high_water.0), damage })
     }
 
-    /// The meta in force.
+    /// The newest valid meta page.
     #[must_use]
     pub fn meta(&self) -> &Meta {
         &self.meta
     }
 
-    /// Bytes a page.
+    /// The page size, in bytes.
     #[must_use]
     pub fn page_size(&self) -> usize {
         self.meta.page_size
@@ -68,20 +70,20 @@ impl<S: ReadAt> Db<S> {
         self.meta.high_water.0.saturating_mul(self.meta.page_size as u64)
     }
 
-    /// What was wrong but did not keep the file from being opened: one meta of the two, or a file
-    /// shorter than the metas say. An intact file has none of it.
+    /// Corruption that did not prevent opening the file: one invalid meta page, or a file that is
+    /// shorter than its high-water mark. Empty for an intact file.
     #[must_use]
     pub fn damage(&self) -> &[Damage] {
         &self.damage
     }
 
-    /// The medium.
+    /// The source that the file is read from.
     #[must_use]
     pub fn source(&self) -> &S {
         &self.source
     }
 
-    /// Pages that can be read.
+    /// Number of pages that are below the high-water mark and present in the file.
     pub(crate) fn pages(&self) -> u64 {
         self.pages
     }
@@ -90,16 +92,16 @@ impl<S: ReadAt> Db<S> {
         Place { page, offset: page.0.saturating_mul(self.meta.page_size as u64) }
     }
 
-    /// The root bucket: its pairs are the named buckets.
+    /// The root bucket, whose pairs are the top-level buckets.
     #[must_use]
     pub fn root(&self) -> Bucket {
         Bucket { root: Root::Page(self.meta.root), sequence: 0 }
     }
 
-    /// The bucket of that name below `parent`.
+    /// Looks up the bucket `name` in `parent`.
     ///
     /// # Errors
-    /// [`Error::Read`], or [`Error::Damaged`] on the way to it.
+    /// [`Error::Read`], or [`Error::Damaged`] if a page on the search path is corrupt.
     pub fn bucket(&self, parent: &Bucket, name: &[u8]) -> Result<Option<Bucket>, Error> {
         let mut scan = Scan::starting_at(self, parent, name);
         let Some(leaf) = scan.next_leaf()? else {
@@ -109,10 +111,10 @@ impl<S: ReadAt> Db<S> {
         Ok(found.filter(|pair| pair.key == name).and_then(|pair| Bucket::of(&pair, &leaf)))
     }
 
-    /// The value of one key of a bucket.
+    /// Looks up the value of `key` in `bucket`.
     ///
     /// # Errors
-    /// [`Error::Read`], or [`Error::Damaged`] on the way to it.
+    /// [`Error::Read`], or [`Error::Damaged`] if a page on the search path is corrupt.
     pub fn get(&self, bucket: &Bucket, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let mut scan = Scan::starting_at(self, bucket, key);
         let Some(leaf) = scan.next_leaf()? else {
@@ -125,7 +127,7 @@ impl<S: ReadAt> Db<S> {
     /// The greatest key of a bucket.
     ///
     /// # Errors
-    /// [`Error::Read`], or [`Error::Damaged`] on the way to it.
+    /// [`Error::Read`], or [`Error::Damaged`] if a page on the search path is corrupt.
     pub fn last_key(&self, bucket: &Bucket) -> Result<Option<Vec<u8>>, Error> {
         let mut scan = Scan::at_the_end(self, bucket);
         let Some(leaf) = scan.next_leaf()? else {
@@ -135,7 +137,7 @@ impl<S: ReadAt> Db<S> {
     }
 }
 
-/// A bucket: where its tree begins.
+/// A reference to a bucket: the root of its tree, and its sequence number.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     pub(crate) root: Root,
@@ -145,12 +147,12 @@ pub struct Bucket {
 #[derive(Clone, Debug)]
 pub(crate) enum Root {
     Page(PageId),
-    /// The only page of the bucket, and the page of the file in which it lies.
+    /// The only page of an inline bucket, and the location of the leaf that contains it.
     Inline(Vec<u8>, Place),
 }
 
 impl Bucket {
-    /// The bucket that a pair of `leaf` holds; `None` where the pair is a plain value.
+    /// The bucket that `pair` of `leaf` refers to; `None` if the pair is a plain value.
     #[must_use]
     pub fn of(pair: &Pair<'_>, leaf: &Leaf<'_>) -> Option<Self> {
         if !pair.is_bucket {
@@ -172,7 +174,8 @@ impl Bucket {
     }
 }
 
-/// Reads the meta at `offset`, which is page `slot`. The outer error is the medium's.
+/// Reads meta page `slot` (0 or 1) at `offset`. The outer error is a failed read, and the inner
+/// error is an invalid page.
 pub(crate) fn read_meta<S: ReadAt>(
     source: &S,
     slot: u64,
@@ -195,7 +198,7 @@ pub(crate) fn read_meta<S: ReadAt>(
     Ok(meta.map_err(damage))
 }
 
-/// Looks for the second meta at each page size there can be.
+/// Finds the page size by searching for the second meta page at each possible page size.
 fn second_meta_page_size<S: ReadAt>(source: &S) -> Result<Option<usize>, Error> {
     let mut page_size = format::PAGE_SIZE_MIN;
     while page_size <= format::PAGE_SIZE_MAX {
@@ -209,7 +212,7 @@ fn second_meta_page_size<S: ReadAt>(source: &S) -> Result<Option<usize>, Error> 
     Ok(None)
 }
 
-/// The meta in force, and what is wrong with the other one.
+/// Selects the newest valid meta page, and reports the other one if it is invalid.
 fn newest(
     first: Result<Meta, Damage>,
     second: Result<Meta, Damage>,
@@ -227,7 +230,7 @@ fn newest(
     }
 }
 
-/// A guess at what a file is that has no meta.
+/// Guesses the type of a file that has no meta page, for the error message.
 fn looks_like<S: ReadAt>(source: &S) -> Option<&'static str> {
     let mut head = [0; 512];
     let len = usize::try_from(source.size()).unwrap_or(usize::MAX).min(head.len());

@@ -1,4 +1,4 @@
-//! What can be wrong with a file, said with page and byte offset.
+//! Errors of a bbolt file. Corruption is reported with its page and byte offset.
 
 use crate::format::PageId;
 use std::io;
@@ -7,30 +7,30 @@ use std::io;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The medium failed; the file itself may be sound.
+    /// A read failed. The file itself may be intact.
     #[error("reading {len} bytes at offset {offset} failed: {}", os_text(*.kind, *.os))]
     Read {
         /// Byte offset in the file.
         offset: u64,
-        /// Bytes that were asked for.
+        /// Number of bytes requested.
         len: usize,
-        /// What sort of failure.
+        /// The kind of the I/O error.
         kind: io::ErrorKind,
-        /// The operating system's number for it, where there is one.
+        /// The operating system's error code, if there is one.
         os: Option<i32>,
     },
-    /// Neither of the two metas is there: not a bbolt file, or one whose head is lost.
+    /// Neither meta page is valid: this is not a bbolt file, or its beginning is destroyed.
     #[error("not a bbolt database: {}{first}; no valid second meta page was found at any page size", looks_like_text(.looks_like))]
     NotBolt {
-        /// What is wrong with the first meta.
+        /// Why the first meta page is invalid.
         first: Damage,
-        /// What the first bytes suggest that the file is instead.
+        /// The file type that the first bytes suggest, such as gzip.
         looks_like: Option<&'static str>,
     },
-    /// The file has no bytes at all.
+    /// The file is empty.
     #[error("the file is empty")]
     Empty,
-    /// A page that is needed is damaged.
+    /// A required page is corrupt.
     #[error(transparent)]
     Damaged(#[from] Damage),
 }
@@ -49,13 +49,13 @@ impl Error {
     }
 }
 
-/// One thing that is wrong with one page.
+/// One problem in one page.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("page {page} at offset {offset}: {reason}")]
 pub struct Damage {
-    /// The page.
+    /// The corrupt page.
     pub page: PageId,
-    /// Byte offset in the file: of the page, or of the field in it that is wrong.
+    /// Byte offset in the file of the page, or of the invalid field in it.
     pub offset: u64,
     /// What is wrong.
     pub reason: Reason,
@@ -68,115 +68,115 @@ pub enum Reason {
     /// The file ends inside the page.
     #[error("unexpected end of file: the file has {have} bytes, but the page requires {want}")]
     FileEnds {
-        /// Bytes in the file.
+        /// The size of the file, in bytes.
         have: u64,
-        /// Bytes that the page would need.
+        /// The file size that the page requires, in bytes.
         want: u64,
     },
-    /// The meta's magic number is another one.
+    /// The meta page has the wrong magic number.
     #[error("invalid magic number in the meta page: found {got:#010x}, expected 0xed0cdaed")]
     MetaMagic {
-        /// What stands there.
+        /// The stored magic number.
         got: u32,
     },
-    /// A version of bbolt's format that there has never been.
+    /// The meta page has an unknown format version.
     #[error("unsupported bbolt version in the meta page: found {got}, expected 2")]
     MetaVersion {
-        /// What stands there.
+        /// The stored version.
         got: u32,
     },
-    /// The meta's checksum does not fit its bytes.
+    /// The checksum of the meta page does not match its content.
     #[error("checksum mismatch in the meta page: stored {got:#018x}, computed {want:#018x}")]
     MetaChecksum {
-        /// What stands there.
+        /// The stored checksum.
         got: u64,
-        /// What the bytes give.
+        /// The computed checksum.
         want: u64,
     },
-    /// The meta's page size is none, or is not where the meta was found.
+    /// The page size in a meta page is invalid, or differs from that in the other meta page.
     #[error("invalid page size in the meta page: {got}")]
     MetaPageSize {
-        /// What stands there.
+        /// The stored page size.
         got: u32,
     },
-    /// The page header carries another page's number.
+    /// The page header has the ID of another page.
     #[error("corrupt database page: the page header has the wrong page ID ({got})")]
     PageId {
-        /// What stands there.
+        /// The stored page ID.
         got: u64,
     },
-    /// The page is of another kind than its place asks for.
+    /// The page has another type than expected.
     #[error("unexpected page type: found flags {got:#06x}, expected {want}")]
     PageKind {
-        /// What stands there.
+        /// The stored page flags.
         got: u16,
-        /// The kind in words.
+        /// A description of the expected type.
         want: &'static str,
     },
-    /// A page number outside the file's pages.
+    /// A reference points outside the file's data pages.
     #[error(
         "corrupt database page: a reference to page {got} is outside the valid range \
          2..{high_water}"
     )]
     PageOutside {
-        /// The number.
+        /// The referenced page ID.
         got: u64,
         /// The first page id that was never used.
         high_water: u64,
     },
-    /// The page claims more overflow pages than the file has, or than any etcd writes.
+    /// The overflow pages extend past the last page, or exceed [`crate::format::PAGE_BYTES_MAX`].
     #[error(
         "invalid overflow count: {overflow} overflow pages do not fit into a database of \
          {high_water} pages"
     )]
     Overflow {
-        /// What the header says.
+        /// The overflow count in the page header.
         overflow: u32,
         /// The first page id that was never used.
         high_water: u64,
     },
-    /// More elements than the page has room for.
+    /// The page header counts more elements than fit into the page.
     #[error("invalid element count: {count} elements do not fit into {room} bytes")]
     Elements {
-        /// What the header says.
+        /// The stored element count.
         count: usize,
-        /// Bytes behind the header.
+        /// Bytes available after the header.
         room: usize,
     },
-    /// An element's key or value lies outside the page or over another's.
+    /// An element's key or value is outside the page, or overlaps another element's.
     #[error(
         "corrupt database page: element {index} ({size} bytes at position {position}) is \
              outside the page or overlaps another element"
     )]
     ElementBounds {
-        /// Its place in the page.
+        /// The index of the element in the page.
         index: usize,
         /// Offset of the key in the page.
         position: usize,
-        /// Bytes of key and value.
+        /// The size of the key and the value together, in bytes.
         size: u64,
     },
     /// An element's flags are neither "value" nor "bucket".
     #[error("corrupt database page: element {index} has invalid flags {got:#x}")]
     ElementFlags {
-        /// Its place in the page.
+        /// The index of the element in the page.
         index: usize,
-        /// What stands there.
+        /// The stored flags.
         got: u32,
     },
-    /// A key without bytes.
+    /// An element has an empty key.
     #[error("corrupt database page: element {index} has an empty key")]
     EmptyKey {
-        /// Its place in the page.
+        /// The index of the element in the page.
         index: usize,
     },
-    /// Keys do not ascend.
+    /// A key is not greater than the previous key.
     #[error(
         "corrupt database page (keys out of order): the key of element {index} is not greater \
          than the previous key"
     )]
     KeyOrder {
-        /// Its place in the page.
+        /// The index of the element in the page.
         index: usize,
     },
     /// The first key is below the separator in the parent page.
@@ -200,22 +200,22 @@ pub enum Reason {
          be empty"
     )]
     EmptyLeaf,
-    /// A tree deeper than any file can need: a cycle.
+    /// A tree is deeper than any valid file needs, which suggests a cycle.
     #[error(
         "corrupt database: the B+tree is more than {max} levels deep, so its pages probably form \
          a cycle"
     )]
     TooDeep {
-        /// The limit.
+        /// The maximum depth.
         max: usize,
     },
     /// Buckets are nested more deeply than the supported limit.
     #[error("buckets are nested more than {max} levels deep")]
     NestedTooDeep {
-        /// The limit.
+        /// The maximum nesting.
         max: usize,
     },
-    /// A second reference to the page.
+    /// The page is referenced more than once.
     #[error("corrupt database: the page is referenced twice")]
     ReachedTwice,
     /// The page is both in use and on the freelist.
@@ -226,15 +226,15 @@ pub enum Reason {
         "corrupt database: the page is unreachable (neither in use nor on the list of free pages)"
     )]
     Lost,
-    /// The freelist names a page twice or out of order.
+    /// The freelist has a duplicate entry, or its entries are out of order.
     #[error(
         "corrupt list of free pages: entry {index} (page {got}) is not greater than the \
              previous entry"
     )]
     FreelistOrder {
-        /// Its place in the list.
+        /// The index of the entry in the freelist.
         index: u64,
-        /// The page named.
+        /// The page ID in that entry.
         got: u64,
     },
     /// A bucket's value is too short for its header.
@@ -243,12 +243,12 @@ pub enum Reason {
          than a bucket header"
     )]
     BucketHeader {
-        /// Its place in the page.
+        /// The index of the element in the page.
         index: usize,
-        /// Bytes of the value.
+        /// The size of the value, in bytes.
         size: usize,
     },
-    /// An inline bucket is damaged.
+    /// An inline bucket is corrupt.
     #[error("corrupt inline bucket: {0}")]
     Inline(Box<Reason>),
     /// The root bucket holds a plain value.
@@ -257,7 +257,7 @@ pub enum Reason {
          only buckets"
     )]
     PlainValueInRoot {
-        /// Its place in the page.
+        /// The index of the element in the page.
         index: usize,
     },
 }

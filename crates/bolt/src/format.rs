@@ -11,7 +11,7 @@
 //!    8  2  flags
 //!   10  2  count
 //!   12  4  overflow
-//! meta, behind the page header (64 bytes)
+//! meta, after the page header (64 bytes)
 //!    0  4  magic
 //!    4  4  version
 //!    8  4  page size
@@ -51,26 +51,26 @@ impl fmt::Display for PageId {
     }
 }
 
-/// The number of a bbolt write transaction; each commit has the next one.
+/// The ID of a bbolt write transaction. Each commit increases it by one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TxId(pub u64);
 
-/// One row of a byte table: offset, size, name.
+/// One row of a layout table: the offset, size and name of a field.
 pub type Row = (usize, usize, &'static str);
 
-/// The header at the start of every page.
+/// Byte offsets of the fields of the header that starts every page.
 pub mod page {
-    /// The page's own number; 0 in an inline page.
+    /// Offset of the page ID. The ID is 0 in an inline page.
     pub const ID: usize = 0;
-    /// Exactly one of the `FLAG_*` bits.
+    /// Offset of the flags. Exactly one of the `FLAG_*` bits is set.
     pub const FLAGS: usize = ID + 8;
-    /// Elements in the page.
+    /// Offset of the number of elements.
     pub const COUNT: usize = FLAGS + 2;
-    /// Further physical pages that belong to this one.
+    /// Offset of the number of overflow pages that follow the page.
     pub const OVERFLOW: usize = COUNT + 2;
-    /// Bytes of the header.
+    /// The size of the header, in bytes.
     pub const SIZE: usize = OVERFLOW + 4;
-    /// The table in the module's head.
+    /// The layout, as shown in the documentation of [`crate::format`].
     pub const TABLE: [super::Row; 4] = [
         (ID, FLAGS - ID, "id"),
         (FLAGS, COUNT - FLAGS, "flags"),
@@ -79,41 +79,42 @@ pub mod page {
     ];
     const _: () = assert!(SIZE == 16);
 
-    /// Inner page of a tree.
+    /// Marks a branch page: an inner node of a tree.
     pub const FLAG_BRANCH: u16 = 0x01;
-    /// Page of keys and values.
+    /// Marks a leaf page, which holds keys and values.
     pub const FLAG_LEAF: u16 = 0x02;
-    /// One of the two metas.
+    /// Marks one of the two meta pages.
     pub const FLAG_META: u16 = 0x04;
-    /// List of free pages.
+    /// Marks the page that lists the free pages.
     pub const FLAG_FREELIST: u16 = 0x10;
 }
 
-/// The meta structure on pages 0 and 1, counted from behind the page header.
+/// Byte offsets of the fields of a meta page, counted from the end of the page header.
 pub mod meta {
-    /// Always [`MAGIC_VALUE`].
+    /// Offset of the magic number, [`MAGIC_VALUE`].
     pub const MAGIC: usize = 0;
-    /// Always [`VERSION_VALUE`].
+    /// Offset of the format version, [`VERSION_VALUE`].
     pub const VERSION: usize = MAGIC + 4;
-    /// Bytes a page.
+    /// Offset of the page size in bytes.
     pub const PAGE_SIZE: usize = VERSION + 4;
-    /// Unused, 0.
+    /// Offset of the flags, which are unused and 0.
     pub const FLAGS: usize = PAGE_SIZE + 4;
-    /// Root page of the root bucket.
+    /// Offset of the root bucket's root page ID.
     pub const ROOT: usize = FLAGS + 4;
-    /// Sequence of the root bucket.
+    /// Offset of the root bucket's sequence number.
     pub const SEQUENCE: usize = ROOT + 8;
-    /// Page of the freelist or [`NO_FREELIST`].
+    /// Offset of the freelist's page ID, which may be [`NO_FREELIST`].
     pub const FREELIST: usize = SEQUENCE + 8;
-    /// First page id never used: the logical size of the file in pages.
+    /// Offset of the high-water mark: the first page ID that was never used, and so the logical
+    /// size of the file in pages.
     pub const HIGH_WATER: usize = FREELIST + 8;
-    /// The transaction that wrote this meta.
+    /// Offset of the ID of the transaction that wrote the meta page.
     pub const TXID: usize = HIGH_WATER + 8;
-    /// FNV-1a 64 over all that comes before it.
+    /// Offset of the checksum: the 64-bit FNV-1a of the preceding fields.
     pub const CHECKSUM: usize = TXID + 8;
-    /// Bytes of the structure.
+    /// The size of the meta structure, in bytes.
     pub const SIZE: usize = CHECKSUM + 8;
-    /// The table in the module's head.
+    /// The layout, as shown in the documentation of [`crate::format`].
     pub const TABLE: [super::Row; 10] = [
         (MAGIC, VERSION - MAGIC, "magic"),
         (VERSION, PAGE_SIZE - VERSION, "version"),
@@ -128,25 +129,26 @@ pub mod meta {
     ];
     const _: () = assert!(SIZE == 64);
 
-    /// First four bytes of a meta.
+    /// The magic number of a bbolt file.
     pub const MAGIC_VALUE: u32 = 0xED0C_DAED;
-    /// The only version that there has been.
+    /// The only format version that bbolt has written.
     pub const VERSION_VALUE: u32 = 2;
-    /// Freelist page of a file whose freelist is not stored (etcd on Linux): the opener recomputes it.
+    /// The freelist page ID of a file that stores no freelist, as with etcd on Linux. bbolt then
+    /// rebuilds the freelist when it opens the file.
     pub const NO_FREELIST: u64 = u64::MAX;
 }
 
-/// One element of a branch page.
+/// Byte offsets of the fields of a branch element.
 pub mod branch {
-    /// Offset of the key from the start of this element.
+    /// Offset of the key's position, which is counted from the start of the element.
     pub const POSITION: usize = 0;
-    /// Bytes of the key.
+    /// Offset of the key's size in bytes.
     pub const KEY_SIZE: usize = POSITION + 4;
-    /// The page below.
+    /// Offset of the child's page ID.
     pub const CHILD: usize = KEY_SIZE + 4;
-    /// Bytes of an element.
+    /// The size of a branch element, in bytes.
     pub const SIZE: usize = CHILD + 8;
-    /// The table in the module's head.
+    /// The layout, as shown in the documentation of [`crate::format`].
     pub const TABLE: [super::Row; 3] = [
         (POSITION, KEY_SIZE - POSITION, "position"),
         (KEY_SIZE, CHILD - KEY_SIZE, "key size"),
@@ -155,19 +157,19 @@ pub mod branch {
     const _: () = assert!(SIZE == 16);
 }
 
-/// One element of a leaf page; the value follows its key.
+/// Byte offsets of the fields of a leaf element. The value is stored directly after its key.
 pub mod leaf {
-    /// [`FLAG_BUCKET`] or 0.
+    /// Offset of the flags, which are [`FLAG_BUCKET`] or 0.
     pub const FLAGS: usize = 0;
-    /// Offset of the key from the start of this element.
+    /// Offset of the key's position, which is counted from the start of the element.
     pub const POSITION: usize = FLAGS + 4;
-    /// Bytes of the key.
+    /// Offset of the key's size in bytes.
     pub const KEY_SIZE: usize = POSITION + 4;
-    /// Bytes of the value.
+    /// Offset of the value's size in bytes.
     pub const VALUE_SIZE: usize = KEY_SIZE + 4;
-    /// Bytes of an element.
+    /// The size of a leaf element, in bytes.
     pub const SIZE: usize = VALUE_SIZE + 4;
-    /// The table in the module's head.
+    /// The layout, as shown in the documentation of [`crate::format`].
     pub const TABLE: [super::Row; 4] = [
         (FLAGS, POSITION - FLAGS, "flags"),
         (POSITION, KEY_SIZE - POSITION, "position"),
@@ -176,27 +178,27 @@ pub mod leaf {
     ];
     const _: () = assert!(SIZE == 16);
 
-    /// The value is a bucket.
+    /// Marks an element whose value is a bucket.
     pub const FLAG_BUCKET: u32 = 0x01;
 }
 
-/// The start of a bucket's value.
+/// Byte offsets of the fields of a bucket header, which starts the value of a bucket.
 pub mod bucket {
-    /// Root page of the bucket's tree; 0 = inline.
+    /// Offset of the bucket's root page ID. The ID is 0 for an inline bucket.
     pub const ROOT: usize = 0;
-    /// The bucket's sequence number; etcd leaves it 0.
+    /// Offset of the bucket's sequence number, which etcd leaves at 0.
     pub const SEQUENCE: usize = ROOT + 8;
-    /// Bytes of the header.
+    /// The size of the bucket header, in bytes.
     pub const SIZE: usize = SEQUENCE + 8;
-    /// The table in the module's head.
+    /// The layout, as shown in the documentation of [`crate::format`].
     pub const TABLE: [super::Row; 2] =
         [(ROOT, SEQUENCE - ROOT, "root page"), (SEQUENCE, SIZE - SEQUENCE, "sequence")];
     const _: () = assert!(SIZE == 16);
 }
 
-/// Smallest page size that an opener looks for (bbolt `db.go`, getPageSizeFromSecondMeta).
+/// The smallest page size that bbolt detects (`db.go`, getPageSizeFromSecondMeta).
 pub const PAGE_SIZE_MIN: usize = 1024;
-/// Largest page size that an opener looks for.
+/// The largest page size that bbolt detects.
 pub const PAGE_SIZE_MAX: usize = 1024 << 14;
 /// A page holds fewer elements than this (bbolt `node.go`, write).
 pub const ELEMENTS_MAX: usize = 0xFFFF;
@@ -204,7 +206,7 @@ pub const ELEMENTS_MAX: usize = 0xFFFF;
 pub const KEY_SIZE_MAX: usize = 32768;
 /// Longest value that bbolt accepts (bbolt `bucket.go`, MaxValueSize).
 pub const VALUE_SIZE_MAX: usize = (1 << 31) - 2;
-/// Data pages start behind the two metas.
+/// The first page after the two meta pages.
 pub const FIRST_DATA_PAGE: PageId = PageId(2);
 
 /// Maximum supported tree depth. A deeper tree would need more than 2^32 pages, even with only two
@@ -212,11 +214,11 @@ pub const FIRST_DATA_PAGE: PageId = PageId(2);
 pub const DEPTH_MAX: usize = 32;
 /// Maximum supported nesting of buckets. etcd uses one level below the root.
 pub const NESTING_MAX: usize = 8;
-/// Most bytes of one page with its overflow that are read at once. etcd's largest request is
-/// 1.5 MiB unless an operator raises it, and a leaf is cut after two records.
+/// Maximum size of a page with its overflow pages, in bytes. etcd limits a request to 1.5 MiB by
+/// default, and bbolt splits a leaf after two large records.
 pub const PAGE_BYTES_MAX: u64 = 512 << 20;
 
-/// FNV-1a, 64 bits: the checksum of a meta.
+/// The 64-bit FNV-1a hash, which is the checksum of a meta page.
 #[must_use]
 pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
@@ -232,7 +234,7 @@ mod tests {
     fn tables_in_the_head_are_the_constants() {
         let tables: [(&str, usize, &[Row]); 5] = [
             ("page header", page::SIZE, &page::TABLE),
-            ("meta, behind the page header", meta::SIZE, &meta::TABLE),
+            ("meta, after the page header", meta::SIZE, &meta::TABLE),
             ("branch element", branch::SIZE, &branch::TABLE),
             ("leaf element", leaf::SIZE, &leaf::TABLE),
             ("bucket header", bucket::SIZE, &bucket::TABLE),

@@ -1,14 +1,15 @@
-//! bbolt files: read, check and write in bulk. Knows nothing of etcd.
+//! Reads, checks and bulk-writes bbolt files. This crate knows nothing about etcd.
 //!
-//! - [`Db`] opens a file through [`ReadAt`] and finds its page size and newest meta.
-//! - [`Scan`] walks one bucket in key order. Each page is verified before anything in it is used,
-//!   and a scan that met a damaged page goes on behind it when asked again.
-//! - [`check()`] is the same walk over all buckets with every finding kept.
+//! - [`Db`] opens a file through [`ReadAt`], and finds its page size and newest meta page.
+//! - [`Scan`] walks one bucket in key order. It validates each page before using it. After an
+//!   error, the next call continues after the corrupt page.
+//! - [`check()`] walks all buckets and reports every problem.
 //! - [`salvage`] finds the valid pages of a file whose tree or meta pages are corrupt.
-//! - [`BulkWriter`] writes a whole file from front to back out of sorted pairs.
+//! - [`BulkWriter`] writes a new file sequentially from sorted pairs.
 //!
-//! What may never happen here: a panic on any bytes, an allocation whose size only the bytes
-//! decide, a page read twice through two references, a file changed in place. There is no mutation.
+//! Whatever a file contains, this crate does not panic, does not allocate memory based only on a
+//! size in the file, and does not follow two references to the same page. It never modifies an
+//! existing file.
 #![cfg_attr(
     not(test),
     deny(

@@ -1,26 +1,27 @@
-//! The two metas: raw bytes, and what they say once their checksum fits.
+//! Parses, validates and encodes meta pages.
 
 use crate::error::Reason;
 use crate::format::{self, PageId, TxId, meta, page};
 use crate::page::{Header, u32_at, u64_at};
 
-/// A checked meta: the root of one committed transaction.
+/// A validated meta page, which describes one committed transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Meta {
-    /// Bytes a page, a power of two.
+    /// The page size in bytes, a power of two.
     pub page_size: usize,
     /// Root page of the root bucket.
     pub root: PageId,
-    /// Where the freelist is stored; `None`: not stored, all that is not reachable is free.
+    /// The page of the freelist. `None` if no freelist is stored: every unreachable page is then
+    /// free.
     pub freelist: Option<PageId>,
     /// First page id never used: the logical size of the file in pages.
     pub high_water: PageId,
-    /// The transaction that wrote it.
+    /// The transaction that wrote this meta page.
     pub txid: TxId,
 }
 
 impl Meta {
-    /// Reads the meta in a page's first bytes (header and structure).
+    /// Parses and validates a meta page. `bytes` starts with the page header.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Reason> {
         let body: &[u8; meta::SIZE] =
             bytes.get(page::SIZE..).and_then(<[u8]>::first_chunk).ok_or(Reason::FileEnds {
@@ -42,7 +43,8 @@ impl Meta {
         if got != want {
             return Err(Reason::MetaChecksum { got, want });
         }
-        // The header is not under the checksum; bbolt's opener ignores it.
+        // The checksum does not cover the page header, and bbolt ignores the header when it opens a
+        // file.
         let flags = Header::parse(bytes).map_or(0, |header| header.flags);
         if flags != page::FLAG_META {
             return Err(Reason::PageKind { got: flags, want: "meta (0x0004)" });
@@ -63,7 +65,7 @@ impl Meta {
         })
     }
 
-    /// The page that carries this meta, `page_size` bytes, for slot 0 or 1 of the file.
+    /// Encodes the meta page for `slot` (0 or 1), padded to `page_size` bytes.
     pub(crate) fn to_page(self, slot: u64) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.page_size);
         bytes.extend_from_slice(&slot.to_le_bytes());

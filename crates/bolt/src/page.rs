@@ -1,14 +1,14 @@
-//! One page, from raw bytes to a structure that may be followed.
+//! Parses and validates branch and leaf pages.
 //!
-//! [`Branch`] and [`Leaf`] exist only after every element of the page was found inside the page,
-//! in key order and between the separators of its parent; their methods cannot fail.
+//! A [`Branch`] or [`Leaf`] is constructed only if every element is inside the page, in key order,
+//! and between the separators in the parent page. Their methods therefore cannot fail.
 
 use crate::error::{Damage, Reason};
 use crate::format::{self, PageId, branch, leaf, page};
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-/// Where a page came from, for messages.
+/// The location of a page in the file, for error messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
     pub page: PageId,
@@ -27,12 +27,12 @@ impl Place {
     }
 }
 
-/// The separators of the parent page between which all keys of a page must lie.
+/// The key range that the parent page's separators allow for a page.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Bounds<'a> {
-    /// Keys are not below this one.
+    /// The inclusive lower bound.
     pub lower: Option<&'a [u8]>,
-    /// Keys are below this one.
+    /// The exclusive upper bound.
     pub upper: Option<&'a [u8]>,
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     bytes.get(at..)?.first_chunk().map(|chunk| u64::from_le_bytes(*chunk))
 }
 
-/// The 16 bytes at the start of a page, unchecked.
+/// The 16-byte page header, not yet validated.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Header {
     pub id: u64,
@@ -68,7 +68,7 @@ impl Header {
     }
 }
 
-/// An element's key and value as places in the page.
+/// The location of an element's key and value in its page.
 #[derive(Clone, Copy)]
 struct Element {
     /// Offset of the key in the page; the value follows it.
@@ -109,14 +109,14 @@ impl Element {
         bytes.get(self.key..)?.get(self.key_size..)?.get(..self.value_size)
     }
 
-    /// First byte behind the element's data.
+    /// The offset of the first byte after the element's key and value.
     fn end(self) -> Option<usize> {
         self.key.checked_add(self.key_size)?.checked_add(self.value_size)
     }
 }
 
-/// What branch and leaf pages have in common: each element inside the page and behind the one
-/// before, keys ascending and between the bounds.
+/// The checks that branch and leaf pages share. Each element's data must be inside the page and
+/// after the previous element's data. Keys must ascend and be within `bounds`.
 fn check_elements(
     bytes: &[u8],
     place: Place,
@@ -162,7 +162,7 @@ fn check_elements(
     }
 }
 
-/// A checked branch page, with its bytes. Clones share them: a hostile file can have branches of
+/// A validated branch page. Clones share the bytes, because a crafted file can have branch pages of
 /// hundreds of megabytes.
 #[derive(Clone, Debug)]
 pub struct Branch {
@@ -171,7 +171,7 @@ pub struct Branch {
 }
 
 impl Branch {
-    /// Checks a page whose header says that it is a branch.
+    /// Validates a page that has the branch flag.
     pub(crate) fn parse(bytes: &[u8], place: Place, bounds: Bounds<'_>) -> Result<Self, Damage> {
         let count = Header::parse(bytes).map_or(0, |header| header.count);
         if count == 0 {
@@ -191,18 +191,18 @@ impl Branch {
         (0..self.count).filter_map(|index| self.key(index).zip(self.child(index)))
     }
 
-    /// The separator before child `index`: no key below it is in that child.
+    /// The separator of child `index`: the lower bound of that child's keys.
     pub(crate) fn key(&self, index: usize) -> Option<&[u8]> {
         (index < self.count).then(|| Element::branch(&self.bytes, index)?.key(&self.bytes))?
     }
 
-    /// The page id in element `index`, as it stands there.
+    /// The page ID of child `index`. The ID is not validated.
     pub(crate) fn child(&self, index: usize) -> Option<PageId> {
         let at = page::SIZE + index * branch::SIZE + branch::CHILD;
         (index < self.count).then(|| u64_at(&self.bytes, at).map(PageId))?
     }
 
-    /// The child in which `key` would lie.
+    /// The index of the child whose key range includes `key`.
     pub(crate) fn position(&self, key: &[u8]) -> usize {
         let (mut low, mut high) = (0, self.count);
         while low < high {
@@ -216,7 +216,7 @@ impl Branch {
     }
 }
 
-/// A checked leaf page.
+/// A validated leaf page.
 #[derive(Clone, Copy, Debug)]
 pub struct Leaf<'a> {
     bytes: &'a [u8],
@@ -224,19 +224,19 @@ pub struct Leaf<'a> {
     place: Place,
 }
 
-/// One key of a leaf with what it holds.
+/// A key and its value in a leaf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pair<'a> {
     /// The key, never empty.
     pub key: &'a [u8],
-    /// The value; of a bucket its header and, where it is inline, its page.
+    /// The value. For a bucket, this is the bucket header, followed by its page if it is inline.
     pub value: &'a [u8],
-    /// The value is a bucket.
+    /// Whether the value is a bucket.
     pub is_bucket: bool,
 }
 
 impl<'a> Leaf<'a> {
-    /// Checks a page whose header says that it is a leaf.
+    /// Validates a page that has the leaf flag.
     pub(crate) fn parse(bytes: &'a [u8], place: Place, bounds: Bounds<'_>) -> Result<Self, Damage> {
         let count = Header::parse(bytes).map_or(0, |header| header.count);
         check_elements(bytes, place, count, leaf::SIZE, bounds, |i| Element::leaf(bytes, i))?;
@@ -258,7 +258,7 @@ impl<'a> Leaf<'a> {
         Ok(leaf)
     }
 
-    /// A leaf that was checked before.
+    /// Wraps a page that [`Self::parse`] has already validated.
     pub(crate) fn trusted(bytes: &'a [u8], count: usize, place: Place) -> Self {
         Self { bytes, count, place }
     }
@@ -269,7 +269,7 @@ impl<'a> Leaf<'a> {
         self.count
     }
 
-    /// No pairs: only the root page of an empty bucket.
+    /// Whether the leaf has no pairs. Only the root page of an empty bucket may be empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.count == 0
@@ -311,7 +311,7 @@ impl<'a> Leaf<'a> {
         (0..self.count).filter_map(move |index| leaf.get(index))
     }
 
-    /// Place of the first pair whose key is not below `key`.
+    /// The index of the first pair whose key is at least `key`.
     pub(crate) fn position(&self, key: &[u8]) -> usize {
         let (mut low, mut high) = (0, self.count);
         while low < high {

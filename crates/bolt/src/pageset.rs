@@ -1,8 +1,8 @@
-//! A set of page ids: one bit a page.
+//! A bitmap of page IDs.
 
 use crate::format::PageId;
 
-/// Which of a file's pages were met. As large as the file has pages, never larger.
+/// A set of page IDs, with one bit for each page of the file. It never grows.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PageSet {
     words: Vec<u64>,
@@ -16,7 +16,7 @@ impl PageSet {
         Self { words: vec![0; words], count: 0 }
     }
 
-    /// Adds a page; false where it was there, or lies outside the set.
+    /// Adds a page. Returns `false` if the page was already in the set, or is out of range.
     pub(crate) fn insert(&mut self, page: PageId) -> bool {
         let bit = 1 << (page.0 % 64);
         let word = usize::try_from(page.0 / 64).ok().and_then(|at| self.words.get_mut(at));
@@ -35,7 +35,7 @@ impl PageSet {
         word.is_some_and(|word| word & (1 << (page.0 % 64)) != 0)
     }
 
-    /// Pages in the set.
+    /// Number of pages in the set.
     pub(crate) fn count(&self) -> u64 {
         self.count
     }

@@ -10,25 +10,28 @@ use crate::page::{Bounds, Branch, Header};
 use crate::source::{Piece, ReadAt};
 use std::collections::VecDeque;
 
-/// Bytes that are read at once for several pages, about; small enough to stay in a core's cache.
+/// Approximate size of one batch of pages, in bytes. It is small enough for a CPU core's cache.
 pub(crate) const BATCH: usize = 128 << 10;
-/// Bytes between two wanted pages that are cheaper to read than to skip.
+/// The largest gap between two needed pages that is cheaper to read than to skip, in bytes.
 const GAP: u64 = 32 << 10;
 /// Number of batches that are announced to the source before they are read.
 const TOLD: usize = 3;
 
-/// Neighbouring children of a branch that are read at once.
+/// Consecutive children of a branch that are read together.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    /// Where they lie: the first piece begins with the first of them.
+    /// The parts of the file to read. The first piece starts at the first child.
     pub pieces: Vec<Piece>,
-    /// The first child behind them.
+    /// The index of the first child after the batch.
     next: usize,
 }
 
 impl Batch {
-    /// The children from `index` on. How far one reaches shows only in its header: up to the next
-    /// where that is close behind, else it is taken for `usual` bytes.
+    /// Forms a batch of the children from `index` on.
+    ///
+    /// A child's size is known only from its header, so it is estimated. If the next child follows
+    /// within [`GAP`] bytes, everything up to that child is read. Otherwise `estimate` bytes are
+    /// read.
     fn of<S: ReadAt>(db: &Db<S>, branch: &Branch, index: usize, usual: usize) -> Self {
         let page_size = db.page_size();
         let in_file = db.pages().saturating_mul(page_size as u64);
@@ -56,19 +59,19 @@ impl Batch {
     }
 }
 
-/// The forecast of one walk.
+/// The read-ahead state of one scan.
 #[derive(Debug, Default)]
 pub(crate) struct Ahead {
-    /// The way down to the next batch: branches, and the child that comes next in each. None at the
-    /// end; not known before the first leaf, and where the walk went another way.
+    /// The path from the root to the next batch: each branch, and the index of its next child.
+    /// Empty at the end of the tree. `None` before the first leaf, and after a wrong forecast.
     branches: Option<Vec<(Branch, usize)>>,
-    /// How many branches are above a leaf; none until the first leaf was met.
+    /// Number of branch levels above the leaves; `None` before the first leaf.
     depth: Option<usize>,
-    /// Batches that were told and are not read yet.
+    /// The batches that were announced to the source and have not been read yet.
     told: VecDeque<Batch>,
-    /// The child behind those that were read last, of the branch above them.
+    /// The index, in the parent branch, of the first child after the batch that was read last.
     behind: Option<usize>,
-    /// Bytes of the leaf that was met last.
+    /// The size of the most recent leaf, in bytes.
     usual: usize,
 }
 
@@ -78,8 +81,8 @@ impl Ahead {
         self.depth == Some(depth)
     }
 
-    /// Where the leaves lie that are read at once with child `index` of `branch`, at `offset`: the
-    /// batch that was told, or another, with which a new forecast begins.
+    /// The pieces to read for child `index` of `branch`, which is at `offset`. This is the next
+    /// announced batch if it starts there. Otherwise it is a new batch, and the forecast restarts.
     pub(crate) fn batch<S: ReadAt>(
         &mut self,
         db: &Db<S>,
@@ -102,8 +105,8 @@ impl Ahead {
         self.usual = bytes;
     }
 
-    /// Announces to the source the batches that follow the last read. `way` is the path from the
-    /// root to the current leaf, with the index of each branch's next child.
+    /// Announces to the source the batches that follow the last read. `path` leads from the root to
+    /// the current leaf, with the index of each branch's next child.
     pub(crate) fn look<'b, S: ReadAt>(
         &mut self,
         db: &Db<S>,
@@ -149,7 +152,8 @@ impl Ahead {
     }
 }
 
-/// A branch page, where it is one; those that overflow are left to the walk.
+/// Reads a branch page. Returns `None` for any other page, and for a branch with overflow pages,
+/// which the scan reads itself.
 fn read_branch<S: ReadAt>(db: &Db<S>, id: PageId) -> Option<Branch> {
     let place = db.place(id);
     let mut bytes = vec![0; db.page_size()];

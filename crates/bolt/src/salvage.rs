@@ -18,7 +18,7 @@ const WINDOW_BYTES: usize = 1 << 20;
 const PAGE_BYTES_MAX: usize = 64 << 20;
 /// Minimum number of zeros that make an overflow page blank. A value may well end with a few.
 pub const BLANK_BYTES: usize = 16;
-/// Number of places at which each possible page size is tested.
+/// Number of positions at which each possible page size is tested.
 const SIZE_SAMPLES: u64 = 4096;
 /// Maximum page size that is detected without a meta page. Linux has none that is larger.
 const DETECTED_SIZE_MAX: usize = 64 << 10;
@@ -26,11 +26,11 @@ const DETECTED_SIZE_MAX: usize = 64 << 10;
 /// A valid page of a tree.
 #[derive(Clone, Debug)]
 pub enum Page<'a> {
-    /// An inner page.
+    /// A branch page.
     Branch(Branch),
     /// A page of keys and values.
     Leaf {
-        /// The pairs.
+        /// The validated leaf.
         leaf: Leaf<'a>,
         /// Whether the leaf has overflow pages, which have no header that could be checked.
         has_overflow: bool,
@@ -39,12 +39,12 @@ pub enum Page<'a> {
     },
 }
 
-/// Where the content of a bucket is.
+/// Where the content of a bucket is stored.
 #[derive(Clone, Copy, Debug)]
 pub enum BucketRoot<'a> {
-    /// In the tree below this page.
+    /// The bucket's tree has its root at this page.
     Page(PageId),
-    /// In the parent's leaf.
+    /// The bucket is stored inline in its parent's leaf.
     Inline(Leaf<'a>),
 }
 

@@ -16,7 +16,7 @@ use crate::read_ahead::{Ahead, BATCH};
 use crate::source::{Piece, ReadAt};
 use std::ops::RangeInclusive;
 
-/// A walk over one bucket.
+/// A scan of one bucket.
 #[derive(Debug)]
 pub struct Scan<'a, S> {
     db: &'a Db<S>,
@@ -29,7 +29,8 @@ pub struct Scan<'a, S> {
     reached: PageSet,
 }
 
-/// Where a descent goes: the first one as asked for, each later one to the first leaf.
+/// Which leaf a descent looks for. Only the first descent of a scan can have another target than
+/// `First`.
 #[derive(Clone, Copy, Debug)]
 enum Aim<'a> {
     First,
@@ -37,7 +38,7 @@ enum Aim<'a> {
     Last,
 }
 
-/// A branch page on the way down, and the child that comes next.
+/// A branch on the path from the root to the current leaf, and the index of its next child.
 #[derive(Debug)]
 struct Frame {
     branch: Branch,
@@ -45,7 +46,7 @@ struct Frame {
     next: usize,
 }
 
-/// A leaf that was found in the window, by place.
+/// The location of a validated leaf whose bytes are in the read window or in an inline bucket.
 struct Found {
     place: Place,
     bytes: usize,
@@ -53,7 +54,7 @@ struct Found {
 }
 
 impl<'a, S: ReadAt> Scan<'a, S> {
-    /// All leaves of a bucket.
+    /// Starts a scan of all leaves of `bucket`.
     #[must_use]
     pub fn new(db: &'a Db<S>, bucket: &'a Bucket) -> Self {
         Self::with(db, bucket, Aim::First, PageSet::for_pages(db.pages()))
@@ -66,13 +67,13 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         Self::with(db, bucket, Aim::Key(key), PageSet::for_pages(db.pages()))
     }
 
-    /// The last leaf.
+    /// Starts a scan at the last leaf of `bucket`.
     #[must_use]
     pub(crate) fn at_the_end(db: &'a Db<S>, bucket: &'a Bucket) -> Self {
         Self::with(db, bucket, Aim::Last, PageSet::for_pages(db.pages()))
     }
 
-    /// All leaves of a bucket, for a caller that keeps count of the pages itself.
+    /// Starts a scan whose caller tracks the visited pages, through [`Self::next_leaf_reaching`].
     pub(crate) fn uncounted(db: &'a Db<S>, bucket: &'a Bucket) -> Self {
         Self::with(db, bucket, Aim::First, PageSet::default())
     }
@@ -85,8 +86,8 @@ impl<'a, S: ReadAt> Scan<'a, S> {
     /// The next leaf; `None` at the end. An empty bucket may yield one empty leaf.
     ///
     /// # Errors
-    /// [`Error::Damaged`] names the first thing wrong with a page; the next call goes on behind it.
-    /// [`Error::Read`] is the medium's.
+    /// [`Error::Damaged`] describes the first problem in a page; the next call continues after that
+    /// page. [`Error::Read`] if a read fails.
     pub fn next_leaf(&mut self) -> Result<Option<Leaf<'_>>, Error> {
         let mut reached = std::mem::take(&mut self.reached);
         let found = self.find(&mut reached);
@@ -94,7 +95,7 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         Ok(found?.and_then(|found| self.leaf(&found)))
     }
 
-    /// The same with the caller's own count of the pages that were reached.
+    /// Like [`Self::next_leaf`], but records the visited pages in the caller's set.
     pub(crate) fn next_leaf_reaching(
         &mut self,
         reached: &mut PageSet,
@@ -111,7 +112,7 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         Some(Leaf::trusted(bytes, found.count, found.place))
     }
 
-    /// Goes down and along until a leaf is met.
+    /// Walks the tree to the next leaf.
     fn find(&mut self, reached: &mut PageSet) -> Result<Option<Found>, Error> {
         let began = std::mem::replace(&mut self.began, true);
         let found = match &self.bucket.root {
@@ -143,8 +144,8 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         Ok(None)
     }
 
-    /// Reads a page: a leaf is handed up, a branch goes onto the stack. `index` is the page's place
-    /// in the branch on top of the stack; the root has none.
+    /// Reads a page, and returns it if it is a leaf. A branch is pushed onto the stack. `index` is
+    /// the page's index in the branch on top of the stack, or `None` for the root.
     fn enter(
         &mut self,
         id: PageId,
@@ -180,8 +181,9 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         Ok(None)
     }
 
-    /// Brings a page with its overflow into the window, and checks its header. A page that was
-    /// reached before, sound or not, is not read again: a branch can name one a million times.
+    /// Reads a page and its overflow into the window, and validates its header. A page that was
+    /// visited before is never read again, valid or not, because a corrupt branch can refer to one
+    /// page a million times.
     fn load(
         &mut self,
         id: PageId,
@@ -215,8 +217,9 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         Ok(header)
     }
 
-    /// Reads a page: a branch alone, a leaf with its neighbours. Where one of these cannot be read,
-    /// that must not cost this leaf, nor be told of it.
+    /// Reads a page into the window: a branch alone, a leaf together with the following leaves. If
+    /// the batch cannot be read, the page is read alone, so that an unreadable neighbour is not
+    /// reported as an error of this page.
     fn fill(&mut self, place: Place, index: Option<usize>) -> Result<(), Error> {
         let source = self.db.source();
         if let Some((frame, index)) = self.stack.last().zip(index)
@@ -261,7 +264,7 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         Ok(())
     }
 
-    /// No page may be reached a second time.
+    /// Marks `pages` as visited. Fails if one of them was visited before.
     fn count(&self, pages: RangeInclusive<PageId>, reached: &mut PageSet) -> Result<(), Damage> {
         for page in (pages.start().0..=pages.end().0).map(PageId) {
             if !reached.insert(page) {
@@ -271,18 +274,18 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         Ok(())
     }
 
-    /// Bytes of a page with its overflow.
+    /// The size of a page with its overflow pages, in bytes.
     fn page_bytes(&self, header: Header) -> usize {
         (header.overflow as usize).saturating_add(1).saturating_mul(self.db.page_size())
     }
 }
 
-/// The page on which a page with its overflow ends.
+/// The last overflow page of page `id`, or `id` if it has none.
 fn last_page(id: PageId, header: Header) -> PageId {
     PageId(id.0.saturating_add(u64::from(header.overflow)))
 }
 
-/// The only page of an inline bucket (bbolt `bucket.go`, `openBucket`).
+/// Validates the only page of an inline bucket (bbolt `bucket.go`, `openBucket`).
 fn inline_leaf(bytes: &[u8], place: Place) -> Result<Found, Error> {
     let inline = |reason| place.damage(Reason::Inline(Box::new(reason)));
     let header = Header::parse(bytes).ok_or_else(|| {
@@ -300,20 +303,20 @@ fn inline_leaf(bytes: &[u8], place: Place) -> Result<Found, Error> {
     Ok(Found { place, bytes: bytes.len(), count: leaf.len() })
 }
 
-/// Pieces of the file in memory, used in their order.
+/// The pieces of the file that are in memory. They are consumed in order.
 #[derive(Debug, Default)]
 struct Window {
     pieces: Vec<Piece>,
-    /// Their bytes, one behind the other.
+    /// The content of `pieces`, concatenated.
     bytes: Vec<u8>,
-    /// The piece that was used last, and where its bytes begin.
+    /// The index of the current piece, and its offset in `bytes`.
     current: (usize, usize),
-    /// A page that reaches beyond its piece.
+    /// A page that was read separately, because its overflow extends past its piece.
     apart: Option<(Piece, Vec<u8>)>,
 }
 
 impl Window {
-    /// Goes on to the piece that has these bytes, if any has them.
+    /// Advances to the piece that contains the given range. Returns `false` if there is none.
     fn seek(&mut self, offset: u64, len: usize) -> bool {
         let (mut index, mut start) = self.current;
         while let Some(piece) = self.pieces.get(index) {
@@ -326,7 +329,7 @@ impl Window {
         false
     }
 
-    /// Bytes of the page that [`Self::seek`] has found or [`Self::fill_apart`] has read.
+    /// The bytes of a range that [`Self::seek`] has found or [`Self::fill_oversized`] has read.
     fn get(&self, offset: u64, len: usize) -> Option<&[u8]> {
         if let Some((piece, bytes)) = &self.apart
             && let Some(from) = within(*piece, offset, len)
@@ -339,7 +342,7 @@ impl Window {
     }
 
     fn fill<S: ReadAt>(&mut self, source: &S, pieces: &[Piece]) -> Result<(), Error> {
-        // Nothing that one huge page has stretched stays so.
+        // Release the memory that a very large page needed.
         if self.bytes.capacity() > 4 * BATCH {
             self.bytes = Vec::new();
         }
@@ -358,7 +361,7 @@ impl Window {
     }
 }
 
-/// Where in a piece these bytes begin that it has.
+/// The offset of the range in `piece`, if the piece contains all of it.
 fn within(piece: Piece, offset: u64, len: usize) -> Option<usize> {
     let from = usize::try_from(offset.checked_sub(piece.offset)?).ok()?;
     (from.checked_add(len)? <= piece.len).then_some(from)

@@ -1,33 +1,32 @@
-//! The door through which a file's bytes come in.
+//! [`ReadAt`], the interface through which this crate reads a file.
 
 use std::io;
 
 /// Positioned reads of a file that does not change while it is read.
 ///
-/// Not a memory map on purpose: a file cut short under a map kills the process.
+/// Files are not memory-mapped, because truncating a mapped file kills the process.
 pub trait ReadAt {
-    /// Bytes in the file.
+    /// The size of the file, in bytes.
     fn size(&self) -> u64;
 
-    /// Fills `buf` from `offset`; fails with [`io::ErrorKind::UnexpectedEof`] where the file ends
-    /// before.
+    /// Fills `buf` with the bytes at `offset`.
     ///
     /// # Errors
-    /// Whatever the medium reports.
+    /// [`io::ErrorKind::UnexpectedEof`] if the file ends first, or any other I/O error.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// Fills `buf` with these pieces, one behind the other; its old content is lost, and it may
-    /// come back as another buffer.
+    /// Replaces the content of `buf` with these pieces, concatenated. An implementation may swap
+    /// `buf` for another allocation.
     fn read_pieces(&self, buf: &mut Vec<u8>, pieces: &[Piece]) -> io::Result<()> {
         read_one_by_one(self, buf, pieces)
     }
 
-    /// These pieces will very likely be read next, or next but a few, with [`Self::read_pieces`]: a
-    /// medium may begin.
+    /// Hints that [`Self::read_pieces`] will probably be called with these pieces soon. The source
+    /// may start to prefetch them.
     fn will_read(&self, _pieces: &[Piece]) {}
 }
 
-/// What [`ReadAt::read_pieces`] does where nothing better is known.
+/// The default implementation of [`ReadAt::read_pieces`]: one read for each piece.
 pub fn read_one_by_one<S: ReadAt + ?Sized>(
     source: &S,
     buf: &mut Vec<u8>,
@@ -35,7 +34,7 @@ pub fn read_one_by_one<S: ReadAt + ?Sized>(
 ) -> io::Result<()> {
     let len = Piece::sum(pieces);
     match buf.capacity() < len {
-        // The allocator has zeros at hand; an unoptimised program writes them one by one.
+        // A zeroed allocation is fast, whereas `resize` writes each byte in a debug build.
         true => *buf = vec![0; len],
         false => buf.resize(len, 0),
     }
@@ -48,23 +47,23 @@ pub fn read_one_by_one<S: ReadAt + ?Sized>(
     Ok(())
 }
 
-/// A part of a file.
+/// A byte range of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Piece {
     /// Byte offset in the file.
     pub offset: u64,
-    /// Bytes.
+    /// The length, in bytes.
     pub len: usize,
 }
 
 impl Piece {
-    /// Bytes of all these.
+    /// The total length of `pieces`, in bytes.
     #[must_use]
     pub fn sum(pieces: &[Self]) -> usize {
         pieces.iter().map(|piece| piece.len).sum()
     }
 
-    /// The first byte behind it.
+    /// The offset of the first byte after the piece.
     pub(crate) fn end(&self) -> u64 {
         self.offset.saturating_add(self.len as u64)
     }

@@ -1,4 +1,4 @@
-//! etcd's backend: a bbolt file whose buckets are etcd's, and what its small buckets say.
+//! etcd's backend database, and the content of its metadata buckets, such as `meta` and `cluster`.
 
 use crate::digest::Sha256Digest;
 use crate::error::{Error, PairFault, RecordDamage, text_of};
@@ -13,27 +13,27 @@ use rekindle_bolt::{Bucket, Db, ReadAt, Scan};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-/// Most bytes of keys and values that are read of a bucket that should be small.
+/// Maximum total size of the keys and values in a metadata bucket, in bytes.
 const SMALL_BUCKET_MAX: usize = 16 << 20;
 
-/// An opened backend. Read only.
+/// An etcd database that is open for reading.
 #[derive(Debug)]
 pub struct Backend<S> {
     db: Db<S>,
 }
 
-/// How far the compaction of old records has come.
+/// The compaction state of a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Compaction {
-    /// The compaction asked for last; its records may still be there.
+    /// The revision of the last requested compaction. The records that it removes may still exist.
     pub scheduled: Option<Revision>,
-    /// The compaction that was carried out last.
+    /// The revision of the last completed compaction.
     pub finished: Option<Revision>,
 }
 
 impl Compaction {
-    /// The compact revision that a server started on this database has: it resumes what was
-    /// scheduled. `None` where nothing was ever compacted (servers say -1).
+    /// The compact revision that etcd would report for this database. etcd resumes a scheduled
+    /// compaction at start-up. `None` if there was never a compaction, which etcd reports as -1.
     #[must_use]
     pub fn revision(self) -> Option<Revision> {
         self.scheduled.max(self.finished)
@@ -43,15 +43,15 @@ impl Compaction {
 /// An alarm that a member has raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Alarm {
-    /// The member.
+    /// The member that raised the alarm.
     pub member: MemberId,
-    /// What for.
+    /// The type of the alarm.
     pub kind: AlarmKind,
 }
 
 impl Alarm {
-    /// Reads a key of the `alarm` bucket, which is all that there is of an alarm (etcd
-    /// `schema/alarm.go`).
+    /// Parses a key of the `alarm` bucket. The key holds the whole alarm, and the value is empty
+    /// (etcd `schema/alarm.go`).
     pub(crate) fn parse(key: &[u8]) -> Result<Self, WireFault> {
         let mut alarm = Self { member: MemberId(0), kind: AlarmKind::Other(0) };
         for field in Fields::of(key) {
@@ -72,61 +72,61 @@ impl Alarm {
     }
 }
 
-/// What an alarm is raised for (etcd `api/etcdserverpb/rpc.proto`, AlarmType).
+/// The type of an alarm (etcd `api/etcdserverpb/rpc.proto`, AlarmType).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AlarmKind {
     /// The database has reached its quota; writes are refused.
     NoSpace,
-    /// Members were found to differ; everything is refused.
+    /// The members' data is inconsistent; reads and writes are refused.
     Corrupt,
-    /// A kind that this program does not know.
+    /// An unknown alarm type.
     Other(i64),
 }
 
-/// Authentication as the `auth` bucket has it.
+/// The authentication state in the `auth` bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Auth {
-    /// Clients must authenticate.
+    /// Whether authentication is enabled.
     pub enabled: bool,
-    /// Grows with each change of users and roles.
+    /// The auth revision, which increases with each change of users or roles.
     pub revision: Option<u64>,
 }
 
-/// A downgrade as the `cluster` bucket has it.
+/// The downgrade state in the `cluster` bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Downgrade {
-    /// It is under way.
+    /// Whether a downgrade is in progress.
     pub enabled: bool,
-    /// To which version.
+    /// The target version of the downgrade.
     pub target: String,
 }
 
-/// What the small buckets of a database say.
+/// The metadata of a database, which can be read without scanning its keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
-    /// The greatest record key; `None` where there is no record.
+    /// The greatest record key; `None` if the `key` bucket is empty.
     pub last_record: Option<RecordKey>,
-    /// How far compaction has come.
+    /// The compaction state.
     pub compaction: Compaction,
-    /// The raft index applied last.
+    /// The index of the last applied raft entry.
     pub consistent_index: Option<RaftIndex>,
     /// The raft term of that index (since 3.5).
     pub term: Option<RaftTerm>,
-    /// Which etcd wrote it.
+    /// The evidence of which etcd version wrote the database.
     pub marks: Marks,
-    /// Members by ascending key.
+    /// The members of the cluster, as in [`Roster::members`](crate::Roster::members).
     pub members: Vec<Member>,
-    /// Alarms that are raised.
+    /// The active alarms.
     pub alarms: Vec<Alarm>,
-    /// Authentication.
+    /// The authentication state.
     pub auth: Auth,
-    /// A downgrade that was asked for.
+    /// The downgrade state, if a downgrade was ever requested.
     pub downgrade: Option<Downgrade>,
 }
 
 impl Facts {
-    /// The revision that a server started on this database has: at least that of the last record,
-    /// and of a compaction that outlived it (issue 17780).
+    /// The revision that etcd would report for this database. It is the revision of the last
+    /// record, or the compact revision if compaction has removed later records (etcd issue 17780).
     #[must_use]
     pub fn revision(&self) -> Revision {
         let last = self.last_record.map(|key| key.revision);
@@ -135,21 +135,21 @@ impl Facts {
 }
 
 impl<S: ReadAt> Backend<S> {
-    /// Opens a database and makes sure that it is etcd's.
+    /// Opens a bbolt file, and checks that it has etcd's `key` bucket.
     pub fn open(source: S) -> Result<Self, Error> {
         let backend = Self { db: Db::open(source)? };
         backend.bucket(schema::KEY)?.ok_or(Error::NotEtcd)?;
         Ok(backend)
     }
 
-    /// The file below.
+    /// The underlying bbolt file.
     #[must_use]
     pub fn db(&self) -> &Db<S> {
         &self.db
     }
 
-    /// What tells this database from others where it has no digest: a SHA-256 over the meta in
-    /// force. Copies of one file have the same; members of one cluster do not.
+    /// Identifies a database that has no snapshot checksum, by a SHA-256 of its current meta page.
+    /// Copies of one file have the same identity; the members of one cluster do not.
     #[must_use]
     pub fn identity(&self) -> Sha256Digest {
         let meta = self.db.meta();
@@ -160,21 +160,21 @@ impl<S: ReadAt> Backend<S> {
         Sha256Digest(sha.finalize().into())
     }
 
-    /// The bucket of that name.
+    /// Looks up the top-level bucket `name`.
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket>, Error> {
         Ok(self.db.bucket(&self.db.root(), name)?)
     }
 
-    /// The bucket of records.
+    /// The `key` bucket, which holds the records.
     pub(crate) fn key_bucket(&self) -> Result<Bucket, Error> {
         self.bucket(schema::KEY)?.ok_or(Error::NotEtcd)
     }
 
-    /// Reads all small buckets.
+    /// Reads the metadata of the database.
     ///
     /// # Errors
-    /// [`Error::Bolt`]; [`Error::Pair`] for a value that etcd could not read;
-    /// [`Error::Record`] where the last record's key is none; [`Error::BucketTooLarge`].
+    /// [`Error::Bolt`]; [`Error::Pair`] for a value that etcd could not parse; [`Error::Record`] if
+    /// the last record has an invalid key; [`Error::BucketTooLarge`].
     pub fn facts(&self) -> Result<Facts, Error> {
         let meta = Small::read(self, schema::META, "meta")?;
         let cluster = Small::read(self, schema::CLUSTER, "cluster")?;
@@ -203,11 +203,11 @@ impl<S: ReadAt> Backend<S> {
         })
     }
 
-    /// Keys of Kubernetes are among the records: looked for in the first 64 leaves, in the last one and in 63
-    /// between, so that it costs next to nothing.
+    /// Whether the database has Kubernetes keys. To stay fast, this samples only the first 64
+    /// leaves, the last leaf, and 63 leaves in between.
     ///
     /// # Errors
-    /// [`Error::Bolt`], [`Error::Record`] for what is damaged where it looks.
+    /// [`Error::Bolt`] or [`Error::Record`] if a sampled page or record is corrupt.
     pub fn holds_kubernetes(&self) -> Result<bool, Error> {
         let bucket = self.key_bucket()?;
         let mut scan = Scan::new(&self.db, &bucket);
@@ -218,7 +218,8 @@ impl<S: ReadAt> Backend<S> {
         }
         let last = self.last_record()?.map_or(0, |key| key.revision.get());
         for sample in (1..=KUBERNETES_SAMPLES).rev() {
-            // Without a loss of the last ones by division, and without an overflow.
+            // Counting back from `last` includes the last leaf despite rounding, and cannot
+            // overflow.
             let revision = last - last / KUBERNETES_SAMPLES * (KUBERNETES_SAMPLES - sample);
             let revision = Revision::new(revision).unwrap_or_default();
             let key = RecordKey::first_of(revision).to_bytes();
@@ -255,7 +256,7 @@ impl<S: ReadAt> Backend<S> {
     }
 }
 
-/// Leaves that are looked into for keys of Kubernetes.
+/// Number of leaves in each of the two samples of [`Backend::holds_kubernetes`].
 const KUBERNETES_SAMPLES: i64 = 64;
 
 fn leaf_holds_kubernetes<S: ReadAt>(scan: &mut Scan<'_, S>) -> Result<bool, Error> {
@@ -270,14 +271,14 @@ fn leaf_holds_kubernetes<S: ReadAt>(scan: &mut Scan<'_, S>) -> Result<bool, Erro
     Ok(false)
 }
 
-/// A small bucket, whole.
+/// A metadata bucket that has been read into memory.
 struct Small {
     name: &'static str,
     pairs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Small {
-    /// Reads a bucket; one that is missing is empty.
+    /// Reads a bucket. A missing bucket is treated as empty.
     fn read<S: ReadAt>(
         backend: &Backend<S>,
         bucket: &[u8],

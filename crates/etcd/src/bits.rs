@@ -7,7 +7,7 @@ pub(crate) struct Bits {
 }
 
 impl Bits {
-    /// These numbers, all of them below `end`.
+    /// The set of `numbers`, which must all be below `end`.
     pub(crate) fn of(numbers: impl Iterator<Item = u64>, end: u64) -> Self {
         let mut words = vec![0; usize::try_from(end.div_ceil(64)).unwrap_or_default()];
         for number in numbers {

@@ -1,4 +1,4 @@
-//! Which keys were changed behind a revision: what going back to that costs.
+//! Finds the keys that changed after a revision. A restore to that revision loses these changes.
 
 use crate::backend::Backend;
 use crate::error::{Error, RecordDamage};
@@ -10,14 +10,14 @@ use crate::{KeyValue, schema};
 use rekindle_bolt::{Pair, ReadAt, Scan};
 use std::collections::BTreeMap;
 
-/// Keys that are changed behind a revision.
+/// The keys that changed after a revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changed {
     /// The last revision that the comparison covers.
     pub to: Revision,
-    /// Those that are there at the end and were not before, in their order.
+    /// The keys that exist at the end and did not exist at the start, in ascending order.
     pub created: Vec<Vec<u8>>,
-    /// Those that were there before and are not at the end.
+    /// The keys that existed at the start and do not exist at the end, in ascending order.
     pub deleted: Vec<Vec<u8>>,
     /// Number of keys that existed both before and at the end, and were modified in between.
     pub written: u64,
@@ -31,13 +31,13 @@ impl Changed {
     }
 }
 
-/// A key that was changed.
+/// Whether a changed key existed at the start, and whether it exists now.
 struct Key {
     was_there: bool,
     is_there: bool,
 }
 
-/// Hears of records behind a revision in their order; takes memory for each key that is changed.
+/// Collects changed keys from records in revision order. Each changed key is held in memory.
 pub struct Changes {
     behind: Revision,
     keys: BTreeMap<Vec<u8>, Key>,
@@ -50,9 +50,9 @@ impl Changes {
         Self { behind: revision, keys: BTreeMap::new() }
     }
 
-    /// Takes the next record; one that is not behind the revision says nothing.
+    /// Adds the next record. Records up to the start revision are ignored.
     pub fn add(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
-        // Without a key: a raised revision, or an erased record.
+        // The record of a revision bump and an erased record have no key.
         if key.revision <= self.behind || kv.key.is_empty() {
             return;
         }
@@ -65,7 +65,7 @@ impl Changes {
         self.keys.insert(kv.key.to_vec(), Key { was_there, is_there });
     }
 
-    /// What was changed, up to this revision.
+    /// Returns the changes. `to` is the last revision that the records covered.
     #[must_use]
     pub fn finish(self, to: Revision) -> Changed {
         let mut changed = Changed { to, ..Changed::default() };
@@ -82,10 +82,10 @@ impl Changes {
 }
 
 impl<S: ReadAt> Backend<S> {
-    /// What this database has changed behind a revision; of keys that were deleted since and compacted it knows nothing.
+    /// The keys that changed after `revision`. A deletion that has been compacted is not detected.
     ///
     /// # Errors
-    /// [`Error::Bolt`], [`Error::Record`] for a damaged database.
+    /// [`Error::Bolt`] or [`Error::Record`] if the database is corrupt.
     pub fn changed_behind(&self, revision: Revision) -> Result<Changed, Error> {
         let mut changes = Changes::behind(revision);
         let first = RecordKey::first_of(revision.later(1).unwrap_or(revision)).to_bytes();
@@ -96,10 +96,11 @@ impl<S: ReadAt> Backend<S> {
         Ok(changes.finish(self.facts()?.revision()))
     }
 
-    /// How many keys there are of each kind ([`kind_of`]). Takes some 22 bytes of memory a key.
+    /// Counts the live keys of each Kubernetes resource ([`kind_of`]). Needs about 22 bytes of
+    /// memory per key.
     ///
     /// # Errors
-    /// [`Error::Bolt`], [`Error::Record`] for a damaged database; [`Error::TooManyRecords`].
+    /// [`Error::Bolt`] or [`Error::Record`] if the database is corrupt; [`Error::TooManyRecords`].
     pub fn keys_by_kind(&self) -> Result<BTreeMap<String, u64>, Error> {
         let (mut keys, mut kinds, mut names) = (KeyTable::new(), BTreeMap::new(), Vec::new());
         self.for_each_record(&[], |key, kv| {
@@ -124,10 +125,11 @@ impl<S: ReadAt> Backend<S> {
         Ok(counts)
     }
 
-    /// Shows each record from a record key on, in their order; with no key, all.
+    /// Calls `take` for each record from the record key `first` on, in order. An empty `first`
+    /// selects all records.
     ///
     /// # Errors
-    /// [`Error::Bolt`], [`Error::Record`] for a damaged database; whatever `take` fails with.
+    /// [`Error::Bolt`] or [`Error::Record`] if the database is corrupt, or the error of `take`.
     pub fn for_each_record<E: From<Error>>(
         &self,
         first: &[u8],
@@ -147,18 +149,18 @@ impl<S: ReadAt> Backend<S> {
     }
 }
 
-/// No kind's name is longer.
+/// [`kind_of`] truncates a name to this many bytes.
 const KIND_BYTES_MAX: usize = 128;
 
-/// What a key is of: of Kubernetes' its resource, with its group where the key has one (`pods`, `services/specs`,
-/// `cert-manager.io/certificates`); of others nothing is known, and it is empty.
+/// The Kubernetes resource of a key, with its API group if the key has one: `pods`,
+/// `services/specs` or `cert-manager.io/certificates`. Empty for a key that is not Kubernetes'.
 #[must_use]
 pub fn kind_of(key: &[u8]) -> String {
     let rest = KUBERNETES_PREFIXES.iter().find_map(|prefix| key.strip_prefix(*prefix));
     let Some(rest) = rest else { return String::new() };
     let mut parts = rest.split(|byte| *byte == b'/');
     let first = parts.next().unwrap_or_default();
-    // Groups have dots in their names; and services keep two sorts of things.
+    // A group name contains a dot. `services` has two subdirectories, `specs` and `endpoints`.
     let kind = match (first == b"services" || first.contains(&b'.'), parts.next()) {
         (true, Some(second)) => [first, b"/", second].concat(),
         _ => first.to_vec(),

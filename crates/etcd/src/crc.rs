@@ -1,4 +1,4 @@
-//! CRC-32C as Go's `hash/crc32` with the Castagnoli table computes it: of HashKV, WAL and `.snap`.
+//! CRC-32C (Castagnoli), which etcd uses for HashKV, the WAL and `.snap` files.
 
 use crc_fast::{CrcAlgorithm, Digest};
 
@@ -13,26 +13,26 @@ impl Default for Crc32c {
 }
 
 impl Crc32c {
-    /// Of nothing.
+    /// The CRC of empty input.
     #[must_use]
     pub fn new() -> Self {
         Self(Digest::new(CrcAlgorithm::Crc32Iscsi))
     }
 
-    /// Goes on from an earlier value, as each file of a WAL does.
+    /// Continues from an earlier CRC value, as each WAL segment does.
     pub(crate) fn resume(value: u32) -> Self {
         Self(Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!value)))
     }
 
-    /// Adds bytes.
+    /// Adds `bytes` to the input.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// The CRC of all that was added.
+    /// The CRC of the input so far.
     #[must_use]
     pub fn value(&self) -> u32 {
-        // The upper half of a 32-bit CRC is empty.
+        // The upper 32 bits are always zero.
         u32::try_from(self.0.finalize()).unwrap_or_default()
     }
 }
@@ -61,13 +61,13 @@ fn shift(crc: u32, bytes: u64) -> u32 {
     shifted
 }
 
-/// The polynomial of CRC-32C, the lowest power in the highest bit.
+/// The generator polynomial of CRC-32C, in reversed bit order.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
-/// x to the power of 8 times 1, 2, 4, 8 and so on.
+/// Entry `n` is x to the power of 8 * 2^n, modulo the generator.
 const POWERS: [u32; 64] = powers();
 
 const fn powers() -> [u32; 64] {
-    // x to the 8th.
+    // x to the power of 8.
     let mut power = 1 << 23;
     let mut powers = [0; 64];
     let mut rest: &mut [u32] = &mut powers;
@@ -79,7 +79,7 @@ const fn powers() -> [u32; 64] {
     powers
 }
 
-/// The product of two polynomials modulo that of the CRC.
+/// Multiplies two polynomials modulo the generator.
 const fn multiply(a: u32, mut b: u32) -> u32 {
     let (mut product, mut rest) = (0, a);
     while rest != 0 {
@@ -133,7 +133,7 @@ mod tests {
                 assert_eq!(got, of(&[other.as_bytes(), behind].concat()), "{at}, {other}");
             }
         }
-        // As far as no test goes byte by byte: twice half the way is the whole way.
+        // For a length that is too large to hash: two shifts equal one shift of twice the length.
         let half = shift(0x1234_5678, 1 << 40);
         assert_eq!(shift(half, 1 << 40), shift(0x1234_5678, 1 << 41));
     }

@@ -1,18 +1,18 @@
-//! The SHA-256 at the end of a snapshot: of a file, or of a stream while it comes in.
+//! Verifies the SHA-256 checksum at the end of a snapshot file or stream.
 //!
-//! A snapshot is the database and then 32 bytes of digest over it. Pages are multiples of 512
-//! bytes, so a length of 32 modulo 512 tells that a digest is there (etcd
+//! A snapshot is a database followed by its 32-byte SHA-256. Page sizes are multiples of 512 bytes,
+//! so a length of 32 modulo 512 shows that the checksum is present (etcd
 //! `etcdutl/snapshot/v3_snapshot.go`, hasChecksum).
 
 use sha2::{Digest, Sha256};
 use std::fmt;
 
-/// Bytes of the digest.
+/// The size of a SHA-256, in bytes.
 pub const DIGEST_BYTES: usize = 32;
-/// What a database's length is a multiple of.
+/// The size of every database is a multiple of this many bytes.
 const SECTOR: u64 = 512;
 
-/// A file of that length ends with a digest.
+/// Whether a file of this length ends with a checksum.
 #[must_use]
 pub fn has_digest(file_length: u64) -> bool {
     file_length % SECTOR == DIGEST_BYTES as u64
@@ -34,36 +34,37 @@ impl fmt::Debug for Sha256Digest {
     }
 }
 
-/// Why a snapshot's digest is not good.
+/// Why a snapshot failed checksum verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DigestFault {
-    /// The length is not that of a database and a digest: cut short, or something else.
+    /// The length does not fit a database and a checksum. The file is truncated, or is not a
+    /// snapshot.
     #[error(
         "snapshot is truncated or has no checksum: its size ({length} bytes) does not match a \
              database followed by a 32-byte SHA-256 checksum"
     )]
     Length {
-        /// Bytes in all.
+        /// The length of the file, in bytes.
         length: u64,
     },
-    /// The bytes are not those that were digested.
+    /// The stored checksum does not match the content.
     #[error(
         "snapshot checksum mismatch: stored SHA-256 is {stored}, computed SHA-256 is {computed}"
     )]
     Mismatch {
-        /// What stands at the end.
+        /// The checksum at the end of the snapshot.
         stored: Sha256Digest,
-        /// What the bytes give.
+        /// The checksum computed from the content.
         computed: Sha256Digest,
     },
 }
 
-/// Digests a snapshot as its bytes come, in whatever parts; the last 32 are the digest.
+/// Hashes a snapshot that arrives in chunks of any size. The last 32 bytes are its stored checksum.
 #[derive(Clone)]
 pub struct SnapshotDigest {
     sha: Sha256,
-    /// The last bytes so far, which may be the digest.
+    /// The last 32 bytes so far. They are not hashed yet, because they may be the checksum.
     tail: Vec<u8>,
     length: u64,
 }
@@ -81,13 +82,13 @@ impl Default for SnapshotDigest {
 }
 
 impl SnapshotDigest {
-    /// Before the first byte.
+    /// Starts with empty input.
     #[must_use]
     pub fn new() -> Self {
         Self { sha: Sha256::new(), tail: Vec::with_capacity(2 * DIGEST_BYTES), length: 0 }
     }
 
-    /// The next bytes.
+    /// Adds the next chunk.
     pub fn update(&mut self, bytes: &[u8]) {
         self.length += bytes.len() as u64;
         match bytes.split_last_chunk::<DIGEST_BYTES>() {
@@ -105,20 +106,20 @@ impl SnapshotDigest {
         }
     }
 
-    /// Bytes so far, the digest among them.
+    /// Number of bytes added so far, including any stored checksum.
     #[must_use]
     pub fn length(&self) -> u64 {
         self.length
     }
 
-    /// The digest of all bytes so far, as it stands at the end of a snapshot of them.
+    /// The SHA-256 of the entire input. Appending it to a database makes a snapshot.
     #[must_use]
     pub fn of_all(mut self) -> Sha256Digest {
         self.sha.update(&self.tail);
         Sha256Digest(self.sha.finalize().into())
     }
 
-    /// The digest, if it is good.
+    /// Verifies the stored checksum, and returns it.
     pub fn finish(self) -> Result<Sha256Digest, DigestFault> {
         let stored = self.tail.try_into().ok().filter(|_| has_digest(self.length));
         let stored = Sha256Digest(stored.ok_or(DigestFault::Length { length: self.length })?);

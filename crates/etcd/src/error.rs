@@ -1,4 +1,4 @@
-//! What can be wrong with what etcd keeps.
+//! Errors of reading an etcd database.
 
 use crate::revision::{RecordKey, RecordKeyFault, Revision};
 use crate::wire::WireFault;
@@ -8,74 +8,75 @@ use rekindle_bolt as bolt;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The file below is damaged, unreadable or none of bbolt's.
+    /// The file is corrupt, unreadable, or not a bbolt file.
     #[error(transparent)]
     Bolt(#[from] bolt::Error),
-    /// The file has no `key` bucket: a bbolt database of something else.
+    /// The bbolt file has no `key` bucket, so it belongs to another program.
     #[error("not an etcd database: the bbolt file has no \"key\" bucket")]
     NotEtcd,
-    /// A record that etcd could not read.
+    /// A record is invalid.
     #[error(transparent)]
     Record(#[from] RecordDamage),
-    /// A pair of a small bucket that etcd could not read.
+    /// An entry of a metadata bucket is invalid.
     #[error("invalid entry in database bucket {bucket}, key {key}: {fault}")]
     Pair {
-        /// The bucket.
+        /// The name of the bucket.
         bucket: &'static str,
-        /// The key, as text where it is text.
+        /// The key, as text if it is printable, and otherwise in hexadecimal.
         key: String,
-        /// What is wrong with its value.
+        /// What is wrong with the entry.
         fault: PairFault,
     },
-    /// A bucket that should be small is not.
+    /// A metadata bucket exceeds the size limit.
     #[error(
         "database bucket {bucket} is too large for a valid etcd database (more than {max} bytes)"
     )]
     BucketTooLarge {
-        /// The bucket.
+        /// The name of the bucket.
         bucket: &'static str,
-        /// The most that is read.
+        /// The limit, in bytes.
         max: usize,
     },
-    /// HashKV of a revision whose records were compacted away.
+    /// HashKV was requested for a compacted revision.
     #[error(
         "revision {asked} has been compacted: the oldest revision that can be hashed is {compact}"
     )]
     Compacted {
-        /// The revision asked for.
+        /// The requested revision.
         asked: Revision,
         /// The compact revision.
         compact: Revision,
     },
-    /// HashKV of a revision that has not been.
+    /// HashKV was requested for a future revision.
     #[error("revision {asked} is a future revision: the latest revision is {latest}")]
     FutureRevision {
-        /// The revision asked for.
+        /// The requested revision.
         asked: Revision,
         /// The latest revision.
         latest: Revision,
     },
-    /// A HashKV at a compact revision below the database's own: those records are gone.
+    /// HashKV was requested with a compact revision below the database's own. The records that it
+    /// would need have been removed.
     #[error(
         "cannot compute HashKV for compact revision {asked}: the database is already compacted up \
          to revision {compact}"
     )]
     CompactRevision {
-        /// The compact revision asked for.
+        /// The requested compact revision.
         asked: Revision,
-        /// The database's.
+        /// The compact revision of the database.
         compact: Revision,
     },
-    /// More records than can be told apart.
+    /// The database has more records than the in-memory key index can number.
     #[error("the database has too many key versions (more than 2^40)")]
     TooManyRecords,
 }
 
-/// A record that etcd could not read.
+/// An invalid record, which etcd could not read either.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("corrupt key version {}: {fault}", record_text(.key))]
 pub struct RecordDamage {
-    /// The record's key as it stands in the bucket.
+    /// The record's raw key in the `key` bucket.
     pub key: Vec<u8>,
     /// What is wrong.
     pub fault: RecordFault,
@@ -85,7 +86,7 @@ fn record_text(key: &[u8]) -> String {
     RecordKey::parse(key).map_or_else(|_| text_of(key), |key| key.to_string())
 }
 
-/// Bytes for a message: as text where they are plain, else as hexadecimal digits.
+/// Formats bytes for a message: as text if they are printable ASCII, and otherwise in hexadecimal.
 pub(crate) fn text_of(bytes: &[u8]) -> String {
     let plain = bytes.iter().all(|byte| byte.is_ascii_graphic() || *byte == b' ');
     match std::str::from_utf8(bytes) {
@@ -98,16 +99,16 @@ pub(crate) fn text_of(bytes: &[u8]) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordFault {
-    /// Its key.
+    /// The record key is invalid.
     #[error(transparent)]
     Key(#[from] RecordKeyFault),
-    /// Its value is no KeyValue.
+    /// The value is not a valid KeyValue message.
     #[error("the value is not a valid KeyValue message: {0}")]
     Value(#[from] WireFault),
-    /// The KeyValue belongs to another revision.
+    /// The KeyValue's mod revision differs from the revision in the record key.
     #[error("the value has mod revision {got}, but is stored under a different revision")]
     ModRevision {
-        /// What it says.
+        /// The mod revision in the KeyValue.
         got: i64,
     },
     /// The value is a bucket.
@@ -115,37 +116,37 @@ pub enum RecordFault {
     Bucket,
 }
 
-/// What is wrong with a value of a small bucket.
+/// What is wrong with an entry of a metadata bucket.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PairFault {
-    /// Another length than etcd writes.
+    /// The value has the wrong length.
     #[error("invalid length: found {got} bytes, expected {want}")]
     Length {
-        /// Its length.
+        /// The actual length, in bytes.
         got: usize,
-        /// The length that etcd writes.
+        /// The expected length, in bytes.
         want: usize,
     },
-    /// No record key.
+    /// The value is not a valid record key.
     #[error(transparent)]
     RecordKey(#[from] RecordKeyFault),
-    /// No message.
+    /// The entry is not a valid protobuf message.
     #[error(transparent)]
     Wire(#[from] WireFault),
-    /// No version number.
+    /// The value is not a valid version number.
     #[error("invalid version \"{got}\"")]
     Version {
-        /// What stands there.
+        /// The stored text.
         got: String,
     },
-    /// No JSON of the expected shape.
+    /// The value is not JSON of the expected form.
     #[error("invalid JSON: expected {what}")]
     Json {
-        /// What is missing or wrong.
+        /// A description of the expected form.
         what: &'static str,
     },
-    /// No member id.
+    /// The entry is not a valid member ID.
     #[error("invalid member ID")]
     MemberId,
 }

@@ -1,9 +1,9 @@
 //! HashKV: the hash of the keyspace by which members are compared.
 //!
-//! CRC-32C over `key` and then, in the order of the bucket, key and value of every record up to the
-//! revision that compaction at the compact revision would have left. Two hashes may be compared
-//! only if both numbers are equal. Source: etcd `server/storage/mvcc/hash.go`, `kvstore.go`; checked
-//! against 3.4, 3.5, 3.6 and 3.7.
+//! The hash is a CRC-32C of the bucket name `key`, followed by the key and value of each record in
+//! order. It covers the records up to the hashed revision, without those that a compaction at the
+//! compact revision removes. Two hashes are comparable only if both revisions are equal. Source:
+//! etcd `server/storage/mvcc/hash.go` and `kvstore.go`; verified against 3.4, 3.5, 3.6 and 3.7.
 
 use crate::backend::{Backend, Facts};
 use crate::bits::Bits;
@@ -18,24 +18,24 @@ use crate::version::Version;
 use rekindle_bolt::{Pair, ReadAt, Scan};
 use std::ops::ControlFlow;
 
-/// What to hash.
+/// The parameters of a HashKV computation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HashRequest {
-    /// Up to which revision; `None`: the latest.
+    /// The last revision to hash; `None` for the latest.
     pub revision: Option<Revision>,
-    /// As if compacted at which revision; `None`: the database's own.
+    /// The compact revision to assume; `None` for the database's own.
     pub compact_revision: Option<Revision>,
-    /// The rule of the server to compare with.
+    /// The tombstone rule of the server whose hash the result is compared with.
     pub tombstones: TombstonesAtCompaction,
 }
 
-/// What happens to a tombstone exactly at the compact revision.
+/// How HashKV treats a tombstone whose revision equals the compact revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TombstonesAtCompaction {
-    /// It is left out: from 3.4.34, 3.5.16 and 3.6.0 on (PR 18475).
+    /// The tombstone is not hashed. This applies from etcd 3.4.34, 3.5.16 and 3.6.0 on (PR 18475).
     #[default]
     Skipped,
-    /// It is hashed where it is there: before.
+    /// The tombstone is hashed if it is present. This applies to earlier releases.
     Hashed,
     /// Like `Skipped`, for the hash that a server computes while it compacts at the hashed revision.
     /// That compaction keeps the revision's tombstones, which changes the hash if no key is live.
@@ -66,24 +66,24 @@ impl TombstonesAtCompaction {
     }
 }
 
-/// A hash and the two numbers without which it says nothing.
+/// A HashKV. The hash is meaningful only together with the two revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
     /// The hash.
     pub hash: u32,
     /// The revision up to which records were hashed.
     pub revision: Revision,
-    /// The compact revision; `None` where nothing was ever compacted (servers say -1).
+    /// The compact revision; `None` if there was never a compaction, which etcd reports as -1.
     pub compact_revision: Option<Revision>,
 }
 
 impl<S: ReadAt> Backend<S> {
-    /// Computes HashKV as a server would answer it that was started on this database. Needs some
-    /// 30 bytes of memory a live key where something was compacted, and next to none otherwise.
+    /// Computes the HashKV that etcd would return for this database. Needs about 30 bytes of memory
+    /// per live key if there is a compact revision, and almost none otherwise.
     ///
     /// # Errors
-    /// [`Error::Compacted`], [`Error::FutureRevision`], [`Error::CompactRevision`] for a request
-    /// that cannot be met; [`Error::Bolt`] and [`Error::Record`] for a damaged database.
+    /// [`Error::Compacted`], [`Error::FutureRevision`] or [`Error::CompactRevision`] for an invalid
+    /// request; [`Error::Bolt`] or [`Error::Record`] if the database is corrupt.
     pub fn hash_kv(&self, request: &HashRequest) -> Result<HashKv, Error> {
         let mut hasher = HashKvHasher::new(request, &self.facts()?)?;
         let bucket = self.key_bucket()?;
@@ -98,7 +98,7 @@ impl<S: ReadAt> Backend<S> {
         Ok(hasher.finish())
     }
 
-    /// The same of a database whose records lie elsewhere.
+    /// Like [`Self::hash_kv`], but hashes `records` instead of the database's own `key` bucket.
     ///
     /// # Errors
     /// Those of [`Self::hash_kv`]; [`RecordsError::Records`].
@@ -129,11 +129,11 @@ pub struct HashKvHasher {
     tombstones: TombstonesAtCompaction,
     crc: Crc32c,
     newest: KeyTable,
-    /// Records so far.
+    /// Number of records added so far.
     ordinal: u64,
-    /// Of each record up to the compact revision.
+    /// The hash state after each record up to the compact revision.
     marks: Marks,
-    /// Bytes behind those records.
+    /// Number of bytes hashed after the compact revision.
     tail_bytes: u64,
     /// The compact revision is above the database's own, so compacted records are still present.
     simulates_compaction: bool,
@@ -144,11 +144,11 @@ pub struct HashKvHasher {
 }
 
 impl HashKvHasher {
-    /// Begins; `facts` are those of the database.
+    /// Starts a hash of the database that `facts` describes.
     ///
     /// # Errors
-    /// [`Error::Compacted`], [`Error::FutureRevision`], [`Error::CompactRevision`] for a request that
-    /// cannot be met.
+    /// [`Error::Compacted`], [`Error::FutureRevision`] or [`Error::CompactRevision`] for an invalid
+    /// request.
     pub fn new(request: &HashRequest, facts: &Facts) -> Result<Self, Error> {
         let latest = facts.revision();
         let revision = request.revision.unwrap_or(latest);
@@ -179,7 +179,7 @@ impl HashKvHasher {
         })
     }
 
-    /// Adds the next record; breaks at one that is of a later revision, as all behind it are.
+    /// Adds the next record. Returns `Break` at the first record after the hashed revision.
     pub fn add(&mut self, pair: Pair<'_>) -> Result<ControlFlow<()>, Error> {
         let (key, kv) =
             read_record(pair).map_err(|fault| RecordDamage { key: pair.key.to_vec(), fault })?;
@@ -213,14 +213,14 @@ impl HashKvHasher {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// How many bytes that were.
+    /// Hashes a record, and returns the number of bytes hashed.
     fn hash(&mut self, pair: Pair<'_>) -> u64 {
         self.crc.update(pair.key);
         self.crc.update(pair.value);
         (pair.key.len() + pair.value.len()) as u64
     }
 
-    /// The hash of all that was added.
+    /// The HashKV of the records that were added.
     #[must_use]
     pub fn finish(self) -> HashKv {
         let hash = match (self.newest.len(), &self.survivors) {
@@ -242,8 +242,9 @@ impl HashKvHasher {
     /// The hash of the `kept` records up to the compact revision, and of all later records.
     fn hash_of(&self, kept: &Bits) -> u32 {
         let start = before_all().value();
-        // Of what is kept so far; where the hash stood before the neighbours that are kept, and where
-        // it stands behind the last of them.
+        // `total` is the hash of the kept records before the current run of kept records. `before`
+        // and `after` are the running hash at the start and the end of that run, and `bytes` is its
+        // length.
         let (mut total, mut before, mut behind, mut bytes) = (start, start, start, 0);
         for (ordinal, mark) in (0..).zip(self.marks.iter()) {
             if kept.contains(ordinal) {
@@ -258,33 +259,34 @@ impl HashKvHasher {
     }
 }
 
-/// The hash before the first record.
+/// The hash state before the first record.
 fn before_all() -> Crc32c {
     let mut crc = Crc32c::new();
     crc.update(schema::KEY);
     crc
 }
 
-/// Where the hash stood behind a record.
+/// The running hash after a record.
 struct Mark {
     crc: u32,
     /// Bytes of the record that were hashed.
     bytes: u64,
 }
 
-/// Marks in eight bytes each, of which there may be many: their memory grows by pieces.
+/// A list of marks, eight bytes each. It can be very long, so it grows in chunks instead of being
+/// reallocated.
 #[derive(Default)]
 struct Marks {
     pieces: Vec<Vec<(u32, u32)>>,
     len: u64,
 }
 
-/// Marks in a piece.
+/// Number of marks in a chunk.
 const PIECE: usize = 1 << 14;
 
 impl Marks {
     fn push(&mut self, mark: Mark) {
-        // bbolt takes no value of more than 2 GiB.
+        // bbolt limits a value to 2 GiB.
         let mark = (mark.crc, u32::try_from(mark.bytes).unwrap_or(u32::MAX));
         self.len += 1;
         match self.pieces.last_mut().filter(|piece| piece.len() < PIECE) {
@@ -313,10 +315,10 @@ mod tests {
     use rekindle_bolt::{BulkWriter, Layout};
     use std::collections::HashMap;
 
-    /// What is done at a revision: a key, and whether it is deleted.
+    /// One change: a key, and whether it is deleted.
     type Op = (u16, bool);
 
-    /// Records of these changes, one a revision from 2 on.
+    /// The records of these changes, one per revision from revision 2 on.
     fn records(ops: &[Op]) -> Vec<(RecordKey, Vec<u8>, u16)> {
         let record = |(number, (key, deleted)): (i64, &Op)| {
             let at = RecordKey::first_of(Revision::new(number).unwrap());
@@ -342,7 +344,7 @@ mod tests {
         bytes
     }
 
-    /// Records, the place of the next, and the key of the last.
+    /// A record source: the records, the index of the next one, and the current record's key.
     struct Elsewhere(Vec<(RecordKey, Vec<u8>, u16)>, usize, Vec<u8>);
 
     impl Records for Elsewhere {
@@ -354,7 +356,7 @@ mod tests {
         }
     }
 
-    /// The rule, read aloud.
+    /// A direct implementation of the definition of HashKV.
     fn model(records: &[(RecordKey, Vec<u8>, u16)], request: &HashRequest) -> u32 {
         let until = request.revision.unwrap();
         let records: Vec<_> = records.iter().filter(|(key, ..)| key.revision <= until).collect();
@@ -409,8 +411,8 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
-        /// Few keys make blocks of which little is kept, many keys such of which all is; between
-        /// them lie neighbours of both kinds.
+        /// With few keys, compaction keeps few records, and with many keys it keeps most. Together
+        /// these cases give runs of kept and of removed records of many lengths.
         #[test]
         fn what_compaction_leaves_is_hashed(
             keys in prop_oneof![1_u16..9, 300_u16..3000],
@@ -434,7 +436,7 @@ mod tests {
             let backend = Backend::open(a_database(&records)).unwrap();
             let got = backend.hash_kv(&request).unwrap();
             prop_assert_eq!(got.hash, model(&records, &request));
-            // Elsewhere, beside a database of the last record.
+            // The hash is the same if the records come from an external source.
             let small = Backend::open(a_database(&records[records.len() - 1..])).unwrap();
             let mut elsewhere = Elsewhere(records, 0, Vec::new());
             prop_assert_eq!(small.hash_kv_of(&mut elsewhere, &request).unwrap(), got);

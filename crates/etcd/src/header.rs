@@ -1,4 +1,4 @@
-//! What the first bytes of a file or stream tell about the database in it.
+//! Identifies a database from the first bytes of a file or stream.
 
 use rekindle_bolt::Db;
 
@@ -11,7 +11,7 @@ const MAGIC_OFFSET: usize = 16;
 /// Number of bytes that hold the page header and the fields of one meta page.
 const META_BYTES: usize = 128;
 
-/// Whether `head` has bbolt's magic number where a database has it.
+/// Whether `head` has bbolt's magic number at its usual offset.
 #[must_use]
 pub fn has_magic(head: &[u8]) -> bool {
     head.get(MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(&MAGIC))

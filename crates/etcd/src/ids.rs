@@ -1,20 +1,20 @@
-//! The numbers by which raft and its members are known, each a type of its own.
+//! Newtypes for member IDs, cluster IDs, raft indexes and raft terms.
 
 use std::fmt;
 
-/// A member of a cluster. Shown as etcd shows it: hexadecimal, no leading zeros.
+/// The ID of a member. It is displayed as in etcd: in hexadecimal, without leading zeros.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
-/// A cluster. Shown as etcd shows it: hexadecimal, no leading zeros.
+/// The ID of a cluster. It is displayed as in etcd: in hexadecimal, without leading zeros.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
 
-/// The place of an entry in the raft log, from 1.
+/// The index of an entry in the raft log, counted from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftIndex(pub u64);
 
-/// A term of raft: grows with each election.
+/// A raft term. Each election increases the term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftTerm(pub u64);
 

@@ -1,29 +1,29 @@
-//! Which key was seen last where, in as little memory as a proof needs.
+//! A compact hash table that maps each key to a number, usually that of its newest record.
 //!
-//! An entry is 16 bytes: 88 bits of the key's SHA-256 and a 40-bit ordinal. Tables grow by a
-//! quarter, 256 of them each on its own, and are filled to nine tenths, so that a key costs at most
-//! some 22 bytes, also while a table grows. Two of 10^8 keys share their 88 bits with a probability
-//! of some 10^-11.
+//! An entry has 16 bytes: an 88-bit tag from the key's SHA-256, and a 40-bit ordinal. There are 256
+//! shards. Each grows separately, by a quarter, when it is 90% full. A key therefore needs at most
+//! about 22 bytes, even while a shard grows. Among 10^8 keys, the probability of two equal tags is
+//! about 10^-11.
 //!
-//! Entries of a table are kept in the order of their digests (linear probing, ordered), so a search
-//! ends early even in a full table.
+//! A shard uses ordered linear probing: its entries are sorted by tag, so a search ends early even
+//! in a nearly full shard.
 
 use sha2::{Digest, Sha256};
 
 const SHARDS: usize = 256;
 const ORDINAL_BITS: u32 = 40;
 const ORDINAL_MAX: u64 = (1 << ORDINAL_BITS) - 1;
-/// Spare places at the end of a table, into which its last entries may be pushed.
+/// Number of extra slots at the end of a shard, for entries that probing moves past its capacity.
 const SPILL: usize = 64;
 const FIRST_CAPACITY: usize = 16;
 
-/// A map from keys to ordinals. It remembers digests only, so keys cannot be had back.
+/// A map from keys to ordinals. It stores only hashes, so the keys cannot be listed.
 #[derive(Debug)]
 pub(crate) struct KeyTable {
     shards: Vec<Shard>,
 }
 
-/// More than 2^40 records.
+/// The error for an ordinal that does not fit into 40 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TooMany;
 
@@ -48,19 +48,19 @@ impl KeyTable {
         self.shards.get_mut(shard)?.remove(tag).map(ordinal_of)
     }
 
-    /// Keys remembered.
+    /// Number of keys in the table.
     pub(crate) fn len(&self) -> u64 {
         self.shards.iter().map(|shard| shard.len as u64).sum()
     }
 
-    /// The ordinals of all keys, in no order.
+    /// The ordinals of all keys, in arbitrary order.
     pub(crate) fn ordinals(&self) -> impl Iterator<Item = u64> {
         let entries = self.shards.iter().flat_map(|shard| &shard.entries);
         entries.copied().filter(|entry| *entry != 0).map(ordinal_of)
     }
 }
 
-/// The shard and the tag (the digest's bits, never 0, above an empty ordinal) of a key.
+/// The shard index and the tag of a key. The tag is never 0, and its ordinal bits are clear.
 fn place(key: &[u8]) -> (usize, u128) {
     let digest = Sha256::digest(key);
     let (shard, rest) = digest.split_first().unwrap_or((&0, &[]));
@@ -69,7 +69,7 @@ fn place(key: &[u8]) -> (usize, u128) {
     (usize::from(*shard), tag)
 }
 
-/// One table: entries in the order of their tags, 0 where there is none.
+/// One shard: its entries sorted by tag, with 0 in the empty slots.
 #[derive(Debug, Default)]
 struct Shard {
     entries: Vec<u128>,
@@ -77,18 +77,18 @@ struct Shard {
 }
 
 impl Shard {
-    /// Places that are aimed at; behind them lies the spill.
+    /// Number of slots, excluding the [`SPILL`] slots at the end.
     fn capacity(&self) -> usize {
         self.entries.len().saturating_sub(SPILL)
     }
 
-    /// Where an entry would lie if nothing were in its way. Ascends with the tag.
+    /// The slot that an entry has without collisions. A greater tag never has a lower slot.
     fn home(&self, entry: u128) -> usize {
         let high = entry >> 64;
         usize::try_from((high * self.capacity() as u128) >> 64).unwrap_or_default()
     }
 
-    /// The place of the tag, or the one before which it belongs.
+    /// The slot that holds `tag`, or at which it would be inserted.
     fn seek(&self, tag: u128) -> usize {
         let mut at = self.home(tag);
         while self.entries.get(at).is_some_and(|entry| *entry != 0 && tag_of(*entry) < tag) {
@@ -97,7 +97,7 @@ impl Shard {
         at
     }
 
-    /// Returns the entry that is replaced.
+    /// Inserts an entry, and returns the entry with the same tag that it replaces.
     fn insert(&mut self, entry: u128) -> Option<u128> {
         if self.len * 10 >= self.capacity() * 9 {
             self.grow();
@@ -118,7 +118,8 @@ impl Shard {
         }
     }
 
-    /// Pushes what lies at `at` and behind it one place on; false where the spill is full.
+    /// Frees slot `at` by shifting entries one slot to the right. Returns `false` if no later slot
+    /// is empty.
     fn make_room(&mut self, at: usize) -> bool {
         let Some(tail) = self.entries.get_mut(at..) else {
             return false;
@@ -133,7 +134,7 @@ impl Shard {
     fn remove(&mut self, tag: u128) -> Option<u128> {
         let at = self.seek(tag);
         let removed = self.entries.get(at).copied().filter(|entry| tag_of(*entry) == tag)?;
-        // What was pushed on from its home comes one place back.
+        // Move the following displaced entries one slot back towards their home slots.
         let mut gap = at;
         while let Some(next) = self.entries.get(gap + 1).copied() {
             if next == 0 || self.home(next) > gap {
@@ -161,8 +162,8 @@ impl Shard {
         }
     }
 
-    /// Puts entries into the empty table in their order, each at its home or right behind the one
-    /// before; false where the spill does not hold the last ones.
+    /// Fills the empty shard with sorted entries, each in its home slot or directly after the
+    /// previous entry. Returns `false` if they do not fit.
     fn lay_out(&mut self, entries: &[u128]) -> bool {
         let mut next = 0;
         for entry in entries.iter().filter(|entry| **entry != 0) {
@@ -215,7 +216,7 @@ mod tests {
         }
     }
 
-    /// One shard alone, so that its tables grow often and run full.
+    /// Uses a single shard, so that it grows often and becomes nearly full.
     #[test]
     fn keys_stay_findable_while_a_shard_grows() {
         let mut shard = Shard::default();

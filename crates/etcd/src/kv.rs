@@ -2,17 +2,17 @@
 
 use crate::wire::{self, Fields, WireFault};
 
-/// One version of one key. A tombstone has only the key; a bump record (`etcdutl snapshot restore
-/// --bump-revision`) has nothing at all.
+/// One version of a key. A tombstone has only the key. The record of a revision bump (`etcdutl
+/// snapshot restore --bump-revision`) has no fields at all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeyValue<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// The revision at which the key was created last.
+    /// The revision of the key's most recent creation.
     pub create_revision: i64,
     /// The revision of this version.
     pub mod_revision: i64,
-    /// How many versions since the creation, from 1.
+    /// The version of the key, which is 1 at its creation.
     pub version: i64,
     /// The value.
     pub value: &'a [u8],
@@ -30,10 +30,7 @@ mod field {
 }
 
 impl<'a> KeyValue<'a> {
-    /// Reads a message; fields that etcd has not are passed over.
-    ///
-    /// # Errors
-    /// [`WireFault`] where it is none.
+    /// Parses a KeyValue message. Unknown fields are ignored.
     pub fn parse(message: &'a [u8]) -> Result<Self, WireFault> {
         let mut kv = Self::default();
         for found in Fields::of(message) {
@@ -51,7 +48,7 @@ impl<'a> KeyValue<'a> {
         Ok(kv)
     }
 
-    /// The bytes that every etcd writes: fields ascending, zeros left out.
+    /// Encodes the message as etcd does: fields in ascending order, and zero values omitted.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.key.len() + self.value.len() + 48);
@@ -82,7 +79,7 @@ mod tests {
 
     #[test]
     fn records_as_etcd_writes_them() {
-        // Put aa=2 at revision 5, and the tombstone of m5: read off a real file.
+        // From a real database: a put of aa=2 at revision 5, and the tombstone of m5.
         let put = b"\x0a\x02aa\x10\x05\x18\x05\x20\x01\x2a\x012";
         let kv = KeyValue {
             key: b"aa",

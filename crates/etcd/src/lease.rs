@@ -9,23 +9,23 @@ mod field {
     pub const TTL: u32 = 2;
 }
 
-/// A lease as it was granted: it lives for all of its time from the next start of etcd on.
+/// A granted lease. It has no remaining TTL, so its full TTL starts again when etcd starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// Its id.
+    /// The ID of the lease.
     pub id: i64,
     /// The lease's time to live without keep-alives, in seconds.
     pub ttl_s: i64,
 }
 
 impl Lease {
-    /// The key of its pair.
+    /// The lease's key in the `lease` bucket.
     #[must_use]
     pub fn key(&self) -> [u8; 8] {
         self.id.to_be_bytes()
     }
 
-    /// The value of its pair, as etcd writes it.
+    /// The lease's value in the `lease` bucket, encoded as by etcd.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();

@@ -1,4 +1,7 @@
-//! What etcd keeps on disk.
+//! etcd's on-disk formats: the backend database, the WAL, and raft snapshot files.
+//!
+//! A *record* is one entry of the `key` bucket: a version of a key, or a tombstone. This crate also
+//! computes HashKV, and plans and writes restored and salvaged databases.
 #![cfg_attr(
     not(test),
     deny(

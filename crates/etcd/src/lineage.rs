@@ -25,7 +25,7 @@ const NEWEST_REVISIONS: i64 = 16;
 /// Raft entries by which the stored index may be ahead of the data (etcd 3.5.0 to 3.5.2 do not store both atomically).
 const INDEX_TOLERANCE: u64 = 4;
 
-/// The revision of a key version, and its place in that transaction.
+/// The revision of a key version, and its sub-revision in that transaction.
 type Position = (i64, i64);
 
 /// The create revision of a key version, a hash byte of its key, and a hash byte of the whole version.

@@ -1,4 +1,4 @@
-//! What a member's raft log says, segment after segment.
+//! A summary of a member's raft log, built from the records of its WAL.
 
 use crate::crc::Crc32c;
 use crate::ids::{RaftIndex, RaftTerm};
@@ -6,39 +6,39 @@ use crate::raft::{ConfChange, ConfState, Entry, EntryKind, HardState, Metadata, 
 use crate::wal::Record;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The log of a stopped member, as far as it could be read.
+/// The state of a stopped member's raft log, up to the last readable WAL record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogState {
-    /// Whose log it is.
+    /// The member and the cluster that the log belongs to.
     pub metadata: Option<Metadata>,
-    /// Term, vote and commit as saved last.
+    /// The most recently saved term, vote and commit index.
     pub hard_state: HardState,
     /// Term and index of the last entry.
     pub last_entry: Option<(RaftTerm, RaftIndex)>,
-    /// Index of the first entry that it still has.
+    /// Index of the first entry that has not been purged.
     pub first_entry: Option<RaftIndex>,
     /// Whether any entry writes a key through the v2 API.
     pub has_v2_writes: bool,
     marks: Vec<SnapshotMark>,
-    /// Entries that change the members; no more than [`CHANGES_MAX`], the newest.
+    /// The newest membership changes, at most [`CHANGES_MAX`].
     changes: VecDeque<(RaftIndex, Option<ConfChange>)>,
-    /// Entries that say nothing: a leader begins its term with one. No more than [`CHANGES_MAX`], the newest.
+    /// The newest empty entries, at most [`CHANGES_MAX`]. A leader starts its term with one.
     empty: VecDeque<(RaftIndex, ())>,
     prints: BTreeMap<RaftIndex, u32>,
 }
 
-/// No cluster has as many members.
+/// Limit of the tracked membership changes and empty entries. No cluster has this many members.
 const CHANGES_MAX: usize = 1024;
-/// Sampling interval for entry fingerprints. All of the first and the last `PRINTS_EVERY` entries
-/// keep one, and every `PRINTS_EVERY`-th entry in between.
+/// Sampling interval for entry fingerprints. The first and the last this many entries all keep
+/// their fingerprint. Between them, only the multiples of this interval do.
 const PRINTS_EVERY: u64 = 64;
 
 impl LogState {
-    /// Takes the next record.
+    /// Adds the next WAL record.
     pub fn add(&mut self, record: &Record<'_>) {
         match record {
             Record::Metadata(metadata) => self.metadata = Some(*metadata),
-            // A later entry takes the place of all from its index on.
+            // An entry replaces all earlier entries from its index on.
             Record::Entry(entry) => {
                 self.last_entry = Some((entry.term, entry.index));
                 self.first_entry.get_or_insert(entry.index);
@@ -58,7 +58,8 @@ impl LogState {
         }
     }
 
-    /// Requests have ids that no two histories share; what begins a cluster, or a term, has none.
+    /// Records the fingerprint of an entry. A client request contains an ID that differs between
+    /// histories. Membership changes and empty entries have no such ID, and get no fingerprint.
     fn print(&mut self, entry: &Entry<'_>) {
         while self.prints.last_key_value().is_some_and(|(last, _)| *last >= entry.index) {
             self.prints.pop_last();
@@ -76,14 +77,15 @@ impl LogState {
         }
     }
 
-    /// Prints of committed entries: members of one history have the same at each index that both have.
+    /// The sampled fingerprints of committed entries. Members with the same history have the same
+    /// fingerprint at every index that both have.
     pub fn prints(&self) -> impl Iterator<Item = (RaftIndex, u32)> {
         let commit = self.hard_state.commit;
         self.prints.range(..=commit).map(|(index, print)| (*index, *print))
     }
 
-    /// The newest snapshot that is not ahead of the commit: one that is was not finished (etcd
-    /// `wal.go`, ValidSnapshotEntries).
+    /// The newest snapshot at or below the commit index. A snapshot above it was never completed
+    /// (etcd `wal.go`, ValidSnapshotEntries).
     #[must_use]
     pub fn snapshot(&self) -> Option<&SnapshotMark> {
         let commit = self.hard_state.commit;
@@ -114,8 +116,10 @@ impl LogState {
         later.map(|(at, change)| (*at, change.as_ref()))
     }
 
-    /// How many entries say something that a database which has applied `index` lacks, whether this member has heard that they
-    /// are committed or not: the last ones that were acknowledged it may have on its disk without a word of that.
+    /// Number of non-empty entries after `index`, which a database at that index lacks.
+    ///
+    /// Uncommitted entries count too: the last acknowledged writes can be in a member's WAL before
+    /// the member has saved that they are committed.
     #[must_use]
     pub fn beyond(&self, index: RaftIndex) -> u64 {
         let snapshot = self.snapshot().map_or(RaftIndex(0), |mark| mark.index);
@@ -160,7 +164,8 @@ mod tests {
     fn entries_that_the_database_lacks() {
         let beyond = |state: LogState, index| state.beyond(RaftIndex(index));
         assert_eq!(beyond(state(&[(1, 1), (1, 2), (1, 3)], 3, &[]), 1), 2);
-        // Entries behind the last one were replaced and do not count, whatever the commit says.
+        // Entries after the last written index were replaced, and do not count despite the commit
+        // index.
         assert_eq!(beyond(state(&[(1, 1), (1, 5), (2, 3)], 5, &[]), 1), 2);
         // All entries are covered by a snapshot and purged.
         assert_eq!(beyond(state(&[], 7, &[7]), 7), 0);
@@ -174,8 +179,8 @@ mod tests {
         assert_eq!(state.snapshot().map(|mark| mark.index), Some(RaftIndex(4)));
     }
 
-    /// Each record once went over all snapshots before it: a segment of nothing but snapshots, 16
-    /// bytes each, kept the reader busy for hours.
+    /// Reading takes linear time. If each record scanned all earlier snapshots, a segment full of
+    /// 16-byte snapshot records would take hours.
     #[test]
     fn a_log_of_snapshots_alone_is_read_in_one_pass() {
         let indexes: Vec<u64> = (0..1_000_000).collect();
@@ -195,11 +200,11 @@ mod tests {
         assert_eq!(add(EntryKind::ConfChangeV2, 2), [2, 0]);
         assert_eq!(add(EntryKind::Normal, 3), [2, 0]);
         assert_eq!(add(EntryKind::ConfChange, 4), [3, 1]);
-        // Another leader has written over them.
+        // A new leader overwrites the entries from index 2 on.
         assert_eq!(add(EntryKind::Normal, 2), [1, 0]);
     }
 
-    /// The last write that a member has acknowledged may be on its disk, and the word that it is committed is not.
+    /// An acknowledged write can be in a member's WAL before the commit index that covers it.
     #[test]
     fn what_only_a_log_has_counts_before_it_is_known_to_be_committed() {
         let log = log_of(1..=9, 7, b"a");
@@ -237,7 +242,7 @@ mod tests {
         }
         let other = prints(&log_of(1..=9, 9, b"b"));
         assert!(other.iter().all(|(index, print)| long[index] != *print));
-        // What is not committed may become something else.
+        // An uncommitted entry may still be replaced, so its fingerprint is not returned.
         assert_eq!(prints(&log_of(1..=9, 5, b"a")).len(), 5);
         assert_eq!(prints(&log_of(1..=9, 9, b"")).len(), 0);
         let mut rewritten = log_of(1..=9, 9, b"a");

@@ -1,4 +1,4 @@
-//! Members and clusters: their ids, their URLs, their JSON.
+//! Members and clusters: their IDs, URLs and JSON encoding.
 //!
 //! Source: etcd `server/etcdserver/api/membership/{member,cluster}.go`,
 //! `client/pkg/types/{urls,urlsmap,id}.go`.
@@ -14,21 +14,18 @@ use std::fmt::{self, Write};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Url(String);
 
-/// Why text is no such URL.
+/// Why a text is not a valid member URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("URL \"{url}\" {fault}")]
 pub struct UrlFault {
-    /// The text.
+    /// The invalid URL.
     pub url: String,
-    /// What is wrong with it.
+    /// The rule that the URL breaks.
     pub fault: &'static str,
 }
 
 impl Url {
-    /// Reads a URL by etcd's rules; blanks around it are cut off.
-    ///
-    /// # Errors
-    /// [`UrlFault`] says which rule it breaks.
+    /// Parses a URL by etcd's rules. Surrounding whitespace is removed.
     pub fn parse(text: &str) -> Result<Self, UrlFault> {
         let text = text.trim();
         let fault = |fault| UrlFault { url: text.to_owned(), fault };
@@ -54,13 +51,13 @@ impl Url {
         Ok(Self(format!("{scheme}://{rest}")))
     }
 
-    /// The text.
+    /// The URL as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Host and port of an http or https URL; an IPv6 host without its brackets.
+    /// The host and port of an http or https URL. An IPv6 host is returned without brackets.
     #[must_use]
     pub fn host_and_port(&self) -> Option<(&str, &str)> {
         let (scheme, rest) = self.0.split_once("://")?;
@@ -83,49 +80,49 @@ impl fmt::Display for Url {
     }
 }
 
-/// What `--initial-cluster` says: the peer URLs of each member by name.
+/// The value of `--initial-cluster`: the peer URLs of each member, by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialCluster {
     peers: BTreeMap<String, Vec<Url>>,
 }
 
-/// Why an initial cluster is none.
+/// Why an initial cluster is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterFault {
-    /// No member at all.
+    /// The list has no members.
     #[error("the initial cluster list is empty")]
     Empty,
-    /// A part that is not `name=url`.
+    /// An entry does not have the form `name=url`.
     #[error("invalid initial cluster entry \"{part}\": expected NAME=URL")]
     NotNamed {
-        /// The part.
+        /// The invalid entry.
         part: String,
     },
     /// A peer URL that etcd does not accept.
     #[error("invalid peer URL for member {name} in the initial cluster: {fault}")]
     Url {
-        /// The member.
+        /// The name of the member.
         name: String,
-        /// What is wrong.
+        /// Why the URL is invalid.
         fault: UrlFault,
     },
-    /// One URL for two members.
+    /// A peer URL appears twice.
     #[error("peer URL {url} is used twice in the initial cluster")]
     Duplicate {
         /// The URL.
         url: Url,
     },
-    /// Two members came out with the same id, or one with id 0.
+    /// Two members have the same computed ID, or one has the ID 0.
     #[error("two members would have the same ID {id}; choose a different --initial-cluster-token")]
     SameId {
-        /// The id.
+        /// The duplicate or zero ID.
         id: MemberId,
     },
 }
 
 impl InitialCluster {
-    /// Reads `name=url,name=url`; a name that repeats has several URLs.
+    /// Parses `name=url,name=url`. A repeated name gives that member several URLs.
     pub fn parse(text: &str) -> Result<Self, ClusterFault> {
         let mut peers: BTreeMap<String, Vec<Url>> = BTreeMap::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -160,7 +157,7 @@ impl InitialCluster {
         self.peers.get(name).map(Vec::as_slice)
     }
 
-    /// The cluster that these members form under a token.
+    /// Computes the member IDs and the cluster ID for this `--initial-cluster-token`.
     pub fn with_token(&self, token: &str) -> Result<Cluster, ClusterFault> {
         let mut members: Vec<_> = self
             .iter()
@@ -194,19 +191,19 @@ impl fmt::Display for InitialCluster {
     }
 }
 
-/// A cluster that is to be: its members with their ids.
+/// A new cluster, with the IDs that etcd would compute for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
-    /// Its id.
+    /// The cluster ID.
     pub id: ClusterId,
-    /// The token that went into the ids.
+    /// The cluster token from which the IDs were computed.
     pub token: String,
-    /// Its members by ascending id; never empty.
+    /// The members, sorted by ID. Never empty.
     pub members: Vec<Member>,
 }
 
 impl Cluster {
-    /// The member of that name.
+    /// Looks up a member by name.
     #[must_use]
     pub fn member(&self, name: &str) -> Option<&Member> {
         self.members.iter().find(|member| member.name == name)
@@ -224,8 +221,8 @@ fn member_id(sorted_urls: &[Url], token: &str) -> MemberId {
 }
 
 impl ClusterId {
-    /// The cluster that these members begin: the first 8 bytes of SHA-1 over their ascending ids (`cluster.go`, genID). It
-    /// keeps that id when others come and go.
+    /// The ID of a cluster with these initial members: the first 8 bytes of the SHA-1 of their
+    /// sorted IDs (`cluster.go`, genID). Later membership changes do not change the ID.
     #[must_use]
     pub fn of_members(members: impl Iterator<Item = MemberId>) -> Self {
         let mut hash = Sha1::new();
@@ -243,15 +240,15 @@ fn first_u64(digest: &[u8]) -> u64 {
 /// A member as etcd describes it in the `members` bucket and in its raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
+    /// The member ID.
     pub id: MemberId,
-    /// Its name; empty until it has started.
+    /// The member's name. Empty until the member has started.
     pub name: String,
-    /// URLs for the other members.
+    /// The URLs at which the other members reach this member.
     pub peer_urls: Vec<String>,
-    /// URLs for clients; empty until it has started.
+    /// The URLs at which clients reach this member. Empty until the member has started.
     pub client_urls: Vec<String>,
-    /// It has no vote.
+    /// Whether the member is a learner, which does not vote.
     pub is_learner: bool,
 }
 
@@ -262,7 +259,8 @@ impl Member {
         Self { id, name: String::new(), peer_urls, client_urls, is_learner: false }
     }
 
-    /// The JSON of Go's encoder: field order of the struct, empty optional fields left out.
+    /// Encodes the member as etcd does: in the Go struct's field order, without empty optional
+    /// fields.
     #[must_use]
     pub fn to_json(&self) -> String {
         let mut json =
@@ -281,7 +279,8 @@ impl Member {
         json + "}"
     }
 
-    /// Reads that JSON; `None` where it lacks id or peer URLs, or they have another type.
+    /// Parses a member's JSON. Returns `None` if the ID is missing, or if the ID or a URL list has
+    /// the wrong type.
     #[must_use]
     pub fn parse_json(json: &[u8]) -> Option<Self> {
         let value: Value = serde_json::from_slice(json).ok()?;
@@ -301,7 +300,7 @@ impl Member {
     }
 }
 
-/// A JSON list of strings, null when empty as Go writes a nil slice.
+/// Encodes a list of strings as JSON. An empty list becomes `null`, like a nil slice in Go.
 pub(crate) fn json_list(items: &[String]) -> String {
     if items.is_empty() {
         return "null".to_owned();
@@ -310,7 +309,7 @@ pub(crate) fn json_list(items: &[String]) -> String {
     format!("[{}]", items.join(","))
 }
 
-/// A JSON string as Go's encoder writes it: `<`, `>`, `&` and U+2028/9 escaped too.
+/// Encodes a JSON string as Go does, which also escapes `<`, `>`, `&`, U+2028 and U+2029.
 pub(crate) fn json_string(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');

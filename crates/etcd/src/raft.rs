@@ -9,12 +9,12 @@ use crate::membership::Member;
 use crate::wire::{self, Fields, WireFault};
 use serde_json::Value;
 
-/// Who writes this WAL.
+/// The metadata record of a WAL, which identifies its owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Metadata {
-    /// The member.
+    /// The member that writes the WAL.
     pub member: MemberId,
-    /// Its cluster.
+    /// The member's cluster.
     pub cluster: ClusterId,
 }
 
@@ -40,14 +40,14 @@ impl Metadata {
     }
 }
 
-/// What raft must not forget.
+/// The raft state that a member must persist across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The current term.
     pub term: RaftTerm,
     /// The member that this member voted for in that term, or 0 for none.
     pub vote: u64,
-    /// The last entry known to be committed.
+    /// The index of the last entry that is known to be committed.
     pub commit: RaftIndex,
 }
 
@@ -75,29 +75,29 @@ impl HardState {
     }
 }
 
-/// What an entry holds.
+/// The type of a raft entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
-    /// A request to the store.
+    /// A request to the store, or the empty entry of a new leader.
     Normal,
-    /// A change of the members.
+    /// A membership change.
     ConfChange,
-    /// A change of the members in the newer form.
+    /// A membership change in raft's newer format.
     ConfChangeV2,
-    /// A kind that this program does not know.
+    /// An unknown entry type.
     Other(i64),
 }
 
 /// An entry of the raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
-    /// What it holds.
+    /// The type of the entry.
     pub kind: EntryKind,
-    /// The term in which it was proposed.
+    /// The term in which the entry was proposed.
     pub term: RaftTerm,
-    /// Its place in the log.
+    /// The index of the entry in the log.
     pub index: RaftIndex,
-    /// Its content.
+    /// The encoded request or membership change.
     pub data: &'a [u8],
 }
 
@@ -148,7 +148,7 @@ impl<'a> Entry<'a> {
     }
 }
 
-/// The content of the entry that adds a voting member.
+/// Encodes the raftpb.ConfChange that adds `member` as a voter.
 pub(crate) fn add_member(member: &Member) -> Vec<u8> {
     let mut out = Vec::new();
     wire::put_uint64(&mut out, 1, 0);
@@ -210,17 +210,17 @@ impl ConfChange {
     }
 }
 
-/// Who votes.
+/// A raft configuration: the voters and the learners.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConfState {
-    /// Voting members, ascending.
+    /// The voting members, in ascending order.
     pub voters: Vec<MemberId>,
-    /// Members without a vote.
+    /// The learners, which do not vote.
     pub learners: Vec<MemberId>,
 }
 
 impl ConfState {
-    /// The configuration in which all of these vote.
+    /// The configuration in which all of `members` are voters.
     #[must_use]
     pub fn of_voters(members: &[Member]) -> Self {
         let mut voters: Vec<_> = members.iter().map(|member| member.id).collect();
@@ -272,14 +272,14 @@ impl ConfState {
     }
 }
 
-/// Up to where a snapshot of the raft state reaches.
+/// The position of a raft snapshot in the log, and the configuration at that position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotMark {
-    /// The last entry that it covers; 0 = the empty snapshot of a new log.
+    /// The index of the last entry that the snapshot covers; 0 for the empty snapshot of a new log.
     pub index: RaftIndex,
     /// The term of that entry.
     pub term: RaftTerm,
-    /// Who voted then; `None` in 3.4 and for the empty snapshot.
+    /// The raft configuration at that entry; `None` in etcd 3.4's WAL and for the empty snapshot.
     pub conf_state: Option<ConfState>,
 }
 
@@ -290,7 +290,7 @@ impl SnapshotMark {
         Self { index: RaftIndex(0), term: RaftTerm(0), conf_state: None }
     }
 
-    /// walpb.Snapshot.
+    /// Parses a walpb.Snapshot.
     pub(crate) fn parse(message: &[u8]) -> Result<Self, WireFault> {
         let mut mark = Self::empty();
         for field in Fields::of(message) {

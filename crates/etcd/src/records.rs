@@ -3,26 +3,26 @@
 use crate::error::Error;
 use rekindle_bolt::Pair;
 
-/// Why records cannot be read on.
+/// The error of a [`Records`] source.
 pub type RecordsFault = Box<dyn std::error::Error + Send + Sync>;
 
 /// An ordered stream of keyspace records from a source other than a bbolt database.
 pub trait Records {
-    /// The next one, as a pair of the `key` bucket; none at the end.
+    /// The next record, as a pair of the `key` bucket; `None` at the end.
     ///
     /// # Errors
-    /// Whatever keeps them from being read. What was handed out until then is no keyspace.
+    /// The source cannot be read. The records returned so far are then an incomplete keyspace.
     fn next_record(&mut self) -> Result<Option<Pair<'_>>, RecordsFault>;
 }
 
-/// Why a keyspace whose records lie elsewhere could not be gone through.
+/// Why a database with an external record source could not be read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordsError {
-    /// The database beside them, or what the records say.
+    /// The database is unreadable, or a record is invalid.
     #[error(transparent)]
     Database(#[from] Error),
-    /// The records cannot be read on.
+    /// The record source failed.
     #[error("{0}")]
     Records(RecordsFault),
 }

@@ -19,30 +19,30 @@ const MARK_AT: usize = SUB_AT + 8;
 const SEPARATOR: u8 = b'_';
 const MARK: u8 = b't';
 
-/// A revision of the whole keyspace, as etcd counts them: 1 is the empty store, every transaction
-/// that changes something adds 1. Never negative.
+/// A revision of the keyspace. An empty store has revision 1, and each transaction that changes a
+/// key adds 1. A revision is never negative.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(i64);
 
 impl Revision {
     /// The revision of a store in which nothing was ever written.
     pub const FIRST: Self = Self(1);
-    /// The last that can be written down.
+    /// The greatest revision that can be represented.
     pub const MAX: Self = Self(i64::MAX);
 
-    /// `None` where the number is negative.
+    /// Returns `None` if `number` is negative.
     #[must_use]
     pub const fn new(number: i64) -> Option<Self> {
         if number < 0 { None } else { Some(Self(number)) }
     }
 
-    /// The number.
+    /// The revision as an integer.
     #[must_use]
     pub const fn get(self) -> i64 {
         self.0
     }
 
-    /// The revision `amount` later; `None` where there is none.
+    /// Adds `amount` to the revision. Returns `None` on overflow.
     #[must_use]
     pub fn later(self, amount: u64) -> Option<Self> {
         self.0.checked_add_unsigned(amount).map(Self)
@@ -55,49 +55,46 @@ impl fmt::Display for Revision {
     }
 }
 
-/// The key of one record: which change of which revision, and whether it deleted.
+/// The key of a record in the `key` bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordKey {
-    /// The transaction.
+    /// The revision of the transaction that wrote the record.
     pub revision: Revision,
-    /// The place of the change in its transaction, from 0.
+    /// The sub-revision: the index of the change in its transaction, counted from 0.
     pub sub: i64,
-    /// The change was a delete.
+    /// Whether the change is a deletion.
     pub tombstone: bool,
 }
 
-/// Why bytes are no record key; etcd panics on each of them.
+/// Why a record key is invalid. etcd panics on such a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordKeyFault {
-    /// Neither 17 nor 18 bytes.
+    /// The key has neither 17 nor 18 bytes.
     #[error("invalid revision key length: found {got} bytes, expected 17 or 18")]
     Length {
-        /// Its length.
+        /// The actual length, in bytes.
         got: usize,
     },
-    /// No `_` between the two numbers.
+    /// The byte between the revision and the sub-revision is not `_`.
     #[error("invalid separator in the revision key: found {got:#04x}, expected 0x5f")]
     Separator {
-        /// What stands there.
+        /// The actual byte.
         got: u8,
     },
     /// The 18th byte is not `t`.
     #[error("invalid tombstone marker in the revision key: found {got:#04x}, expected 0x74")]
     Mark {
-        /// What stands there.
+        /// The actual byte.
         got: u8,
     },
-    /// A number with its highest bit set.
+    /// The revision or the sub-revision is negative.
     #[error("the revision key contains a negative revision")]
     Negative,
 }
 
 impl RecordKey {
-    /// Reads a key of the `key` bucket.
-    ///
-    /// # Errors
-    /// Whatever etcd itself would not take.
+    /// Parses a key of the `key` bucket.
     pub fn parse(bytes: &[u8]) -> Result<Self, RecordKeyFault> {
         let length = RecordKeyFault::Length { got: bytes.len() };
         let (revision, rest) = bytes.split_first_chunk::<8>().ok_or(length)?;
@@ -120,7 +117,7 @@ impl RecordKey {
         }
     }
 
-    /// The bytes etcd would use.
+    /// Encodes the key as etcd stores it.
     #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(MARK_AT + 1);
@@ -128,7 +125,7 @@ impl RecordKey {
         bytes
     }
 
-    /// Appends them.
+    /// Appends the encoded key to `out`.
     pub fn put(self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.revision.0.to_be_bytes());
         out.push(SEPARATOR);

@@ -1,34 +1,34 @@
-//! The buckets of etcd's backend and the keys of the small ones.
+//! The names of etcd's buckets, and of the keys in its metadata buckets.
 //!
 //! Source: etcd `server/storage/schema/*.go`; 3.4: `mvcc/kvstore.go`, `auth/store.go`. The names
 //! are the same in 3.4 to 3.7, and any bucket may be missing.
 
 use crate::kv::KeyValue;
 
-/// Records by revision.
+/// The bucket of records, keyed by revision.
 pub const KEY: &[u8] = b"key";
-/// Raft index, compaction, storage version.
+/// The bucket with the raft index, the compaction state and the storage version.
 pub const META: &[u8] = b"meta";
-/// Leases by id.
+/// The bucket of leases, keyed by ID.
 pub const LEASE: &[u8] = b"lease";
-/// Alarms that were raised.
+/// The bucket of active alarms.
 pub const ALARM: &[u8] = b"alarm";
-/// Cluster version and downgrade.
+/// The bucket with the cluster version and the downgrade state.
 pub const CLUSTER: &[u8] = b"cluster";
-/// Members of the cluster by hexadecimal id.
+/// The bucket of members, keyed by hexadecimal ID.
 pub const MEMBERS: &[u8] = b"members";
-/// Ids that were removed and may not come back.
+/// The bucket of removed member IDs, which may not join again.
 pub const MEMBERS_REMOVED: &[u8] = b"members_removed";
-/// Whether authentication is on, and its revision.
+/// The bucket with the authentication flag and the auth revision.
 pub const AUTH: &[u8] = b"auth";
-/// Users by name.
+/// The bucket of users, keyed by name.
 pub const AUTH_USERS: &[u8] = b"authUsers";
-/// Roles by name.
+/// The bucket of roles, keyed by name.
 pub const AUTH_ROLES: &[u8] = b"authRoles";
 
 /// Keys of [`META`].
 pub mod meta {
-    /// The raft index applied last: 8 bytes, big-endian.
+    /// The index of the last applied raft entry: 8 bytes, big-endian.
     pub const CONSISTENT_INDEX: &[u8] = b"consistent_index";
     /// The raft term of that index (since 3.5): 8 bytes, big-endian.
     pub const TERM: &[u8] = b"term";
@@ -36,32 +36,32 @@ pub mod meta {
     pub const CONF_STATE: &[u8] = b"confState";
     /// The schema's version, such as `3.6.0` (since 3.6).
     pub const STORAGE_VERSION: &[u8] = b"storageVersion";
-    /// The compaction asked for last: a record key.
+    /// The revision of the last requested compaction, encoded as a record key.
     pub const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
-    /// The compaction carried out last: a record key.
+    /// The revision of the last completed compaction, encoded as a record key.
     pub const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 }
 
 /// Keys of [`CLUSTER`].
 pub mod cluster {
-    /// The version that all members speak, such as `3.6.0`.
+    /// The cluster version, which all members support, such as `3.6.0`.
     pub const VERSION: &[u8] = b"clusterVersion";
-    /// A downgrade under way, as JSON.
+    /// The downgrade state, as JSON.
     pub const DOWNGRADE: &[u8] = b"downgrade";
 }
 
 /// Keys of [`AUTH`].
 pub mod auth {
-    /// One byte: 1 = on.
+    /// One byte, which is 1 if authentication is enabled.
     pub const ENABLED: &[u8] = b"authEnabled";
-    /// 8 bytes, big-endian; grows with each change of users and roles.
+    /// The auth revision: 8 bytes, big-endian. Each change of users or roles increases it.
     pub const REVISION: &[u8] = b"authRevision";
 }
 
 /// Where Kubernetes keeps its objects: the API server's default, and OpenShift's.
 pub const KUBERNETES_PREFIXES: [&[u8]; 3] = [b"/registry/", b"/kubernetes.io/", b"/openshift.io/"];
 
-/// The key belongs to Kubernetes.
+/// Whether `key` has one of the [`KUBERNETES_PREFIXES`].
 #[must_use]
 pub fn is_kubernetes(key: &[u8]) -> bool {
     KUBERNETES_PREFIXES.iter().any(|prefix| key.starts_with(prefix))

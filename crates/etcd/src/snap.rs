@@ -1,7 +1,8 @@
-//! The `.snap` file: a raft snapshot with its CRC, in whose data lies the v2 store.
+//! The `.snap` file: a raft snapshot and its CRC. The snapshot's data is the v2 store.
 //!
-//! 3.4 and 3.5 take the members from it, 3.6 looks at it, 3.7 does not. Source: etcd
-//! `server/etcdserver/api/snap/snapshotter.go`, `snappb/snap.proto`, `v2store/node_extern.go`.
+//! etcd 3.4 and 3.5 load the members from this file, 3.6 only checks it, and 3.7 ignores it.
+//! Source: etcd `server/etcdserver/api/snap/snapshotter.go`, `snappb/snap.proto`,
+//! `v2store/node_extern.go`.
 
 use crate::crc::Crc32c;
 use crate::ids::{RaftIndex, RaftTerm};
@@ -9,22 +10,22 @@ use crate::membership::{Member, json_list, json_string};
 use crate::raft::{ConfState, SnapshotMark};
 use crate::wire::{self, Fields, WireFault};
 
-/// Why bytes are no snapshot.
+/// Why a `.snap` file is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapFault {
-    /// No message.
+    /// The file is not a valid protobuf message.
     #[error("invalid raft snapshot: {0}")]
     Wire(#[from] WireFault),
-    /// etcd takes it for empty.
+    /// The file has no data or no CRC, so etcd treats it as empty.
     #[error("the raft snapshot is empty")]
     Empty,
-    /// The CRC does not fit.
+    /// The CRC does not match the content.
     #[error("CRC mismatch in the raft snapshot: stored {got:#010x}, computed {want:#010x}")]
     Crc {
-        /// What stands there.
+        /// The stored CRC.
         got: u32,
-        /// What the bytes give.
+        /// The computed CRC.
         want: u32,
     },
 }
@@ -35,7 +36,7 @@ pub fn file_name(mark: &SnapshotMark) -> String {
     format!("{:016x}-{:016x}.snap", mark.term.0, mark.index.0)
 }
 
-/// Reads a `.snap` file: up to where it reaches, and its data.
+/// Parses a `.snap` file, and returns the snapshot's position and its data.
 pub fn decode(file: &[u8]) -> Result<(SnapshotMark, &[u8]), SnapFault> {
     let (mut got, mut body) = (0, [].as_slice());
     for field in Fields::of(file) {
@@ -67,7 +68,7 @@ pub fn decode(file: &[u8]) -> Result<(SnapshotMark, &[u8]), SnapFault> {
     Ok((parse_metadata(metadata)?, data))
 }
 
-/// raftpb.SnapshotMetadata numbers its fields otherwise than walpb.Snapshot.
+/// Parses a raftpb.SnapshotMetadata, whose field numbers differ from those of walpb.Snapshot.
 fn parse_metadata(message: &[u8]) -> Result<SnapshotMark, WireFault> {
     let mut mark = SnapshotMark::empty();
     for field in Fields::of(message) {
@@ -82,7 +83,7 @@ fn parse_metadata(message: &[u8]) -> Result<SnapshotMark, WireFault> {
     Ok(mark)
 }
 
-/// The bytes of a `.snap` file.
+/// Encodes a `.snap` file.
 #[must_use]
 pub fn encode(mark: &SnapshotMark, data: &[u8]) -> Vec<u8> {
     let mut metadata = Vec::new();
@@ -102,7 +103,7 @@ pub fn encode(mark: &SnapshotMark, data: &[u8]) -> Vec<u8> {
     file
 }
 
-/// The least v2 store that every etcd accepts: the members with their peer URLs.
+/// The smallest v2 store that every etcd version accepts: the members and their peer URLs.
 pub(crate) fn v2_store(members: &[Member]) -> String {
     let leaf = |path: &str, value: &str| node(path, value, "null");
     let directory = |path: &str, children: &[(String, String)]| {
@@ -162,7 +163,7 @@ mod tests {
         for bit in 0..file.len() * 8 {
             let mut bytes = file.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            // Bits of the CRC's varint above the 32nd are cut off by every decoder.
+            // Every decoder ignores the bits of the CRC's varint above the 32nd.
             let harmless = decode(&bytes) == Ok((mark(), b"data".as_slice()));
             assert!(decode(&bytes).is_err() || (harmless && bit / 8 == 5), "bit {bit}");
         }

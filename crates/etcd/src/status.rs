@@ -1,4 +1,4 @@
-//! What `snapshot status` says of a database, and all that is wrong with it, in one walk.
+//! Computes the result of `snapshot status` and checks the database, in one pass.
 
 use crate::backend::{Backend, Compaction};
 use crate::crc::Crc32c;
@@ -10,104 +10,105 @@ use crate::revision::{RecordKey, Revision};
 use crate::schema;
 use rekindle_bolt::{Damage, Halt, Pair, Part, ReadAt, Report, Visit, check};
 
-/// Record faults that are kept; those beyond are only counted.
+/// Maximum number of invalid records that a status lists. Further ones are only counted.
 const FAULTS_MAX: usize = 1000;
 
-/// What a database holds, and whether it is sound.
+/// Statistics of a database, and the result of checking it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// CRC-32C over every bucket's name, keys and values: etcdutl's `HASH`. It changes with
-    /// things that are no data (raft index, members), so it proves the file, not the keyspace.
+    /// The CRC-32C of every bucket's name, keys and values: etcdutl's `HASH`. It also covers
+    /// metadata such as the raft index and the members, so it identifies the file, not the
+    /// keyspace.
     pub hash: u32,
-    /// The last record's revision: etcdutl's `REVISION`. 0 where there is none.
+    /// The revision of the last record, or 0 if there is none: etcdutl's `REVISION`.
     pub revision: Revision,
     /// Number of live keys: etcdutl 3.6's `TOTAL KEYS`. `None` if [`KeyCount::Reckoned`] cannot
     /// determine it.
     pub live_keys: Option<u64>,
     /// Logical size in bytes: etcdutl's `TOTAL SIZE`.
     pub total_size: u64,
-    /// Records of bucket `key`, tombstones among them.
+    /// Number of records in the `key` bucket, including tombstones.
     pub records: u64,
-    /// Records that are deletes.
+    /// Number of tombstones.
     pub tombstones: u64,
-    /// What of this is Kubernetes'.
+    /// The part of the keyspace that belongs to Kubernetes.
     pub kubernetes: Share,
-    /// Every bucket by name.
+    /// The size of each bucket, sorted by name.
     pub buckets: Vec<BucketUse>,
-    /// The checker's verdict on the file.
+    /// The result of checking the bbolt file.
     pub report: Report,
-    /// Records that etcd could not read; at most 1,000 are kept.
+    /// The first 1,000 invalid records.
     pub record_damage: Vec<RecordDamage>,
-    /// How many of them there are in all.
+    /// The total number of invalid records.
     pub record_damage_total: u64,
 }
 
 impl Status {
-    /// Pairs in all buckets: what etcdutl up to 3.5 prints as `TOTAL KEYS`.
+    /// Number of pairs in all buckets, which etcdutl up to 3.5 prints as `TOTAL KEYS`.
     #[must_use]
     pub fn pairs(&self) -> u64 {
         self.buckets.iter().map(|bucket| bucket.pairs).sum()
     }
 
-    /// Nothing is wrong with the file nor with its records.
+    /// Whether the file and all of its records are valid.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.report.is_sound() && self.record_damage_total == 0
     }
 }
 
-/// A part of the keyspace.
+/// The size of a part of the keyspace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Share {
     /// Number of live keys, or `None` if [`KeyCount::Reckoned`] cannot determine it.
     pub live_keys: Option<u64>,
-    /// Records, old versions and tombstones among them.
+    /// Number of records, including old versions and tombstones.
     pub records: u64,
-    /// Bytes of those records.
+    /// The total size of those records, in bytes.
     pub bytes: u64,
 }
 
-/// What a bucket holds.
+/// The size of a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BucketUse {
-    /// Its name.
+    /// The name of the bucket.
     pub name: Vec<u8>,
-    /// Its pairs.
+    /// Number of pairs.
     pub pairs: u64,
-    /// Bytes of its keys and values.
+    /// The total size of the keys and values, in bytes.
     pub bytes: u64,
 }
 
-/// How the keys that exist are counted.
+/// The method of counting live keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyCount {
-    /// By remembering them: some 22 bytes of memory a key.
+    /// Tracks every key, which needs about 22 bytes of memory per key.
     Remembered,
-    /// From what records say of themselves, in no memory: beyond the compaction a first version is
-    /// a key more and a delete is one less; what compaction has left is a key each. Cannot tell
-    /// while a compaction is under way.
+    /// Derives the count from the records, in constant memory. Each put that compaction has kept
+    /// counts as one key. After the compact revision, a first version adds a key and a tombstone
+    /// removes one. This gives no result while a compaction is in progress.
     Reckoned,
 }
 
 impl<S: ReadAt> Backend<S> {
-    /// Walks the whole database.
+    /// Reads and checks the whole database.
     ///
     /// # Errors
-    /// Only [`Error::Bolt`] where the medium fails, and [`Error::TooManyRecords`]: what is wrong
-    /// with the database goes into the status.
+    /// [`Error::Bolt`] if a read fails, or [`Error::TooManyRecords`]. Corruption is not an error:
+    /// it is reported in the status.
     pub fn status(&self, count: KeyCount) -> Result<Status, Error> {
         self.walk(count, None).map_err(|halt| match halt {
             RecordsError::Database(error) => error,
-            // There were none elsewhere.
+            // Unreachable: there is no external record source.
             RecordsError::Records(_) => Error::NotEtcd,
         })
     }
 
-    /// The same of a database whose records lie elsewhere. Report and size are those of the database
-    /// beside them; all else is as if it held them.
+    /// Like [`Self::status`], but with `records` in place of the database's own `key` bucket.
+    /// [`Status::report`] and [`Status::total_size`] still describe the database file alone.
     ///
     /// # Errors
-    /// Those of [`Self::status`]; [`Error::NotEtcd`] where the database has no bucket for records;
+    /// Those of [`Self::status`]; [`Error::NotEtcd`] if the database has no `key` bucket;
     /// [`RecordsError::Records`].
     pub fn status_of(
         &self,
@@ -146,7 +147,7 @@ impl<S: ReadAt> Backend<S> {
             Halt::Read(error) => Error::from(error).into(),
             Halt::Stopped(error) => error,
         })?;
-        // Records that found no bucket were not counted.
+        // If the external records were not consumed, the database has no `key` bucket.
         if walk.elsewhere.is_some() {
             return Err(Error::NotEtcd.into());
         }
@@ -164,7 +165,7 @@ impl<S: ReadAt> Backend<S> {
 /// The reason why a walk with a visitor ended early.
 #[derive(Debug)]
 pub enum Ended<E> {
-    /// The status cannot be told.
+    /// The status could not be computed.
     Status(Error),
     /// The visitor ended the walk with this error.
     Along(E),
@@ -180,7 +181,7 @@ impl<V: Visit> Both<'_, '_, V> {
     fn own(walked: Result<(), RecordsError>) -> Result<(), Ended<V::Stop>> {
         walked.map_err(|error| match error {
             RecordsError::Database(error) => Ended::Status(error),
-            // There were none elsewhere.
+            // Unreachable: there is no external record source.
             RecordsError::Records(_) => Ended::Status(Error::NotEtcd),
         })
     }
@@ -204,11 +205,11 @@ impl<V: Visit> Visit for Both<'_, '_, V> {
     }
 }
 
-/// Keys that exist, as far as the walk has come.
+/// Counts the live keys during a walk.
 enum Keys {
     Remembered(KeyTable),
     Reckoned {
-        /// Up to here only living keys are left, one record each.
+        /// Up to this revision, only live keys remain, with one record each.
         compacted: Revision,
         count: i64,
     },
@@ -250,7 +251,7 @@ impl Keys {
     fn count(self) -> Option<u64> {
         match self {
             Self::Remembered(keys) => Some(keys.len()),
-            // Less than none are only in records that contradict each other.
+            // The count is negative only if the records contradict each other.
             Self::Reckoned { count, .. } => u64::try_from(count).ok(),
             Self::Unknown => None,
         }
@@ -259,25 +260,25 @@ impl Keys {
 
 struct Walk<'r> {
     hash: Crc32c,
-    /// The records, where they lie elsewhere and have not come yet.
+    /// The external record source, until the `key` bucket has consumed it.
     elsewhere: Option<&'r mut dyn Records>,
     part: Walking,
     revision: Revision,
     records: u64,
     tombstones: u64,
     kubernetes: Share,
-    /// Kubernetes' and others.
+    /// The counters for Kubernetes keys and for all other keys.
     keys: [Keys; 2],
     buckets: Vec<BucketUse>,
     damage: Vec<RecordDamage>,
     damage_total: u64,
 }
 
-/// Where in the database a walk is.
+/// The kind of bucket that a walk is in.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Walking {
     Records,
-    /// Records that stand for those elsewhere, which have come.
+    /// The `key` bucket, after external records have replaced it. Its own pairs are skipped.
     Stand,
     Others,
 }
@@ -364,7 +365,7 @@ impl Visit for Walk<'_> {
             return Ok(());
         }
         self.hash.update(pair.key);
-        // Of a bucket in a bucket Go sees a key without a value.
+        // For a nested bucket, bbolt gives etcdutl the key and a nil value.
         if !pair.is_bucket {
             self.hash.update(pair.value);
         }
@@ -379,14 +380,14 @@ impl Visit for Walk<'_> {
     }
 }
 
-/// Reads a pair of the `key` bucket, and checks that key and value speak of the same revision.
+/// Parses a pair of the `key` bucket, and checks that its key and value have the same revision.
 pub fn read_record(pair: Pair<'_>) -> Result<(RecordKey, KeyValue<'_>), RecordFault> {
     let key = RecordKey::parse(pair.key)?;
     if pair.is_bucket {
         return Err(RecordFault::Bucket);
     }
     let kv = KeyValue::parse(pair.value)?;
-    // Tombstones and bump records say nothing of their revision.
+    // Tombstones and bump records have no mod revision.
     let silent = key.tombstone || pair.value.is_empty();
     if !silent && kv.mod_revision != key.revision.get() {
         return Err(RecordFault::ModRevision { got: kv.mod_revision });
@@ -402,7 +403,7 @@ mod tests {
         Revision::new(number)
     }
 
-    /// Counts records of (revision, deleted, version).
+    /// Counts the live keys. Each record is given as (revision, is tombstone, version).
     fn reckoned(compaction: Compaction, records: &[(i64, bool, i64)]) -> Option<u64> {
         let mut keys = Keys::new(KeyCount::Reckoned, Some(compaction));
         for (number, tombstone, version) in records {
@@ -419,10 +420,10 @@ mod tests {
         let history = [(2, false, 1), (3, false, 1), (4, false, 2), (5, true, 0), (6, false, 1)];
         assert_eq!(reckoned(never, &[]), Some(0));
         assert_eq!(reckoned(never, &history), Some(2));
-        // Compacted at 4: the first key's second version is left, and the other one.
+        // A compaction at 4 keeps the second version of the first key, and the other key.
         let at_4 = Compaction { scheduled: revision(4), finished: revision(4) };
         assert_eq!(reckoned(at_4, &history[1..]), Some(2));
-        // A delete right at the compaction says nothing of what is left.
+        // A tombstone at the compact revision does not reduce the count.
         let at_5 = Compaction { scheduled: revision(5), finished: revision(5) };
         assert_eq!(reckoned(at_5, &history[3..]), Some(1));
         let under_way = Compaction { scheduled: revision(5), finished: revision(4) };

@@ -1,26 +1,26 @@
-//! Versions of etcd: which wrote a database, which may boot it, which have known faults.
+//! etcd versions: which one wrote a database, which ones can start on it, and their known bugs.
 
 use std::fmt;
 
-/// A version of etcd, such as 3.6.16. Of a database only the minor version is known.
+/// A version of etcd, such as 3.6.16. A database records only the major and minor version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version {
-    /// Always 3 so far.
+    /// The major version, so far always 3.
     pub major: u32,
-    /// The release line.
+    /// The minor version.
     pub minor: u32,
-    /// The release; 0 in what etcd stores.
+    /// The patch version, which is 0 in the versions that etcd stores.
     pub patch: u32,
 }
 
 impl Version {
-    /// A version by its parts.
+    /// Creates a version from its three numbers.
     #[must_use]
     pub const fn new(major: u32, minor: u32, patch: u32) -> Self {
         Self { major, minor, patch }
     }
 
-    /// Reads `3.6.16`; a leading `v` and what follows `-` or `+` are passed over.
+    /// Parses a version such as `3.6.16`. A leading `v` and a suffix after `-` or `+` are ignored.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.trim().trim_start_matches('v');
@@ -46,9 +46,9 @@ impl fmt::Display for Version {
 /// A release line of etcd, such as 3.6.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Line {
-    /// Always 3 so far.
+    /// The major version, so far always 3.
     pub major: u32,
-    /// The release line.
+    /// The minor version.
     pub minor: u32,
 }
 
@@ -69,20 +69,21 @@ impl fmt::Display for Line {
     }
 }
 
-/// What in a database tells which etcd wrote it.
+/// The metadata that shows which etcd version wrote a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Marks {
     /// `storageVersion` of bucket `meta` (since 3.6).
     pub storage: Option<Version>,
     /// `clusterVersion` of bucket `cluster`.
     pub cluster: Option<Version>,
-    /// `term` of bucket `meta` is there (since 3.5).
+    /// Whether the `meta` bucket has the key `term` (since 3.5).
     pub has_term: bool,
 }
 
 impl Marks {
-    /// The release line whose format the database has (etcd `server/storage/schema/schema.go`,
-    /// UnsafeDetectSchemaVersion): the storage version, else 3.5 where there is a term, else 3.4.
+    /// The release line of the database's schema (etcd `server/storage/schema/schema.go`,
+    /// UnsafeDetectSchemaVersion). This is the storage version if there is one, otherwise 3.5 if a
+    /// term is stored, and otherwise 3.4.
     #[must_use]
     pub fn format(&self) -> Line {
         match (self.storage, self.has_term) {
@@ -92,8 +93,8 @@ impl Marks {
         }
     }
 
-    /// The newest line that has left a mark: what the cluster ran. `None` if no mark tells, because
-    /// all lines up to 3.4 share one format.
+    /// The release line that the cluster ran: the newer of the schema and the cluster version.
+    /// `None` if neither identifies it, because all lines up to 3.4 have the same schema.
     #[must_use]
     pub fn written_by(&self) -> Option<Line> {
         let format = Some(self.format()).filter(|line| *line > Line::V3_4);
@@ -102,10 +103,10 @@ impl Marks {
         format.max(cluster)
     }
 
-    /// Whether a restored directory boots on that line.
+    /// Whether etcd of release line `line` starts on a data directory restored from this database.
     ///
-    /// Found by running each pair: 3.6 refuses a newer storage version, 3.7 a newer cluster
-    /// version; 3.4 and 3.5 look at neither, but a downgrade is not supported by etcd.
+    /// Each combination was tested: 3.6 refuses a newer storage version, and 3.7 a newer cluster
+    /// version. 3.4 and 3.5 check neither, but etcd does not support such a downgrade.
     #[must_use]
     pub fn boots_on(&self, line: Line) -> Boots {
         let from = self.written_by().unwrap_or(self.format());
@@ -119,23 +120,23 @@ impl Marks {
     }
 }
 
-/// Whether an etcd takes a database.
+/// Whether a release line of etcd starts on a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Boots {
-    /// It does.
+    /// etcd starts.
     Yes,
-    /// It starts, but etcd does not support the step back.
+    /// etcd starts, but does not support this downgrade.
     Unsupported,
-    /// It refuses to start.
+    /// etcd refuses to start.
     No,
 }
 
-/// A known fault of some versions of etcd that bears on backups.
+/// A known bug of some etcd versions that affects backups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Advisory {
-    /// What happens, and what to do.
+    /// The effect of the bug, and the recommended action.
     pub text: &'static str,
-    /// Where it is described, in the etcd project.
+    /// The etcd issue, pull request or CVE that describes the bug.
     pub reference: &'static str,
     /// The ranges of affected versions, each as the first affected and the first fixed version.
     affected: &'static [(Version, Version)],
@@ -145,7 +146,7 @@ const fn from_to(minor: u32, from: u32, mended: u32) -> (Version, Version) {
     (Version::new(3, minor, from), Version::new(3, minor, mended))
 }
 
-/// Faults worth a warning when a member of such a version is backed up.
+/// The bugs that cause a warning when a member with an affected version is backed up.
 const ADVISORIES: [Advisory; 5] = [
     Advisory {
         text: "members of this version can silently become inconsistent after a crash. Compare \
@@ -179,7 +180,7 @@ const ADVISORIES: [Advisory; 5] = [
     },
 ];
 
-/// What is known against a version of etcd.
+/// The advisories that apply to `version`.
 pub fn advisories(version: Version) -> impl Iterator<Item = &'static Advisory> {
     let hit = move |range: &(Version, Version)| range.0 <= version && version < range.1;
     ADVISORIES.iter().filter(move |advisory| advisory.affected.iter().any(hit))
@@ -214,7 +215,7 @@ mod tests {
         assert_eq!(boots(marks("", "3.5.0", true)), [Unsupported, Yes, Yes, Yes]);
         assert_eq!(boots(marks("3.6.0", "3.6.0", true)), [Unsupported, Unsupported, Yes, Yes]);
         assert_eq!(boots(marks("3.7.0", "3.7.0", true)), [Unsupported, Unsupported, No, Yes]);
-        // A cluster half-way through an upgrade: the storage is still the older one's.
+        // During an upgrade, the storage version is still the older one.
         assert_eq!(boots(marks("3.6.0", "3.7.0", true)), [Unsupported, Unsupported, No, Yes]);
         assert_eq!(marks("", "", false).format(), Line::V3_4);
         assert_eq!(marks("", "", true).format(), Line::V3_5);

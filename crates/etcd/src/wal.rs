@@ -7,9 +7,9 @@
 //!    8  .  record (walpb.Record: 1 type, 2 crc, 3 data), then padding to a multiple of 8
 //! ```
 //!
-//! A frame of length 0, or the end of the file, ends a segment. The CRC-32C runs over the `data` of
-//! all records of all segments; each record carries the value behind its own data, and the first
-//! record of a segment the value that the segment before has left. Source: etcd
+//! A frame of length 0, or the end of the file, ends a segment. One CRC-32C runs over the `data` of
+//! all records in all segments. Each record stores the CRC after its own data. The first record of
+//! a segment stores the final CRC of the previous segment. Source: etcd
 //! `server/storage/wal/{wal,encoder,decoder,util}.go`, `walpb/record.proto`.
 
 use crate::crc::Crc32c;
@@ -18,14 +18,15 @@ use crate::raft::{Entry, HardState, Metadata, SnapshotMark};
 use crate::wire::{self, Fields, WireFault};
 use std::io::{self, Read};
 
-/// Bytes of a frame's header.
+/// The size of a frame header, in bytes.
 const FRAME_HEADER: usize = 8;
-/// A torn write leaves whole sectors of zeros behind (`decoder.go`, minSectorSize).
+/// The sector size, in bytes. A torn write leaves whole sectors zeroed (`decoder.go`,
+/// minSectorSize).
 const SECTOR: usize = 512;
-/// Most bytes of one record. etcd's own writers stay below 10 MB unless an operator raises the
-/// limit on requests.
+/// Maximum size of a record, in bytes. etcd's records are below 10 MB unless the request size limit
+/// is raised.
 const RECORD_MAX: usize = 512 << 20;
-/// Bytes that etcd gives a new segment at once (`wal.go`, SegmentSizeBytes).
+/// The size that etcd preallocates for a segment, in bytes (`wal.go`, SegmentSizeBytes).
 pub const SEGMENT_BYTES: u64 = 64 * 1000 * 1000;
 
 mod record_type {
@@ -39,15 +40,15 @@ mod record_type {
 /// The name of a segment file: its number and the index of its first entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
-    /// Counts segments from 0.
+    /// The sequence number of the segment, counted from 0.
     pub sequence: u64,
     /// The index of the first entry that the segment may contain.
     pub first: RaftIndex,
 }
 
 impl SegmentName {
-    /// Reads `0000000000000000-0000000000000000.wal`; `None` for every other name, also for one
-    /// in capitals: what is read prints as it was.
+    /// Parses a name such as `0000000000000000-0000000000000000.wal`. Upper-case digits are
+    /// rejected, so that formatting a parsed name gives the original name.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         let (sequence, first) = name.strip_suffix(".wal")?.split_once('-')?;
@@ -69,17 +70,17 @@ impl std::fmt::Display for SegmentName {
 /// A record of a WAL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record<'a> {
-    /// Who writes it.
+    /// The member and the cluster that the WAL belongs to.
     Metadata(Metadata),
     /// An entry of the raft log.
     Entry(Entry<'a>),
-    /// Term, vote and commit from here on.
+    /// A new term, vote and commit index.
     HardState(HardState),
-    /// A snapshot was made.
+    /// The position of a raft snapshot.
     Snapshot(SnapshotMark),
 }
 
-/// Why a WAL cannot be read on.
+/// Why the rest of a WAL cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("WAL segment {segment} at offset {offset}: {reason}")]
 pub struct WalDamage {
@@ -95,34 +96,34 @@ pub struct WalDamage {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WalReason {
-    /// The medium failed.
+    /// Reading the file failed.
     #[error("cannot read the file: {0}")]
     Read(io::ErrorKind),
     /// A torn write: the file ends inside a frame, or the rest of the frame is zeros. etcd repairs
     /// this in its last segment.
     #[error("the last WAL record is incomplete (torn write)")]
     Torn,
-    /// A record longer than any etcd writes.
+    /// A record is longer than any that etcd writes.
     #[error("invalid WAL record length: {got} bytes")]
     RecordLength {
-        /// What the frame says.
+        /// The length in the frame header, in bytes.
         got: u64,
     },
-    /// A record whose CRC does not fit.
+    /// A record's CRC does not match.
     #[error("CRC mismatch in a WAL record: stored {got:#010x}, computed {want:#010x}")]
     Crc {
-        /// What stands there.
+        /// The stored CRC.
         got: u32,
-        /// What the bytes give.
+        /// The computed CRC.
         want: u32,
     },
-    /// A record that is no message.
+    /// A record is not a valid protobuf message.
     #[error("cannot decode a WAL record: {0}")]
     Wire(#[from] WireFault),
-    /// A kind of record that etcd does not have.
+    /// A record has an unknown type.
     #[error("unknown WAL record type {got}")]
     Type {
-        /// What stands there.
+        /// The stored type.
         got: i64,
     },
 }
@@ -132,7 +133,7 @@ pub enum WalReason {
 pub struct Chain(Option<Crc32c>);
 
 impl Chain {
-    /// Before the first segment that is there; earlier ones may have been purged.
+    /// The state before the oldest existing segment. Earlier segments may have been purged.
     #[must_use]
     pub fn start() -> Self {
         Self(None)
@@ -141,8 +142,8 @@ impl Chain {
     fn check(&mut self, record: &RawRecord<'_>) -> Result<(), WalReason> {
         let got = record.crc;
         let want = if record.kind == record_type::CRC {
-            // A segment begins with the value that the one before has left; the first that is
-            // there is taken at its word.
+            // A segment starts with the final CRC of the previous segment. For the oldest existing
+            // segment, that value cannot be verified.
             let left = self.0.as_ref().map_or(got, Crc32c::value);
             self.0 = Some(Crc32c::resume(got));
             left
@@ -161,16 +162,17 @@ impl Default for Chain {
     }
 }
 
-/// Where the last good record of a segment ends, and the running CRC there.
+/// The end of the last valid record of a segment, and the running CRC at that point.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentEnd {
-    /// Byte offset behind it.
+    /// The byte offset after the record.
     pub offset: u64,
     crc: u32,
 }
 
 impl SegmentEnd {
-    /// The bytes of one more record there, which says how far the log is committed. Nothing may follow them.
+    /// Encodes a hard state record to write at [`Self::offset`], for example to advance the commit
+    /// index. No other data may follow it in the segment.
     #[must_use]
     pub fn with_state(self, state: HardState) -> Vec<u8> {
         let mut writer = SegmentWriter { out: Vec::new(), crc: Crc32c::resume(self.crc) };
@@ -190,7 +192,7 @@ pub struct SegmentReader<R> {
     end: SegmentEnd,
 }
 
-/// walpb.Record: what a frame holds.
+/// A walpb.Record, which is the content of a frame.
 struct RawRecord<'a> {
     kind: i64,
     crc: u32,
@@ -214,19 +216,20 @@ impl<'a> RawRecord<'a> {
 }
 
 impl<R: Read> SegmentReader<R> {
-    /// Reads a segment from its start; `chain` comes from the segment before.
+    /// Starts reading a segment at its beginning. `chain` is the running CRC of the previous
+    /// segment.
     pub fn new(input: R, segment: impl Into<String>, chain: Chain) -> Self {
         let (segment, end) = (segment.into(), SegmentEnd::default());
         Self { input, segment, offset: 0, frame: Vec::new(), chain, end }
     }
 
-    /// Behind the last good record that was read.
+    /// The end of the last valid record that was read.
     #[must_use]
     pub fn end(&self) -> SegmentEnd {
         self.end
     }
 
-    /// The running CRC behind this segment.
+    /// The running CRC, to pass to the reader of the next segment.
     #[must_use]
     pub fn into_chain(self) -> Chain {
         self.chain
@@ -235,7 +238,7 @@ impl<R: Read> SegmentReader<R> {
     /// The next record; `None` at the end of the segment.
     ///
     /// # Errors
-    /// [`WalDamage`]; nothing can be read behind it.
+    /// After a [`WalDamage`], the rest of the WAL cannot be read.
     pub fn next_record(&mut self) -> Result<Option<Record<'_>>, WalDamage> {
         let start = loop {
             let start = self.offset;
@@ -271,7 +274,7 @@ impl<R: Read> SegmentReader<R> {
         let record = usize::try_from(length).ok().filter(|length| *length <= RECORD_MAX);
         let record = record.ok_or(WalReason::RecordLength { got: length })?;
         let whole = length + padding;
-        // The vector grows only as far as there are bytes.
+        // The buffer grows only with the bytes actually read, so a corrupt length allocates little.
         self.frame.clear();
         let read = (&mut self.input).take(whole).read_to_end(&mut self.frame);
         let got = read.map_err(|error| WalReason::Read(error.kind()))? as u64;
@@ -280,7 +283,7 @@ impl<R: Read> SegmentReader<R> {
         if got < whole { Err(WalReason::Torn) } else { Ok(true) }
     }
 
-    /// Holds the record in `self.frame` to the running CRC, and returns its type.
+    /// Verifies the record in `self.frame` against the running CRC, and returns its type.
     fn check_crc(&mut self) -> Result<i64, WalReason> {
         let fault = match RawRecord::parse(&self.frame) {
             Ok(record) => match self.chain.check(&record) {
@@ -295,7 +298,7 @@ impl<R: Read> SegmentReader<R> {
         Err(if self.is_torn() { WalReason::Torn } else { fault })
     }
 
-    /// Some sector of the record is all zeros: it never reached the disk (`decoder.go`,
+    /// Whether a sector of the record is all zeros, and so was never written (`decoder.go`,
     /// isTornEntry).
     fn is_torn(&self) -> bool {
         let end = usize::try_from(self.offset % SECTOR as u64).unwrap_or_default();
@@ -340,7 +343,7 @@ pub(crate) struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// Begins with the CRC record of a log without a past.
+    /// Starts a new log with its initial CRC record.
     pub(crate) fn new() -> Self {
         let mut writer = Self { out: Vec::new(), crc: Crc32c::new() };
         writer.frame(record_type::CRC, None);
@@ -372,7 +375,7 @@ impl SegmentWriter {
         self.out.resize(self.out.len() + padding, 0);
     }
 
-    /// The segment's bytes; behind them only zeros may follow.
+    /// The content of the segment. Only zeros may follow it in the file.
     pub(crate) fn into_bytes(self) -> Vec<u8> {
         self.out
     }
@@ -412,7 +415,7 @@ mod tests {
         writer.into_bytes()
     }
 
-    /// How many records come out, and what ends them.
+    /// Returns the number of readable records, and the error after them, if any.
     fn read(bytes: &[u8]) -> (usize, Option<WalReason>) {
         let mut reader = SegmentReader::new(bytes, "s", Chain::start());
         let mut count = 0;
@@ -464,7 +467,7 @@ mod tests {
         while reader.next_record().unwrap().is_some() {}
         let mut reader = SegmentReader::new(second.as_slice(), "2", reader.into_chain());
         assert_eq!(reader.next_record().unwrap(), Some(records()[2].clone()));
-        // The earlier segment may have been purged, but not be another one.
+        // The previous segment may be missing, but it must not be a different one.
         assert_eq!(read(&second), (1, None));
         let mut other = Chain::start();
         let mut reader = SegmentReader::new(&first[..16], "1", other.clone());
@@ -475,7 +478,7 @@ mod tests {
         assert!(matches!(damage.reason, WalReason::Crc { want: 0, .. }), "{damage}");
     }
 
-    /// Also where the last write was cut off: its rest is written over.
+    /// This also works after a torn write, whose remains are overwritten.
     #[test]
     fn a_log_can_be_told_how_far_it_is_committed() {
         let whole = segment();
@@ -527,7 +530,7 @@ mod tests {
         for bit in 0..whole.len() * 8 {
             let mut bytes = whole.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            // A record's type is not under its CRC, so the first one may become one too many.
+            // The CRC does not cover a record's type, so the initial CRC record may be counted too.
             assert!(read(&bytes).0 <= 7, "bit {bit}");
         }
     }

@@ -1,52 +1,53 @@
-//! Protocol buffers, as much of them as etcd's and Kubernetes' values need: fields in, fields out.
+//! A minimal protobuf reader and writer for the messages of etcd and Kubernetes.
 //!
-//! Reading borrows and never allocates. Groups, which none of their messages has, are refused.
+//! The reader borrows from its input and never allocates. It rejects groups, which these messages
+//! do not use.
 
-/// Why bytes are no message.
+/// Why bytes are not a valid protobuf message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WireFault {
     /// The message ends inside a field.
     #[error("invalid protobuf data: the message ends in the middle of a field")]
     Ends,
-    /// A number has more than 64 bits.
+    /// A varint has more than 64 bits.
     #[error("invalid protobuf data: an integer (varint) is longer than 64 bits")]
     Varint,
-    /// A field number or wire type that does not exist.
+    /// A tag has an invalid field number or wire type.
     #[error("invalid protobuf tag {tag:#x}")]
     Tag {
-        /// The tag as it stands there.
+        /// The invalid tag.
         tag: u64,
     },
-    /// A known field has another wire type.
+    /// A known field has an unexpected wire type.
     #[error("protobuf field {field} has unexpected wire type {got}")]
     Type {
         /// The field's number.
         field: u32,
-        /// The wire type that stands there.
+        /// The actual wire type.
         got: u8,
     },
 }
 
-/// A field's value as it stands on the wire.
+/// The value of a field, by wire type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Value<'a> {
-    /// Numbers of most types, booleans and enums.
+    /// An integer, Boolean or enum.
     Varint(u64),
-    /// Texts, bytes and messages.
+    /// A string, bytes or an embedded message.
     Bytes(&'a [u8]),
-    /// Among others a double.
+    /// A 64-bit value, such as a double.
     Fixed64(u64),
-    /// Among others a float.
+    /// A 32-bit value, such as a float.
     Fixed32(u32),
 }
 
-/// A field with its number.
+/// One field of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Field<'a> {
-    /// What the message's definition numbers it.
+    /// The field number in the message's definition.
     pub number: u32,
-    /// Its value.
+    /// The value of the field.
     pub value: Value<'a>,
 }
 
@@ -61,10 +62,10 @@ impl<'a> Field<'a> {
         Err(WireFault::Type { field: self.number, got })
     }
 
-    /// uint64, and booleans as 0 and 1.
+    /// The value as a uint64. A Boolean is 0 or 1.
     ///
     /// # Errors
-    /// When it has another wire type; so of the others below.
+    /// The field has another wire type.
     pub fn uint64(self) -> Result<u64, WireFault> {
         match self.value {
             Value::Varint(value) => Ok(value),
@@ -72,24 +73,25 @@ impl<'a> Field<'a> {
         }
     }
 
-    /// int64 and enums: negative numbers are the two's complement in ten bytes.
+    /// The value as an int64 or enum. A negative number is encoded in two's complement, in ten
+    /// bytes.
     ///
     /// # Errors
-    /// When it has another wire type.
+    /// The field has another wire type.
     pub fn int64(self) -> Result<i64, WireFault> {
         self.uint64().map(u64::cast_signed)
     }
 
-    /// uint32: a wider varint is cut to its low 32 bits, as every decoder does.
+    /// The value as a uint32. A wider varint is truncated to 32 bits, as in other decoders.
     pub(crate) fn uint32(self) -> Result<u32, WireFault> {
         let low = |value: u64| u32::try_from(value & u64::from(u32::MAX)).unwrap_or_default();
         self.uint64().map(low)
     }
 
-    /// Texts, bytes and messages.
+    /// The value as a string, bytes or an embedded message.
     ///
     /// # Errors
-    /// When it has another wire type.
+    /// The field has another wire type.
     pub fn bytes(self) -> Result<&'a [u8], WireFault> {
         match self.value {
             Value::Bytes(value) => Ok(value),
@@ -98,14 +100,14 @@ impl<'a> Field<'a> {
     }
 }
 
-/// The fields of a message, in the order in which they stand there.
+/// An iterator over the fields of a message, in their encoded order. It ends after an error.
 #[derive(Clone, Copy, Debug)]
 pub struct Fields<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Fields<'a> {
-    /// Reads a message.
+    /// Starts reading `message`.
     #[must_use]
     pub fn of(message: &'a [u8]) -> Self {
         Self { rest: message }
@@ -183,13 +185,13 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     out.push(u8::try_from(value).unwrap_or_default());
 }
 
-/// Appends a varint field, zero included.
+/// Appends a varint field, even if its value is zero.
 pub(crate) fn put_uint64(out: &mut Vec<u8>, number: u32, value: u64) {
     put_varint(out, u64::from(number) << 3);
     put_varint(out, value);
 }
 
-/// Appends a field of bytes, also of none.
+/// Appends a length-delimited field, even if it is empty.
 pub(crate) fn put_bytes(out: &mut Vec<u8>, number: u32, value: &[u8]) {
     put_varint(out, u64::from(number) << 3 | 2);
     put_varint(out, value.len() as u64);

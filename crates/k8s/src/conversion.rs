@@ -1,14 +1,15 @@
-//! What API servers keep in another form than the one in which they show it.
+//! Converts objects from their stored form to the form that the API server returns.
 
 use serde_json::{Map, Value, json};
 
 use crate::Object;
 
-/// Definitions are kept in a version that is served no more, as they are smaller in it.
+/// The storage version of CustomResourceDefinitions. It is no longer served, but is more compact.
 const KEPT: &str = "apiextensions.k8s.io/v1beta1";
 const SERVED: &str = "apiextensions.k8s.io/v1";
 
-/// What a definition in the old version says once for all its versions, and what it is called in each.
+/// The fields that v1beta1 has once for all versions of a CRD, each with its per-version name in
+/// v1.
 const OF_ALL_VERSIONS: [(&str, &str); 4] = [
     ("additionalPrinterColumns", "additionalPrinterColumns"),
     ("selectableFields", "selectableFields"),
@@ -16,7 +17,7 @@ const OF_ALL_VERSIONS: [(&str, &str); 4] = [
     ("validation", "schema"),
 ];
 
-/// Makes an object that was kept what the API says of it.
+/// Applies the defaults and conversions that the API server applies when it reads an object.
 pub(crate) fn as_served(object: &mut Object) {
     match object.kind.as_str() {
         "Job" => default(&mut object.value, "metadata", "labels", |job| {
@@ -46,7 +47,7 @@ pub(crate) fn as_served(object: &mut Object) {
     }
 }
 
-/// Says a field that is not there.
+/// Sets the field `name` in the section `part`, unless it is already set.
 fn default(object: &mut Value, part: &str, name: &str, value: impl Fn(&Value) -> Option<Value>) {
     let Some(value) = value(object) else { return };
     if let Some(fields) = object.get_mut(part).and_then(Value::as_object_mut) {
@@ -89,7 +90,7 @@ fn rename(fields: &mut Map<String, Value>, from: &str, to: &str) {
     }
 }
 
-/// The objects of a list, if there is one.
+/// The JSON objects in the list field `list`, if that field exists.
 fn maps_in<'a>(
     fields: &'a mut Map<String, Value>,
     list: &str,

@@ -1,4 +1,4 @@
-//! From a value in etcd to the object that it is.
+//! Decodes an etcd value into a Kubernetes object.
 
 use rekindle_etcd::wire::Fields;
 use serde_json::{Map, Value};
@@ -7,13 +7,13 @@ use crate::conversion::as_served;
 use crate::protobuf::{Reader, text};
 use crate::{Fault, Keys, Object, ObjectKey, scalar};
 
-/// What protobuf values of Kubernetes begin with.
+/// The prefix of values that Kubernetes stores as protobuf.
 pub(crate) const PROTOBUF: &[u8] = b"k8s\0";
 
-/// What CBOR that says so itself begins with.
+/// The prefix of self-described CBOR.
 pub(crate) const CBOR: &[u8] = &[0xd9, 0xd9, 0xf7];
 
-/// Reads keys and values of one cluster.
+/// Decodes the keys and values of one Kubernetes cluster.
 #[derive(Clone, Debug)]
 pub struct Decoder {
     prefix: String,
@@ -21,43 +21,43 @@ pub struct Decoder {
 }
 
 impl Default for Decoder {
-    /// Of a cluster that keeps its objects where almost all do, below `/registry`.
+    /// A decoder for the default prefix, `/registry`.
     fn default() -> Self {
         Self::new("/registry")
     }
 }
 
 impl Decoder {
-    /// Of a cluster whose API server has this `--etcd-prefix`.
+    /// A decoder for a cluster whose API server has this `--etcd-prefix`.
     #[must_use]
     pub fn new(prefix: &str) -> Self {
         Self { prefix: prefix.trim_end_matches('/').to_owned(), keys: Keys::default() }
     }
 
-    /// Opens what is encrypted at rest, too.
+    /// Sets the keys for decrypting values that are encrypted at rest.
     #[must_use]
     pub fn with_keys(mut self, keys: Keys) -> Self {
         self.keys = keys;
         self
     }
 
-    /// Where the cluster's objects are: `/registry`.
+    /// The key prefix of the cluster's objects, such as `/registry`.
     #[must_use]
     pub fn prefix(&self) -> &str {
         &self.prefix
     }
 
-    /// What a key names. None where it names no object.
+    /// Parses an etcd key. Returns `None` if it is not the key of an object.
     #[must_use]
     pub fn key(&self, key: &[u8]) -> Option<ObjectKey> {
         ObjectKey::parse(key, &self.prefix)
     }
 
-    /// Reads the value of a key. The revision at which it was written becomes the object's
-    /// resourceVersion, as in the API.
+    /// Decodes the value of `key`. `mod_revision` becomes the object's resourceVersion, as in the
+    /// API.
     ///
     /// # Errors
-    /// When the value is no object, is encrypted, or is damaged.
+    /// The value is not an object, cannot be decrypted, or is corrupt.
     pub fn decode(&self, key: &[u8], value: &[u8], mod_revision: i64) -> Result<Object, Fault> {
         let opened = self.keys.open(key, value)?;
         let value = opened.as_deref().unwrap_or(value);
@@ -91,7 +91,7 @@ fn of_json(value: &[u8]) -> Result<Object, Fault> {
     Ok(Object { api_version, kind, value, is_whole: true })
 }
 
-/// The envelope: the type (1), then the object itself (2).
+/// Decodes the protobuf envelope, which has the type in field 1 and the object in field 2.
 fn of_protobuf(message: &[u8]) -> Result<Object, Fault> {
     let (mut api_version, mut kind, mut raw) = (String::new(), String::new(), None);
     for field in Fields::of(message) {
@@ -102,7 +102,7 @@ fn of_protobuf(message: &[u8]) -> Result<Object, Fault> {
             _ => {}
         }
     }
-    // Cut off behind its type: every object has metadata.
+    // Every object has metadata, so an envelope without field 2 is truncated.
     let raw = raw.ok_or(Fault::Foreign)?;
     let mut reader = Reader::new();
     let mut fields = match reader.object(&api_version, &kind, raw)? {
@@ -114,7 +114,7 @@ fn of_protobuf(message: &[u8]) -> Result<Object, Fault> {
     Ok(Object { api_version, kind, value: fields.into(), is_whole: reader.is_whole })
 }
 
-/// The version (1) and the kind (2).
+/// Parses a TypeMeta, which has the API version in field 1 and the kind in field 2.
 fn kind_in(message: &[u8]) -> Result<(String, String), Fault> {
     let (mut version, mut kind) = (String::new(), String::new());
     for field in Fields::of(message) {
@@ -132,7 +132,7 @@ fn kind_in(message: &[u8]) -> Result<(String, String), Fault> {
 mod tests {
     use super::*;
 
-    /// A field of bytes: a text, or a message.
+    /// Encodes a string or an embedded message.
     fn field(number: u8, value: impl AsRef<[u8]>) -> Vec<u8> {
         let value = value.as_ref();
         let len = u8::try_from(value.len()).unwrap();
@@ -140,7 +140,7 @@ mod tests {
         [&[number << 3 | 2, len], value].concat()
     }
 
-    /// A field that is a number.
+    /// Encodes an integer field.
     fn number(number: u8, value: u8) -> Vec<u8> {
         vec![number << 3, value]
     }

@@ -1,4 +1,4 @@
-//! Values that are encrypted at rest, and the keys of an EncryptionConfiguration that open them.
+//! Decrypts values that are encrypted at rest, with the keys of an EncryptionConfiguration.
 //!
 //! The keys are never shown, not even by `{:?}`.
 
@@ -17,13 +17,13 @@ use crypto_secretbox::XSalsa20Poly1305;
 use serde_json::Value;
 use std::fmt;
 
-/// As an API server reads keys: whatever the last bits are.
+/// A base64 decoder that ignores trailing bits, as the API server does when it reads keys.
 const LENIENT: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
 );
 
-/// What every encrypted value begins with; `PROVIDER:VERSION:KEY:` follows.
+/// The prefix of every encrypted value. `PROVIDER:VERSION:KEY:` follows it.
 const MARK: &[u8] = b"k8s:enc:";
 
 const PROVIDERS: &[(&str, Provider)] = &[
@@ -42,12 +42,12 @@ enum Provider {
 #[derive(Clone, PartialEq, Eq)]
 struct Key {
     provider: Provider,
-    /// All that a value begins with which this key opens.
+    /// The full prefix of the values that were encrypted with this key.
     prefix: Vec<u8>,
     secret: Vec<u8>,
 }
 
-/// The keys with which an API server encrypts what it keeps.
+/// The keys with which an API server encrypts values at rest.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Keys {
     all: Vec<Key>,
@@ -59,14 +59,14 @@ impl fmt::Debug for Keys {
     }
 }
 
-/// Why a file is no EncryptionConfiguration.
+/// Why a file is not a valid EncryptionConfiguration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeysFault {
-    /// It is of another kind.
+    /// The file has another `kind`.
     #[error("the file's kind is not EncryptionConfiguration")]
     Kind,
-    /// A key without a name, or whose secret is no base64 of 16, 24 or 32 bytes (32 for secretbox).
+    /// A key has no name, or its secret is not the base64 of 16, 24 or 32 bytes (32 for secretbox).
     #[error(
         "invalid {provider} key: the name is missing, or the secret is not a base64-encoded key \
          of a valid length"
@@ -78,11 +78,12 @@ pub enum KeysFault {
 }
 
 impl Keys {
-    /// Takes the keys out of an EncryptionConfiguration, the file of an API server's
-    /// `--encryption-provider-config`. KMS has its keys elsewhere.
+    /// Reads the keys of an EncryptionConfiguration, the file that an API server's
+    /// `--encryption-provider-config` names. KMS providers are skipped: their keys are not in the
+    /// file.
     ///
     /// # Errors
-    /// When it is none, or has a key in it that is none.
+    /// The file has another kind, or contains an invalid key.
     pub fn of_configuration(configuration: &Value) -> Result<Self, KeysFault> {
         if configuration.get("kind").and_then(Value::as_str) != Some("EncryptionConfiguration") {
             return Err(KeysFault::Kind);
@@ -107,13 +108,13 @@ impl Keys {
         Ok(Self { all })
     }
 
-    /// The value as it was before it was encrypted; none where it isn't.
+    /// Decrypts the value of the etcd key `key`. Returns `None` if the value is not encrypted.
     pub(crate) fn open(&self, key: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         let Some(rest) = value.strip_prefix(MARK) else { return Ok(None) };
         let mut fitting =
             self.all.iter().filter(|known| value.starts_with(&known.prefix)).peekable();
         let is_known = fitting.peek().is_some();
-        // Rules for several resources may have different keys of one name.
+        // The rules for different resources may have different keys with the same name.
         if let Some(opened) = fitting.find_map(|known| known.open(key, value)) {
             return Ok(Some(opened));
         }
@@ -149,7 +150,8 @@ impl Key {
                 _ => open_cbc::<Decryptor<Aes256>>(&self.secret, sealed),
             }
             .filter(|value| is_plain(value)),
-            // The key in etcd is part of what is signed: a value moved elsewhere does not open.
+            // AES-GCM also authenticates the etcd key, so a value under another key cannot be
+            // decrypted.
             (Provider::AesGcm, 16) => {
                 open_aead::<AesGcm<Aes128, U12>>(&self.secret, sealed, 12, key)
             }
@@ -166,18 +168,19 @@ impl Key {
     }
 }
 
-/// Whether it is what API servers keep. Nothing signs what aescbc has encrypted: of wrong keys one in 256 opens it, too.
+/// Whether `value` starts like a stored object. aescbc has no authentication, so about one in 256
+/// wrong keys also gives valid padding.
 fn is_plain(value: &[u8]) -> bool {
     [PROTOBUF, CBOR, b"{"].iter().any(|start| value.starts_with(start))
 }
 
-/// 16 bytes to begin with, then the blocks.
+/// Decrypts a 16-byte initialization vector followed by CBC blocks.
 fn open_cbc<C: KeyIvInit + BlockDecryptMut>(secret: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
     let (start, blocks) = sealed.split_at_checked(16)?;
     C::new_from_slices(secret, start).ok()?.decrypt_padded_vec_mut::<Pkcs7>(blocks).ok()
 }
 
-/// The nonce, then what is sealed with it.
+/// Decrypts a nonce followed by authenticated ciphertext.
 fn open_aead<C: KeyInit + Aead>(
     secret: &[u8],
     sealed: &[u8],
@@ -302,7 +305,7 @@ mod tests {
     fn keys_are_read_as_an_api_server_does() {
         let mut configuration = a_configuration("aescbc", &[7; 32]);
         let secret = configuration.pointer_mut("/resources/0/providers/0/aescbc/keys/1/secret");
-        // Its last two bits say nothing, and are set.
+        // The two unused trailing bits of this base64 text are set.
         *secret.unwrap() = ("B".repeat(43) + "=").into();
         assert!(Keys::of_configuration(&configuration).is_ok());
     }

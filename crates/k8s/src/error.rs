@@ -1,18 +1,19 @@
-//! Why a value cannot be read as an object.
+//! Errors of decoding a value.
 
 use rekindle_etcd::wire::WireFault;
 
-/// Why a value cannot be read as an object. None of these is worth another try.
+/// Why a value cannot be decoded as a Kubernetes object. Retrying does not help.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
-    /// Neither Kubernetes' protobuf envelope nor JSON with a kind.
+    /// The value is neither Kubernetes' protobuf envelope nor JSON with a kind.
     #[error("the value is not a Kubernetes object")]
     Foreign,
-    /// CBOR, which API servers write where the feature gate `CBORServingAndStorage` is on.
+    /// The value is CBOR, which API servers write if the feature gate `CBORServingAndStorage` is
+    /// on.
     #[error("the value is encoded as CBOR, which is not supported")]
     Cbor,
-    /// It is encrypted, and no key was given that opens it.
+    /// The value is encrypted, and its encryption key was not given.
     #[error(
         "the value is encrypted at rest (provider {provider:?}, key {key:?}), and this \
              encryption key was not given"
@@ -20,10 +21,10 @@ pub enum Fault {
     Sealed {
         /// `aescbc`, `aesgcm`, `secretbox` or `kms`.
         provider: String,
-        /// The key's name in the EncryptionConfiguration; of KMS, the provider's.
+        /// The key's name in the EncryptionConfiguration. For KMS, the name of the provider.
         key: String,
     },
-    /// It is encrypted, and the key of that name does not open it.
+    /// The value is encrypted, and the given key with that name does not decrypt it.
     #[error(
         "cannot decrypt the value with key {key:?} of provider {provider:?}: the key is wrong \
              or the value is corrupt"
@@ -34,27 +35,27 @@ pub enum Fault {
         /// The key's name in the EncryptionConfiguration.
         key: String,
     },
-    /// The protobuf in it breaks off or is none.
+    /// The value's protobuf data is truncated or invalid.
     #[error("the Kubernetes object has invalid protobuf data: {0}")]
     Wire(#[from] WireFault),
-    /// The JSON in it breaks off or is none.
+    /// The value's JSON is truncated or invalid.
     #[error("the Kubernetes object has invalid JSON at line {line}, column {column}")]
     Json {
-        /// Counted from 1.
+        /// The line of the error, counted from 1.
         line: usize,
-        /// Counted from 1.
+        /// The column of the error, counted from 1.
         column: usize,
     },
-    /// More in it than in any real object.
+    /// The object has more structures than any real object.
     #[error("the Kubernetes object is too large: it has more than {structs_max} nested structures")]
     Large {
-        /// How many an object may have.
+        /// The maximum number of structures.
         structs_max: usize,
     },
-    /// Nested deeper than any real object.
+    /// The object is nested more deeply than any real object.
     #[error("the Kubernetes object is nested more than {depth_max} levels deep")]
     Deep {
-        /// How deep an object may be.
+        /// The maximum depth.
         depth_max: usize,
     },
 }

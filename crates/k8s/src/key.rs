@@ -1,22 +1,24 @@
-//! What an etcd key below Kubernetes' prefix names.
+//! Parses the etcd keys of Kubernetes objects.
 
 use crate::Resource;
 
 /// The object that an etcd key names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey {
-    /// The resource as the API has it, in the plural: `deployments`, `nodes` (whose keys say `minions`).
+    /// The plural name of the resource in the API, such as `deployments` or `nodes`. (The etcd keys
+    /// of nodes use `minions`.)
     pub resource: String,
-    /// The API group; none is the core group.
+    /// The API group; `None` for the core group.
     pub group: Option<String>,
-    /// Of a namespaced object.
+    /// The namespace; `None` for a cluster-scoped object.
     pub namespace: Option<String>,
     /// The object's name.
     pub name: String,
 }
 
 impl ObjectKey {
-    /// Reads a key below `prefix` (`/registry` on almost every cluster). None where it names no object.
+    /// Parses a key under `prefix`, which is usually `/registry`. Returns `None` if it is not the
+    /// key of an object.
     #[must_use]
     pub fn parse(key: &[u8], prefix: &str) -> Option<Self> {
         let path = std::str::from_utf8(key).ok()?.strip_prefix(prefix.trim_end_matches('/'))?;
@@ -34,12 +36,12 @@ impl ObjectKey {
     }
 }
 
-/// What API servers keep for themselves: which of them run, and which addresses and ports are taken. The API has no such
-/// objects.
+/// The internal state of API servers: their leases, and the allocated IP addresses and ports. These
+/// keys are not API objects.
 const OF_SERVERS: [&str; 3] = ["masterleases", "peerserverleases", "ranges"];
 
-/// Custom resources are kept as `GROUP/RESOURCE/…`; the API demands a dot of their groups, and no built-in
-/// resource has one.
+/// Splits the path of a resource that is not built in. A custom resource is stored as
+/// `GROUP/RESOURCE/…`. Its group must contain a dot, and no built-in resource name does.
 fn of_unknown(path: &str) -> Option<(String, Option<String>, &str)> {
     let (first, rest) = path.split_once('/')?;
     if OF_SERVERS.contains(&first) {

@@ -1,7 +1,8 @@
-//! Kubernetes objects as etcd has them: what a key names, and the value as kubectl would print it.
+//! Decodes the Kubernetes objects in etcd: parses their keys, and formats their values as kubectl
+//! does.
 //!
-//! Whatever the bytes are, nothing here panics, recurses without a bound, or believes a length. A value
-//! that cannot be read whole says so ([`Object::is_whole`]): it never looks like an object that has less.
+//! Whatever the input, this crate does not panic, recurse without a limit, or trust a stored
+//! length. An object that was decoded only in part is marked as such ([`Object::is_whole`]).
 #![cfg_attr(
     not(test),
     deny(

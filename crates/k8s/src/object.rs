@@ -1,4 +1,4 @@
-//! An object as it was read, and what people ask of one.
+//! A decoded object, with accessors for its metadata and with its output formats.
 
 use serde_json::{Map, Value};
 
@@ -7,54 +7,54 @@ use crate::yaml::to_yaml;
 /// A Kubernetes object.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Object {
-    /// `apps/v1`.
+    /// The API version, such as `apps/v1`.
     pub api_version: String,
-    /// `Deployment`.
+    /// The kind, such as `Deployment`.
     pub kind: String,
-    /// All of it, as the API says it; fields are sorted by name.
+    /// The object as the API returns it, with its fields sorted by name.
     pub value: Value,
-    /// False where more was stored than `value` has: its type, or a field of it, is not known here. Its
-    /// metadata is there all the same.
+    /// Whether `value` has everything that was stored. It is `false` if the type or one of its
+    /// fields is unknown. The metadata is decoded even then.
     pub is_whole: bool,
 }
 
-/// Whom an object belongs to.
+/// An owner reference of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
-    /// `apps/v1`.
+    /// The owner's API version, such as `apps/v1`.
     pub api_version: String,
-    /// `ReplicaSet`.
+    /// The owner's kind, such as `ReplicaSet`.
     pub kind: String,
-    /// The owner's name; it is in the same namespace, or in none.
+    /// The owner's name. The owner is in the object's namespace, or is cluster-scoped.
     pub name: String,
-    /// The owner's own id: another object of that name has another.
+    /// The owner's UID. A recreated object with the same name has a different UID.
     pub uid: String,
     /// Whether this owner manages the object.
     pub is_controller: bool,
 }
 
-/// kubectl keeps here what was last applied, the data of Secrets included.
+/// The annotation in which kubectl stores the last applied manifest, including a Secret's data.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 impl Object {
-    /// A field of the metadata that is a text.
+    /// A string field of the metadata.
     fn metadata(&self, name: &str) -> Option<&str> {
         self.value.get("metadata")?.get(name)?.as_str()
     }
 
-    /// Its name; empty where it has none.
+    /// The object's name, or an empty string if it has none.
     #[must_use]
     pub fn name(&self) -> &str {
         self.metadata("name").unwrap_or_default()
     }
 
-    /// Its namespace, of a namespaced one.
+    /// The object's namespace; `None` for a cluster-scoped object.
     #[must_use]
     pub fn namespace(&self) -> Option<&str> {
         self.metadata("namespace").filter(|namespace| !namespace.is_empty())
     }
 
-    /// Its unique id.
+    /// The object's UID.
     #[must_use]
     pub fn uid(&self) -> Option<&str> {
         self.metadata("uid")
@@ -66,14 +66,14 @@ impl Object {
         self.value.get("metadata")?.get("labels")?.get(name)?.as_str()
     }
 
-    /// Its labels with their values, sorted by name.
+    /// The object's labels and their values, sorted by name.
     pub fn labels(&self) -> impl Iterator<Item = (&str, &str)> {
         let labels = self.value.get("metadata").and_then(|metadata| metadata.get("labels"));
         let labels = labels.and_then(Value::as_object).into_iter().flatten();
         labels.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?)))
     }
 
-    /// Whom it belongs to.
+    /// The object's owner references.
     #[must_use]
     pub fn owners(&self) -> Vec<Owner> {
         let owners = self.value.get("metadata").and_then(|m| m.get("ownerReferences"));
@@ -91,7 +91,7 @@ impl Object {
         owners.map(read).collect()
     }
 
-    /// The object as it may be shown to anybody: of a Secret, sizes take the place of the data.
+    /// Hides the data of a Secret, replacing each value with its size. Other objects are unchanged.
     #[must_use]
     pub fn masked(mut self) -> Self {
         if self.kind == "Secret" && self.api_version == "v1" {
@@ -116,13 +116,14 @@ impl Object {
     pub fn to_json(&self) -> String {
         let mut out = String::new();
         for line in format!("{:#}", self.value).lines() {
-            // No text has a line break of its own here, so spaces in front are indentation: kubectl's is four.
+            // JSON strings contain no raw line breaks, so leading spaces are always indentation.
+            // Double it, because kubectl indents by four spaces.
             let indent = line.len() - line.trim_start_matches(' ').len();
             out.extend(std::iter::repeat_n(' ', indent));
             out += line;
             out.push('\n');
         }
-        // As Go escapes them; outside of texts JSON has none of these.
+        // Escape these characters as Go does. In JSON they can occur only inside strings.
         for c in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
             if out.contains(c) {
                 out = out.replace(c, &format!("\\u{:04x}", u32::from(c)));
@@ -138,7 +139,7 @@ impl Object {
     }
 }
 
-/// How many bytes a text in base64 stands for.
+/// The decoded length of a base64 text, in bytes.
 fn base64_len(text: &str) -> usize {
     text.trim_end_matches('=').len() * 3 / 4
 }

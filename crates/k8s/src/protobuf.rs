@@ -1,6 +1,6 @@
-//! Protobuf of Kubernetes' own types, to what Go's JSON of the same value is.
+//! Converts the protobuf of Kubernetes' built-in types to the JSON that Go would produce.
 //!
-//! What is in a message and not in our table is left out, and the whole then called incomplete.
+//! A field that is not in the type table is omitted, and the object is marked as incomplete.
 
 use rekindle_etcd::wire::{Field, Fields, Value as Wire, WireFault};
 use serde_json::{Map, Value};
@@ -9,19 +9,19 @@ use crate::error::Fault;
 use crate::scalar;
 use crate::schema::{FieldType, Form, Types};
 
-/// Schemas nest deepest, and JSON inside of an object no deeper than this.
+/// Maximum nesting depth. CRD schemas nest most deeply, and embedded JSON has the same limit.
 const DEPTH_MAX: usize = 128;
 
-/// Structs in one object. The largest real ones have some ten thousand; a struct takes two bytes of a message and
-/// some thousand of memory.
+/// Maximum number of structs in one object. The largest real objects have tens of thousands. A
+/// struct can take only two bytes in a message, but needs kilobytes of memory.
 const STRUCTS_MAX: usize = 100_000;
 
 /// Reads one object.
 pub(crate) struct Reader {
     types: &'static Types,
-    /// How many more structs there may be.
+    /// Number of further structs that the object may contain.
     left: usize,
-    /// Whether all that was met is in the table.
+    /// Whether every field so far was in the type table.
     pub is_whole: bool,
 }
 
@@ -30,7 +30,7 @@ impl Reader {
         Self { types: Types::get(), left: STRUCTS_MAX, is_whole: true }
     }
 
-    /// An object of a kind in the table; none where it isn't.
+    /// Decodes an object. Returns `None` if its kind is not in the type table.
     pub fn object(
         &mut self,
         version: &str,
@@ -41,8 +41,8 @@ impl Reader {
         found.map(|of| self.fields(of, message, 0)).transpose()
     }
 
-    /// What can be said of an object of a kind that is not in the table. Its field 1 is its metadata, but of what
-    /// is no resource.
+    /// Decodes only the metadata of an object whose kind is not in the type table. Every resource
+    /// has its metadata in field 1.
     pub fn metadata(&mut self, message: &[u8]) -> Map<String, Value> {
         let found = self.first_field(message).unwrap_or_default();
         self.is_whole = false;
@@ -94,7 +94,7 @@ impl Reader {
         Ok(all)
     }
 
-    /// Takes in a field: lists and maps come as one field for each item.
+    /// Adds a protobuf field to `value`. Lists and maps are encoded as one field for each item.
     fn add(
         &mut self,
         form: &Form,
@@ -120,7 +120,7 @@ impl Reader {
         Ok(())
     }
 
-    /// An item of a map: its key (1) and its value (2).
+    /// Decodes a map entry, which has the key in field 1 and the value in field 2.
     fn entry(
         &mut self,
         values: &Form,
@@ -146,7 +146,7 @@ impl Reader {
         Ok((key, value))
     }
 
-    /// A single value.
+    /// Decodes a single value.
     fn value(&mut self, form: &Form, field: Field<'_>, depth: usize) -> Result<Value, Fault> {
         Ok(match form {
             Form::Text => text(field.bytes()?).into(),
@@ -174,12 +174,12 @@ impl Reader {
                 }
                 list.unwrap_or(Value::Null)
             }
-            // No table has a list of lists or of maps without a message between them.
+            // In the type table, a list or map never directly contains another list or map.
             Form::List(_) | Form::Map(_) => Value::Null,
         })
     }
 
-    /// JSON in a field 1, as the API passes it on.
+    /// Decodes a message whose field 1 holds raw JSON, which the API returns unchanged.
     fn raw(&mut self, message: &[u8]) -> Result<Value, Fault> {
         let mut json = &[][..];
         for field in Fields::of(message) {
@@ -193,7 +193,8 @@ impl Reader {
         Ok(value.map_or(Value::Null, scalar::with_whole_numbers))
     }
 
-    /// Of a schema (a boolean for `SchemaOrBool`, where it comes first) and something else, what is there.
+    /// Decodes a union of a schema and a Boolean, a list of schemas or a list of strings. The
+    /// schema is field 1, except in `SchemaOrBool`, where the Boolean is.
     fn schema_or(&mut self, form: &Form, message: &[u8], depth: usize) -> Result<Value, Fault> {
         let (mut schema, mut allows, mut list) = (None, false, None);
         for field in Fields::of(message) {
@@ -224,7 +225,7 @@ fn absent(field: &FieldType) -> Option<Value> {
     (may_be_null && !field.omits_empty).then_some(Value::Null)
 }
 
-/// Whether Go's JSON leaves a field out that has this value.
+/// Whether Go's JSON encoder omits the field when it has this value.
 fn is_omitted(field: &FieldType, value: &Value) -> bool {
     let is_struct = matches!(
         field.form,
@@ -244,7 +245,7 @@ fn is_omitted(field: &FieldType, value: &Value) -> bool {
         Value::Array(list) => list.is_empty(),
         Value::Object(map) => map.is_empty(),
     };
-    // Structs are never empty to Go, but may be zero.
+    // In Go, `omitempty` never omits a struct, but `omitzero` does.
     !field.is_pointer && is_zero && ((field.omits_empty && !is_struct) || field.omits_zero)
 }
 

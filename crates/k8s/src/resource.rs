@@ -1,4 +1,4 @@
-//! The resources that Kubernetes has built in: how the API and people name them, and where etcd has them.
+//! Kubernetes resources: their names in the API and in kubectl, and their paths in etcd.
 
 use crate::Object;
 use std::sync::LazyLock;
@@ -6,29 +6,29 @@ use std::sync::LazyLock;
 /// A resource, built in or custom.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resource {
-    /// `deployments`.
+    /// The plural name, such as `deployments`.
     pub plural: String,
-    /// `deployment`.
+    /// The singular name, such as `deployment`.
     pub singular: String,
-    /// `deploy`.
+    /// The short names, such as `deploy`.
     pub short_names: Vec<String>,
-    /// `Deployment`.
+    /// The kind, such as `Deployment`.
     pub kind: String,
-    /// The API group; none is the core group.
+    /// The API group; `None` for the core group.
     pub group: Option<String>,
-    /// Whether its objects are in namespaces.
+    /// Whether the resource is namespaced.
     pub namespaced: bool,
-    /// Where its keys are, below Kubernetes' prefix: `deployments`, `services/specs`.
+    /// The path of its keys under the etcd prefix, such as `deployments` or `services/specs`.
     pub path: String,
 }
 
-/// Plural, short names, kind, group, where its keys are (`=`: as the plural). Kinds are their singular in
-/// lower case.
+/// The tables of built-in resources. The columns are the plural, the short names, the kind, the
+/// group and the path (`=` if it equals the plural). The singular is the kind in lower case.
 const NAMESPACED: &str = include_str!("resources/namespaced.txt");
 const OF_CLUSTER: &str = include_str!("resources/cluster.txt");
 
 impl Resource {
-    /// All that are built in, also those that only one version of Kubernetes has.
+    /// All built-in resources, including those that only some Kubernetes versions have.
     pub fn built_in() -> impl Iterator<Item = Self> {
         let rows = |text: &'static str, namespaced| {
             text.lines().filter_map(move |line| Self::of_row(line, namespaced))
@@ -75,8 +75,8 @@ impl Resource {
         })
     }
 
-    /// Whether a person means this one by `name`, as kubectl takes it: `deploy`, `Deployment`,
-    /// `deployments`, `deployments.apps`, `deployment.v1.apps`.
+    /// Whether kubectl would resolve `name` to this resource, as with `deploy`, `Deployment`,
+    /// `deployments`, `deployments.apps` or `deployment.v1.apps`.
     #[must_use]
     pub fn is_called(&self, name: &str) -> bool {
         let name = name.to_lowercase();
@@ -84,7 +84,7 @@ impl Resource {
             name.split_once('.').map_or((name.as_str(), None), |(a, b)| (a, Some(b)));
         let own = self.group.as_deref().unwrap_or_default();
         let in_group = group.is_none_or(|group| {
-            // A version may stand between them.
+            // A version may precede the group.
             group == own || group.split_once('.').is_some_and(|(_, group)| group == own)
         });
         let named = first == self.plural
@@ -94,7 +94,8 @@ impl Resource {
         named && in_group
     }
 
-    /// Where its keys begin, below `prefix` (`/registry`); with a namespace, those of that one.
+    /// The prefix of the resource's keys under `prefix` (usually `/registry`), optionally limited
+    /// to one namespace.
     #[must_use]
     pub fn key_prefix(&self, prefix: &str, namespace: Option<&str>) -> String {
         let all = format!("{}/{}/", prefix.trim_end_matches('/'), self.path);
@@ -104,7 +105,7 @@ impl Resource {
         }
     }
 
-    /// The built-in resource that a path below Kubernetes' prefix is of, and what follows it there.
+    /// Splits a path under the etcd prefix into its built-in resource and the rest of the path.
     pub(crate) fn at(path: &str) -> Option<(Self, &str)> {
         static BUILT_IN: LazyLock<Vec<Resource>> = LazyLock::new(|| Resource::built_in().collect());
         BUILT_IN.iter().find_map(|resource| {

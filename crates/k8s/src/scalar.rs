@@ -1,4 +1,4 @@
-//! Single values as Go's JSON has them.
+//! Converts scalar values to the JSON that Go would produce.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -13,9 +13,9 @@ pub(crate) fn base64(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 
-/// A number without a fraction is written without one.
+/// Converts a double to JSON. An integral value is written without a fraction.
 pub(crate) fn number(value: f64) -> Value {
-    // Up to here a double has every integer, and the text of one is exact.
+    // 2^53: up to this value, a double represents every integer exactly.
     const WHOLE_MAX: f64 = 9_007_199_254_740_992.0;
     if value.fract() == 0.0 && value.abs() <= WHOLE_MAX {
         return format!("{value:.0}").parse::<i64>().map_or(Value::Null, Value::from);
@@ -23,7 +23,7 @@ pub(crate) fn number(value: f64) -> Value {
     value.into()
 }
 
-/// JSON that went through Go: `1.0` has become `1`.
+/// Normalizes numbers as Go's JSON encoder does: `1.0` becomes `1`.
 pub(crate) fn with_whole_numbers(mut value: Value) -> Value {
     make_whole(&mut value);
     value
@@ -40,7 +40,7 @@ fn make_whole(value: &mut Value) {
     }
 }
 
-/// Seconds and nanoseconds of a time; none is Go's zero time.
+/// Parses the seconds and nanoseconds of a time. Returns `None` for Go's zero time.
 fn timestamp(message: &[u8]) -> Result<Option<(i64, i32)>, Fault> {
     if message.is_empty() {
         return Ok(None);
@@ -57,13 +57,13 @@ fn timestamp(message: &[u8]) -> Result<Option<(i64, i32)>, Fault> {
     Ok(Some((seconds, nanos)))
 }
 
-/// A time by the second.
+/// Decodes a metav1.Time, which has a precision of one second.
 pub(crate) fn time(message: &[u8]) -> Result<Value, Fault> {
     let time = timestamp(message)?.and_then(|(seconds, _)| Timestamp::new(seconds, 0).ok());
     Ok(time.map_or(Value::Null, |time| time.to_string().into()))
 }
 
-/// A time by the microsecond.
+/// Decodes a metav1.MicroTime, which has a precision of one microsecond.
 pub(crate) fn micro_time(message: &[u8]) -> Result<Value, Fault> {
     let time = timestamp(message)?
         .and_then(|(seconds, nanos)| Timestamp::new(seconds, nanos / 1000 * 1000).ok());
@@ -111,7 +111,8 @@ pub(crate) fn quantity(message: &[u8]) -> Result<String, Fault> {
     Ok(found)
 }
 
-/// Which of the two it is (1), the number (2), the text (3).
+/// Decodes an IntOrString. Field 1 selects between the integer in field 2 and the string in field
+/// 3.
 pub(crate) fn int_or_string(message: &[u8]) -> Result<Value, Fault> {
     let (mut is_text, mut number, mut string) = (false, 0, String::new());
     for field in Fields::of(message) {

@@ -1,14 +1,15 @@
-//! How Kubernetes' own types are written: a table of facts, made by `cargo xtask kubernetes-types` from the Go
+//! The table of Kubernetes' built-in types. `cargo xtask kubernetes-types` generates it from the Go
 //! types that Kubernetes publishes.
 //!
-//! A line `kind VERSION KIND TYPE` for each kind of object, a line `type NAME FIELD…` for each struct. A field is
-//! its number, marks (`?` omitempty, `!` omitzero, `*` a pointer), its name in JSON, nothing for one whose fields
-//! stand in the struct itself, then `:` and its form. A struct of the same package is named without it.
+//! The table has a line `kind VERSION KIND TYPE` for each kind, and a line `type NAME FIELD…` for
+//! each struct. A field consists of its number, its markers (`?` omitempty, `!` omitzero, `*`
+//! pointer), its JSON name, `:` and its form. An inlined struct has an empty JSON name. The name of
+//! a struct in the same package omits the package.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-/// How a value is written, as protobuf and as JSON.
+/// The type of a value, which determines its encoding in protobuf and in JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
     Text,
@@ -19,20 +20,20 @@ pub(crate) enum Form {
     Time,
     MicroTime,
     Duration,
-    /// JSON in bytes.
+    /// Raw JSON, stored as bytes.
     Raw,
     Quantity,
     IntOrString,
-    /// A schema or a list of them, of a CustomResourceDefinition.
+    /// A schema or a list of schemas, in a CustomResourceDefinition.
     SchemaOrArray,
     SchemaOrBool,
     SchemaOrStrings,
-    /// The struct with this place in [`Types::structs`].
+    /// The struct with this index in [`Types::structs`].
     Struct(usize),
     List(Box<Form>),
-    /// From texts to these.
+    /// A map from strings to values of this form.
     Map(Box<Form>),
-    /// A list that is a message of its own, with the items as its field 1.
+    /// A list that is wrapped in its own message, with the items in field 1.
     ListMessage(Box<Form>),
 }
 
@@ -40,7 +41,7 @@ pub(crate) enum Form {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FieldType {
     pub number: u32,
-    /// Empty where its own fields stand in its place.
+    /// The name in JSON. Empty for a struct whose fields are inlined into its parent.
     pub name: &'static str,
     pub omits_empty: bool,
     pub omits_zero: bool,
@@ -48,14 +49,14 @@ pub(crate) struct FieldType {
     pub form: Form,
 }
 
-/// The table, read.
+/// The parsed type table.
 #[derive(Debug)]
 pub(crate) struct Types {
     kinds: HashMap<(&'static str, &'static str), usize>,
     structs: Vec<Vec<FieldType>>,
-    /// The schema of a CustomResourceDefinition.
+    /// The index of JSONSchemaProps, the schema in a CustomResourceDefinition.
     pub schema: usize,
-    /// What almost every object has as its field 1.
+    /// The index of ObjectMeta, which is field 1 of almost every object.
     pub metadata: usize,
 }
 
@@ -68,15 +69,16 @@ impl Types {
         &TYPES
     }
 
-    /// The struct of a kind of objects.
+    /// The index of the struct for a kind.
     pub fn of_kind(&self, api_version: &str, kind: &str) -> Option<usize> {
-        // What is looked up lives shorter than the table.
+        // `HashMap::get` would need `'static` arguments, because the keys are tuples of `'static`
+        // strings.
         self.kinds
             .iter()
             .find_map(|(known, found)| (*known == (api_version, kind)).then_some(*found))
     }
 
-    /// The fields of a struct.
+    /// The fields of the struct with index `of`.
     pub fn fields(&self, of: usize) -> &[FieldType] {
         self.structs.get(of).map_or(&[], Vec::as_slice)
     }
@@ -160,7 +162,7 @@ mod tests {
     fn the_table_is_whole() {
         let types = Types::get();
         let fields: Vec<&FieldType> = types.structs.iter().flatten().collect();
-        // A colon more than fields: of forms in forms.
+        // Count spaces, not colons: a nested form has additional colons.
         let written = TABLE
             .lines()
             .filter(|line| line.starts_with("type "))

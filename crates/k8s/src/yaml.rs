@@ -13,13 +13,13 @@ use serde_json::{Map, Value};
 use plain::{is_string, number};
 use sorted::sorted_keys;
 
-/// A line is broken at the next space once it is longer.
+/// A line that is longer than this is broken at the next space.
 const WIDTH: usize = 80;
 
-/// Longer keys stand on a line of their own.
+/// A longer key is written in the explicit form, `? KEY`, on its own line.
 const KEY_LEN_MAX: usize = 128;
 
-/// A value as a YAML document, as kubectl prints one.
+/// Formats a value as a YAML document, as kubectl does.
 #[must_use]
 pub fn to_yaml(value: &Value) -> String {
     let mut writer = Writer { out: String::new(), column: 0 };
@@ -30,19 +30,19 @@ pub fn to_yaml(value: &Value) -> String {
     writer.out
 }
 
-/// Where a node stands: what decides how it is laid out.
+/// The context of a node, which determines its layout.
 #[derive(Clone, Copy, PartialEq)]
 enum Place {
     Top,
-    /// Behind `key:`.
+    /// After `key:`.
     Value,
-    /// Behind `- `, `? ` or a `: ` that begins a line: what follows may begin on the same line.
+    /// After `- `, `? `, or a `: ` that starts a line. A collection may start on the same line.
     Item,
 }
 
 struct Writer {
     out: String,
-    /// Characters on the last line.
+    /// Number of characters on the current line.
     column: usize,
 }
 
@@ -57,7 +57,7 @@ impl Writer {
         self.column = if c == '\n' { 0 } else { self.column + 1 };
     }
 
-    /// Goes to this column of a new line; the one at hand serves where it has nothing yet.
+    /// Moves to column `indent` of a new line, or of the current line if it is still empty.
     fn line(&mut self, indent: usize) {
         if self.column > 0 {
             self.put_char('\n');
@@ -71,7 +71,7 @@ impl Writer {
         }
     }
 
-    /// `indent` is that of the mapping or list which the node is in.
+    /// Writes a node. `indent` is the indentation of the mapping or list that contains it.
     fn node(&mut self, value: &Value, indent: usize, place: Place) {
         let inner = if place == Place::Top { 0 } else { indent + 2 };
         match value {
@@ -96,7 +96,8 @@ impl Writer {
         }
     }
 
-    /// The first line of what is in a list may follow its `-`.
+    /// Starts an entry of a collection. In a list item, the first entry stays on the line of the
+    /// `-`.
     fn begin(&mut self, indent: usize, place: Place, is_first: bool) {
         if is_first && place == Place::Item {
             self.pad(indent);
@@ -130,7 +131,7 @@ impl Writer {
         }
     }
 
-    /// `indent` is that of further lines; keys have none.
+    /// Writes a string. `indent` applies to continuation lines, which a simple key cannot have.
     fn text(&mut self, text: &str, indent: usize, may_break: bool) {
         let shape = Shape::of(text);
         if may_break && text.contains('\n') {
@@ -148,7 +149,7 @@ impl Writer {
         self.folded(text, indent, may_break, Quote::Double);
     }
 
-    /// `|`, then the text as it is.
+    /// Writes a literal block scalar (`|`).
     fn block(&mut self, text: &str, indent: usize) {
         self.put("|");
         if text.starts_with([' ', '\n']) {
@@ -168,7 +169,7 @@ impl Writer {
         }
     }
 
-    /// One line, broken at single spaces where it gets long.
+    /// Writes a plain or quoted scalar, and breaks long lines at single spaces.
     fn folded(&mut self, text: &str, indent: usize, may_break: bool, quote: Quote) {
         self.put(quote.mark());
         let mut after_space = false;
@@ -243,7 +244,8 @@ fn escaped(c: char) -> String {
     }
 }
 
-/// What go-yaml writes as it is: nothing beyond the basic plane.
+/// Whether go-yaml writes `c` unescaped. It escapes everything outside the Basic Multilingual
+/// Plane.
 fn is_printable(c: char) -> bool {
     matches!(c, '\n' | ' '..='~' | '\u{a0}'..='\u{fffd}') && c != '\u{feff}'
 }
@@ -252,7 +254,7 @@ fn is_break(c: char) -> bool {
     matches!(c, '\r' | '\n' | '\u{85}' | '\u{2028}' | '\u{2029}')
 }
 
-/// In which ways a text can be written.
+/// The scalar styles that can represent a string.
 struct Shape {
     may_be_plain: bool,
     may_be_single_quoted: bool,
@@ -275,10 +277,11 @@ impl Shape {
     }
 }
 
-/// Whether YAML would see more than a text where this is written without quotes.
+/// Whether `text` has characters that YAML would read as syntax in an unquoted scalar.
 fn has_indicators(text: &str) -> bool {
     let first = text.chars().next().unwrap_or(' ');
-    // These begin something else, the last ones only before a space.
+    // These characters are indicators at the start of a scalar; `?`, `:` and `-` only before a
+    // space.
     let begins = "#,[]{}&*!|>'\"%@`".contains(first)
         || ("?:-".contains(first) && matches!(text.chars().nth(1), None | Some(' ' | '\t')));
     begins

@@ -16,7 +16,7 @@ pub enum Root {
     Wal,
 }
 
-/// What goes into a file.
+/// The content of a planned file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Content {
     /// The database that [`super::rebuild()`] writes.
@@ -25,18 +25,19 @@ pub enum Content {
     Bytes(Vec<u8>),
 }
 
-/// A file to be written.
+/// A file that a restore writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedFile {
-    /// Below which directory.
+    /// The directory that `path` is relative to.
     pub root: Root,
-    /// Its path below it.
+    /// The relative path of the file.
     pub path: String,
-    /// Its permissions.
+    /// The file's permission bits.
     pub mode: u32,
-    /// What goes into it.
+    /// The content of the file.
     pub content: Content,
-    /// Bytes that it is given at once, zeros behind its content; 0 = as many as it has.
+    /// The size to preallocate, in bytes. The space after the content is zero. 0 preallocates
+    /// nothing.
     pub reserve: u64,
 }
 
@@ -84,7 +85,7 @@ pub fn directory(plan: &Plan, member: &Member) -> Directory {
     Directory { directories: vec!["member", "member/snap"], files }
 }
 
-/// A log in which each member has been added, and a snapshot made.
+/// The first WAL segment: one entry that adds each member, followed by a snapshot record.
 fn first_segment(plan: &Plan, member: &Member, mark: &SnapshotMark) -> Vec<u8> {
     let mut segment = SegmentWriter::new();
     segment.push(&Record::Metadata(Metadata { member: member.id, cluster: plan.cluster.id }));
@@ -136,14 +137,15 @@ mod tests {
         let plan = a_plan();
         let directory = directory(&plan, plan.cluster.member("n1").unwrap());
         let wal = bytes(&directory.files[1]);
-        // Frames at 0, 16, 56, 80, 200, 320, 352 and the running CRCs of a WAL that etcdutl 3.5
-        // and 3.6 have written for the same members and token.
+        // The expected offsets, lengths and CRCs are from a WAL that etcdutl 3.5 and 3.6 wrote for
+        // the same members and token.
         let mut at = 0;
         let mut frames = Vec::new();
         while at < wal.len() {
             let field = u64::from_le_bytes(wal[at..at + 8].try_into().unwrap());
             let record = (field & 0xff_ffff) as usize;
-            // The CRC is the record's second field, behind two bytes of type and its own tag.
+            // The CRC is the record's second field, after the two bytes of the type and its own
+            // tag.
             let mut crc = 0_u32;
             for (place, byte) in wal[at + 11..].iter().enumerate() {
                 crc |= u32::from(byte & 0x7f) << (7 * place);

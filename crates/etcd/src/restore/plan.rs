@@ -1,4 +1,4 @@
-//! What a restore will change. Pure: it looks at the source's facts and the request, and says.
+//! Plans a restore from the source's metadata and the request. This module does no I/O.
 
 use crate::backend::{Alarm, AlarmKind, Facts};
 use crate::digest::Sha256Digest;
@@ -8,23 +8,23 @@ use crate::raft::{ConfState, HardState, SnapshotMark};
 use crate::revision::Revision;
 use sha2::{Digest, Sha256};
 
-/// How far the revision of a Kubernetes keyspace is raised where nothing else is said or known: more
-/// than any cluster writes between the backup and its loss, so that no client meets a revision twice.
-/// Where that is not enough it is raised by whole steps of this ([`bump_above`]).
+/// The default revision bump for a Kubernetes keyspace. It exceeds what any cluster writes between
+/// a backup and a disaster, so that no client sees a revision twice. If one step is not enough, a
+/// multiple of it is used ([`bump_above`]).
 pub const DEFAULT_BUMP: u64 = 1_000_000_000;
-/// etcd's own quota where none is set (`server/storage/quota.go`, DefaultQuotaBytes).
+/// etcd's default backend quota, in bytes (`server/storage/quota.go`, DefaultQuotaBytes).
 pub const DEFAULT_QUOTA: u64 = 2 << 30;
 /// The term in which a restored log begins, as etcdutl chooses it.
 const FIRST_TERM: RaftTerm = RaftTerm(1);
 
-/// What is asked for.
+/// The options of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// The cluster that is to be.
+    /// The cluster to create.
     pub cluster: Cluster,
-    /// Raising the revision.
+    /// Whether to bump the revision, and by how much.
     pub bump: BumpRequest,
-    /// What becomes of the leases.
+    /// How to treat the leases.
     pub leases: LeaseFate,
 }
 
@@ -40,21 +40,21 @@ pub enum LeaseFate {
     Detach,
 }
 
-/// Whether the revision is raised and everything before marked as compacted.
+/// Whether a restore bumps the revision and marks all earlier revisions as compacted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BumpRequest {
-    /// As [`bump_above`] says where the keyspace is Kubernetes', whose caches would otherwise take
-    /// the restored past for news; else not.
+    /// Bump by [`bump_above`] if the keyspace is Kubernetes', and otherwise not. Without a bump,
+    /// Kubernetes' caches would not notice that the data went back in time.
     #[default]
     IfKubernetes,
-    /// Not.
+    /// Do not bump the revision.
     Never,
-    /// By this much, more than 0.
+    /// Bump by this amount. 0 is the same as `Never`.
     By(u64),
 }
 
 impl BumpRequest {
-    /// By how much the revision of a source is raised.
+    /// The bump for `source`, or `None` if its revision stays unchanged.
     #[must_use]
     pub fn amount(self, source: &SourceFacts<'_>) -> Option<u64> {
         match self {
@@ -83,82 +83,82 @@ pub fn bump_above(revision: Revision, highest: Revision) -> u64 {
     steps.saturating_mul(DEFAULT_BUMP)
 }
 
-/// What the source says of itself.
+/// What is known about the database to restore.
 #[derive(Clone, Copy, Debug)]
 pub struct SourceFacts<'a> {
-    /// Its small buckets.
+    /// The metadata of the database.
     pub facts: &'a Facts,
-    /// Keys of Kubernetes were found in it.
+    /// Whether Kubernetes keys were found in the database.
     pub kubernetes: bool,
-    /// The highest revision that is known of any history of its cluster.
+    /// The highest known revision in any history of the source's cluster.
     pub highest: Revision,
 }
 
-/// A raised revision.
+/// A revision bump.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bump {
-    /// By how much.
+    /// The amount added to the revision.
     pub amount: u64,
-    /// To which; everything before counts as compacted.
+    /// The new revision. All earlier revisions are marked as compacted.
     pub to: Revision,
 }
 
 impl Bump {
-    /// Raises the revision `from` by `amount`.
+    /// Bumps the revision `from` by `amount`.
     pub fn new(from: Revision, amount: u64) -> Result<Self, BumpTooFar> {
         from.later(amount).map(|to| Self { amount, to }).ok_or(BumpTooFar { from, amount })
     }
 }
 
-/// What becomes of an alarm of the source.
+/// How a restore treats an alarm of the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AlarmFate {
-    /// It is dropped: its reason is gone.
+    /// The alarm is removed, because its cause no longer applies.
     Cleared(Alarm),
-    /// It stays and must be disarmed by hand once its reason is gone.
+    /// The alarm is kept. An operator must disarm it after fixing its cause.
     Kept(Alarm),
 }
 
-/// What a restore will do to the database, and the log it will begin.
+/// The changes that a restore will make to the database, and the raft log that it will start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// The cluster that is to be.
+    /// The cluster to create.
     pub cluster: Cluster,
-    /// The revision that the source has.
+    /// The revision of the source.
     pub revision: Revision,
-    /// How it is raised.
+    /// The revision bump, if there is one.
     pub bump: Option<Bump>,
-    /// The highest revision that is known, where it is raised on request and not above that.
+    /// The highest known revision, if the requested bump is too small to exceed it.
     pub not_above: Option<Revision>,
-    /// What becomes of the alarms.
+    /// How each alarm of the source is treated.
     pub alarms: Vec<AlarmFate>,
-    /// The revision is not raised only because no keys of Kubernetes were found: should some come
-    /// up, the restore stops.
+    /// Whether the bump was omitted only because no Kubernetes keys were found. The restore then
+    /// fails if it finds one.
     pub kubernetes_unexpected: bool,
-    /// A downgrade of the source that is dropped, to that version.
+    /// The target version of a downgrade that was in progress in the source, and is cancelled.
     pub downgrade_dropped: Option<String>,
-    /// What becomes of the leases.
+    /// How the leases are treated.
     pub leases: LeaseFate,
 }
 
-/// A revision cannot be raised so far.
+/// The error for a bump that exceeds the maximum revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot bump revision {from} by {amount}: the result exceeds the maximum revision")]
 pub struct BumpTooFar {
     /// The source's revision.
     pub from: Revision,
-    /// By how much it was to be raised.
+    /// The requested bump.
     pub amount: u64,
 }
 
-/// Decides a restore.
+/// Plans a restore.
 pub fn plan(source: &SourceFacts<'_>, request: &Request) -> Result<Plan, BumpTooFar> {
     let revision = source.facts.revision();
     let bump = request.bump.amount(source).map(|amount| Bump::new(revision, amount)).transpose()?;
     let fate = |alarm: &Alarm| match alarm.kind {
         // The caller refuses a database that exceeds the quota.
         AlarmKind::NoSpace => AlarmFate::Cleared(*alarm),
-        // A corrupt cluster's data may be what is being restored: nothing here proves otherwise.
+        // The source may hold the inconsistent data that caused a CORRUPT alarm.
         _ => AlarmFate::Kept(*alarm),
     };
     let downgrade = source.facts.downgrade.as_ref().filter(|downgrade| downgrade.enabled);
@@ -181,19 +181,19 @@ impl Plan {
         self.bump.map_or(self.revision, |bump| bump.to)
     }
 
-    /// The last entry of the new log: one for each member.
+    /// The last index of the new raft log, which has one entry for each member.
     #[must_use]
     pub fn index(&self) -> RaftIndex {
         RaftIndex(self.cluster.members.len() as u64)
     }
 
-    /// Who votes.
+    /// The raft configuration of the new cluster, in which every member votes.
     #[must_use]
     pub fn conf_state(&self) -> ConfState {
         ConfState::of_voters(&self.cluster.members)
     }
 
-    /// The new log's state: all entries committed.
+    /// The hard state of the new raft log, in which all entries are committed.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
         let vote = self.cluster.members.first().map_or(0, |member| member.id.0);
@@ -207,9 +207,11 @@ impl Plan {
     }
 }
 
-/// The cluster token of a restore that names none: the same on every host that restores the same
-/// source as the same cluster, raised by the same amount and with the same leases, and no other's: members of the old cluster
-/// cannot join, and neither can hosts on which something else was restored.
+/// The cluster token for a restore that specifies none.
+///
+/// Hosts compute the same token only if they restore the same source with the same members, bump
+/// and lease treatment. So neither a member of the old cluster nor a host that restored something
+/// else can join.
 #[must_use]
 pub fn default_token(
     source: &Sha256Digest,
@@ -277,8 +279,9 @@ mod tests {
         check(true, BumpRequest::By(7), Some(7));
     }
 
-    /// A backup of revision 42 was restored, and the cluster went on from a billion and 42. Restored
-    /// again it began there again, and clients that had seen more missed all until then.
+    /// A backup at revision 42 was restored with a bump, and the cluster continued from there. A
+    /// second restore of that backup needs a larger bump, or clients that saw later revisions would
+    /// miss events.
     #[test]
     fn a_second_restore_does_not_go_back() {
         let facts = facts();
@@ -290,13 +293,13 @@ mod tests {
             assert_eq!(plan.not_above, not_above.then_some(highest), "{highest} {bump:?}");
         };
         let (unasked, step) = (BumpRequest::IfKubernetes, DEFAULT_BUMP);
-        // What was written behind the backup, which hosts know more or less of, changes nothing.
+        // Hosts may know of different numbers of writes after the backup, but get the same bump.
         check(0, unasked, step, false);
         check(5000, unasked, step, false);
         check(1_000_000_042, unasked, 2 * step, false);
         check(1_000_009_000, unasked, 2 * step, false);
         check(2_000_009_000, unasked, 3 * step, false);
-        // What was asked for is done, and said where it goes back.
+        // An explicit bump is applied as given, and the plan notes if it is too small.
         check(1_000_009_000, BumpRequest::By(step), step, true);
         check(1_000_009_000, BumpRequest::By(2 * step), 2 * step, false);
     }
@@ -355,7 +358,7 @@ mod tests {
             token(2, 5, "a=http://h:1,b=http://h:2"),
             token(1, 6, "a=http://h:1,b=http://h:2"),
             token(1, 5, "a=http://h:1"),
-            // A host that raises its revision and one that does not must not find together.
+            // A host that bumps the revision and one that does not must not form a cluster.
             raised(Some(7), 1, 5, "a=http://h:1,b=http://h:2"),
             with(LeaseFate::Expire, None, 1, 5, "a=http://h:1,b=http://h:2"),
             with(LeaseFate::Detach, None, 1, 5, "a=http://h:1,b=http://h:2"),

@@ -1,15 +1,16 @@
-//! The database of a restored member, written from front to back while the source is walked.
+//! Writes the database of a restored member sequentially, in one pass over the source.
 //!
-//! Every page of the source is checked on the way and every record read; at the first one that
-//! would cost keys or values the rebuild stops. What it leaves is the source's content, but for:
+//! Every page and record of the source is validated during the pass. Corruption that loses keys or
+//! values ends the rebuild. The output has the content of the source, with these changes:
 //!
-//! - `members`: those of the new cluster; `members_removed`: none;
-//! - `meta`: raft index and term of the new log, its voters (etcdutl leaves those of the old cluster
-//!   standing), and with a raised revision the compaction that goes with it;
-//! - `cluster`: no downgrade;
-//! - `alarm`: without those that the plan clears;
-//! - `lease`: as the plan says; and where the records lie elsewhere, those that are missing ([`Source::leased_from`]);
-//! - `key`: with a raised revision one more record, empty, as etcdutl writes it.
+//! - `members` lists the new cluster, and `members_removed` is empty.
+//! - `meta` has the raft index, term and voters of the new log (etcdutl keeps the old cluster's
+//!   voters). With a revision bump, it also schedules a compaction at the new revision.
+//! - `cluster` has no downgrade.
+//! - `alarm` lacks the alarms that the plan clears.
+//! - `lease` follows the plan. Leases that external records need are added
+//!   ([`Source::leased_from`]).
+//! - With a revision bump, `key` has one additional empty record, as with etcdutl.
 //!
 //! With [`Source::survivors`], `key` has only those records, and `meta` records the finished compaction.
 
@@ -35,26 +36,26 @@ use std::io::Write;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RebuildError {
-    /// The source is damaged or cannot be read.
+    /// The source is corrupt or cannot be read.
     #[error(transparent)]
     Source(#[from] Error),
-    /// The output failed.
+    /// Writing the output failed.
     #[error("writing the database: {0}")]
     Write(#[from] BulkError),
-    /// A small bucket of the source has grown out of all proportion.
+    /// A metadata bucket of the source exceeds the size limit.
     #[error(
         "database bucket {bucket} is too large for a valid etcd database (more than {max} bytes)"
     )]
     BucketTooLarge {
-        /// The bucket.
+        /// The name of the bucket.
         bucket: String,
-        /// The most that is kept in memory.
+        /// The limit, in bytes.
         max: usize,
     },
-    /// The records, which lie elsewhere than the small buckets, cannot be read.
+    /// The external record source failed.
     #[error("{0}")]
     Records(RecordsFault),
-    /// Keys of Kubernetes came up in a source in which the plan had seen none.
+    /// The source has Kubernetes keys, but the plan assumed that it has none.
     #[error(
         "Kubernetes keys were found during the restore, but the plan did not expect them. \
              Choose whether to bump the revision"
@@ -62,11 +63,11 @@ pub enum RebuildError {
     KubernetesAfterAll,
 }
 
-/// What is restored.
+/// The input of a rebuild.
 pub struct Source<'a, S> {
-    /// The database, with all small buckets.
+    /// The database, which provides all buckets other than `key`.
     pub db: &'a Db<S>,
-    /// Its records, where they lie elsewhere: those in `db` do not count then.
+    /// An external record source. If set, it replaces the `key` bucket of `db`.
     pub records: Option<&'a mut dyn Records>,
     /// Records from this revision on may be attached to leases that existed but are missing from
     /// `db`. For live keys, such leases are granted for [`UNKNOWN_LEASE_S`].
@@ -84,31 +85,31 @@ impl<'a, S> From<&'a Db<S>> for Source<'a, S> {
 /// A rebuilt database.
 #[derive(Debug)]
 pub struct Rebuilt<W> {
-    /// The file, which lacks only its metas.
+    /// The file, which is complete except for its meta pages.
     pub file: Finished<W>,
-    /// Records in it.
+    /// Number of records written.
     pub records: u64,
     /// Number of leases whose original TTL is unknown, and that were granted for
     /// [`UNKNOWN_LEASE_S`] instead.
     pub unknown_leases: u64,
-    /// What was wrong with the source without costing content; the rebuilt file is free of it.
+    /// Corruption in the source that lost no keys or values. The rebuilt file does not have it.
     pub mended: Vec<Damage>,
 }
 
-/// Most bytes of a bucket that is changed in memory before it is written.
+/// Maximum size of a bucket that is edited in memory before it is written, in bytes.
 const EDITED_BUCKET_MAX: usize = 16 << 20;
 
-/// etcd lets such a lease live for the shortest time that it grants, some seconds.
+/// The TTL for leases that are to expire. etcd raises it to its minimum TTL of a few seconds.
 const SHORTEST_LEASE_S: i64 = 1;
 
-/// Buckets that are written even where the source lacks them: etcd does not start without.
+/// The buckets that etcd needs to start. A restore writes them even if the source lacks them.
 const NEEDED: [&[u8]; 5] =
     [schema::CLUSTER, schema::KEY, schema::MEMBERS, schema::MEMBERS_REMOVED, schema::META];
 
 /// Writes the database that `plan` describes from `source` into `out`.
 ///
 /// # Errors
-/// [`RebuildError`]. What was written until then is no database.
+/// After an error, the output is incomplete and must be discarded.
 pub fn rebuild<S: ReadAt, W: Write>(
     source: Source<'_, S>,
     plan: &Plan,
@@ -118,14 +119,14 @@ pub fn rebuild<S: ReadAt, W: Write>(
     write(source, Some(plan), plan.bump, layout, out)
 }
 
-/// Writes a database with the very buckets and pairs of `source` into `out`. A compacted copy has no
-/// NOSPACE alarm: etcd raises it again if the database still exceeds the quota.
+/// Writes a database with the same buckets and pairs as `source` into `out`. A compacted copy has
+/// no NOSPACE alarm: etcd raises it again if the database still exceeds the quota.
 ///
 /// With `bump`, the copy is at the bumped revision. [`Source::survivors`] must then be those of a
 /// compaction at that revision.
 ///
 /// # Errors
-/// [`RebuildError`]. What was written until then is no database.
+/// After an error, the output is incomplete and must be discarded.
 pub fn copy<S: ReadAt, W: Write>(
     source: Source<'_, S>,
     bump: Option<Bump>,
@@ -167,7 +168,7 @@ fn write<S: ReadAt, W: Write>(
     rebuild.end_bucket()?;
     rebuild.write_needed(None)?;
     let (records, unknown_leases) = (rebuild.records, rebuild.unknown_leases);
-    // Records that found no bucket to go into are records that are lost.
+    // If the external records were not consumed, the source has no `key` bucket.
     let (Writer::Between(writer), None) = (rebuild.writer, rebuild.elsewhere) else {
         return Err(Error::NotEtcd.into());
     };
@@ -175,10 +176,10 @@ fn write<S: ReadAt, W: Write>(
 }
 
 struct Rebuild<'a, 'r, W> {
-    /// Without one nothing changes.
+    /// `None` for a plain copy.
     plan: Option<&'a Plan>,
     bump: Option<Bump>,
-    /// The records, where they lie elsewhere and have not come yet.
+    /// The external record source, until the `key` bucket has consumed it.
     elsewhere: Option<&'r mut dyn Records>,
     survivors: Option<&'a Survivors>,
     /// The position of the source's next record, counted from 0.
@@ -192,23 +193,23 @@ struct Rebuild<'a, 'r, W> {
     /// The bucket that is being written.
     bucket: Vec<u8>,
     treatment: Treatment,
-    /// The pairs of a bucket that is changed.
+    /// The pairs of the current bucket, if it is edited in memory.
     edited: BTreeMap<Vec<u8>, Vec<u8>>,
     edited_bytes: usize,
-    /// Needed buckets that have not come yet.
+    /// The [`REQUIRED_BUCKETS`] that have not been written yet.
     needed: &'a [&'a [u8]],
     records: u64,
 }
 
-/// The output, of which one bucket at most is open.
+/// The state of the output. At most one bucket is open at a time.
 enum Writer<W> {
     Between(BulkWriter<W>),
     In(BucketWriter<W>),
-    /// Only while one becomes the other.
+    /// A placeholder during the transition between the other two states.
     Moving,
 }
 
-/// How a bucket comes over.
+/// How a bucket is transferred from the source to the output.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Treatment {
     /// Each pair is copied unchanged.
@@ -265,7 +266,7 @@ impl<W: Write> Visit for Rebuild<'_, '_, W> {
             }
             (None, None) => return Ok(()),
         }
-        // The records of the database that is walked are left out.
+        // The records have been written, so those in the database's own bucket are skipped.
         self.treatment = Treatment::Replace;
         Ok(())
     }
@@ -345,7 +346,8 @@ impl<W: Write> Rebuild<'_, '_, W> {
         self.put(pair.key, pair.value)
     }
 
-    /// Grants the leases that the source lacks and that come before one that it has; without one all that are left.
+    /// Adds the missing leases that sort before the source's lease `next`. With `None`, adds all
+    /// remaining ones.
     fn add_missing_leases(&mut self, next: Option<&[u8]>) -> Result<(), RebuildError> {
         while let Some(lease) = self.missing_leases.pop_first() {
             match next.map(|next| next.cmp(&lease)) {
@@ -369,7 +371,7 @@ impl<W: Write> Rebuild<'_, '_, W> {
         Ok(())
     }
 
-    /// Ends the open bucket, if one is, with what the plan adds to it.
+    /// Applies the plan's changes to the open bucket, if there is one, and finishes it.
     fn end_bucket(&mut self) -> Result<(), RebuildError> {
         if self.bucket == schema::LEASE {
             self.add_missing_leases(None)?;
@@ -402,7 +404,7 @@ impl<W: Write> Rebuild<'_, '_, W> {
         Ok(())
     }
 
-    /// Writes the needed buckets that the source lacks and that come before `next`.
+    /// Writes the required buckets that the source lacks and that sort before `next`.
     fn write_needed(&mut self, next: Option<&[u8]>) -> Result<(), RebuildError> {
         while let Some((first, rest)) = self.needed.split_first() {
             match next {
@@ -461,7 +463,7 @@ impl<W: Write> Rebuild<'_, '_, W> {
             AlarmFate::Kept(_) => None,
         };
         let cleared: HashSet<_> = plan.alarms.iter().filter_map(cleared).collect();
-        // Found by what it says: one alarm can be written in several ways.
+        // Compare parsed alarms, because one alarm has several valid encodings.
         self.edited.retain(|key, _| !Alarm::parse(key).is_ok_and(|alarm| cleared.contains(&alarm)));
     }
 
@@ -509,7 +511,8 @@ mod tests {
         }
     }
 
-    /// The source's own record 7 does not count; without a bucket for them, records would be lost.
+    /// External records replace the source's own record 7. A failing record source or a missing
+    /// `key` bucket is an error.
     #[test]
     fn records_from_elsewhere_are_all_there_is_or_nothing_is() {
         let key = |number| RecordKey::first_of(Revision::new(number).unwrap()).to_bytes();
@@ -530,7 +533,7 @@ mod tests {
         assert!(matches!(lost, RebuildError::Source(Error::NotEtcd)), "{lost}");
     }
 
-    /// No bucket comes and none goes, and none of them changes: not even those of the raft log.
+    /// A copy adds, removes and changes no bucket, not even the raft metadata.
     #[test]
     fn a_copy_has_what_the_source_has() {
         let key = |number| RecordKey::first_of(Revision::new(number).unwrap()).to_bytes();
@@ -562,8 +565,8 @@ mod tests {
         Layout::new(1024, 4096).unwrap()
     }
 
-    /// The plan said that the alarm would go, and etcd's way of writing it was looked for: one
-    /// with a field that etcd does not have stayed.
+    /// An alarm is also cleared if it is not encoded exactly as etcd encodes it, for example with
+    /// an unknown field.
     #[test]
     fn a_cleared_alarm_is_gone_however_it_is_written() {
         let no_space: [&[u8]; 3] =
@@ -586,7 +589,7 @@ mod tests {
     /// A key and its value.
     type KeyAndValue<'a> = (&'a [u8], &'a [u8]);
 
-    /// A database of these pairs by bucket, all in order.
+    /// A database whose buckets hold these pairs. Buckets and keys must be sorted.
     fn pairs(buckets: &[(&[u8], &[KeyAndValue<'_>])]) -> Vec<u8> {
         let mut writer = BulkWriter::new(Vec::new(), layout()).unwrap();
         for (name, pairs) in buckets {
@@ -610,7 +613,7 @@ mod tests {
         SourceFacts { facts, kubernetes, highest: Revision::default() }
     }
 
-    /// Records that lie elsewhere, with their values.
+    /// An external record source whose records have values.
     struct Written(std::vec::IntoIter<(Vec<u8>, Vec<u8>)>, (Vec<u8>, Vec<u8>));
 
     impl Records for Written {
@@ -621,8 +624,8 @@ mod tests {
         }
     }
 
-    /// A lock was taken and released between two bases. Restored as it was in between, it was held for ever: neither base
-    /// had its lease.
+    /// A lock was acquired and released between two base backups, so neither has its lease. A
+    /// restore to a revision in between must add the lease, or the lock is held forever.
     #[test]
     fn a_lock_of_which_no_base_had_the_lease_ends() {
         let record = |revision: i64, key: &[u8], lease: i64| {
@@ -664,7 +667,7 @@ mod tests {
             assert_eq!(there, want, "{fate:?}");
         };
         let hour = i64::from(UNKNOWN_LEASE_S);
-        // A snapshot for etcd's own tools was without them for longer.
+        // A plain copy gets the missing leases too.
         for fate in [None, Some(LeaseFate::Restore)] {
             check(fate, &[(3, 60), (5, hour), (7, 60), (9, hour)], 2);
         }
@@ -692,7 +695,7 @@ mod tests {
         assert_eq!(voters, plan.conf_state().to_json().into_bytes());
     }
 
-    /// Some two hundred records, Kubernetes' from one on.
+    /// A database with revisions 2 to 200. Those from `kubernetes_from` on write a Kubernetes key.
     fn a_keyspace(kubernetes_from: i64) -> Backend<Vec<u8>> {
         let record = |number: i64| {
             let key = RecordKey::first_of(Revision::new(number).unwrap());

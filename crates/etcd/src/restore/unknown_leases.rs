@@ -13,7 +13,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 /// of events.
 pub const UNKNOWN_LEASE_S: u32 = 3600;
 
-/// The key of a lease's pair: in this order they stand in their bucket.
+/// A lease's key in the `lease` bucket. It sorts in the order of that bucket.
 pub(super) type LeaseKey = [u8; 8];
 
 /// Tracks the leases of live keys, for records from a given revision on. etcd only attaches keys to
@@ -21,7 +21,7 @@ pub(super) type LeaseKey = [u8; 8];
 /// their leases may have been removed deliberately.
 pub(super) struct Hanging {
     from: Revision,
-    /// By the hash of the key: there may be a million of them.
+    /// The lease ID of each key. Keys are stored as hashes, because there may be millions.
     leases: HashMap<u64, i64>,
 }
 
@@ -30,7 +30,7 @@ impl Hanging {
         Self { from, leases: HashMap::new() }
     }
 
-    /// Takes the next record; a later one of the same key counts.
+    /// Adds the next record, which supersedes earlier records of the same key.
     pub(super) fn add(&mut self, record: &RecordKey, kv: &KeyValue<'_>) {
         if record.revision < self.from || (kv.lease == 0 && self.leases.is_empty()) {
             return;

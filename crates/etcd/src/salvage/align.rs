@@ -28,14 +28,14 @@ fn digest(content: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// The entries from `index` on make the revisions from `revision` on.
+/// A known alignment: the entries from `index` on produced the revisions from `revision` on.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Anchor {
     pub index: u64,
     pub revision: i64,
 }
 
-/// One record of a known revision: a put, if it has any.
+/// One record of a known revision. A put is preferred to a tombstone.
 struct Witness {
     key: Vec<u8>,
     /// The digest of key and value; `None` for a tombstone.
@@ -69,13 +69,13 @@ impl Witness {
     }
 }
 
-/// The result of following the known revisions from an anchor to a gap.
+/// The result of matching the known revisions with WAL entries, from an anchor up to a gap.
 pub(super) enum Walk {
     /// The gap starts here. If ambiguous, it may also start at a later entry.
     Reached { start: Anchor, is_ambiguous: bool },
     /// The entries end before the known revisions do.
     Exhausted,
-    /// The entries do not fit the known revisions.
+    /// The entries do not match the known revisions.
     Mismatch,
 }
 
@@ -87,7 +87,7 @@ pub(super) struct Evidence {
     edges: BTreeMap<Position, Option<u64>>,
     /// For the digest of a put: the first and the last entry that has it.
     producers: BTreeMap<u64, Option<(u64, u64)>>,
-    /// The first entry that can make a revision.
+    /// The index of the first entry that can produce a revision.
     first_writer: Option<u64>,
 }
 
@@ -173,9 +173,9 @@ impl Evidence {
         })
     }
 
-    /// The indexes that enclose the entries of a compacted gap, by the nearest puts. They end at
-    /// `limit` if the WAL has no later put. `None` if the gap precedes the WAL, which it cannot if
-    /// the WAL `has_origin`.
+    /// The range of indexes that encloses the entries of a compacted gap, found from the nearest
+    /// puts. It ends at `limit` if the WAL has no later put. Returns `None` if the gap precedes the
+    /// WAL, which is impossible if the WAL starts at the cluster's first entry (`has_origin`).
     pub(super) fn enclose(
         &self,
         gap: &Range<Position>,
@@ -196,7 +196,7 @@ impl Evidence {
         may_be_in_wal.then_some(start..limit)
     }
 
-    /// Whether `made` has the known record at `position`, which is next to a gap.
+    /// Whether the replayed records `made` contain the known record at `position`, next to a gap.
     pub(super) fn has_edge(&self, made: &[Record], position: Position) -> bool {
         let record = made.iter().find(|(key, _)| Position::from(*key) == position);
         record.is_some_and(|(_, value)| self.edges.get(&position) == Some(&Some(digest(value))))
@@ -210,7 +210,7 @@ impl Evidence {
         self.witnesses.get(&revision).is_some_and(|witness| witness.can_come_from(request))
     }
 
-    /// The first and the last entry that can have made the put of `revision`.
+    /// The first and the last entry that could have written the put of `revision`.
     fn producers(&self, revision: i64) -> Option<(u64, u64)> {
         let witness = self.witnesses.get(&revision)?;
         let digests = [witness.put?, witness.wildcard()];
@@ -218,11 +218,11 @@ impl Evidence {
         found.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
     }
 
-    /// The entry that made `revision`, if only one can have.
+    /// The entry that produced `revision`, if there is only one candidate.
     fn producer(&self, revision: i64) -> Option<Anchor> {
         let (index, _) = self.producers(revision).filter(|(first, last)| first == last)?;
-        // The real entry may be outside the WAL, and this one a repetition. Then the put of the
-        // revision before is unlikely to precede it.
+        // The real entry may be outside the WAL, and this entry may only repeat its put. In that
+        // case, the put of the previous revision is unlikely to precede this entry.
         let before = revision.saturating_sub(1);
         let is_plausible = self.witnesses.get(&before).is_none_or(|known| known.put.is_none())
             || self.first_writer == Some(index)
@@ -252,8 +252,8 @@ impl Evidence {
         Some(anchor.index.saturating_add(u64::from(anchor.revision == end.revision_before())))
     }
 
-    /// Assigns each known revision from `anchor` to `start` to the first entry that can have made
-    /// it. `must_run` tells the requests that cannot have failed.
+    /// Matches each known revision from `anchor` to `start` with the first entry that could have
+    /// produced it. `must_run` identifies the requests that cannot have failed.
     pub(super) fn walk(
         &self,
         log: &Log<'_>,

@@ -1,8 +1,8 @@
 //! Recovers the buckets other than `key`, and decides whether authentication is on.
 //!
-//! Unlike records, their pairs change in place, so a copy from another transaction may be
-//! outdated. Such a copy is a loss, unless a counter shows that it is current. So is an intact bucket
-//! that is older than the recovered keys.
+//! Unlike records, the pairs of these buckets change in place, so a copy from another transaction
+//! may be outdated. Using such a copy counts as a loss, unless a counter shows that it is current.
+//! An intact bucket that is older than the recovered keys also counts as a loss.
 
 use super::content::{self, Content, KeyRange, NAMES};
 use super::input::SalvageError;
@@ -32,7 +32,7 @@ struct Recovered {
     content: Content,
     /// The keys in the lost ranges whose pairs are from copies that may be outdated.
     guessed: BTreeSet<Vec<u8>>,
-    /// The lost ranges of recent copies. Such a copy settles all keys outside of them.
+    /// The lost ranges of recent copies. Outside its lost ranges, such a copy is authoritative.
     unsettled: Vec<Vec<KeyRange>>,
     /// The last source that contributed.
     origin: Option<Origin>,
@@ -173,8 +173,8 @@ impl Buckets {
         })
     }
 
-    /// Fills the lost ranges from a fill source, and takes its leases and auth buckets if it is
-    /// ahead.
+    /// Fills the lost ranges from a fill source. If that source is newer, its leases and auth
+    /// buckets are used too.
     pub(super) fn fill_from(&mut self, other: &Self, index: usize) {
         let origin = Origin::Fill(index);
         let (own_auth, their_auth) = (self.auth_state(), other.auth_state());

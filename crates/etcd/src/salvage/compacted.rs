@@ -25,13 +25,13 @@ pub(super) struct CompactedPut {
     pub until: Position,
 }
 
-/// By key. The output may have some of these keys.
+/// The candidate puts, by key. Some of these keys may be present in the output.
 pub(super) type CompactedPuts = BTreeMap<Vec<u8>, CompactedPut>;
 
 /// The keys that the entries in `windows` may have put, and that no later entry certainly deleted.
 ///
-/// Each window comes with the end of its gap. `must_run` tells the requests that cannot have failed
-/// under the authentication and the alarms of the index `consistent`.
+/// Each window is paired with the end of its gap. `must_run` identifies the requests that cannot
+/// have failed, given the authentication state and the alarms at the index `consistent`.
 pub(super) fn find_puts(
     log: &Log<'_>,
     windows: &[(Range<u64>, Position)],

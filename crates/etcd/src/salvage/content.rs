@@ -27,7 +27,7 @@ pub(super) const NAMES: [&[u8]; 10] = [
     schema::META,
 ];
 
-/// The keys from `start` up to, but without, `end`. The default has all keys.
+/// The keys from `start` (inclusive) to `end` (exclusive). The default range contains all keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyRange {
     pub start: Vec<u8>,
@@ -40,13 +40,13 @@ impl KeyRange {
     }
 }
 
-/// Whether one of `ranges`, which ascend and do not overlap, has `key`.
+/// Whether `key` is in one of `ranges`, which must be sorted and must not overlap.
 pub(super) fn contains(ranges: &[KeyRange], key: &[u8]) -> bool {
     let at = ranges.partition_point(|range| !range.ends_after(key));
     ranges.get(at).is_some_and(|range| range.start.as_slice() <= key)
 }
 
-/// What one tree has of a bucket.
+/// The readable content of a bucket in one tree.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
     pub pairs: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -78,7 +78,7 @@ impl Content {
             Some(BucketRoot::Inline(leaf)) if take(&leaf) => Vec::new(),
             _ => vec![KeyRange::default()],
         };
-        // The two keys of `auth` only have a meaning together.
+        // The two keys of `auth` are meaningful only together.
         let is_useless = name == schema::AUTH && !lost.is_empty();
         Ok(if is_useless { Self::all_lost() } else { Self { pairs, lost } })
     }
@@ -103,7 +103,7 @@ pub(super) fn walk(
     let (mut lost, mut buffer, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
     let mut stack = vec![(top, None::<Vec<u8>>, KeyRange::default())];
     while let Some((id, separator, range)) = stack.pop() {
-        // An empty bucket is inline, so an empty page is outdated, like a page of records.
+        // An empty bucket is stored inline, so an empty page is stale. So is a page of records.
         let fits = |first: Option<&[u8]>, last: Option<&[u8]>| {
             first.zip(last).is_some_and(|(first, last)| {
                 separator.as_deref().is_none_or(|separator| separator == first)
@@ -155,7 +155,7 @@ pub(super) fn recognise(pair: &Pair<'_>) -> Option<&'static [u8]> {
     }
 }
 
-/// Whether etcd can have written `pair` to the bucket `name`, and can read it at start-up.
+/// Whether etcd could have written `pair` to the bucket `name`, and can read it at start-up.
 fn belongs_to(name: &[u8], pair: &Pair<'_>) -> bool {
     let Pair { key, value, is_bucket } = *pair;
     let object = || serde_json::from_slice::<Map<String, Json>>(value).ok();
@@ -189,7 +189,7 @@ fn belongs_to(name: &[u8], pair: &Pair<'_>) -> bool {
     is_valid && !is_bucket && key.len() <= KEY_SIZE_MAX
 }
 
-/// etcd requires all three numbers, and no prefix.
+/// Whether etcd can parse `text` as a version: it needs all three numbers, and no prefix.
 fn is_version(text: &str) -> bool {
     Version::parse(text).is_some_and(|version| version.to_string() == text)
 }

@@ -67,8 +67,8 @@ impl Coverage {
     }
 }
 
-/// A run that ends with a leaf leaves open whether its last transaction goes on. It does not if
-/// every revision of the database has one change.
+/// Narrows a gap that starts in the middle of a revision. A run that ends with a leaf may have
+/// ended inside a transaction, but not if every transaction of the database has only one change.
 fn trim(gap: Range<Position>, index: &Index) -> Range<Position> {
     match gap.start.sub > 0 && !index.has_transactions {
         true => Position::after(gap.start.revision)..gap.end,
@@ -76,9 +76,9 @@ fn trim(gap: Range<Position>, index: &Index) -> Range<Position> {
     }
 }
 
-/// Whether the gap is only the possible rest of a transaction between two leaves, and nothing
-/// points to a lost leaf there. A lost branch leaves such gaps. They are ignored unless other gaps
-/// show that leaves were lost too.
+/// Whether the gap could only be the rest of a transaction between two leaves, with no evidence of
+/// a lost leaf. A lost branch page causes such gaps. They are ignored unless other gaps show that
+/// leaves were lost too.
 fn is_leaf_boundary(gap: &Range<Position>, index: &Index) -> bool {
     let Position { revision, sub } = gap.start;
     (1..LARGE_TRANSACTION).contains(&sub)

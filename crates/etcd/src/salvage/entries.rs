@@ -14,19 +14,20 @@ const ENTRY_OVERHEAD: usize = 64;
 /// A WAL, and those of its entries that have been loaded.
 pub(super) struct Log<'a> {
     wal: Wal<'a>,
-    /// The entries that overwrite earlier ones: their place in the files, and their index. Both
-    /// ascend.
+    /// The entries that overwrite earlier ones, each as its ordinal in the files and its raft
+    /// index. Both numbers ascend.
     rewinds: Vec<(u64, u64)>,
-    /// The indexes that have an entry. Ascending.
+    /// The ranges of indexes that have an entry, in ascending order.
     runs: Vec<Range<u64>>,
     loaded: BTreeMap<u64, Vec<u8>>,
     /// The first index that exceeded the memory limit.
     loaded_end: u64,
     /// The index after the last one that the member is known to have reached.
     pub end: u64,
-    /// Upper bound of the number of revisions that the entries after the applied index made.
+    /// Upper bound of the number of revisions that the entries after the applied index produced.
     pub later_revisions: i64,
-    /// Number of entries of the tail that change data and exceeded the memory limit, and the first.
+    /// The data-changing entries of the tail that exceeded the memory limit: their number, and the
+    /// index and description of the first.
     pub unloaded: (u64, Option<(u64, &'static str)>),
 }
 

@@ -16,7 +16,7 @@ use rekindle_bolt::PageId;
 use rekindle_bolt::salvage::BucketRoot;
 use std::collections::BTreeSet;
 
-/// All runs, and what their trees say about the history.
+/// All runs, and what is known about the history from their trees.
 pub(super) struct History<'a> {
     /// Ordered by their start.
     pub runs: Vec<Run<'a>>,
@@ -30,15 +30,15 @@ pub(super) struct History<'a> {
     pub known_until: Position,
     /// The position after the source's tree.
     pub tree_end: Position,
-    /// The raft index and the revision of the source's tree, if they are sure to belong together.
+    /// The raft index and the revision of the source's tree, if they certainly belong together.
     pub applied: Option<(RaftIndex, i64)>,
-    /// Whether the runs are sure to reach the source's last revision.
+    /// Whether the runs certainly reach the source's last revision.
     pub is_end_certain: bool,
     pub last_revisions: LastRevisions,
 }
 
 impl<'a> History<'a> {
-    /// `outdated` are leaves of the source that must not count as a part of its trees.
+    /// Collects the runs. `outdated` lists leaves of the source to exclude from its trees.
     pub(super) fn of(
         files: &Files<'a>,
         fills: &[Input<'a>],
@@ -150,8 +150,8 @@ fn source_trees<'s, 'a>(
     Ok(trees)
 }
 
-/// Whether `tree` is really the tree of `root`. No separator vouches for a top page, so a lost write
-/// or the reuse of a freed page can put any other page of the bucket in its place.
+/// Whether `tree` really is the tree of `root`. A top page has no separator to check it against, so
+/// a lost write or a reused free page can put any other page of the bucket in its place.
 fn is_plausible(survey: &Survey<'_>, root: &Root, tree: &Tree<'_>) -> bool {
     let index = &survey.index;
     let top_of = |root: &Root| match root.key.as_ref()?.locate()? {

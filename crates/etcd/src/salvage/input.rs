@@ -8,23 +8,20 @@ use crate::restore::RebuildError;
 use crate::revision::Revision;
 use rekindle_bolt::ReadAt;
 
-/// What is known about the bytes of a file.
+/// The result of verifying a file's checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Checksum {
-    /// The file has none: it is a db file or a truncated snapshot.
+    /// The file has no checksum: it is a db file or a truncated snapshot.
     Absent,
-    /// It matches, or the source is an archive, which verifies what it reads.
+    /// The checksum matches, or the source is an archive, which verifies what it reads.
     Valid,
-    /// It does not match.
+    /// The checksum does not match.
     Invalid,
 }
 
 /// The records of an archive, which a salvage reads several times.
 pub trait OpenRecords {
-    /// Opens them from their start.
-    ///
-    /// # Errors
-    /// Whatever keeps them from being read.
+    /// Starts a new pass over the records.
     fn open_records(&self) -> Result<Box<dyn Records + '_>, RecordsFault>;
 }
 
@@ -58,7 +55,7 @@ pub struct Wal<'a> {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SalvageError {
-    /// The source is no bbolt file, or reading it was interrupted.
+    /// The source is not a bbolt file, or reading it was interrupted.
     #[error(transparent)]
     Source(#[from] Error),
     /// The source has pages, but none with etcd's data.

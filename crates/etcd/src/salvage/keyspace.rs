@@ -36,7 +36,7 @@ impl Keyspace {
         Self { tracked, ..Self::default() }
     }
 
-    /// Takes the next record of the history.
+    /// Adds the next record of the history.
     pub(super) fn observe(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
         if self.bytes <= TRACKED_BYTES_MAX && self.tracked.contains(kv.key) {
             self.seek(Position::from(key).revision);

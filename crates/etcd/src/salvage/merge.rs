@@ -60,15 +60,15 @@ pub(super) struct Merged<'m> {
 /// What is known about the bytes of a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ValueState {
-    /// It comes from a fill source or a WAL with a valid checksum.
+    /// The value comes from a fill source or a WAL with a valid checksum.
     Verified,
-    /// As [`Self::Verified`], and the source's copy differs.
+    /// Like [`Self::Verified`], but the source has a different copy.
     Replaced,
-    /// Nothing speaks against it.
+    /// There is no evidence of corruption.
     Plausible,
-    /// It is the only copy, and it is stored in overflow pages.
+    /// The value has only one copy, which is stored in overflow pages.
     Unchecked,
-    /// It has a zeroed page, or copies differ.
+    /// The value has a zeroed page, or its copies differ.
     Corrupt,
 }
 
@@ -314,7 +314,7 @@ impl<'m> Merge<'m> {
     }
 }
 
-/// Whether two copies differ only in the content of a value that nothing protects.
+/// Whether two copies differ only in value bytes that no header or checksum protects.
 fn may_be_corrupt_copy(one: &Cursor<'_>, other: &Cursor<'_>) -> bool {
     fn outline<'c>(copy: &'c Cursor<'_>) -> (&'c [u8], usize, Option<KeyValue<'c>>) {
         let Pair { key, value, .. } = copy.pair();

@@ -253,7 +253,7 @@ impl Plan<'_> {
     /// Writes the recovered database into `out`.
     ///
     /// # Errors
-    /// [`SalvageError`]. What was written until then is no database.
+    /// After an error, the output is incomplete and must be discarded.
     pub fn write<W: Write>(
         &self,
         layout: Layout,

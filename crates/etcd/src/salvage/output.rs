@@ -43,7 +43,7 @@ impl<'m> Selected<'m> {
     }
 }
 
-/// Adds to a report what only the records can tell.
+/// Completes a report with the findings that need a pass over the records.
 pub(super) struct Assessor<'m> {
     selection: &'m Selection,
     bounds: Bounds,

@@ -4,7 +4,7 @@ use super::report::Revisions;
 use crate::revision::{RecordKey, Revision};
 use std::ops::Range;
 
-/// The revision of a record, and its place in that transaction.
+/// The revision of a record, and its sub-revision in that transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
     pub revision: i64,
@@ -82,13 +82,13 @@ impl Ranges {
         self.0.iter().cloned()
     }
 
-    /// Whether the set has a position of `range`.
+    /// Whether the set contains any position of `range`.
     pub(super) fn overlaps(&self, range: &Range<Position>) -> bool {
         let at = self.0.partition_point(|own| own.end <= range.start);
         self.0.get(at).is_some_and(|own| own.start < range.end)
     }
 
-    /// The positions that `other` does not have.
+    /// The set without the positions in `other`.
     pub(super) fn without(&self, other: &Self) -> Self {
         let mut rest = Vec::new();
         for Range { mut start, end } in self.iter() {

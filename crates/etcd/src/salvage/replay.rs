@@ -17,7 +17,7 @@ use crate::schema;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Later gaps are not looked for in the WAL.
+/// Maximum number of gaps that are searched for in the WAL.
 const GAPS_MAX: usize = 1024;
 /// Maximum number of known revisions after the applied index that are matched with entries.
 const MATCHED_REVISIONS_MAX: i64 = 100_000;
@@ -97,16 +97,16 @@ impl Suspects {
     }
 }
 
-/// Decides whether etcd executed a request.
+/// The state that determines whether etcd executed a request.
 struct Rules {
     committed: u64,
-    /// The small buckets have the effects of the entries up to this index.
+    /// The metadata buckets include the effects of the entries up to this index.
     consistent: u64,
     has_alarm: bool,
     /// The auth revision, if authentication is or may be on.
     auth_revision: Option<u64>,
     /// The last loaded entry up to `consistent` that switched authentication or an alarm. The
-    /// buckets do not tell what held before it.
+    /// buckets do not show the state before that entry.
     last_switch: u64,
 }
 
@@ -293,8 +293,8 @@ impl Replayer<'_> {
         }
         let is_exhausted =
             self.advance(&mut tail) && self.log.usable(load_from..wal_end).end == wal_end;
-        // Entries that run out show an empty tail only if they were followed from the tree. An
-        // anchor that was found by content may be a repetition.
+        // If the entries run out, the tail is empty only if they were matched from the end of the
+        // tree. An anchor that was found by content may be a repeated put.
         if search.is_past_wal || (is_exhausted && tree_anchor.is_some()) {
             tail.start = Some(Anchor { index: wal_end, revision: search.start.revision });
         }
@@ -349,7 +349,7 @@ impl Replayer<'_> {
         Ok(())
     }
 
-    /// The first entry whose effect the small buckets lack.
+    /// The index of the first entry that the metadata buckets do not include.
     fn first_unsaved(&self, input: &ReplayInput<'_>) -> u64 {
         let is_known = input.consistent_index.is_some() || input.applied.is_some();
         if is_known { self.rules.consistent.saturating_add(1) } else { self.log.end }
@@ -359,7 +359,7 @@ impl Replayer<'_> {
         let start = self.evidence.anchor_before(gap.start, given);
         let first = start.unwrap_or(Anchor { index: 0, revision: 0 });
         let bound = self.evidence.index_after(gap.end).filter(|bound| *bound >= first.index);
-        // Without a bound, allow for some entries that make no revision.
+        // Without a bound, allow for some entries that produce no revision.
         let entries =
             gap.end.revision.abs_diff(first.revision).saturating_add(16).saturating_mul(4);
         let until = bound.unwrap_or(first.index.saturating_add(entries)).saturating_add(1);
@@ -446,7 +446,8 @@ impl Replayer<'_> {
             draft,
         };
         let mut first_unapplied = None;
-        // The small buckets can be older than the records, so leases are followed from `unsaved`.
+        // The metadata buckets can be older than the records, so leases are tracked from `unsaved`
+        // on.
         for request in self.log.requests(first.min(unsaved)..u64::MAX) {
             if !applier.apply(&request) {
                 applier.is_stopped = true;

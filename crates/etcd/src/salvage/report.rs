@@ -81,9 +81,9 @@ pub struct Corruption {
 /// An inclusive range of revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revisions {
-    /// The first one.
+    /// The first revision.
     pub first: Revision,
-    /// The last one.
+    /// The last revision.
     pub last: Revision,
 }
 
@@ -142,16 +142,16 @@ pub struct BucketReport {
 /// Authentication in the source and in the output.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AuthOutcome {
-    /// It was off, and is off.
+    /// Authentication was off, and is off.
     #[default]
     Off,
-    /// It was on, and is on with the same users and roles.
+    /// Authentication was on, and is on with the same users and roles.
     On,
-    /// It is on, but users or roles may be missing or outdated.
+    /// Authentication is on, but users or roles may be missing or outdated.
     OnIncomplete,
-    /// It was on, and is off because the root user is lost.
+    /// Authentication was on, and is off because the root user is lost.
     TurnedOff,
-    /// It is off, and whether it was on is unknown.
+    /// Authentication is off, and its state in the source is unknown.
     Unknown,
 }
 

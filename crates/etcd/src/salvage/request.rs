@@ -87,19 +87,20 @@ impl KeySet {
 /// What a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// It changes nothing that a snapshot must have.
+    /// The request changes nothing that a snapshot must contain.
     Harmless,
-    /// It runs all of its operations in order.
+    /// The request runs all of its operations in order.
     Simple,
-    /// Its effect depends on logic that is not reimplemented here. The text names it.
+    /// The effect depends on etcd logic that is not reimplemented here. The text describes the
+    /// request.
     Complex(&'static str),
     Grant(Lease),
     Revoke(i64),
-    /// It changes users or roles.
+    /// The request changes users or roles.
     Permissions,
-    /// It turns authentication or an alarm on or off. The text names it.
+    /// The request turns authentication or an alarm on or off. The text describes the request.
     Switch(&'static str),
-    /// It cannot be decoded, and may have changed any key.
+    /// The request cannot be decoded, and may have changed any key.
     Unknown,
 }
 

@@ -24,7 +24,7 @@ const ROOT_PAGES_MAX: usize = 32;
 /// A restore sets the consistent index to the number of members, which is at most this.
 const RESTORED_INDEX_MAX: RaftIndex = RaftIndex(15);
 
-/// The pages of a scan that may be roots, or leaves of the small buckets.
+/// The scanned pages that may be roots, or leaves of buckets other than `key`.
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
     roots: Vec<PageId>,
@@ -173,7 +173,7 @@ pub(super) struct Roots {
     /// Newest first. If the first one is current, roots that seem newer than it come last: they
     /// are from before a restore, or were written while the snapshot was read.
     pub list: Vec<Root>,
-    /// Whether both meta pages are valid, and the first root is the one that the newest names.
+    /// Whether both meta pages are valid, and the newer one refers to the first root.
     pub is_current: bool,
     /// Whether the root that the newest valid meta page names is invalid, outdated or without `key`.
     pub is_root_lost: bool,

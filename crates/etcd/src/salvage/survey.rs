@@ -17,7 +17,7 @@ pub(super) struct LeafEntry {
     /// The indexes of the records in the leaf.
     pub pairs: Range<u16>,
     pub is_whole: bool,
-    /// Size of the keys and values.
+    /// The total size of the keys and values, in bytes.
     pub bytes: u32,
     pub first: Position,
     pub last: Position,

@@ -74,8 +74,8 @@ impl<'a> Tree<'a> {
         }
         walk.tree.has_end |= walk.open.is_some();
         walk.tree.last = walk.last;
-        // If there are later records, the last page may be one of another time, which can end in
-        // the middle of a transaction.
+        // If later records exist, the last page may be from another transaction, and may end in the
+        // middle of a revision.
         let end = Position::after(walk.last.revision.max(scheduled));
         let has_later = survey.index.last >= walk.last.next().max(Position::after(scheduled));
         walk.close(if has_later && walk.last.revision > scheduled {

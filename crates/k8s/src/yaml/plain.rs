@@ -1,16 +1,16 @@
-//! What YAML 1.1 takes a text without quotes for.
+//! Determines the type that YAML 1.1 gives to an unquoted scalar.
 
 use jiff::civil::Date;
 use serde_json::Number;
 
-/// Nothing, yes and no, and what no number is: as go-yaml knows them.
+/// The words that go-yaml reads as null, a Boolean, NaN or infinity.
 const WORDS: &[&str] = &[
     "", "~", "null", "Null", "NULL", "y", "Y", "yes", "Yes", "YES", "true", "True", "TRUE", "on",
     "On", "ON", "n", "N", "no", "No", "NO", "false", "False", "FALSE", "off", "Off", "OFF", ".nan",
     ".NaN", ".NAN", ".inf", ".Inf", ".INF", "+.inf", "+.Inf", "+.INF", "-.inf", "-.Inf", "-.INF",
 ];
 
-/// Whether a text stays one without quotes: neither a number, a time, a boolean nor nothing.
+/// Whether `text` is read as a string without quotes, and not as a number, time, Boolean or null.
 pub(super) fn is_string(text: &str) -> bool {
     if WORDS.contains(&text) {
         return false;
@@ -41,14 +41,14 @@ fn is_number(text: &str) -> bool {
         || in_base(["0b", "0B"], 2)
 }
 
-/// Decimal numbers, whole ones too. One that is too large for a double is none.
+/// Whether `text` is a decimal number, including an integer, that fits into a double.
 fn is_float(text: &str) -> bool {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     digits.starts_with(|c: char| c.is_ascii_digit() || c == '.')
         && text.parse::<f64>().is_ok_and(f64::is_finite)
 }
 
-/// `12:30`, `190:20:30.15`: numbers to the base of 60.
+/// Whether `text` is a base-60 number, such as `12:30` or `190:20:30.15`.
 fn is_base_60(text: &str) -> bool {
     let text = text.strip_prefix(['+', '-']).unwrap_or(text);
     let mut parts = text.split(':');
@@ -70,7 +70,8 @@ fn is_base_60(text: &str) -> bool {
         && rest.iter().all(is_sixtieth)
 }
 
-/// `2026-1-2`, alone or with a time: behind `T` with its zone, behind a space without.
+/// Whether `text` is a date such as `2026-1-2`, with an optional time. A time after `T` needs a
+/// time zone, and a time after a space must not have one.
 fn is_time(text: &str) -> bool {
     let date_len = text.find(|c: char| !c.is_ascii_digit() && c != '-').unwrap_or(text.len());
     let (date, time) = text.split_at(date_len);
@@ -98,7 +99,7 @@ fn is_date(text: &str) -> bool {
     Date::new(year, month, day).is_ok()
 }
 
-/// `15:04:05`, with a fraction or not.
+/// Whether `text` is a time of day such as `15:04:05`, with an optional fraction.
 fn is_clock(text: &str) -> bool {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     let parts: Vec<&str> = whole.split(':').collect();
@@ -116,7 +117,7 @@ fn is_offset(text: &str) -> bool {
     })
 }
 
-/// A number as Go's `%g` has it.
+/// Formats a number like Go's `%g`.
 pub(super) fn number(value: &Number) -> String {
     let Some(float) = value.as_f64().filter(|_| value.is_f64()) else { return value.to_string() };
     let scientific = format!("{float:e}");

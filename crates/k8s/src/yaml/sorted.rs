@@ -1,4 +1,4 @@
-//! The order in which go-yaml writes keys: numbers in them by their value, letters last.
+//! The order in which go-yaml writes keys: digits compare by numeric value, and letters sort last.
 
 use serde_json::{Map, Value};
 
@@ -6,8 +6,8 @@ pub(super) fn sorted_keys(map: &Map<String, Value>) -> Vec<(&String, &Value)> {
     merge_sorted(map.iter().collect())
 }
 
-/// The order is none in the strict sense (`2`, `12`, `1a` go round in a circle), on which the sorts of the
-/// standard library may panic.
+/// A merge sort. The order is not transitive (`2`, `12` and `1a` form a cycle), and the standard
+/// library's sorts may panic on such an order.
 fn merge_sorted<T>(mut all: Vec<(&String, T)>) -> Vec<(&String, T)> {
     if all.len() < 2 {
         return all;
@@ -36,7 +36,7 @@ fn is_less(a: &str, b: &str) -> bool {
         (false, false) => {}
         (_, y_is_letter) => return y_is_letter,
     }
-    // A zero counts where it is not a number's first.
+    // A zero is significant unless it is a leading zero of the number.
     let digits_before = before.chars().rev().take_while(char::is_ascii_digit);
     let counts = (x == '0' || y == '0') && digits_before.into_iter().any(|digit| digit != '0');
     let (value_a, len_a) = leading_number(rest_a, counts);
@@ -44,7 +44,7 @@ fn is_less(a: &str, b: &str) -> bool {
     (value_a, len_a, x) < (value_b, len_b, y)
 }
 
-/// The value of the digits in front, and how many there are.
+/// The value and the number of the leading digits of `text`.
 fn leading_number(text: &str, after_digits: bool) -> (i64, usize) {
     let digits = text.bytes().take_while(u8::is_ascii_digit);
     digits.fold((i64::from(after_digits), 0), |(value, len), digit| {
