@@ -27,12 +27,12 @@ impl Layout {
     #[must_use]
     pub fn new(page_size: usize, leaf_bytes: usize) -> Option<Self> {
         let possible = format::PAGE_SIZE_MIN..=format::PAGE_SIZE_MAX;
-        let sound = page_size.is_power_of_two()
+        let is_valid = page_size.is_power_of_two()
             && possible.contains(&page_size)
             && leaf_bytes >= page_size
             && leaf_bytes.is_multiple_of(page_size)
             && leaf_bytes <= page_size.max(1 << 20);
-        sound.then_some(Self { page_size, leaf_bytes })
+        is_valid.then_some(Self { page_size, leaf_bytes })
     }
 
     /// The page size, in bytes.

@@ -146,10 +146,10 @@ pub fn check<S: ReadAt, V: Visit>(db: &Db<S>, visit: &mut V) -> Result<Report, H
         part: Part::Bookkeeping,
     };
     for damage in db.damage() {
-        check.find(damage.clone())?;
+        check.add_finding(damage.clone())?;
     }
     check.part = Part::Content;
-    check.named_buckets()?;
+    check.top_level_buckets()?;
     check.part = Part::Bookkeeping;
     check.freelist()?;
     let in_use = check.reached.count().saturating_add(format::FIRST_DATA_PAGE.0);
@@ -169,7 +169,7 @@ struct Check<'a, S, V> {
 type Checked<V> = Result<(), Halt<<V as Visit>::Stop>>;
 
 impl<S: ReadAt, V: Visit> Check<'_, S, V> {
-    fn find(&mut self, damage: Damage) -> Checked<V> {
+    fn add_finding(&mut self, damage: Damage) -> Checked<V> {
         self.report.findings_total += 1;
         self.report.content_damage += u64::from(self.part == Part::Content);
         self.visit.damage(self.part, &damage).map_err(Halt::Stopped)?;
@@ -180,19 +180,19 @@ impl<S: ReadAt, V: Visit> Check<'_, S, V> {
     }
 
     /// Records corruption as a finding. A read error ends the check.
-    fn keep(&mut self, error: Error) -> Checked<V> {
+    fn handle_error(&mut self, error: Error) -> Checked<V> {
         match error {
-            Error::Damaged(damage) => self.find(damage),
+            Error::Damaged(damage) => self.add_finding(damage),
             other => Err(Halt::Read(other)),
         }
     }
 
-    fn named_buckets(&mut self) -> Checked<V> {
+    fn top_level_buckets(&mut self) -> Checked<V> {
         let root = self.db.root();
         self.leaves(&root, |check, leaf| {
             for (index, pair) in leaf.pairs().enumerate() {
                 let Some(bucket) = Bucket::of(&pair, &leaf) else {
-                    check.find(leaf.place().damage(Reason::PlainValueInRoot { index }))?;
+                    check.add_finding(leaf.place().damage(Reason::PlainValueInRoot { index }))?;
                     continue;
                 };
                 check.visit.bucket(pair.key).map_err(Halt::Stopped)?;
@@ -215,7 +215,7 @@ impl<S: ReadAt, V: Visit> Check<'_, S, V> {
                 };
                 if nesting >= format::NESTING_MAX {
                     let max = format::NESTING_MAX;
-                    check.find(leaf.place().damage(Reason::NestedTooDeep { max }))?;
+                    check.add_finding(leaf.place().damage(Reason::NestedTooDeep { max }))?;
                 } else {
                     check.bucket(&inner, nesting + 1)?;
                 }
@@ -230,15 +230,15 @@ impl<S: ReadAt, V: Visit> Check<'_, S, V> {
         bucket: &Bucket,
         mut each: impl FnMut(&mut Self, Leaf<'_>) -> Checked<V>,
     ) -> Checked<V> {
-        let mut scan = Scan::uncounted(self.db, bucket);
+        let mut scan = Scan::untracked(self.db, bucket);
         loop {
             let mut reached = std::mem::take(&mut self.reached);
-            let next = scan.next_leaf_reaching(&mut reached);
+            let next = scan.next_leaf_tracked(&mut reached);
             self.reached = reached;
             match next {
                 Ok(Some(leaf)) => each(self, leaf)?,
                 Ok(None) => return Ok(()),
-                Err(error) => self.keep(error)?,
+                Err(error) => self.handle_error(error)?,
             }
         }
     }
@@ -251,19 +251,19 @@ impl<S: ReadAt, V: Visit> Check<'_, S, V> {
         };
         let stored = match StoredFreelist::open(db, id) {
             Ok(stored) => stored,
-            Err(error) => return self.keep(error),
+            Err(error) => return self.handle_error(error),
         };
         for page in stored.pages() {
             if !self.reached.insert(page) {
-                self.find(db.place(page).damage(Reason::ReachedTwice))?;
+                self.add_finding(db.place(page).damage(Reason::ReachedTwice))?;
             }
         }
         let mut free = PageSet::for_pages(db.pages());
         self.free_ids(&stored, &mut free)?;
         for page in (format::FIRST_DATA_PAGE.0..db.pages()).map(PageId) {
             match (self.reached.contains(page), free.contains(page)) {
-                (true, true) => self.find(db.place(page).damage(Reason::ReachedButFree))?,
-                (false, false) => self.find(db.place(page).damage(Reason::Lost))?,
+                (true, true) => self.add_finding(db.place(page).damage(Reason::ReachedButFree))?,
+                (false, false) => self.add_finding(db.place(page).damage(Reason::Lost))?,
                 _ => {}
             }
         }
@@ -276,13 +276,13 @@ impl<S: ReadAt, V: Visit> Check<'_, S, V> {
         let mut chunk = Vec::new();
         for first in (0..stored.count).step_by(FREELIST_CHUNK) {
             stored.read(self.db, first, &mut chunk).map_err(Halt::Read)?;
-            for (index, entry) in (first..).zip(chunk.chunks_exact(ENTRY)) {
+            for (index, entry) in (first..).zip(chunk.chunks_exact(FREELIST_ENTRY_BYTES)) {
                 let got = u64_at(entry, 0).unwrap_or(0);
                 let damage = |reason| Damage::new(stored.page, stored.offset_of(index), reason);
                 if got < format::FIRST_DATA_PAGE.0 || got >= high_water {
-                    self.find(damage(Reason::PageOutside { got, high_water }))?;
+                    self.add_finding(damage(Reason::PageOutside { got, high_water }))?;
                 } else if got <= previous || !free.insert(PageId(got)) {
-                    self.find(damage(Reason::FreelistOrder { index, got }))?;
+                    self.add_finding(damage(Reason::FreelistOrder { index, got }))?;
                 }
                 previous = previous.max(got);
             }
@@ -292,7 +292,7 @@ impl<S: ReadAt, V: Visit> Check<'_, S, V> {
 }
 
 /// The size of a freelist entry, in bytes.
-const ENTRY: usize = 8;
+const FREELIST_ENTRY_BYTES: usize = 8;
 
 /// A freelist page whose header was checked.
 struct StoredFreelist {
@@ -311,7 +311,7 @@ impl StoredFreelist {
         if id < format::FIRST_DATA_PAGE || id.0 >= high_water {
             return Err(place.damage(Reason::PageOutside { got: id.0, high_water }).into());
         }
-        let mut head = [0; page::SIZE + ENTRY];
+        let mut head = [0; page::SIZE + FREELIST_ENTRY_BYTES];
         read(db, &mut head, place.offset)?;
         let Some(header) = Header::parse(&head) else {
             let (have, want) = (head.len() as u64, page::SIZE as u64);
@@ -332,13 +332,13 @@ impl StoredFreelist {
         // A count that does not fit into the header is stored as the first entry (bbolt `page.go`,
         // FreelistPageCount).
         let (skip, count) = match header.count {
-            format::ELEMENTS_MAX => (ENTRY, u64_at(&head, page::SIZE).unwrap_or(0)),
+            format::ELEMENTS_MAX => (FREELIST_ENTRY_BYTES, u64_at(&head, page::SIZE).unwrap_or(0)),
             count => (0, count as u64),
         };
         let skip = (page::SIZE + skip) as u64;
         let pages = u64::from(overflow).saturating_add(1);
         let room = pages.saturating_mul(db.page_size() as u64).saturating_sub(skip);
-        if count > room / ENTRY as u64 {
+        if count > room / FREELIST_ENTRY_BYTES as u64 {
             let count = usize::try_from(count).unwrap_or(usize::MAX);
             let room = usize::try_from(room).unwrap_or(usize::MAX);
             return Err(place.damage(Reason::Elements { count, room }).into());
@@ -351,13 +351,13 @@ impl StoredFreelist {
     }
 
     fn offset_of(&self, index: u64) -> u64 {
-        self.start.saturating_add(index.saturating_mul(ENTRY as u64))
+        self.start.saturating_add(index.saturating_mul(FREELIST_ENTRY_BYTES as u64))
     }
 
     /// Reads at most [`FREELIST_CHUNK`] entries, starting at index `first`.
     fn read<S: ReadAt>(&self, db: &Db<S>, first: u64, chunk: &mut Vec<u8>) -> Result<(), Error> {
         let left = usize::try_from(self.count.saturating_sub(first)).unwrap_or(usize::MAX);
-        chunk.resize(left.min(FREELIST_CHUNK) * ENTRY, 0);
+        chunk.resize(left.min(FREELIST_CHUNK) * FREELIST_ENTRY_BYTES, 0);
         read(db, chunk, self.offset_of(first))
     }
 }

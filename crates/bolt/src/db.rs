@@ -3,7 +3,7 @@
 use crate::error::{Damage, Error, Reason};
 use crate::format::{self, PageId, meta, page};
 use crate::meta::Meta;
-use crate::page::{Header, Leaf, Pair, Place, u64_at};
+use crate::page::{Header, Leaf, PageLocation, Pair, u64_at};
 use crate::scan::Scan;
 use crate::source::ReadAt;
 
@@ -88,8 +88,8 @@ impl<S: ReadAt> Db<S> {
         self.pages
     }
 
-    pub(crate) fn place(&self, page: PageId) -> Place {
-        Place { page, offset: page.0.saturating_mul(self.meta.page_size as u64) }
+    pub(crate) fn place(&self, page: PageId) -> PageLocation {
+        PageLocation { page, offset: page.0.saturating_mul(self.meta.page_size as u64) }
     }
 
     /// The root bucket, whose pairs are the top-level buckets.
@@ -129,7 +129,7 @@ impl<S: ReadAt> Db<S> {
     /// # Errors
     /// [`Error::Read`], or [`Error::Damaged`] if a page on the search path is corrupt.
     pub fn last_key(&self, bucket: &Bucket) -> Result<Option<Vec<u8>>, Error> {
-        let mut scan = Scan::at_the_end(self, bucket);
+        let mut scan = Scan::at_last_leaf(self, bucket);
         let Some(leaf) = scan.next_leaf()? else {
             return Ok(None);
         };
@@ -148,7 +148,7 @@ pub struct Bucket {
 pub(crate) enum Root {
     Page(PageId),
     /// The only page of an inline bucket, and the location of the leaf that contains it.
-    Inline(Vec<u8>, Place),
+    Inline(Vec<u8>, PageLocation),
 }
 
 impl Bucket {
@@ -236,7 +236,7 @@ fn looks_like<S: ReadAt>(source: &S) -> Option<&'static str> {
     let len = usize::try_from(source.size()).unwrap_or(usize::MAX).min(head.len());
     let head = head.get_mut(..len)?;
     source.read_exact_at(head, 0).ok()?;
-    const SIGNS: [(&[u8], &str); 8] = [
+    const SIGNATURES: [(&[u8], &str); 8] = [
         (b"\x1f\x8b", "a gzip file (decompress it first)"),
         (b"\x28\xb5\x2f\xfd", "a zstd file (decompress it first)"),
         (b"PK\x03\x04", "a zip archive (unpack it first)"),
@@ -246,7 +246,7 @@ fn looks_like<S: ReadAt>(source: &S) -> Option<&'static str> {
         (b"-----BEGIN AGE ", "an age-encrypted file (decrypt it first)"),
         (b"-----BEGIN ", "a PEM file (a certificate or a key)"),
     ];
-    if let Some((_, what)) = SIGNS.iter().find(|(sign, _)| head.starts_with(sign)) {
+    if let Some((_, what)) = SIGNATURES.iter().find(|(signature, _)| head.starts_with(signature)) {
         return Some(what);
     }
     if head.get(257..262) == Some(b"ustar") {

@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_in_the_head_are_the_constants() {
+    fn documented_layout_matches_the_constants() {
         let tables: [(&str, usize, &[Row]); 5] = [
             ("page header", page::SIZE, &page::TABLE),
             ("meta, after the page header", meta::SIZE, &meta::TABLE),
@@ -248,7 +248,7 @@ mod tests {
         }
         text += "//! ```\n";
         let source = include_str!("format.rs");
-        assert!(source.contains(&text), "the head of format.rs should have\n{text}");
+        assert!(source.contains(&text), "the module documentation should contain\n{text}");
     }
 
     #[test]

@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 /// The location of a page in the file, for error messages.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct PageLocation {
     pub page: PageId,
     /// Byte offset of the page's first byte in the file.
     pub offset: u64,
 }
 
-impl Place {
+impl PageLocation {
     pub(crate) fn damage(self, reason: Reason) -> Damage {
         Damage::new(self.page, self.offset, reason)
     }
@@ -119,7 +119,7 @@ impl Element {
 /// after the previous element's data. Keys must ascend and be within `bounds`.
 fn check_elements(
     bytes: &[u8],
-    place: Place,
+    place: PageLocation,
     count: usize,
     element_size: usize,
     bounds: Bounds<'_>,
@@ -172,7 +172,11 @@ pub struct Branch {
 
 impl Branch {
     /// Validates a page that has the branch flag.
-    pub(crate) fn parse(bytes: &[u8], place: Place, bounds: Bounds<'_>) -> Result<Self, Damage> {
+    pub(crate) fn parse(
+        bytes: &[u8],
+        place: PageLocation,
+        bounds: Bounds<'_>,
+    ) -> Result<Self, Damage> {
         let count = Header::parse(bytes).map_or(0, |header| header.count);
         if count == 0 {
             return Err(place.damage_at(page::COUNT, Reason::EmptyBranch));
@@ -221,7 +225,7 @@ impl Branch {
 pub struct Leaf<'a> {
     bytes: &'a [u8],
     count: usize,
-    place: Place,
+    place: PageLocation,
 }
 
 /// A key and its value in a leaf.
@@ -237,7 +241,11 @@ pub struct Pair<'a> {
 
 impl<'a> Leaf<'a> {
     /// Validates a page that has the leaf flag.
-    pub(crate) fn parse(bytes: &'a [u8], place: Place, bounds: Bounds<'_>) -> Result<Self, Damage> {
+    pub(crate) fn parse(
+        bytes: &'a [u8],
+        place: PageLocation,
+        bounds: Bounds<'_>,
+    ) -> Result<Self, Damage> {
         let count = Header::parse(bytes).map_or(0, |header| header.count);
         check_elements(bytes, place, count, leaf::SIZE, bounds, |i| Element::leaf(bytes, i))?;
         let leaf = Self { bytes, count, place };
@@ -259,7 +267,7 @@ impl<'a> Leaf<'a> {
     }
 
     /// Wraps a page that [`Self::parse`] has already validated.
-    pub(crate) fn trusted(bytes: &'a [u8], count: usize, place: Place) -> Self {
+    pub(crate) fn trusted(bytes: &'a [u8], count: usize, place: PageLocation) -> Self {
         Self { bytes, count, place }
     }
 
@@ -281,7 +289,7 @@ impl<'a> Leaf<'a> {
         self.place.page
     }
 
-    pub(crate) fn place(&self) -> Place {
+    pub(crate) fn place(&self) -> PageLocation {
         self.place
     }
 

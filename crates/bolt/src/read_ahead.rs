@@ -11,11 +11,11 @@ use crate::source::{Piece, ReadAt};
 use std::collections::VecDeque;
 
 /// Approximate size of one batch of pages, in bytes. It is small enough for a CPU core's cache.
-pub(crate) const BATCH: usize = 128 << 10;
+pub(crate) const BATCH_BYTES: usize = 128 << 10;
 /// The largest gap between two needed pages that is cheaper to read than to skip, in bytes.
-const GAP: u64 = 32 << 10;
+const GAP_BYTES_MAX: u64 = 32 << 10;
 /// Number of batches that are announced to the source before they are read.
-const TOLD: usize = 3;
+const ANNOUNCED_BATCHES: usize = 3;
 
 /// Consecutive children of a branch that are read together.
 #[derive(Debug)]
@@ -30,20 +30,22 @@ impl Batch {
     /// Forms a batch of the children from `index` on.
     ///
     /// A child's size is known only from its header, so it is estimated. If the next child follows
-    /// within [`GAP`] bytes, everything up to that child is read. Otherwise `estimate` bytes are
+    /// within [`GAP_BYTES_MAX`] bytes, everything up to that child is read. Otherwise `estimate` bytes are
     /// read.
-    fn of<S: ReadAt>(db: &Db<S>, branch: &Branch, index: usize, usual: usize) -> Self {
+    fn of<S: ReadAt>(db: &Db<S>, branch: &Branch, index: usize, estimate: usize) -> Self {
         let page_size = db.page_size();
         let in_file = db.pages().saturating_mul(page_size as u64);
-        let usual = (usual as u64).clamp(page_size as u64, GAP.max(page_size as u64));
+        let estimate =
+            (estimate as u64).clamp(page_size as u64, GAP_BYTES_MAX.max(page_size as u64));
         let mut batch = Self { pieces: Vec::new(), next: index };
         let mut bytes = 0;
         let mut here = branch.child(index).map(|child| db.place(child).offset);
-        while let Some(offset) = here.filter(|offset| bytes < BATCH && *offset < in_file) {
+        while let Some(offset) = here.filter(|offset| bytes < BATCH_BYTES && *offset < in_file) {
             batch.next += 1;
             here = branch.child(batch.next).map(|child| db.place(child).offset);
-            let close = here.filter(|next| (1..=GAP).contains(&next.saturating_sub(offset)));
-            let end = close.unwrap_or(offset.saturating_add(usual)).min(in_file);
+            let close =
+                here.filter(|next| (1..=GAP_BYTES_MAX).contains(&next.saturating_sub(offset)));
+            let end = close.unwrap_or(offset.saturating_add(estimate)).min(in_file);
             let len = usize::try_from(end - offset).unwrap_or(usize::MAX);
             bytes += len;
             match batch.pieces.last_mut() {
@@ -61,23 +63,23 @@ impl Batch {
 
 /// The read-ahead state of one scan.
 #[derive(Debug, Default)]
-pub(crate) struct Ahead {
+pub(crate) struct ReadAhead {
     /// The path from the root to the next batch: each branch, and the index of its next child.
     /// Empty at the end of the tree. `None` before the first leaf, and after a wrong forecast.
     branches: Option<Vec<(Branch, usize)>>,
     /// Number of branch levels above the leaves; `None` before the first leaf.
     depth: Option<usize>,
     /// The batches that were announced to the source and have not been read yet.
-    told: VecDeque<Batch>,
+    announced: VecDeque<Batch>,
     /// The index, in the parent branch, of the first child after the batch that was read last.
-    behind: Option<usize>,
+    next_unread: Option<usize>,
     /// The size of the most recent leaf, in bytes.
-    usual: usize,
+    estimate: usize,
 }
 
-impl Ahead {
+impl ReadAhead {
     /// Whether the leaves are `depth` branch levels below the root.
-    pub(crate) fn reaches(&self, depth: usize) -> bool {
+    pub(crate) fn has_leaves_at(&self, depth: usize) -> bool {
         self.depth == Some(depth)
     }
 
@@ -90,45 +92,45 @@ impl Ahead {
         index: usize,
         offset: u64,
     ) -> Vec<Piece> {
-        let told = self.told.pop_front().filter(|told| told.starts_at(offset));
-        let batch = told.unwrap_or_else(|| {
-            self.told.clear();
+        let announced = self.announced.pop_front().filter(|announced| announced.starts_at(offset));
+        let batch = announced.unwrap_or_else(|| {
+            self.announced.clear();
             self.branches = None;
-            Batch::of(db, branch, index, self.usual)
+            Batch::of(db, branch, index, self.estimate)
         });
-        self.behind = Some(batch.next);
+        self.next_unread = Some(batch.next);
         batch.pieces
     }
 
     /// Records the size in bytes of the most recent leaf, as an estimate for the following leaves.
-    pub(crate) fn met(&mut self, bytes: usize) {
-        self.usual = bytes;
+    pub(crate) fn record_leaf_size(&mut self, bytes: usize) {
+        self.estimate = bytes;
     }
 
     /// Announces to the source the batches that follow the last read. `path` leads from the root to
     /// the current leaf, with the index of each branch's next child.
-    pub(crate) fn look<'b, S: ReadAt>(
+    pub(crate) fn announce<'b, S: ReadAt>(
         &mut self,
         db: &Db<S>,
-        way: impl ExactSizeIterator<Item = (&'b Branch, usize)>,
+        path: impl ExactSizeIterator<Item = (&'b Branch, usize)>,
     ) {
-        let depth = way.len();
-        let behind = self.behind.take();
+        let depth = path.len();
+        let next_unread = self.next_unread.take();
         if self.branches.is_none() || self.depth != Some(depth) {
             self.depth = Some(depth);
-            self.told.clear();
-            let mut branches: Vec<_> = way.map(|(branch, next)| (branch.clone(), next)).collect();
-            if let Some(((_, next), behind)) = branches.last_mut().zip(behind) {
-                *next = behind;
+            self.announced.clear();
+            let mut branches: Vec<_> = path.map(|(branch, next)| (branch.clone(), next)).collect();
+            if let Some(((_, next), next_unread)) = branches.last_mut().zip(next_unread) {
+                *next = next_unread;
             }
             self.branches = Some(branches);
         }
-        while self.told.len() < TOLD {
+        while self.announced.len() < ANNOUNCED_BATCHES {
             let Some(batch) = self.next(db) else {
                 break;
             };
             db.source().will_read(&batch.pieces);
-            self.told.push_back(batch);
+            self.announced.push_back(batch);
         }
     }
 
@@ -140,7 +142,7 @@ impl Ahead {
             if *next >= branch.count() {
                 branches.pop();
             } else if Some(depth) == self.depth {
-                let batch = Batch::of(db, branch, *next, self.usual);
+                let batch = Batch::of(db, branch, *next, self.estimate);
                 *next = batch.next;
                 return (!batch.pieces.is_empty()).then_some(batch);
             } else {

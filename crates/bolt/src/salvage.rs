@@ -7,7 +7,7 @@ use crate::db::{Bucket, Db, Root, read_meta};
 use crate::error::Error;
 use crate::format::{self, PageId, page};
 use crate::meta::Meta;
-use crate::page::{Bounds, Branch, Header, Leaf, Place};
+use crate::page::{Bounds, Branch, Header, Leaf, PageLocation};
 use crate::source::ReadAt;
 use std::io;
 
@@ -216,8 +216,8 @@ impl<S: ReadAt> Pages<S> {
         }
     }
 
-    fn place(&self, page: PageId) -> Place {
-        Place { page, offset: page.0.saturating_mul(self.page_size as u64) }
+    fn place(&self, page: PageId) -> PageLocation {
+        PageLocation { page, offset: page.0.saturating_mul(self.page_size as u64) }
     }
 }
 

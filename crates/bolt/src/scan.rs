@@ -10,9 +10,9 @@
 use crate::db::{Bucket, Db, Root};
 use crate::error::{Damage, Error, Reason};
 use crate::format::{self, PageId, page};
-use crate::page::{Bounds, Branch, Header, Leaf, Place};
+use crate::page::{Bounds, Branch, Header, Leaf, PageLocation};
 use crate::pageset::PageSet;
-use crate::read_ahead::{Ahead, BATCH};
+use crate::read_ahead::{BATCH_BYTES, ReadAhead};
 use crate::source::{Piece, ReadAt};
 use std::ops::RangeInclusive;
 
@@ -21,18 +21,18 @@ use std::ops::RangeInclusive;
 pub struct Scan<'a, S> {
     db: &'a Db<S>,
     bucket: &'a Bucket,
-    aim: Aim<'a>,
-    began: bool,
+    target: Target<'a>,
+    has_started: bool,
     stack: Vec<Frame>,
     window: Window,
-    ahead: Ahead,
+    read_ahead: ReadAhead,
     reached: PageSet,
 }
 
 /// Which leaf a descent looks for. Only the first descent of a scan can have another target than
 /// `First`.
 #[derive(Clone, Copy, Debug)]
-enum Aim<'a> {
+enum Target<'a> {
     First,
     Key(&'a [u8]),
     Last,
@@ -42,13 +42,13 @@ enum Aim<'a> {
 #[derive(Debug)]
 struct Frame {
     branch: Branch,
-    place: Place,
+    place: PageLocation,
     next: usize,
 }
 
 /// The location of a validated leaf whose bytes are in the read window or in an inline bucket.
-struct Found {
-    place: Place,
+struct FoundLeaf {
+    place: PageLocation,
     bytes: usize,
     count: usize,
 }
@@ -57,30 +57,30 @@ impl<'a, S: ReadAt> Scan<'a, S> {
     /// Starts a scan of all leaves of `bucket`.
     #[must_use]
     pub fn new(db: &'a Db<S>, bucket: &'a Bucket) -> Self {
-        Self::with(db, bucket, Aim::First, PageSet::for_pages(db.pages()))
+        Self::with(db, bucket, Target::First, PageSet::for_pages(db.pages()))
     }
 
     /// Starts a scan at the leaf that would contain `key`. That leaf's first pairs may sort before
     /// `key`.
     #[must_use]
     pub fn starting_at(db: &'a Db<S>, bucket: &'a Bucket, key: &'a [u8]) -> Self {
-        Self::with(db, bucket, Aim::Key(key), PageSet::for_pages(db.pages()))
+        Self::with(db, bucket, Target::Key(key), PageSet::for_pages(db.pages()))
     }
 
     /// Starts a scan at the last leaf of `bucket`.
     #[must_use]
-    pub(crate) fn at_the_end(db: &'a Db<S>, bucket: &'a Bucket) -> Self {
-        Self::with(db, bucket, Aim::Last, PageSet::for_pages(db.pages()))
+    pub(crate) fn at_last_leaf(db: &'a Db<S>, bucket: &'a Bucket) -> Self {
+        Self::with(db, bucket, Target::Last, PageSet::for_pages(db.pages()))
     }
 
-    /// Starts a scan whose caller tracks the visited pages, through [`Self::next_leaf_reaching`].
-    pub(crate) fn uncounted(db: &'a Db<S>, bucket: &'a Bucket) -> Self {
-        Self::with(db, bucket, Aim::First, PageSet::default())
+    /// Starts a scan whose caller tracks the visited pages, through [`Self::next_leaf_tracked`].
+    pub(crate) fn untracked(db: &'a Db<S>, bucket: &'a Bucket) -> Self {
+        Self::with(db, bucket, Target::First, PageSet::default())
     }
 
-    fn with(db: &'a Db<S>, bucket: &'a Bucket, aim: Aim<'a>, reached: PageSet) -> Self {
-        let (stack, window, ahead) = (Vec::new(), Window::default(), Ahead::default());
-        Self { db, bucket, aim, began: false, stack, window, ahead, reached }
+    fn with(db: &'a Db<S>, bucket: &'a Bucket, target: Target<'a>, reached: PageSet) -> Self {
+        let (stack, window, read_ahead) = (Vec::new(), Window::default(), ReadAhead::default());
+        Self { db, bucket, target, has_started: false, stack, window, read_ahead, reached }
     }
 
     /// The next leaf; `None` at the end. An empty bucket may yield one empty leaf.
@@ -96,7 +96,7 @@ impl<'a, S: ReadAt> Scan<'a, S> {
     }
 
     /// Like [`Self::next_leaf`], but records the visited pages in the caller's set.
-    pub(crate) fn next_leaf_reaching(
+    pub(crate) fn next_leaf_tracked(
         &mut self,
         reached: &mut PageSet,
     ) -> Result<Option<Leaf<'_>>, Error> {
@@ -104,7 +104,7 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         Ok(found.and_then(|found| self.leaf(&found)))
     }
 
-    fn leaf(&self, found: &Found) -> Option<Leaf<'_>> {
+    fn leaf(&self, found: &FoundLeaf) -> Option<Leaf<'_>> {
         let bytes = match &self.bucket.root {
             Root::Inline(bytes, _) => bytes,
             Root::Page(_) => self.window.get(found.place.offset, found.bytes)?,
@@ -113,22 +113,22 @@ impl<'a, S: ReadAt> Scan<'a, S> {
     }
 
     /// Walks the tree to the next leaf.
-    fn find(&mut self, reached: &mut PageSet) -> Result<Option<Found>, Error> {
-        let began = std::mem::replace(&mut self.began, true);
+    fn find(&mut self, reached: &mut PageSet) -> Result<Option<FoundLeaf>, Error> {
+        let has_started = std::mem::replace(&mut self.has_started, true);
         let found = match &self.bucket.root {
-            Root::Inline(..) if began => Ok(None),
+            Root::Inline(..) if has_started => Ok(None),
             Root::Inline(bytes, place) => inline_leaf(bytes, *place).map(Some),
-            Root::Page(_) if began => self.advance(reached),
+            Root::Page(_) if has_started => self.advance(reached),
             Root::Page(root) => match self.enter(*root, None, reached) {
                 Ok(None) => self.advance(reached),
                 done => done,
             },
         };
-        self.aim = Aim::First;
+        self.target = Target::First;
         found
     }
 
-    fn advance(&mut self, reached: &mut PageSet) -> Result<Option<Found>, Error> {
+    fn advance(&mut self, reached: &mut PageSet) -> Result<Option<FoundLeaf>, Error> {
         while let Some(frame) = self.stack.last_mut() {
             let index = frame.next;
             frame.next += 1;
@@ -151,7 +151,7 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         id: PageId,
         index: Option<usize>,
         reached: &mut PageSet,
-    ) -> Result<Option<Found>, Error> {
+    ) -> Result<Option<FoundLeaf>, Error> {
         let place = self.db.place(id);
         let header = self.load(id, place, index, reached)?;
         let bytes = self.page_bytes(header);
@@ -166,16 +166,16 @@ impl<'a, S: ReadAt> Scan<'a, S> {
             if leaf.is_empty() && index.is_some() {
                 return Err(place.damage(Reason::EmptyLeaf).into());
             }
-            return Ok(Some(Found { place, bytes, count: leaf.len() }));
+            return Ok(Some(FoundLeaf { place, bytes, count: leaf.len() }));
         }
         let branch = Branch::parse(page, place, bounds)?;
         if self.stack.len() >= format::DEPTH_MAX {
             return Err(place.damage(Reason::TooDeep { max: format::DEPTH_MAX }).into());
         }
-        let next = match self.aim {
-            Aim::First => 0,
-            Aim::Key(key) => branch.position(key),
-            Aim::Last => branch.count().saturating_sub(1),
+        let next = match self.target {
+            Target::First => 0,
+            Target::Key(key) => branch.position(key),
+            Target::Last => branch.count().saturating_sub(1),
         };
         self.stack.push(Frame { branch, place, next });
         Ok(None)
@@ -187,12 +187,12 @@ impl<'a, S: ReadAt> Scan<'a, S> {
     fn load(
         &mut self,
         id: PageId,
-        place: Place,
+        place: PageLocation,
         index: Option<usize>,
         reached: &mut PageSet,
     ) -> Result<Header, Error> {
         self.check_id(id, place)?;
-        self.count(id..=id, reached)?;
+        self.mark_visited(id..=id, reached)?;
         let page_size = self.db.page_size();
         let missing = !self.window.seek(place.offset, page_size);
         if missing {
@@ -202,16 +202,17 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         let header = Header::parse(bytes)
             .ok_or_else(|| place.damage(Reason::FileEnds { have: 0, want: page::SIZE as u64 }))?;
         self.check_header(id, place, header)?;
-        self.count(PageId(id.0.saturating_add(1))..=last_page(id, header), reached)?;
+        self.mark_visited(PageId(id.0.saturating_add(1))..=last_page(id, header), reached)?;
         let whole = self.page_bytes(header);
         if !self.window.seek(place.offset, whole) {
-            self.window.fill_apart(self.db.source(), Piece { offset: place.offset, len: whole })?;
+            self.window
+                .fill_oversized(self.db.source(), Piece { offset: place.offset, len: whole })?;
         }
         if header.flags == page::FLAG_LEAF {
-            self.ahead.met(whole);
-            if missing && matches!(self.aim, Aim::First) {
-                let way = self.stack.iter().map(|frame| (&frame.branch, frame.next));
-                self.ahead.look(self.db, way);
+            self.read_ahead.record_leaf_size(whole);
+            if missing && matches!(self.target, Target::First) {
+                let path = self.stack.iter().map(|frame| (&frame.branch, frame.next));
+                self.read_ahead.announce(self.db, path);
             }
         }
         Ok(header)
@@ -220,12 +221,12 @@ impl<'a, S: ReadAt> Scan<'a, S> {
     /// Reads a page into the window: a branch alone, a leaf together with the following leaves. If
     /// the batch cannot be read, the page is read alone, so that an unreadable neighbour is not
     /// reported as an error of this page.
-    fn fill(&mut self, place: Place, index: Option<usize>) -> Result<(), Error> {
+    fn fill(&mut self, place: PageLocation, index: Option<usize>) -> Result<(), Error> {
         let source = self.db.source();
         if let Some((frame, index)) = self.stack.last().zip(index)
-            && self.ahead.reaches(self.stack.len())
+            && self.read_ahead.has_leaves_at(self.stack.len())
         {
-            let batch = self.ahead.batch(self.db, &frame.branch, index, place.offset);
+            let batch = self.read_ahead.batch(self.db, &frame.branch, index, place.offset);
             if self.window.fill(source, &batch).is_ok() {
                 return Ok(());
             }
@@ -233,7 +234,7 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         self.window.fill(source, &[Piece { offset: place.offset, len: self.db.page_size() }])
     }
 
-    fn check_id(&self, id: PageId, place: Place) -> Result<(), Damage> {
+    fn check_id(&self, id: PageId, place: PageLocation) -> Result<(), Damage> {
         let PageId(high_water) = self.db.meta().high_water;
         if id < format::FIRST_DATA_PAGE || id.0 >= high_water {
             let from = self.stack.last().map_or(place, |frame| frame.place);
@@ -247,7 +248,7 @@ impl<'a, S: ReadAt> Scan<'a, S> {
         Ok(())
     }
 
-    fn check_header(&self, id: PageId, place: Place, header: Header) -> Result<(), Damage> {
+    fn check_header(&self, id: PageId, place: PageLocation, header: Header) -> Result<(), Damage> {
         if header.id != id.0 {
             return Err(place.damage(Reason::PageId { got: header.id }));
         }
@@ -265,7 +266,11 @@ impl<'a, S: ReadAt> Scan<'a, S> {
     }
 
     /// Marks `pages` as visited. Fails if one of them was visited before.
-    fn count(&self, pages: RangeInclusive<PageId>, reached: &mut PageSet) -> Result<(), Damage> {
+    fn mark_visited(
+        &self,
+        pages: RangeInclusive<PageId>,
+        reached: &mut PageSet,
+    ) -> Result<(), Damage> {
         for page in (pages.start().0..=pages.end().0).map(PageId) {
             if !reached.insert(page) {
                 return Err(self.db.place(page).damage(Reason::ReachedTwice));
@@ -286,7 +291,7 @@ fn last_page(id: PageId, header: Header) -> PageId {
 }
 
 /// Validates the only page of an inline bucket (bbolt `bucket.go`, `openBucket`).
-fn inline_leaf(bytes: &[u8], place: Place) -> Result<Found, Error> {
+fn inline_leaf(bytes: &[u8], place: PageLocation) -> Result<FoundLeaf, Error> {
     let inline = |reason| place.damage(Reason::Inline(Box::new(reason)));
     let header = Header::parse(bytes).ok_or_else(|| {
         inline(Reason::FileEnds { have: bytes.len() as u64, want: page::SIZE as u64 })
@@ -300,7 +305,7 @@ fn inline_leaf(bytes: &[u8], place: Place) -> Result<Found, Error> {
     }
     let leaf = Leaf::parse(bytes, place, Bounds::default());
     let leaf = leaf.map_err(|damage| inline(damage.reason))?;
-    Ok(Found { place, bytes: bytes.len(), count: leaf.len() })
+    Ok(FoundLeaf { place, bytes: bytes.len(), count: leaf.len() })
 }
 
 /// The pieces of the file that are in memory. They are consumed in order.
@@ -312,7 +317,7 @@ struct Window {
     /// The index of the current piece, and its offset in `bytes`.
     current: (usize, usize),
     /// A page that was read separately, because its overflow extends past its piece.
-    apart: Option<(Piece, Vec<u8>)>,
+    oversized: Option<(Piece, Vec<u8>)>,
 }
 
 impl Window {
@@ -331,7 +336,7 @@ impl Window {
 
     /// The bytes of a range that [`Self::seek`] has found or [`Self::fill_oversized`] has read.
     fn get(&self, offset: u64, len: usize) -> Option<&[u8]> {
-        if let Some((piece, bytes)) = &self.apart
+        if let Some((piece, bytes)) = &self.oversized
             && let Some(from) = within(*piece, offset, len)
         {
             return bytes.get(from..)?.get(..len);
@@ -343,20 +348,20 @@ impl Window {
 
     fn fill<S: ReadAt>(&mut self, source: &S, pieces: &[Piece]) -> Result<(), Error> {
         // Release the memory that a very large page needed.
-        if self.bytes.capacity() > 4 * BATCH {
+        if self.bytes.capacity() > 4 * BATCH_BYTES {
             self.bytes = Vec::new();
         }
-        (self.current, self.apart) = ((0, 0), None);
+        (self.current, self.oversized) = ((0, 0), None);
         self.pieces.clear();
         read(source, &mut self.bytes, pieces)?;
         self.pieces.extend_from_slice(pieces);
         Ok(())
     }
 
-    fn fill_apart<S: ReadAt>(&mut self, source: &S, piece: Piece) -> Result<(), Error> {
-        let (_, mut bytes) = self.apart.take().unwrap_or_default();
+    fn fill_oversized<S: ReadAt>(&mut self, source: &S, piece: Piece) -> Result<(), Error> {
+        let (_, mut bytes) = self.oversized.take().unwrap_or_default();
         read(source, &mut bytes, &[piece])?;
-        self.apart = Some((piece, bytes));
+        self.oversized = Some((piece, bytes));
         Ok(())
     }
 }

@@ -40,9 +40,9 @@ pub fn read_one_by_one<S: ReadAt + ?Sized>(
     }
     let mut rest = buf.as_mut_slice();
     for piece in pieces {
-        let (part, behind) = rest.split_at_mut_checked(piece.len).unwrap_or_default();
+        let (part, remainder) = rest.split_at_mut_checked(piece.len).unwrap_or_default();
         source.read_exact_at(part, piece.offset)?;
-        rest = behind;
+        rest = remainder;
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 /// Maximum total size of the keys and values in a metadata bucket, in bytes.
-const SMALL_BUCKET_MAX: usize = 16 << 20;
+const METADATA_BUCKET_MAX: usize = 16 << 20;
 
 /// An etcd database that is open for reading.
 #[derive(Debug)]
@@ -176,9 +176,9 @@ impl<S: ReadAt> Backend<S> {
     /// [`Error::Bolt`]; [`Error::Pair`] for a value that etcd could not parse; [`Error::Record`] if
     /// the last record has an invalid key; [`Error::BucketTooLarge`].
     pub fn facts(&self) -> Result<Facts, Error> {
-        let meta = Small::read(self, schema::META, "meta")?;
-        let cluster = Small::read(self, schema::CLUSTER, "cluster")?;
-        let auth = Small::read(self, schema::AUTH, "auth")?;
+        let meta = MetadataBucket::read(self, schema::META, "meta")?;
+        let cluster = MetadataBucket::read(self, schema::CLUSTER, "cluster")?;
+        let auth = MetadataBucket::read(self, schema::AUTH, "auth")?;
         let has_term = meta.get(schema::meta::TERM).is_some();
         Ok(Facts {
             last_record: self.last_record()?,
@@ -239,20 +239,20 @@ impl<S: ReadAt> Backend<S> {
     }
 
     pub(crate) fn members_bucket(&self) -> Result<Vec<Member>, Error> {
-        let small = Small::read(self, schema::MEMBERS, "members")?;
+        let metadata = MetadataBucket::read(self, schema::MEMBERS, "members")?;
         let parse = |(key, value): &(Vec<u8>, Vec<u8>)| {
             let what = "a member object with \"id\" and \"peerURLs\"";
-            Member::parse_json(value).ok_or_else(|| small.fault(key, PairFault::Json { what }))
+            Member::parse_json(value).ok_or_else(|| metadata.fault(key, PairFault::Json { what }))
         };
-        small.pairs.iter().map(parse).collect()
+        metadata.pairs.iter().map(parse).collect()
     }
 
     fn alarms(&self) -> Result<Vec<Alarm>, Error> {
-        let small = Small::read(self, schema::ALARM, "alarm")?;
+        let metadata = MetadataBucket::read(self, schema::ALARM, "alarm")?;
         let parse = |(key, _): &(Vec<u8>, Vec<u8>)| {
-            Alarm::parse(key).map_err(|fault| small.fault(key, fault))
+            Alarm::parse(key).map_err(|fault| metadata.fault(key, fault))
         };
-        small.pairs.iter().map(parse).collect()
+        metadata.pairs.iter().map(parse).collect()
     }
 }
 
@@ -272,12 +272,12 @@ fn leaf_holds_kubernetes<S: ReadAt>(scan: &mut Scan<'_, S>) -> Result<bool, Erro
 }
 
 /// A metadata bucket that has been read into memory.
-struct Small {
+struct MetadataBucket {
     name: &'static str,
     pairs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-impl Small {
+impl MetadataBucket {
     /// Reads a bucket. A missing bucket is treated as empty.
     fn read<S: ReadAt>(
         backend: &Backend<S>,
@@ -291,8 +291,11 @@ impl Small {
             while let Some(leaf) = scan.next_leaf()? {
                 for pair in leaf.pairs() {
                     bytes += pair.key.len() + pair.value.len();
-                    if bytes > SMALL_BUCKET_MAX {
-                        return Err(Error::BucketTooLarge { bucket: name, max: SMALL_BUCKET_MAX });
+                    if bytes > METADATA_BUCKET_MAX {
+                        return Err(Error::BucketTooLarge {
+                            bucket: name,
+                            max: METADATA_BUCKET_MAX,
+                        });
                     }
                     pairs.push((pair.key.to_vec(), pair.value.to_vec()));
                 }

@@ -32,15 +32,15 @@ impl Changed {
 }
 
 /// Whether a changed key existed at the start, and whether it exists now.
-struct Key {
-    was_there: bool,
-    is_there: bool,
+struct ChangedKey {
+    existed: bool,
+    exists: bool,
 }
 
 /// Collects changed keys from records in revision order. Each changed key is held in memory.
 pub struct Changes {
     behind: Revision,
-    keys: BTreeMap<Vec<u8>, Key>,
+    keys: BTreeMap<Vec<u8>, ChangedKey>,
 }
 
 impl Changes {
@@ -56,13 +56,13 @@ impl Changes {
         if key.revision <= self.behind || kv.key.is_empty() {
             return;
         }
-        let is_there = !key.tombstone;
+        let exists = !key.tombstone;
         if let Some(known) = self.keys.get_mut(kv.key) {
-            known.is_there = is_there;
+            known.exists = exists;
             return;
         }
-        let was_there = key.tombstone || kv.create_revision <= self.behind.get();
-        self.keys.insert(kv.key.to_vec(), Key { was_there, is_there });
+        let existed = key.tombstone || kv.create_revision <= self.behind.get();
+        self.keys.insert(kv.key.to_vec(), ChangedKey { existed, exists });
     }
 
     /// Returns the changes. `to` is the last revision that the records covered.
@@ -70,7 +70,7 @@ impl Changes {
     pub fn finish(self, to: Revision) -> Changed {
         let mut changed = Changed { to, ..Changed::default() };
         for (name, key) in self.keys {
-            match (key.was_there, key.is_there) {
+            match (key.existed, key.exists) {
                 (false, true) => changed.created.push(name),
                 (true, false) => changed.deleted.push(name),
                 (true, true) => changed.written += 1,
@@ -86,7 +86,7 @@ impl<S: ReadAt> Backend<S> {
     ///
     /// # Errors
     /// [`Error::Bolt`] or [`Error::Record`] if the database is corrupt.
-    pub fn changed_behind(&self, revision: Revision) -> Result<Changed, Error> {
+    pub fn changed_after(&self, revision: Revision) -> Result<Changed, Error> {
         let mut changes = Changes::behind(revision);
         let first = RecordKey::first_of(revision.later(1).unwrap_or(revision)).to_bytes();
         self.for_each_record(&first, |key, kv| {
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_and_goes_behind_a_revision() {
+    fn keys_are_classified_as_created_deleted_or_modified() {
         let mut changes = Changes::behind(Revision::new(10).unwrap());
         let mut add = |revision, tombstone, name: &str, created| {
             let revision = Revision::new(revision).unwrap();
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_are_those_of_kubernetes_keys() {
+    fn kind_is_the_kubernetes_resource_of_a_key() {
         let of = |key: &str| kind_of(key.as_bytes());
         assert_eq!(of("/registry/pods/default/web"), "pods");
         assert_eq!(of("/registry/services/specs/default/web"), "services/specs");

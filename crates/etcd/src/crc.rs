@@ -39,7 +39,7 @@ impl Crc32c {
 
 /// Computes the CRC of a byte string with its prefix replaced. Given `first` = CRC(A), `both` =
 /// CRC(A + B), `other` = CRC(C) and `bytes` = the length of B, returns CRC(C + B).
-pub(crate) fn graft(other: u32, first: u32, both: u32, bytes: u64) -> u32 {
+pub(crate) fn replace_prefix(other: u32, first: u32, both: u32, bytes: u64) -> u32 {
     shift(other ^ first, bytes) ^ both
 }
 
@@ -71,10 +71,10 @@ const fn powers() -> [u32; 64] {
     let mut power = 1 << 23;
     let mut powers = [0; 64];
     let mut rest: &mut [u32] = &mut powers;
-    while let Some((first, behind)) = rest.split_first_mut() {
+    while let Some((first, after)) = rest.split_first_mut() {
         *first = power;
         power = multiply(power, power);
-        rest = behind;
+        rest = after;
     }
     powers
 }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn goes_on_where_it_was_left() {
+    fn resumes_from_an_earlier_value() {
         let mut crc = Crc32c::new();
         crc.update(b"12345");
         let mut crc = Crc32c::resume(crc.value());
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_behind_one_part_is_put_behind_another() {
+    fn replacing_a_prefix_equals_hashing_again() {
         let bytes: Vec<u8> = (0..3000_u32).map(|n| (n * n / 7) as u8).collect();
         let of = |bytes: &[u8]| {
             let mut crc = Crc32c::new();
@@ -127,10 +127,11 @@ mod tests {
             crc.value()
         };
         for at in [0, 1, 2, 63, 64, 100, 1023, 1024, 2999, 3000] {
-            let (first, behind) = bytes.split_at(at);
+            let (first, after) = bytes.split_at(at);
             for other in ["", "x", "something else"] {
-                let got = graft(of(other.as_bytes()), of(first), of(&bytes), behind.len() as u64);
-                assert_eq!(got, of(&[other.as_bytes(), behind].concat()), "{at}, {other}");
+                let got =
+                    replace_prefix(of(other.as_bytes()), of(first), of(&bytes), after.len() as u64);
+                assert_eq!(got, of(&[other.as_bytes(), after].concat()), "{at}, {other}");
             }
         }
         // For a length that is too large to hash: two shifts equal one shift of twice the length.

@@ -151,7 +151,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn is_good_in_whatever_parts_it_comes(sectors in 0_usize..5, part in 1_usize..600) {
+        fn verifies_with_any_chunk_size(sectors in 0_usize..5, part in 1_usize..600) {
             prop_assert!(digest(&snapshot(sectors), part).is_ok());
         }
 
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn with_the_digest_of_all_it_is_a_snapshot() {
+    fn digest_of_a_database_is_its_snapshot_checksum() {
         for sectors in [0, 1, 3] {
             let whole = snapshot(sectors);
             let mut digest = SnapshotDigest::new();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_anywhere_it_is_not_good() {
+    fn truncated_snapshot_is_rejected() {
         let bytes = snapshot(3);
         for len in 0..bytes.len() {
             assert!(digest(&bytes[..len], 100).is_err(), "cut to {len}");

@@ -7,7 +7,7 @@
 
 use crate::backend::{Backend, Facts};
 use crate::bits::Bits;
-use crate::crc::{Crc32c, graft};
+use crate::crc::{Crc32c, replace_prefix};
 use crate::error::{Error, RecordDamage};
 use crate::keytable::KeyTable;
 use crate::records::{Records, RecordsError};
@@ -168,7 +168,7 @@ impl HashKvHasher {
             revision,
             compact_revision,
             tombstones: request.tombstones,
-            crc: before_all(),
+            crc: initial_crc(),
             newest: KeyTable::new(),
             ordinal: 0,
             marks: Marks::default(),
@@ -241,26 +241,26 @@ impl HashKvHasher {
 
     /// The hash of the `kept` records up to the compact revision, and of all later records.
     fn hash_of(&self, kept: &Bits) -> u32 {
-        let start = before_all().value();
+        let start = initial_crc().value();
         // `total` is the hash of the kept records before the current run of kept records. `before`
         // and `after` are the running hash at the start and the end of that run, and `bytes` is its
         // length.
-        let (mut total, mut before, mut behind, mut bytes) = (start, start, start, 0);
+        let (mut total, mut before, mut after, mut bytes) = (start, start, start, 0);
         for (ordinal, mark) in (0..).zip(self.marks.iter()) {
             if kept.contains(ordinal) {
                 bytes += mark.bytes;
             } else {
-                total = graft(total, before, behind, bytes);
+                total = replace_prefix(total, before, after, bytes);
                 (before, bytes) = (mark.crc, 0);
             }
-            behind = mark.crc;
+            after = mark.crc;
         }
-        graft(total, before, self.crc.value(), bytes + self.tail_bytes)
+        replace_prefix(total, before, self.crc.value(), bytes + self.tail_bytes)
     }
 }
 
 /// The hash state before the first record.
-fn before_all() -> Crc32c {
+fn initial_crc() -> Crc32c {
     let mut crc = Crc32c::new();
     crc.update(schema::KEY);
     crc
@@ -277,30 +277,30 @@ struct Mark {
 /// reallocated.
 #[derive(Default)]
 struct Marks {
-    pieces: Vec<Vec<(u32, u32)>>,
+    chunks: Vec<Vec<(u32, u32)>>,
     len: u64,
 }
 
 /// Number of marks in a chunk.
-const PIECE: usize = 1 << 14;
+const CHUNK_MARKS: usize = 1 << 14;
 
 impl Marks {
     fn push(&mut self, mark: Mark) {
         // bbolt limits a value to 2 GiB.
         let mark = (mark.crc, u32::try_from(mark.bytes).unwrap_or(u32::MAX));
         self.len += 1;
-        match self.pieces.last_mut().filter(|piece| piece.len() < PIECE) {
-            Some(piece) => piece.push(mark),
+        match self.chunks.last_mut().filter(|chunk| chunk.len() < CHUNK_MARKS) {
+            Some(chunk) => chunk.push(mark),
             None => {
-                let mut piece = Vec::with_capacity(PIECE);
-                piece.push(mark);
-                self.pieces.push(piece);
+                let mut chunk = Vec::with_capacity(CHUNK_MARKS);
+                chunk.push(mark);
+                self.chunks.push(chunk);
             }
         }
     }
 
     fn iter(&self) -> impl Iterator<Item = Mark> {
-        let marks = self.pieces.iter().flatten();
+        let marks = self.chunks.iter().flatten();
         marks.map(|(crc, bytes)| Mark { crc: *crc, bytes: u64::from(*bytes) })
     }
 }
@@ -345,9 +345,9 @@ mod tests {
     }
 
     /// A record source: the records, the index of the next one, and the current record's key.
-    struct Elsewhere(Vec<(RecordKey, Vec<u8>, u16)>, usize, Vec<u8>);
+    struct ExternalRecords(Vec<(RecordKey, Vec<u8>, u16)>, usize, Vec<u8>);
 
-    impl Records for Elsewhere {
+    impl Records for ExternalRecords {
         fn next_record(&mut self) -> Result<Option<Pair<'_>>, RecordsFault> {
             let Some((key, value, _)) = self.0.get(self.1) else { return Ok(None) };
             self.1 += 1;
@@ -414,7 +414,7 @@ mod tests {
         /// With few keys, compaction keeps few records, and with many keys it keeps most. Together
         /// these cases give runs of kept and of removed records of many lengths.
         #[test]
-        fn what_compaction_leaves_is_hashed(
+        fn hash_covers_the_records_that_compaction_keeps(
             keys in prop_oneof![1_u16..9, 300_u16..3000],
             deletes in prop_oneof![Just(0.0), Just(0.02), Just(0.5)],
             choices in proptest::collection::vec((any::<u16>(), 0.0..1.0), 1..2500),
@@ -438,8 +438,8 @@ mod tests {
             prop_assert_eq!(got.hash, model(&records, &request));
             // The hash is the same if the records come from an external source.
             let small = Backend::open(a_database(&records[records.len() - 1..])).unwrap();
-            let mut elsewhere = Elsewhere(records, 0, Vec::new());
-            prop_assert_eq!(small.hash_kv_of(&mut elsewhere, &request).unwrap(), got);
+            let mut external = ExternalRecords(records, 0, Vec::new());
+            prop_assert_eq!(small.hash_kv_of(&mut external, &request).unwrap(), got);
         }
     }
 }

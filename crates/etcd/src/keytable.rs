@@ -25,7 +25,7 @@ pub(crate) struct KeyTable {
 
 /// The error for an ordinal that does not fit into 40 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TooMany;
+pub(crate) struct OrdinalTooLarge;
 
 impl KeyTable {
     pub(crate) fn new() -> Self {
@@ -33,9 +33,13 @@ impl KeyTable {
     }
 
     /// Remembers `ordinal` for `key` and returns the ordinal that it replaces.
-    pub(crate) fn insert(&mut self, key: &[u8], ordinal: u64) -> Result<Option<u64>, TooMany> {
+    pub(crate) fn insert(
+        &mut self,
+        key: &[u8],
+        ordinal: u64,
+    ) -> Result<Option<u64>, OrdinalTooLarge> {
         if ordinal > ORDINAL_MAX {
-            return Err(TooMany);
+            return Err(OrdinalTooLarge);
         }
         let (shard, tag) = place(key);
         let shard = self.shards.get_mut(shard);
@@ -194,7 +198,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn is_a_map(ops in proptest::collection::vec((0_u16..300, any::<bool>()), 0..4000)) {
+        fn behaves_like_a_hash_map(ops in proptest::collection::vec((0_u16..300, any::<bool>()), 0..4000)) {
             let mut table = KeyTable::new();
             let mut model = HashMap::new();
             for (ordinal, (key, put)) in ops.into_iter().enumerate() {
@@ -253,7 +257,7 @@ mod tests {
     #[test]
     fn an_ordinal_too_large_is_refused() {
         let mut table = KeyTable::new();
-        assert_eq!(table.insert(b"k", 1 << 40), Err(TooMany));
+        assert_eq!(table.insert(b"k", 1 << 40), Err(OrdinalTooLarge));
         assert_eq!(table.insert(b"k", (1 << 40) - 1), Ok(None));
     }
 }

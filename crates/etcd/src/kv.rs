@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_field_is_passed_over() {
+    fn unknown_field_is_ignored() {
         let kv = KeyValue::parse(b"\x0a\x01k\x72\x02??\x18\x09").unwrap();
         assert_eq!((kv.key, kv.mod_revision), (b"k".as_slice(), 9));
     }

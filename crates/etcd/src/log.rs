@@ -24,14 +24,14 @@ pub struct LogState {
     changes: VecDeque<(RaftIndex, Option<ConfChange>)>,
     /// The newest empty entries, at most [`CHANGES_MAX`]. A leader starts its term with one.
     empty: VecDeque<(RaftIndex, ())>,
-    prints: BTreeMap<RaftIndex, u32>,
+    fingerprints: BTreeMap<RaftIndex, u32>,
 }
 
 /// Limit of the tracked membership changes and empty entries. No cluster has this many members.
 const CHANGES_MAX: usize = 1024;
 /// Sampling interval for entry fingerprints. The first and the last this many entries all keep
 /// their fingerprint. Between them, only the multiples of this interval do.
-const PRINTS_EVERY: u64 = 64;
+const FINGERPRINT_INTERVAL: u64 = 64;
 
 impl LogState {
     /// Adds the next WAL record.
@@ -42,16 +42,16 @@ impl LogState {
             Record::Entry(entry) => {
                 self.last_entry = Some((entry.term, entry.index));
                 self.first_entry.get_or_insert(entry.index);
-                self.print(entry);
+                self.fingerprint(entry);
                 self.has_v2_writes |=
                     entry.kind == EntryKind::Normal && crate::v2::is_key_write(entry.data);
                 let changes = matches!(entry.kind, EntryKind::ConfChange | EntryKind::ConfChangeV2);
                 // etcd never proposes the newer form, so that one is only counted.
                 let is_readable = entry.kind == EntryKind::ConfChange;
                 let read = || is_readable.then(|| ConfChange::parse(entry.data)).flatten();
-                note(&mut self.changes, entry.index, changes.then(read));
+                record_entry(&mut self.changes, entry.index, changes.then(read));
                 let is_empty = !changes && entry.data.is_empty();
-                note(&mut self.empty, entry.index, is_empty.then_some(()));
+                record_entry(&mut self.empty, entry.index, is_empty.then_some(()));
             }
             Record::HardState(state) => self.hard_state = *state,
             Record::Snapshot(mark) => self.marks.push(mark.clone()),
@@ -60,28 +60,29 @@ impl LogState {
 
     /// Records the fingerprint of an entry. A client request contains an ID that differs between
     /// histories. Membership changes and empty entries have no such ID, and get no fingerprint.
-    fn print(&mut self, entry: &Entry<'_>) {
-        while self.prints.last_key_value().is_some_and(|(last, _)| *last >= entry.index) {
-            self.prints.pop_last();
+    fn fingerprint(&mut self, entry: &Entry<'_>) {
+        while self.fingerprints.last_key_value().is_some_and(|(last, _)| *last >= entry.index) {
+            self.fingerprints.pop_last();
         }
-        let is_kept = |index: u64| index < PRINTS_EVERY || index.is_multiple_of(PRINTS_EVERY);
-        let left = RaftIndex(entry.index.0.saturating_sub(PRINTS_EVERY));
+        let is_kept =
+            |index: u64| index < FINGERPRINT_INTERVAL || index.is_multiple_of(FINGERPRINT_INTERVAL);
+        let left = RaftIndex(entry.index.0.saturating_sub(FINGERPRINT_INTERVAL));
         if !is_kept(left.0) {
-            self.prints.remove(&left);
+            self.fingerprints.remove(&left);
         }
         if entry.kind == EntryKind::Normal && !entry.data.is_empty() {
-            let mut print = Crc32c::new();
-            print.update(&entry.term.0.to_le_bytes());
-            print.update(entry.data);
-            self.prints.insert(entry.index, print.value());
+            let mut fingerprint = Crc32c::new();
+            fingerprint.update(&entry.term.0.to_le_bytes());
+            fingerprint.update(entry.data);
+            self.fingerprints.insert(entry.index, fingerprint.value());
         }
     }
 
     /// The sampled fingerprints of committed entries. Members with the same history have the same
     /// fingerprint at every index that both have.
-    pub fn prints(&self) -> impl Iterator<Item = (RaftIndex, u32)> {
+    pub fn fingerprints(&self) -> impl Iterator<Item = (RaftIndex, u32)> {
         let commit = self.hard_state.commit;
-        self.prints.range(..=commit).map(|(index, print)| (*index, *print))
+        self.fingerprints.range(..=commit).map(|(index, fingerprint)| (*index, *fingerprint))
     }
 
     /// The newest snapshot at or below the commit index. A snapshot above it was never completed
@@ -130,12 +131,12 @@ impl LogState {
 }
 
 /// Records `value` for the entry at `index`, which replaces all entries from that index on.
-fn note<T>(noted: &mut VecDeque<(RaftIndex, T)>, index: RaftIndex, value: Option<T>) {
-    while noted.pop_back_if(|(noted, _)| *noted >= index).is_some() {}
+fn record_entry<T>(recorded: &mut VecDeque<(RaftIndex, T)>, index: RaftIndex, value: Option<T>) {
+    while recorded.pop_back_if(|(recorded, _)| *recorded >= index).is_some() {}
     if let Some(value) = value {
-        noted.push_back((index, value));
-        if noted.len() > CHANGES_MAX {
-            noted.pop_front();
+        recorded.push_back((index, value));
+        if recorded.len() > CHANGES_MAX {
+            recorded.pop_front();
         }
     }
 }
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_members_are_counted_until_others_take_their_places() {
+    fn overwritten_membership_changes_are_not_counted() {
         let mut state = LogState::default();
         let mut add = |kind, index| {
             let (term, index) = (RaftTerm(1), RaftIndex(index));
@@ -206,7 +207,7 @@ mod tests {
 
     /// An acknowledged write can be in a member's WAL before the commit index that covers it.
     #[test]
-    fn what_only_a_log_has_counts_before_it_is_known_to_be_committed() {
+    fn uncommitted_entries_count_as_unapplied() {
         let log = log_of(1..=9, 7, b"a");
         let beyond = |log: &LogState, index| log.beyond(RaftIndex(index));
         assert_eq!(beyond(&log, 7), 2);
@@ -231,24 +232,25 @@ mod tests {
     }
 
     #[test]
-    fn few_prints_are_kept_and_two_logs_that_meet_share_one() {
-        let prints = |state: &LogState| state.prints().collect::<BTreeMap<_, _>>();
-        let long = prints(&log_of(1..=100_000, 100_000, b"a"));
+    fn overlapping_logs_share_a_sampled_fingerprint() {
+        let fingerprints = |state: &LogState| state.fingerprints().collect::<BTreeMap<_, _>>();
+        let long = fingerprints(&log_of(1..=100_000, 100_000, b"a"));
         assert!(long.len() < 1700, "{}", long.len());
-        for behind in [10, 63, 64, 500, 5000, 99_990] {
-            let short = prints(&log_of(1..=100_000 - behind, 100_000, b"a"));
-            let shared = short.iter().filter(|(index, print)| long.get(index) == Some(print));
-            assert!(shared.count() > 0, "{behind}");
+        for lag in [10, 63, 64, 500, 5000, 99_990] {
+            let short = fingerprints(&log_of(1..=100_000 - lag, 100_000, b"a"));
+            let shared =
+                short.iter().filter(|(index, fingerprint)| long.get(index) == Some(fingerprint));
+            assert!(shared.count() > 0, "{lag}");
         }
-        let other = prints(&log_of(1..=9, 9, b"b"));
-        assert!(other.iter().all(|(index, print)| long[index] != *print));
+        let other = fingerprints(&log_of(1..=9, 9, b"b"));
+        assert!(other.iter().all(|(index, fingerprint)| long[index] != *fingerprint));
         // An uncommitted entry may still be replaced, so its fingerprint is not returned.
-        assert_eq!(prints(&log_of(1..=9, 5, b"a")).len(), 5);
-        assert_eq!(prints(&log_of(1..=9, 9, b"")).len(), 0);
+        assert_eq!(fingerprints(&log_of(1..=9, 5, b"a")).len(), 5);
+        assert_eq!(fingerprints(&log_of(1..=9, 9, b"")).len(), 0);
         let mut rewritten = log_of(1..=9, 9, b"a");
         let (kind, term, index) = (EntryKind::Normal, RaftTerm(3), RaftIndex(4));
         rewritten.add(&Record::Entry(Entry { kind, term, index, data: b"a" }));
-        let rewritten = prints(&rewritten);
+        let rewritten = fingerprints(&rewritten);
         assert_eq!(rewritten.len(), 4);
         assert_ne!(rewritten[&RaftIndex(4)], long[&RaftIndex(4)]);
     }

@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn initial_clusters_that_are_none() {
+    fn invalid_initial_clusters_are_rejected() {
         let check = |text: &str, want: &str| {
             assert_eq!(InitialCluster::parse(text).unwrap_err().to_string(), want);
         };
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn an_initial_cluster_prints_as_it_is_read() {
+    fn initial_cluster_round_trips() {
         let text = "a=http://h:1,a=http://h:2,b=https://h:3";
         assert_eq!(InitialCluster::parse(text).unwrap().to_string(), text);
     }

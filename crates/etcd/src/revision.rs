@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_etcd_would_not_take() {
+    fn invalid_keys_are_rejected() {
         let parse = |change: fn(&mut Vec<u8>)| {
             let mut bytes = RecordKey::first_of(Revision(7)).to_bytes();
             change(&mut bytes);

@@ -11,7 +11,7 @@ use crate::schema;
 use rekindle_bolt::{Damage, Halt, Pair, Part, ReadAt, Report, Visit, check};
 
 /// Maximum number of invalid records that a status lists. Further ones are only counted.
-const FAULTS_MAX: usize = 1000;
+const LISTED_FAULTS_MAX: usize = 1000;
 
 /// Statistics of a database, and the result of checking it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,7 +129,7 @@ impl<S: ReadAt> Backend<S> {
         along: &mut V,
     ) -> Result<Status, Ended<V::Stop>> {
         let walk = self.begin(count, None);
-        let mut both = Both { walk, along };
+        let mut both = CombinedVisitor { walk, along };
         let report = check(self.db(), &mut both).map_err(|halt| match halt {
             Halt::Read(error) => Ended::Status(error.into()),
             Halt::Stopped(ended) => ended,
@@ -140,25 +140,28 @@ impl<S: ReadAt> Backend<S> {
     fn walk(
         &self,
         count: KeyCount,
-        elsewhere: Option<&mut dyn Records>,
+        external: Option<&mut dyn Records>,
     ) -> Result<Status, RecordsError> {
-        let mut walk = self.begin(count, elsewhere);
+        let mut walk = self.begin(count, external);
         let report = check(self.db(), &mut walk).map_err(|halt| match halt {
             Halt::Read(error) => Error::from(error).into(),
             Halt::Stopped(error) => error,
         })?;
         // If the external records were not consumed, the database has no `key` bucket.
-        if walk.elsewhere.is_some() {
+        if walk.external.is_some() {
             return Err(Error::NotEtcd.into());
         }
         Ok(walk.finish(self.db().size(), report))
     }
 
-    fn begin<'r>(&self, count: KeyCount, elsewhere: Option<&'r mut dyn Records>) -> Walk<'r> {
+    fn begin<'r>(&self, count: KeyCount, external: Option<&'r mut dyn Records>) -> Walk<'r> {
         // If the database's metadata is unreadable, keys are not counted; the walk reports the
         // cause.
         let compaction = self.facts().ok().map(|facts| facts.compaction);
-        Walk::new([Keys::new(count, compaction), Keys::new(count, compaction)], elsewhere)
+        Walk::new(
+            [KeyCounter::new(count, compaction), KeyCounter::new(count, compaction)],
+            external,
+        )
     }
 }
 
@@ -172,12 +175,12 @@ pub enum Ended<E> {
 }
 
 /// Combines the status walk with a caller's visitor.
-struct Both<'r, 'v, V> {
+struct CombinedVisitor<'r, 'v, V> {
     walk: Walk<'r>,
     along: &'v mut V,
 }
 
-impl<V: Visit> Both<'_, '_, V> {
+impl<V: Visit> CombinedVisitor<'_, '_, V> {
     fn own(walked: Result<(), RecordsError>) -> Result<(), Ended<V::Stop>> {
         walked.map_err(|error| match error {
             RecordsError::Database(error) => Ended::Status(error),
@@ -187,7 +190,7 @@ impl<V: Visit> Both<'_, '_, V> {
     }
 }
 
-impl<V: Visit> Visit for Both<'_, '_, V> {
+impl<V: Visit> Visit for CombinedVisitor<'_, '_, V> {
     type Stop = Ended<V::Stop>;
 
     fn bucket(&mut self, name: &[u8]) -> Result<(), Self::Stop> {
@@ -206,7 +209,7 @@ impl<V: Visit> Visit for Both<'_, '_, V> {
 }
 
 /// Counts the live keys during a walk.
-enum Keys {
+enum KeyCounter {
     Remembered(KeyTable),
     Reckoned {
         /// Up to this revision, only live keys remain, with one record each.
@@ -216,7 +219,7 @@ enum Keys {
     Unknown,
 }
 
-impl Keys {
+impl KeyCounter {
     fn new(count: KeyCount, compaction: Option<Compaction>) -> Self {
         match (count, compaction) {
             (KeyCount::Remembered, _) => Self::Remembered(KeyTable::new()),
@@ -236,11 +239,11 @@ impl Keys {
                 keys.insert(kv.key, 0).map_err(|_| Error::TooManyRecords)?;
             }
             Self::Reckoned { compacted, count } => {
-                let is_left = key.revision <= *compacted;
-                *count += match (key.tombstone, is_left) {
+                let survived_compaction = key.revision <= *compacted;
+                *count += match (key.tombstone, survived_compaction) {
                     (true, true) => 0,
                     (true, false) => -1,
-                    (false, _) => i64::from(is_left || kv.version == 1),
+                    (false, _) => i64::from(survived_compaction || kv.version == 1),
                 };
             }
             Self::Unknown => {}
@@ -261,14 +264,14 @@ impl Keys {
 struct Walk<'r> {
     hash: Crc32c,
     /// The external record source, until the `key` bucket has consumed it.
-    elsewhere: Option<&'r mut dyn Records>,
-    part: Walking,
+    external: Option<&'r mut dyn Records>,
+    part: BucketKind,
     revision: Revision,
     records: u64,
     tombstones: u64,
     kubernetes: Share,
     /// The counters for Kubernetes keys and for all other keys.
-    keys: [Keys; 2],
+    keys: [KeyCounter; 2],
     buckets: Vec<BucketUse>,
     damage: Vec<RecordDamage>,
     damage_total: u64,
@@ -276,19 +279,19 @@ struct Walk<'r> {
 
 /// The kind of bucket that a walk is in.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Walking {
+enum BucketKind {
     Records,
     /// The `key` bucket, after external records have replaced it. Its own pairs are skipped.
-    Stand,
+    ReplacedRecords,
     Others,
 }
 
 impl<'r> Walk<'r> {
-    fn new(keys: [Keys; 2], elsewhere: Option<&'r mut dyn Records>) -> Self {
+    fn new(keys: [KeyCounter; 2], external: Option<&'r mut dyn Records>) -> Self {
         Self {
             hash: Crc32c::new(),
-            elsewhere,
-            part: Walking::Others,
+            external,
+            part: BucketKind::Others,
             revision: Revision::default(),
             records: 0,
             tombstones: 0,
@@ -301,7 +304,7 @@ impl<'r> Walk<'r> {
     }
 
     fn finish(self, total_size: u64, report: Report) -> Status {
-        let [kubernetes_keys, other_keys] = self.keys.map(Keys::count);
+        let [kubernetes_keys, other_keys] = self.keys.map(KeyCounter::count);
         let kubernetes = Share { live_keys: kubernetes_keys, ..self.kubernetes };
         Status {
             hash: self.hash.value(),
@@ -323,7 +326,7 @@ impl<'r> Walk<'r> {
             Ok(record) => record,
             Err(fault) => {
                 self.damage_total += 1;
-                if self.damage.len() < FAULTS_MAX {
+                if self.damage.len() < LISTED_FAULTS_MAX {
                     self.damage.push(RecordDamage { key: pair.key.to_vec(), fault });
                 }
                 return Ok(());
@@ -349,19 +352,19 @@ impl Visit for Walk<'_> {
     fn bucket(&mut self, name: &[u8]) -> Result<(), RecordsError> {
         self.hash.update(name);
         let is_key = name == schema::KEY;
-        self.part = if is_key { Walking::Records } else { Walking::Others };
+        self.part = if is_key { BucketKind::Records } else { BucketKind::Others };
         self.buckets.push(BucketUse { name: name.to_vec(), pairs: 0, bytes: 0 });
-        if let Some(records) = self.elsewhere.take_if(|_| is_key) {
+        if let Some(records) = self.external.take_if(|_| is_key) {
             while let Some(pair) = records.next_record().map_err(RecordsError::Records)? {
                 self.pair(pair)?;
             }
-            self.part = Walking::Stand;
+            self.part = BucketKind::ReplacedRecords;
         }
         Ok(())
     }
 
     fn pair(&mut self, pair: Pair<'_>) -> Result<(), RecordsError> {
-        if self.part == Walking::Stand {
+        if self.part == BucketKind::ReplacedRecords {
             return Ok(());
         }
         self.hash.update(pair.key);
@@ -374,8 +377,8 @@ impl Visit for Walk<'_> {
             bucket.bytes += (pair.key.len() + pair.value.len()) as u64;
         }
         match self.part {
-            Walking::Records => Ok(self.record(pair)?),
-            Walking::Stand | Walking::Others => Ok(()),
+            BucketKind::Records => Ok(self.record(pair)?),
+            BucketKind::ReplacedRecords | BucketKind::Others => Ok(()),
         }
     }
 }
@@ -388,8 +391,8 @@ pub fn read_record(pair: Pair<'_>) -> Result<(RecordKey, KeyValue<'_>), RecordFa
     }
     let kv = KeyValue::parse(pair.value)?;
     // Tombstones and bump records have no mod revision.
-    let silent = key.tombstone || pair.value.is_empty();
-    if !silent && kv.mod_revision != key.revision.get() {
+    let has_no_revision = key.tombstone || pair.value.is_empty();
+    if !has_no_revision && kv.mod_revision != key.revision.get() {
         return Err(RecordFault::ModRevision { got: kv.mod_revision });
     }
     Ok((key, kv))
@@ -404,8 +407,8 @@ mod tests {
     }
 
     /// Counts the live keys. Each record is given as (revision, is tombstone, version).
-    fn reckoned(compaction: Compaction, records: &[(i64, bool, i64)]) -> Option<u64> {
-        let mut keys = Keys::new(KeyCount::Reckoned, Some(compaction));
+    fn derived_count(compaction: Compaction, records: &[(i64, bool, i64)]) -> Option<u64> {
+        let mut keys = KeyCounter::new(KeyCount::Reckoned, Some(compaction));
         for (number, tombstone, version) in records {
             let key = RecordKey::first_of(revision(*number).unwrap());
             let kv = KeyValue { version: *version, ..KeyValue::default() };
@@ -415,19 +418,19 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_reckoned_from_versions_and_deletes() {
+    fn key_count_is_derived_from_versions_and_tombstones() {
         let never = Compaction::default();
         let history = [(2, false, 1), (3, false, 1), (4, false, 2), (5, true, 0), (6, false, 1)];
-        assert_eq!(reckoned(never, &[]), Some(0));
-        assert_eq!(reckoned(never, &history), Some(2));
+        assert_eq!(derived_count(never, &[]), Some(0));
+        assert_eq!(derived_count(never, &history), Some(2));
         // A compaction at 4 keeps the second version of the first key, and the other key.
         let at_4 = Compaction { scheduled: revision(4), finished: revision(4) };
-        assert_eq!(reckoned(at_4, &history[1..]), Some(2));
+        assert_eq!(derived_count(at_4, &history[1..]), Some(2));
         // A tombstone at the compact revision does not reduce the count.
         let at_5 = Compaction { scheduled: revision(5), finished: revision(5) };
-        assert_eq!(reckoned(at_5, &history[3..]), Some(1));
+        assert_eq!(derived_count(at_5, &history[3..]), Some(1));
         let under_way = Compaction { scheduled: revision(5), finished: revision(4) };
-        assert_eq!(reckoned(under_way, &history), None);
-        assert_eq!(reckoned(never, &[(2, true, 0)]), None);
+        assert_eq!(derived_count(under_way, &history), None);
+        assert_eq!(derived_count(never, &[(2, true, 0)]), None);
     }
 }

@@ -142,8 +142,8 @@ pub struct Advisory {
     affected: &'static [(Version, Version)],
 }
 
-const fn from_to(minor: u32, from: u32, mended: u32) -> (Version, Version) {
-    (Version::new(3, minor, from), Version::new(3, minor, mended))
+const fn from_to(minor: u32, from: u32, fixed: u32) -> (Version, Version) {
+    (Version::new(3, minor, from), Version::new(3, minor, fixed))
 }
 
 /// The bugs that cause a warning when a member with an affected version is backed up.
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_boots_where() {
+    fn database_starts_on_its_own_and_later_release_lines() {
         let marks = |storage: &str, cluster: &str, has_term| Marks {
             storage: Version::parse(storage),
             cluster: Version::parse(cluster),
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn advisories_end_with_the_mended_version() {
+    fn advisories_end_at_the_fixed_version() {
         let references = |text: &str| -> Vec<_> {
             advisories(Version::parse(text).unwrap()).map(|a| a.reference).collect()
         };

@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chain_goes_over_segments() {
+    fn crc_continues_across_segments() {
         let mut first = SegmentWriter::new();
         records().iter().for_each(|record| first.push(record));
         let mut second = SegmentWriter { out: Vec::new(), crc: first.crc.clone() };
@@ -480,7 +480,7 @@ mod tests {
 
     /// This also works after a torn write, whose remains are overwritten.
     #[test]
-    fn a_log_can_be_told_how_far_it_is_committed() {
+    fn hard_state_can_be_appended_after_the_last_valid_record() {
         let whole = segment();
         for left in [whole.len(), whole.len() - 9] {
             let mut reader = SegmentReader::new(&whole[..left], "s", Chain::start());
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_off_anywhere_it_is_torn_or_ends_early() {
+    fn truncated_segment_is_torn_or_ends_early() {
         let whole = segment();
         for len in 0..whole.len() {
             let (count, reason) = read(&whole[..len]);
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn no_single_bit_makes_it_panic() {
+    fn flipped_bit_never_causes_a_panic() {
         let whole = segment();
         for bit in 0..whole.len() * 8 {
             let mut bytes = whole.clone();

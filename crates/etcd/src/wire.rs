@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message() {
+    fn invalid_messages_are_rejected() {
         check_fault(&[0x0a], WireFault::Ends);
         check_fault(&[0x0a, 2, 1], WireFault::Ends);
         check_fault(&[0x08, 0xff], WireFault::Ends);
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn types_are_held_to() {
+    fn wrong_wire_type_is_rejected() {
         let field = |bytes: &'static [u8]| Fields::of(bytes).next().unwrap().unwrap();
         assert_eq!(field(&[0x08, 1]).bytes(), Err(WireFault::Type { field: 1, got: 0 }));
         assert_eq!(field(&[0x12, 1, 7]).uint64(), Err(WireFault::Type { field: 2, got: 2 }));

@@ -5,12 +5,12 @@ use serde_json::{Map, Value, json};
 use crate::Object;
 
 /// The storage version of CustomResourceDefinitions. It is no longer served, but is more compact.
-const KEPT: &str = "apiextensions.k8s.io/v1beta1";
-const SERVED: &str = "apiextensions.k8s.io/v1";
+const CRD_STORED_VERSION: &str = "apiextensions.k8s.io/v1beta1";
+const CRD_SERVED_VERSION: &str = "apiextensions.k8s.io/v1";
 
 /// The fields that v1beta1 has once for all versions of a CRD, each with its per-version name in
 /// v1.
-const OF_ALL_VERSIONS: [(&str, &str); 4] = [
+const SHARED_CRD_FIELDS: [(&str, &str); 4] = [
     ("additionalPrinterColumns", "additionalPrinterColumns"),
     ("selectableFields", "selectableFields"),
     ("subresources", "subresources"),
@@ -20,11 +20,11 @@ const OF_ALL_VERSIONS: [(&str, &str); 4] = [
 /// Applies the defaults and conversions that the API server applies when it reads an object.
 pub(crate) fn as_served(object: &mut Object) {
     match object.kind.as_str() {
-        "Job" => default(&mut object.value, "metadata", "labels", |job| {
+        "Job" => set_default(&mut object.value, "metadata", "labels", |job| {
             job.pointer("/spec/template/metadata/labels").cloned()
         }),
         "PersistentVolumeClaim" => {
-            default(&mut object.value, "status", "phase", |_| Some("Pending".into()));
+            set_default(&mut object.value, "status", "phase", |_| Some("Pending".into()));
         }
         _ => {}
     }
@@ -36,11 +36,11 @@ pub(crate) fn as_served(object: &mut Object) {
                 claim.insert("kind".to_owned(), "PersistentVolumeClaim".into());
             }
         }
-        ("CustomResourceDefinition", KEPT) => {
-            define_each_version(spec);
-            object.api_version = SERVED.to_owned();
+        ("CustomResourceDefinition", CRD_STORED_VERSION) => {
+            convert_crd_to_v1(spec);
+            object.api_version = CRD_SERVED_VERSION.to_owned();
             if let Some(fields) = object.value.as_object_mut() {
-                fields.insert("apiVersion".to_owned(), SERVED.into());
+                fields.insert("apiVersion".to_owned(), CRD_SERVED_VERSION.into());
             }
         }
         _ => {}
@@ -48,16 +48,21 @@ pub(crate) fn as_served(object: &mut Object) {
 }
 
 /// Sets the field `name` in the section `part`, unless it is already set.
-fn default(object: &mut Value, part: &str, name: &str, value: impl Fn(&Value) -> Option<Value>) {
+fn set_default(
+    object: &mut Value,
+    part: &str,
+    name: &str,
+    value: impl Fn(&Value) -> Option<Value>,
+) {
     let Some(value) = value(object) else { return };
     if let Some(fields) = object.get_mut(part).and_then(Value::as_object_mut) {
         fields.entry(name).or_insert(value);
     }
 }
 
-fn define_each_version(spec: &mut Map<String, Value>) {
+fn convert_crd_to_v1(spec: &mut Map<String, Value>) {
     let first = spec.remove("version");
-    let shared: Vec<(&str, Value)> = OF_ALL_VERSIONS
+    let shared: Vec<(&str, Value)> = SHARED_CRD_FIELDS
         .iter()
         .filter_map(|(all, each)| Some((*each, spec.remove(*all)?)))
         .collect();
@@ -118,7 +123,7 @@ mod tests {
 
     #[test]
     fn definitions_are_shown_in_the_version_that_is_served() {
-        let kept = json!({
+        let stored = json!({
             "group": "shop.example", "version": "v1", "preserveUnknownFields": false,
             "validation": {"openAPIV3Schema": {"type": "object"}},
             "additionalPrinterColumns": [{"name": "Size", "JSONPath": ".spec.size"}],
@@ -137,15 +142,27 @@ mod tests {
                 {"name": "v2", "subresources": {"status": {}}, "additionalPrinterColumns": columns, "schema": schema},
             ],
         });
-        check(KEPT, "CustomResourceDefinition", kept, SERVED, want.clone());
-        check(SERVED, "CustomResourceDefinition", want.clone(), SERVED, want);
+        check(
+            CRD_STORED_VERSION,
+            "CustomResourceDefinition",
+            stored,
+            CRD_SERVED_VERSION,
+            want.clone(),
+        );
+        check(
+            CRD_SERVED_VERSION,
+            "CustomResourceDefinition",
+            want.clone(),
+            CRD_SERVED_VERSION,
+            want,
+        );
         let old = json!({"version": "v1"});
         let want = json!({"versions": [{"name": "v1", "served": true, "storage": true}]});
-        check(KEPT, "CustomResourceDefinition", old, SERVED, want);
+        check(CRD_STORED_VERSION, "CustomResourceDefinition", old, CRD_SERVED_VERSION, want);
     }
 
     #[test]
-    fn what_is_said_though_it_is_not_kept() {
+    fn defaults_are_applied_as_by_the_api_server() {
         let shown = |kind: &str, value: Value| {
             let (api_version, kind) = ("v1".to_owned(), kind.to_owned());
             let mut object = Object { api_version, kind, value, is_whole: true };

@@ -59,14 +59,14 @@ impl Decoder {
     /// # Errors
     /// The value is not an object, cannot be decrypted, or is corrupt.
     pub fn decode(&self, key: &[u8], value: &[u8], mod_revision: i64) -> Result<Object, Fault> {
-        let opened = self.keys.open(key, value)?;
-        let value = opened.as_deref().unwrap_or(value);
+        let decrypted = self.keys.decrypt(key, value)?;
+        let value = decrypted.as_deref().unwrap_or(value);
         let mut object = if let Some(message) = value.strip_prefix(PROTOBUF) {
-            of_protobuf(message)?
+            decode_protobuf(message)?
         } else if value.starts_with(CBOR) {
             return Err(Fault::Cbor);
         } else {
-            of_json(value)?
+            decode_json(value)?
         };
         if let Some(metadata) = object.value.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.insert("resourceVersion".to_owned(), mod_revision.to_string().into());
@@ -77,7 +77,7 @@ impl Decoder {
     }
 }
 
-fn of_json(value: &[u8]) -> Result<Object, Fault> {
+fn decode_json(value: &[u8]) -> Result<Object, Fault> {
     if value.first() != Some(&b'{') {
         return Err(Fault::Foreign);
     }
@@ -92,12 +92,12 @@ fn of_json(value: &[u8]) -> Result<Object, Fault> {
 }
 
 /// Decodes the protobuf envelope, which has the type in field 1 and the object in field 2.
-fn of_protobuf(message: &[u8]) -> Result<Object, Fault> {
+fn decode_protobuf(message: &[u8]) -> Result<Object, Fault> {
     let (mut api_version, mut kind, mut raw) = (String::new(), String::new(), None);
     for field in Fields::of(message) {
         let field = field?;
         match field.number {
-            1 => (api_version, kind) = kind_in(field.bytes()?)?,
+            1 => (api_version, kind) = decode_type_meta(field.bytes()?)?,
             2 => raw = Some(field.bytes()?),
             _ => {}
         }
@@ -115,7 +115,7 @@ fn of_protobuf(message: &[u8]) -> Result<Object, Fault> {
 }
 
 /// Parses a TypeMeta, which has the API version in field 1 and the kind in field 2.
-fn kind_in(message: &[u8]) -> Result<(String, String), Fault> {
+fn decode_type_meta(message: &[u8]) -> Result<(String, String), Fault> {
     let (mut version, mut kind) = (String::new(), String::new());
     for field in Fields::of(message) {
         let field = field?;
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn protobuf_becomes_what_the_api_says() {
+    fn protobuf_is_decoded_as_by_the_api_server() {
         let port = [
             field(1, "http"),
             number(3, 80),
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_has_its_metadata() {
+    fn unknown_kind_or_field_still_gives_the_metadata() {
         let metadata = "metadata:\n  creationTimestamp: \"1970-01-01T00:01:00Z\"\n  name: web\n  namespace: shop\n  \
                         resourceVersion: \"7\"\n";
         let later = an_object("new/v9", "Thing", &[named("web"), field(2, "anything")]);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_taken_as_it_is() {
+    fn json_is_decoded() {
         let value = br#"{"kind":"Widget","apiVersion":"shop.example/v1","metadata":{"name":"w"},"size":1.0}"#;
         check_yaml(
             value,
@@ -215,17 +215,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_object() {
+    fn values_that_are_not_objects_are_rejected() {
         assert_eq!(decode(b""), Err(Fault::Foreign));
         assert_eq!(decode(b"{}"), Err(Fault::Foreign));
         assert_eq!(decode(b"{\"a\":"), Err(Fault::Json { line: 1, column: 5 }));
         assert_eq!(decode(b"\xd9\xd9\xf7\xa0"), Err(Fault::Cbor));
-        let sealed = Fault::Sealed { provider: "aesgcm".to_owned(), key: "k".to_owned() };
-        assert_eq!(decode(b"k8s:enc:aesgcm:v1:k:????"), Err(sealed));
+        let encrypted = Fault::Encrypted { provider: "aesgcm".to_owned(), key: "k".to_owned() };
+        assert_eq!(decode(b"k8s:enc:aesgcm:v1:k:????"), Err(encrypted));
     }
 
     #[test]
-    fn a_message_cut_short_is_no_smaller_object() {
+    fn truncated_message_is_rejected() {
         let whole = an_object("v1", "ConfigMap", &[named("web")]);
         // The last fields of the envelope are empty.
         for len in PROTOBUF.len() + 1..whole.len() - 4 {
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nests_without_end_is_refused() {
+    fn excessive_nesting_is_rejected() {
         // A schema's `not` is a schema.
         let schemas = |depth: usize| {
             let mut message = Vec::new();

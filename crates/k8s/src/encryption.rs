@@ -24,7 +24,7 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
 );
 
 /// The prefix of every encrypted value. `PROVIDER:VERSION:KEY:` follows it.
-const MARK: &[u8] = b"k8s:enc:";
+const ENCRYPTED_PREFIX: &[u8] = b"k8s:enc:";
 
 const PROVIDERS: &[(&str, Provider)] = &[
     ("aescbc", Provider::AesCbc),
@@ -109,22 +109,22 @@ impl Keys {
     }
 
     /// Decrypts the value of the etcd key `key`. Returns `None` if the value is not encrypted.
-    pub(crate) fn open(&self, key: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
-        let Some(rest) = value.strip_prefix(MARK) else { return Ok(None) };
-        let mut fitting =
+    pub(crate) fn decrypt(&self, key: &[u8], value: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
+        let Some(rest) = value.strip_prefix(ENCRYPTED_PREFIX) else { return Ok(None) };
+        let mut candidates =
             self.all.iter().filter(|known| value.starts_with(&known.prefix)).peekable();
-        let is_known = fitting.peek().is_some();
+        let is_known = candidates.peek().is_some();
         // The rules for different resources may have different keys with the same name.
-        if let Some(opened) = fitting.find_map(|known| known.open(key, value)) {
-            return Ok(Some(opened));
+        if let Some(decrypted) = candidates.find_map(|known| known.decrypt(key, value)) {
+            return Ok(Some(decrypted));
         }
         let mut parts =
             rest.split(|&byte| byte == b':').map(|part| String::from_utf8_lossy(part).into_owned());
         let (provider, key) = (parts.next().unwrap_or_default(), parts.nth(1).unwrap_or_default());
         Err(if is_known {
-            Fault::NotOpened { provider, key }
+            Fault::DecryptionFailed { provider, key }
         } else {
-            Fault::Sealed { provider, key }
+            Fault::Encrypted { provider, key }
         })
     }
 }
@@ -141,28 +141,28 @@ impl Key {
         fits.then_some(Self { provider, prefix, secret })
     }
 
-    fn open(&self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
-        let sealed = value.strip_prefix(self.prefix.as_slice())?;
+    fn decrypt(&self, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+        let encrypted = value.strip_prefix(self.prefix.as_slice())?;
         match (self.provider, self.secret.len()) {
             (Provider::AesCbc, len) => match len {
-                16 => open_cbc::<Decryptor<Aes128>>(&self.secret, sealed),
-                24 => open_cbc::<Decryptor<Aes192>>(&self.secret, sealed),
-                _ => open_cbc::<Decryptor<Aes256>>(&self.secret, sealed),
+                16 => decrypt_cbc::<Decryptor<Aes128>>(&self.secret, encrypted),
+                24 => decrypt_cbc::<Decryptor<Aes192>>(&self.secret, encrypted),
+                _ => decrypt_cbc::<Decryptor<Aes256>>(&self.secret, encrypted),
             }
-            .filter(|value| is_plain(value)),
+            .filter(|value| looks_like_object(value)),
             // AES-GCM also authenticates the etcd key, so a value under another key cannot be
             // decrypted.
             (Provider::AesGcm, 16) => {
-                open_aead::<AesGcm<Aes128, U12>>(&self.secret, sealed, 12, key)
+                decrypt_aead::<AesGcm<Aes128, U12>>(&self.secret, encrypted, 12, key)
             }
             (Provider::AesGcm, 24) => {
-                open_aead::<AesGcm<Aes192, U12>>(&self.secret, sealed, 12, key)
+                decrypt_aead::<AesGcm<Aes192, U12>>(&self.secret, encrypted, 12, key)
             }
             (Provider::AesGcm, _) => {
-                open_aead::<AesGcm<Aes256, U12>>(&self.secret, sealed, 12, key)
+                decrypt_aead::<AesGcm<Aes256, U12>>(&self.secret, encrypted, 12, key)
             }
             (Provider::SecretBox, _) => {
-                open_aead::<XSalsa20Poly1305>(&self.secret, sealed, 24, b"")
+                decrypt_aead::<XSalsa20Poly1305>(&self.secret, encrypted, 24, b"")
             }
         }
     }
@@ -170,24 +170,24 @@ impl Key {
 
 /// Whether `value` starts like a stored object. aescbc has no authentication, so about one in 256
 /// wrong keys also gives valid padding.
-fn is_plain(value: &[u8]) -> bool {
+fn looks_like_object(value: &[u8]) -> bool {
     [PROTOBUF, CBOR, b"{"].iter().any(|start| value.starts_with(start))
 }
 
 /// Decrypts a 16-byte initialization vector followed by CBC blocks.
-fn open_cbc<C: KeyIvInit + BlockDecryptMut>(secret: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
-    let (start, blocks) = sealed.split_at_checked(16)?;
+fn decrypt_cbc<C: KeyIvInit + BlockDecryptMut>(secret: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
+    let (start, blocks) = encrypted.split_at_checked(16)?;
     C::new_from_slices(secret, start).ok()?.decrypt_padded_vec_mut::<Pkcs7>(blocks).ok()
 }
 
 /// Decrypts a nonce followed by authenticated ciphertext.
-fn open_aead<C: KeyInit + Aead>(
+fn decrypt_aead<C: KeyInit + Aead>(
     secret: &[u8],
-    sealed: &[u8],
+    encrypted: &[u8],
     nonce_len: usize,
     aad: &[u8],
 ) -> Option<Vec<u8>> {
-    let (nonce, msg) = sealed.split_at_checked(nonce_len)?;
+    let (nonce, msg) = encrypted.split_at_checked(nonce_len)?;
     let cipher = C::new_from_slice(secret).ok()?;
     cipher.decrypt(aes_gcm::aead::Nonce::<C>::from_slice(nonce), Payload { msg, aad }).ok()
 }
@@ -209,34 +209,34 @@ mod tests {
         ]})
     }
 
-    fn seal<C: KeyInit + Aead + AeadCore>(secret: &[u8], nonce: &[u8], aad: &[u8]) -> Vec<u8> {
+    fn encrypt<C: KeyInit + Aead + AeadCore>(secret: &[u8], nonce: &[u8], aad: &[u8]) -> Vec<u8> {
         let cipher = C::new_from_slice(secret).unwrap();
-        let sealed = cipher
+        let encrypted = cipher
             .encrypt(aes_gcm::aead::Nonce::<C>::from_slice(nonce), Payload { msg: b"k8s\0", aad });
-        [nonce, &sealed.unwrap()].concat()
+        [nonce, &encrypted.unwrap()].concat()
     }
 
     #[track_caller]
-    fn check_open(provider: &str, secret: &[u8], sealed: &[u8]) {
+    fn check_decrypt(provider: &str, secret: &[u8], encrypted: &[u8]) {
         let keys = Keys::of_configuration(&a_configuration(provider, secret)).unwrap();
-        let value = [format!("k8s:enc:{provider}:v1:key1:").as_bytes(), sealed].concat();
-        assert_eq!(keys.open(KEY, &value), Ok(Some(b"k8s\0".to_vec())), "{provider}");
+        let value = [format!("k8s:enc:{provider}:v1:key1:").as_bytes(), encrypted].concat();
+        assert_eq!(keys.decrypt(KEY, &value), Ok(Some(b"k8s\0".to_vec())), "{provider}");
         let (provider, key) = (provider.to_owned(), "key1".to_owned());
-        let sealed = Fault::Sealed { provider: provider.clone(), key: key.clone() };
-        assert_eq!(Keys::default().open(KEY, &value), Err(sealed));
+        let encrypted = Fault::Encrypted { provider: provider.clone(), key: key.clone() };
+        assert_eq!(Keys::default().decrypt(KEY, &value), Err(encrypted));
         let other = Keys::of_configuration(&a_configuration(&provider, &[7; 32])).unwrap();
-        assert_eq!(other.open(KEY, &value), Err(Fault::NotOpened { provider, key }));
+        assert_eq!(other.decrypt(KEY, &value), Err(Fault::DecryptionFailed { provider, key }));
         for len in 0..value.len() {
-            assert_ne!(keys.open(KEY, &value[..len]).ok().flatten(), Some(b"k8s\0".to_vec()));
+            assert_ne!(keys.decrypt(KEY, &value[..len]).ok().flatten(), Some(b"k8s\0".to_vec()));
         }
     }
 
     #[test]
-    fn each_provider_is_opened() {
+    fn each_provider_is_decrypted() {
         let (start, secret) = ([3; 16], [1; 32]);
         for len in [16, 24, 32] {
             let secret = &secret[..len];
-            let sealed = match len {
+            let encrypted = match len {
                 16 => cbc::Encryptor::<Aes128>::new_from_slices(secret, &start)
                     .unwrap()
                     .encrypt_padded_vec_mut::<Pkcs7>(b"k8s\0"),
@@ -247,51 +247,51 @@ mod tests {
                     .unwrap()
                     .encrypt_padded_vec_mut::<Pkcs7>(b"k8s\0"),
             };
-            check_open("aescbc", secret, &[&start[..], &sealed].concat());
+            check_decrypt("aescbc", secret, &[&start[..], &encrypted].concat());
         }
-        check_open(
+        check_decrypt(
             "aesgcm",
             &secret[..16],
-            &seal::<AesGcm<Aes128, U12>>(&secret[..16], &[5; 12], KEY),
+            &encrypt::<AesGcm<Aes128, U12>>(&secret[..16], &[5; 12], KEY),
         );
-        check_open(
+        check_decrypt(
             "aesgcm",
             &secret[..24],
-            &seal::<AesGcm<Aes192, U12>>(&secret[..24], &[5; 12], KEY),
+            &encrypt::<AesGcm<Aes192, U12>>(&secret[..24], &[5; 12], KEY),
         );
-        check_open("aesgcm", &secret, &seal::<AesGcm<Aes256, U12>>(&secret, &[5; 12], KEY));
-        check_open("secretbox", &secret, &seal::<XSalsa20Poly1305>(&secret, &[5; 24], b""));
+        check_decrypt("aesgcm", &secret, &encrypt::<AesGcm<Aes256, U12>>(&secret, &[5; 12], KEY));
+        check_decrypt("secretbox", &secret, &encrypt::<XSalsa20Poly1305>(&secret, &[5; 24], b""));
     }
 
     /// Two rules each have a different key named key1. Among this many values, the wrong key
     /// appears to decrypt some.
     #[test]
-    fn a_wrong_key_that_seems_to_open_a_value() {
+    fn wrong_aescbc_key_with_valid_padding_is_skipped() {
         let rule = |secret: [u8; 32]| a_configuration("aescbc", &secret)["resources"][0].clone();
         let both =
             json!({"kind": "EncryptionConfiguration", "resources": [rule([1; 32]), rule([2; 32])]});
         let keys = Keys::of_configuration(&both).unwrap();
         for number in 0..2000_u16 {
             let start = [&number.to_le_bytes()[..], &[0; 14]].concat();
-            let sealed = cbc::Encryptor::<Aes256>::new_from_slices(&[2; 32], &start)
+            let encrypted = cbc::Encryptor::<Aes256>::new_from_slices(&[2; 32], &start)
                 .unwrap()
                 .encrypt_padded_vec_mut::<Pkcs7>(b"k8s\0");
-            let value = [b"k8s:enc:aescbc:v1:key1:", &start[..], &sealed].concat();
-            assert_eq!(keys.open(KEY, &value), Ok(Some(b"k8s\0".to_vec())), "{number}");
+            let value = [b"k8s:enc:aescbc:v1:key1:", &start[..], &encrypted].concat();
+            assert_eq!(keys.decrypt(KEY, &value), Ok(Some(b"k8s\0".to_vec())), "{number}");
         }
     }
 
     #[test]
-    fn kms_is_named() {
-        let fault = Keys::default().open(KEY, b"k8s:enc:kms:v2:cloud:\x0a\x0b");
+    fn kms_value_reports_its_provider() {
+        let fault = Keys::default().decrypt(KEY, b"k8s:enc:kms:v2:cloud:\x0a\x0b");
         assert_eq!(
             fault,
-            Err(Fault::Sealed { provider: "kms".to_owned(), key: "cloud".to_owned() })
+            Err(Fault::Encrypted { provider: "kms".to_owned(), key: "cloud".to_owned() })
         );
     }
 
     #[test]
-    fn what_is_no_configuration() {
+    fn invalid_configurations_are_rejected() {
         assert_eq!(Keys::of_configuration(&json!({"kind": "Pod"})), Err(KeysFault::Kind));
         let short = a_configuration("secretbox", &[1; 16]);
         assert_eq!(Keys::of_configuration(&short), Err(KeysFault::Key { provider: "secretbox" }));

@@ -18,7 +18,7 @@ pub enum Fault {
         "the value is encrypted at rest (provider {provider:?}, key {key:?}), and this \
              encryption key was not given"
     )]
-    Sealed {
+    Encrypted {
         /// `aescbc`, `aesgcm`, `secretbox` or `kms`.
         provider: String,
         /// The key's name in the EncryptionConfiguration. For KMS, the name of the provider.
@@ -29,7 +29,7 @@ pub enum Fault {
         "cannot decrypt the value with key {key:?} of provider {provider:?}: the key is wrong \
              or the value is corrupt"
     )]
-    NotOpened {
+    DecryptionFailed {
         /// `aescbc`, `aesgcm` or `secretbox`.
         provider: String,
         /// The key's name in the EncryptionConfiguration.

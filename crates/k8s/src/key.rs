@@ -25,7 +25,7 @@ impl ObjectKey {
         let path = path.strip_prefix('/')?;
         let (resource, group, rest) = match Resource::at(path) {
             Some((found, rest)) => (found.plural, found.group, rest),
-            None => of_unknown(path)?,
+            None => split_unknown_resource(path)?,
         };
         let (namespace, name) = match rest.split_once('/') {
             Some((namespace, name)) => (Some(namespace.to_owned()), name),
@@ -38,13 +38,13 @@ impl ObjectKey {
 
 /// The internal state of API servers: their leases, and the allocated IP addresses and ports. These
 /// keys are not API objects.
-const OF_SERVERS: [&str; 3] = ["masterleases", "peerserverleases", "ranges"];
+const API_SERVER_STATE: [&str; 3] = ["masterleases", "peerserverleases", "ranges"];
 
 /// Splits the path of a resource that is not built in. A custom resource is stored as
 /// `GROUP/RESOURCE/…`. Its group must contain a dot, and no built-in resource name does.
-fn of_unknown(path: &str) -> Option<(String, Option<String>, &str)> {
+fn split_unknown_resource(path: &str) -> Option<(String, Option<String>, &str)> {
     let (first, rest) = path.split_once('/')?;
-    if OF_SERVERS.contains(&first) {
+    if API_SERVER_STATE.contains(&first) {
         return None;
     }
     if !first.contains('.') {
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_name_none() {
+    fn keys_of_non_objects_are_rejected() {
         check_key("compact_rev_key", "none");
         check_key("/registry", "none");
         check_key("/registry/health", "none");

@@ -20,14 +20,14 @@ const STRUCTS_MAX: usize = 100_000;
 pub(crate) struct Reader {
     types: &'static Types,
     /// Number of further structs that the object may contain.
-    left: usize,
+    structs_left: usize,
     /// Whether every field so far was in the type table.
     pub is_whole: bool,
 }
 
 impl Reader {
     pub fn new() -> Self {
-        Self { types: Types::get(), left: STRUCTS_MAX, is_whole: true }
+        Self { types: Types::get(), structs_left: STRUCTS_MAX, is_whole: true }
     }
 
     /// Decodes an object. Returns `None` if its kind is not in the type table.
@@ -65,7 +65,8 @@ impl Reader {
         message: &[u8],
         depth: usize,
     ) -> Result<Map<String, Value>, Fault> {
-        self.left = self.left.checked_sub(1).ok_or(Fault::Large { structs_max: STRUCTS_MAX })?;
+        self.structs_left =
+            self.structs_left.checked_sub(1).ok_or(Fault::Large { structs_max: STRUCTS_MAX })?;
         if depth > DEPTH_MAX {
             return Err(Fault::Deep { depth_max: DEPTH_MAX });
         }

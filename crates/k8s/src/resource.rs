@@ -25,7 +25,7 @@ pub struct Resource {
 /// The tables of built-in resources. The columns are the plural, the short names, the kind, the
 /// group and the path (`=` if it equals the plural). The singular is the kind in lower case.
 const NAMESPACED: &str = include_str!("resources/namespaced.txt");
-const OF_CLUSTER: &str = include_str!("resources/cluster.txt");
+const CLUSTER_SCOPED: &str = include_str!("resources/cluster.txt");
 
 impl Resource {
     /// All built-in resources, including those that only some Kubernetes versions have.
@@ -33,7 +33,7 @@ impl Resource {
         let rows = |text: &'static str, namespaced| {
             text.lines().filter_map(move |line| Self::of_row(line, namespaced))
         };
-        rows(NAMESPACED, true).chain(rows(OF_CLUSTER, false))
+        rows(NAMESPACED, true).chain(rows(CLUSTER_SCOPED, false))
     }
 
     fn of_row(line: &str, namespaced: bool) -> Option<Self> {
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn resources_are_called_as_kubectl_calls_them() {
+    fn names_resolve_as_in_kubectl() {
         for name in ["deploy", "deployment", "Deployment", "deployments.apps", "deployment.v1.apps"]
         {
             check_name(name, &["/registry/deployments/shop/"]);

@@ -87,22 +87,23 @@ impl Types {
         let lines =
             |first: &'static str| table.lines().filter_map(move |line| line.strip_prefix(first));
         let named = lines("type ").filter_map(|line| line.split(' ').next());
-        let places: HashMap<&str, usize> = named.enumerate().map(|(at, name)| (name, at)).collect();
-        let place = |name: &str| places.get(name).copied().unwrap_or(usize::MAX);
+        let indexes: HashMap<&str, usize> =
+            named.enumerate().map(|(at, name)| (name, at)).collect();
+        let index_of = |name: &str| indexes.get(name).copied().unwrap_or(usize::MAX);
         let kind = |line: &'static str| {
             let mut words = line.split(' ');
-            Some(((words.next()?, words.next()?), place(words.next()?)))
+            Some(((words.next()?, words.next()?), index_of(words.next()?)))
         };
         let fields = |line: &'static str| {
             let (name, fields) = line.split_once(' ').unwrap_or((line, ""));
             let package = name.split('.').next().unwrap_or_default();
-            fields.split(' ').filter_map(|field| field_type(field, package, &place)).collect()
+            fields.split(' ').filter_map(|field| field_type(field, package, &index_of)).collect()
         };
         Self {
             kinds: lines("kind ").filter_map(kind).collect(),
             structs: lines("type ").map(fields).collect(),
-            schema: place("apiextensions/v1.JSONSchemaProps"),
-            metadata: place("meta/v1.ObjectMeta"),
+            schema: index_of("apiextensions/v1.JSONSchemaProps"),
+            metadata: index_of("meta/v1.ObjectMeta"),
         }
     }
 }
@@ -110,7 +111,7 @@ impl Types {
 fn field_type(
     text: &'static str,
     package: &str,
-    place: &dyn Fn(&str) -> usize,
+    index_of: &dyn Fn(&str) -> usize,
 ) -> Option<FieldType> {
     let (head, form) = text.split_once(':')?;
     let marked = head.trim_start_matches(|c: char| c.is_ascii_digit());
@@ -122,12 +123,12 @@ fn field_type(
         omits_empty: marks.contains('?'),
         omits_zero: marks.contains('!'),
         is_pointer: marks.contains('*'),
-        form: form_of(form, package, place),
+        form: form_of(form, package, index_of),
     })
 }
 
-fn form_of(text: &str, package: &str, place: &dyn Fn(&str) -> usize) -> Form {
-    let inner = |text| Box::new(form_of(text, package, place));
+fn form_of(text: &str, package: &str, index_of: &dyn Fn(&str) -> usize) -> Form {
+    let inner = |text| Box::new(form_of(text, package, index_of));
     match text.split_once(':') {
         Some(("list", items)) => return Form::List(inner(items)),
         Some(("map", values)) => return Form::Map(inner(values)),
@@ -149,8 +150,8 @@ fn form_of(text: &str, package: &str, place: &dyn Fn(&str) -> usize) -> Form {
         "schemaorarray" => Form::SchemaOrArray,
         "schemaorbool" => Form::SchemaOrBool,
         "schemaorstrings" => Form::SchemaOrStrings,
-        name if name.contains('.') => Form::Struct(place(name)),
-        name => Form::Struct(place(&format!("{package}.{name}"))),
+        name if name.contains('.') => Form::Struct(index_of(name)),
+        name => Form::Struct(index_of(&format!("{package}.{name}"))),
     }
 }
 
@@ -159,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_whole() {
+    fn every_field_and_type_in_the_table_resolves() {
         let types = Types::get();
         let fields: Vec<&FieldType> = types.structs.iter().flatten().collect();
         // Count spaces, not colons: a nested form has additional colons.
@@ -168,22 +169,22 @@ mod tests {
             .filter(|line| line.starts_with("type "))
             .map(|line| line.matches(' ').count() - 1);
         assert_eq!(fields.len(), written.sum::<usize>());
-        let known = |place: usize| place < types.structs.len();
-        assert!(types.kinds.values().all(|&place| known(place)));
+        let known = |index: usize| index < types.structs.len();
+        assert!(types.kinds.values().all(|&index| known(index)));
         assert!(known(types.schema) && known(types.metadata));
         for field in fields {
             let mut form = &field.form;
             while let Form::List(inner) | Form::Map(inner) | Form::ListMessage(inner) = form {
                 form = inner;
             }
-            assert!(!matches!(form, Form::Struct(place) if !known(*place)), "{field:?}");
+            assert!(!matches!(form, Form::Struct(index) if !known(*index)), "{field:?}");
         }
     }
 
     #[test]
     fn fields_are_read() {
-        let place = |name: &str| usize::from(name == "core/v1.Pod");
-        let field = |text| field_type(text, "core/v1", &place).unwrap();
+        let index_of = |name: &str| usize::from(name == "core/v1.Pod");
+        let field = |text| field_type(text, "core/v1", &index_of).unwrap();
         let read = field("12?!*pods:list:Pod");
         assert_eq!((read.number, read.name), (12, "pods"));
         assert!(read.omits_empty && read.omits_zero && read.is_pointer);

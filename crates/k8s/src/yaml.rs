@@ -23,7 +23,7 @@ const KEY_LEN_MAX: usize = 128;
 #[must_use]
 pub fn to_yaml(value: &Value) -> String {
     let mut writer = Writer { out: String::new(), column: 0 };
-    writer.node(value, 0, Place::Top);
+    writer.node(value, 0, Context::Top);
     if !writer.out.ends_with('\n') {
         writer.out.push('\n');
     }
@@ -32,7 +32,7 @@ pub fn to_yaml(value: &Value) -> String {
 
 /// The context of a node, which determines its layout.
 #[derive(Clone, Copy, PartialEq)]
-enum Place {
+enum Context {
     Top,
     /// After `key:`.
     Value,
@@ -72,16 +72,16 @@ impl Writer {
     }
 
     /// Writes a node. `indent` is the indentation of the mapping or list that contains it.
-    fn node(&mut self, value: &Value, indent: usize, place: Place) {
-        let inner = if place == Place::Top { 0 } else { indent + 2 };
+    fn node(&mut self, value: &Value, indent: usize, context: Context) {
+        let inner = if context == Context::Top { 0 } else { indent + 2 };
         match value {
-            Value::Object(map) if !map.is_empty() => self.mapping(map, inner, place),
+            Value::Object(map) if !map.is_empty() => self.mapping(map, inner, context),
             // Below a key, lists are not indented.
             Value::Array(list) if !list.is_empty() => {
-                self.list(list, if place == Place::Value { indent } else { inner }, place);
+                self.list(list, if context == Context::Value { indent } else { inner }, context);
             }
             _ => {
-                if place != Place::Top {
+                if context != Context::Top {
                     self.put(" ");
                 }
                 match value {
@@ -98,51 +98,51 @@ impl Writer {
 
     /// Starts an entry of a collection. In a list item, the first entry stays on the line of the
     /// `-`.
-    fn begin(&mut self, indent: usize, place: Place, is_first: bool) {
-        if is_first && place == Place::Item {
+    fn begin(&mut self, indent: usize, context: Context, is_first: bool) {
+        if is_first && context == Context::Item {
             self.pad(indent);
         } else {
             self.line(indent);
         }
     }
 
-    fn mapping(&mut self, map: &Map<String, Value>, indent: usize, place: Place) {
+    fn mapping(&mut self, map: &Map<String, Value>, indent: usize, context: Context) {
         for (at, (key, value)) in sorted_keys(map).into_iter().enumerate() {
-            self.begin(indent, place, at == 0);
+            self.begin(indent, context, at == 0);
             if key.len() <= KEY_LEN_MAX && !key.contains(is_break) {
                 self.text(key, indent, false);
                 self.put(":");
-                self.node(value, indent, Place::Value);
+                self.node(value, indent, Context::Value);
             } else {
                 self.put("? ");
                 self.text(key, indent + 2, true);
                 self.line(indent);
                 self.put(":");
-                self.node(value, indent, Place::Item);
+                self.node(value, indent, Context::Item);
             }
         }
     }
 
-    fn list(&mut self, list: &[Value], indent: usize, place: Place) {
+    fn list(&mut self, list: &[Value], indent: usize, context: Context) {
         for (at, value) in list.iter().enumerate() {
-            self.begin(indent, place, at == 0);
+            self.begin(indent, context, at == 0);
             self.put("-");
-            self.node(value, indent, Place::Item);
+            self.node(value, indent, Context::Item);
         }
     }
 
     /// Writes a string. `indent` applies to continuation lines, which a simple key cannot have.
     fn text(&mut self, text: &str, indent: usize, may_break: bool) {
-        let shape = Shape::of(text);
+        let styles = AllowedStyles::of(text);
         if may_break && text.contains('\n') {
-            if shape.may_be_block {
+            if styles.may_be_block {
                 return self.block(text, indent);
             }
         } else if !text.contains('\n') && is_string(text) {
-            if shape.may_be_plain {
+            if styles.may_be_plain {
                 return self.folded(text, indent, may_break, Quote::None);
             }
-            if shape.may_be_single_quoted {
+            if styles.may_be_single_quoted {
                 return self.folded(text, indent, may_break, Quote::Single);
             }
         }
@@ -255,13 +255,13 @@ fn is_break(c: char) -> bool {
 }
 
 /// The scalar styles that can represent a string.
-struct Shape {
+struct AllowedStyles {
     may_be_plain: bool,
     may_be_single_quoted: bool,
     may_be_block: bool,
 }
 
-impl Shape {
+impl AllowedStyles {
     fn of(text: &str) -> Self {
         let special = text.chars().any(|c| !is_printable(c) || (is_break(c) && c != '\n'));
         let at_an_end = |c| text.starts_with(c) || text.ends_with(c);

@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn members_differ_only_in_whom_the_wal_belongs_to() {
+    fn members_differ_only_in_the_wal_metadata() {
         let plan = a_plan();
         let of = |name| directory(&plan, plan.cluster.member(name).unwrap());
         let (one, two) = (of("n1"), of("n2"));

@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn the_revision_is_raised_for_kubernetes_and_on_request() {
+    fn revision_is_bumped_for_kubernetes_and_on_request() {
         let check = |kubernetes, bump, want: Option<u64>| {
             let plan = planned(&facts(), kubernetes, bump);
             assert_eq!(plan.bump.map(|bump| bump.amount), want, "{kubernetes} {bump:?}");
@@ -283,7 +283,7 @@ mod tests {
     /// second restore of that backup needs a larger bump, or clients that saw later revisions would
     /// miss events.
     #[test]
-    fn a_second_restore_does_not_go_back() {
+    fn second_restore_bumps_above_the_first() {
         let facts = facts();
         let check = |highest: i64, bump, want: u64, not_above: bool| {
             let highest = Revision::new(highest).unwrap();
@@ -292,13 +292,13 @@ mod tests {
             assert_eq!(plan.bump.map(|bump| bump.amount), Some(want), "{highest} {bump:?}");
             assert_eq!(plan.not_above, not_above.then_some(highest), "{highest} {bump:?}");
         };
-        let (unasked, step) = (BumpRequest::IfKubernetes, DEFAULT_BUMP);
+        let (automatic, step) = (BumpRequest::IfKubernetes, DEFAULT_BUMP);
         // Hosts may know of different numbers of writes after the backup, but get the same bump.
-        check(0, unasked, step, false);
-        check(5000, unasked, step, false);
-        check(1_000_000_042, unasked, 2 * step, false);
-        check(1_000_009_000, unasked, 2 * step, false);
-        check(2_000_009_000, unasked, 3 * step, false);
+        check(0, automatic, step, false);
+        check(5000, automatic, step, false);
+        check(1_000_000_042, automatic, 2 * step, false);
+        check(1_000_009_000, automatic, 2 * step, false);
+        check(2_000_009_000, automatic, 3 * step, false);
         // An explicit bump is applied as given, and the plan notes if it is too small.
         check(1_000_009_000, BumpRequest::By(step), step, true);
         check(1_000_009_000, BumpRequest::By(2 * step), 2 * step, false);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_beyond_the_last_there_is_cannot_be() {
+    fn bump_beyond_the_maximum_revision_is_rejected() {
         let facts = facts();
         let highest = facts.revision();
         let source = SourceFacts { facts: &facts, kubernetes: false, highest };
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn alarms_are_cleared_only_where_their_reason_is_gone() {
+    fn nospace_alarm_is_cleared_and_corrupt_alarm_is_kept() {
         let alarm = |kind| Alarm { member: MemberId(1), kind };
         let (space, corrupt) = (alarm(AlarmKind::NoSpace), alarm(AlarmKind::Corrupt));
         let facts = Facts { alarms: vec![space, corrupt], ..facts() };
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_downgrade_under_way_is_dropped() {
+    fn downgrade_in_progress_is_cancelled() {
         let downgrade = |enabled| Some(Downgrade { enabled, target: "3.5.0".to_owned() });
         let dropped = |enabled| {
             let facts = Facts { downgrade: downgrade(enabled), ..facts() };

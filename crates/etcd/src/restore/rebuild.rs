@@ -16,7 +16,7 @@
 
 use super::compact::Survivors;
 use super::plan::{AlarmFate, Bump, LeaseFate, Plan};
-use super::unknown_leases::{Hanging, LeaseKey, UNKNOWN_LEASE_S};
+use super::unknown_leases::{AttachedLeases, LeaseKey, UNKNOWN_LEASE_S};
 use crate::backend::{Alarm, AlarmKind};
 use crate::error::{Error, RecordDamage, RecordFault};
 use crate::lease::Lease;
@@ -103,7 +103,7 @@ const EDITED_BUCKET_MAX: usize = 16 << 20;
 const SHORTEST_LEASE_S: i64 = 1;
 
 /// The buckets that etcd needs to start. A restore writes them even if the source lacks them.
-const NEEDED: [&[u8]; 5] =
+const REQUIRED_BUCKETS: [&[u8]; 5] =
     [schema::CLUSTER, schema::KEY, schema::MEMBERS, schema::MEMBERS_REMOVED, schema::META];
 
 /// Writes the database that `plan` describes from `source` into `out`.
@@ -143,14 +143,14 @@ fn write<S: ReadAt, W: Write>(
     layout: Layout,
     out: W,
 ) -> Result<Rebuilt<W>, RebuildError> {
-    let brings_leases = plan.is_none_or(|plan| plan.leases != LeaseFate::Detach);
+    let restores_leases = plan.is_none_or(|plan| plan.leases != LeaseFate::Detach);
     let mut rebuild = Rebuild {
         plan,
         bump,
-        elsewhere: source.records,
+        external: source.records,
         survivors: source.survivors,
         position: 0,
-        hanging: source.leased_from.filter(|_| brings_leases).map(Hanging::new),
+        attached_leases: source.leased_from.filter(|_| restores_leases).map(AttachedLeases::new),
         missing_leases: BTreeSet::new(),
         unknown_leases: 0,
         writer: Writer::Between(BulkWriter::new(out, layout)?),
@@ -158,7 +158,7 @@ fn write<S: ReadAt, W: Write>(
         treatment: Treatment::Copy,
         edited: BTreeMap::new(),
         edited_bytes: 0,
-        needed: if plan.is_some() { &NEEDED } else { &[] },
+        required: if plan.is_some() { &REQUIRED_BUCKETS } else { &[] },
         records: 0,
     };
     let report = check(source.db, &mut rebuild).map_err(|halt| match halt {
@@ -166,10 +166,10 @@ fn write<S: ReadAt, W: Write>(
         Halt::Stopped(error) => error,
     })?;
     rebuild.end_bucket()?;
-    rebuild.write_needed(None)?;
+    rebuild.write_required_buckets(None)?;
     let (records, unknown_leases) = (rebuild.records, rebuild.unknown_leases);
     // If the external records were not consumed, the source has no `key` bucket.
-    let (Writer::Between(writer), None) = (rebuild.writer, rebuild.elsewhere) else {
+    let (Writer::Between(writer), None) = (rebuild.writer, rebuild.external) else {
         return Err(Error::NotEtcd.into());
     };
     Ok(Rebuilt { file: writer.finish()?, records, unknown_leases, mended: report.findings })
@@ -180,12 +180,12 @@ struct Rebuild<'a, 'r, W> {
     plan: Option<&'a Plan>,
     bump: Option<Bump>,
     /// The external record source, until the `key` bucket has consumed it.
-    elsewhere: Option<&'r mut dyn Records>,
+    external: Option<&'r mut dyn Records>,
     survivors: Option<&'a Survivors>,
     /// The position of the source's next record, counted from 0.
     position: u64,
     /// Tracks the leases of live keys until all records have been read.
-    hanging: Option<Hanging>,
+    attached_leases: Option<AttachedLeases>,
     /// The leases of live keys that have not been found in the source's `lease` bucket so far.
     missing_leases: BTreeSet<LeaseKey>,
     unknown_leases: u64,
@@ -197,7 +197,7 @@ struct Rebuild<'a, 'r, W> {
     edited: BTreeMap<Vec<u8>, Vec<u8>>,
     edited_bytes: usize,
     /// The [`REQUIRED_BUCKETS`] that have not been written yet.
-    needed: &'a [&'a [u8]],
+    required: &'a [&'a [u8]],
     records: u64,
 }
 
@@ -206,7 +206,7 @@ enum Writer<W> {
     Between(BulkWriter<W>),
     In(BucketWriter<W>),
     /// A placeholder during the transition between the other two states.
-    Moving,
+    Transitioning,
 }
 
 /// How a bucket is transferred from the source to the output.
@@ -252,12 +252,12 @@ impl<W: Write> Visit for Rebuild<'_, '_, W> {
 
     fn bucket(&mut self, name: &[u8]) -> Result<(), RebuildError> {
         self.end_bucket()?;
-        self.write_needed(Some(name))?;
+        self.write_required_buckets(Some(name))?;
         self.begin_bucket(name)?;
         if name != schema::KEY {
             return Ok(());
         }
-        match (self.survivors.and_then(Survivors::cached), self.elsewhere.take()) {
+        match (self.survivors.and_then(Survivors::cached), self.external.take()) {
             (Some(mut cached), _) => cached.try_for_each(|pair| self.record(pair, None))?,
             (None, Some(records)) => {
                 while let Some(pair) = records.next_record().map_err(RebuildError::Records)? {
@@ -309,7 +309,8 @@ impl<W: Write> Visit for Rebuild<'_, '_, W> {
 
 impl<W: Write> Rebuild<'_, '_, W> {
     fn begin_bucket(&mut self, name: &[u8]) -> Result<(), RebuildError> {
-        if let Writer::Between(writer) = std::mem::replace(&mut self.writer, Writer::Moving) {
+        if let Writer::Between(writer) = std::mem::replace(&mut self.writer, Writer::Transitioning)
+        {
             self.writer = Writer::In(writer.bucket(name)?);
         }
         self.bucket = name.to_vec();
@@ -339,8 +340,8 @@ impl<W: Write> Rebuild<'_, '_, W> {
         if unexpected && schema::is_kubernetes_record(&kv) {
             return Err(RebuildError::KubernetesAfterAll);
         }
-        if let Some(hanging) = &mut self.hanging {
-            hanging.add(&key, &kv);
+        if let Some(attached_leases) = &mut self.attached_leases {
+            attached_leases.add(&key, &kv);
         }
         self.records += 1;
         self.put(pair.key, pair.value)
@@ -377,8 +378,8 @@ impl<W: Write> Rebuild<'_, '_, W> {
             self.add_missing_leases(None)?;
         }
         if self.bucket == schema::KEY {
-            let hanging = self.hanging.take().map(Hanging::into_leases);
-            self.missing_leases = hanging.unwrap_or_default();
+            let attached_leases = self.attached_leases.take().map(AttachedLeases::into_leases);
+            self.missing_leases = attached_leases.unwrap_or_default();
             self.add_bump_record()?;
         }
         if let Some(plan) = self.plan {
@@ -397,7 +398,7 @@ impl<W: Write> Rebuild<'_, '_, W> {
         for (key, value) in std::mem::take(&mut self.edited) {
             self.put(&key, &value)?;
         }
-        match std::mem::replace(&mut self.writer, Writer::Moving) {
+        match std::mem::replace(&mut self.writer, Writer::Transitioning) {
             Writer::In(bucket) => self.writer = Writer::Between(bucket.finish()?),
             between => self.writer = between,
         }
@@ -405,16 +406,16 @@ impl<W: Write> Rebuild<'_, '_, W> {
     }
 
     /// Writes the required buckets that the source lacks and that sort before `next`.
-    fn write_needed(&mut self, next: Option<&[u8]>) -> Result<(), RebuildError> {
-        while let Some((first, rest)) = self.needed.split_first() {
+    fn write_required_buckets(&mut self, next: Option<&[u8]>) -> Result<(), RebuildError> {
+        while let Some((first, rest)) = self.required.split_first() {
             match next {
                 Some(next) if *first == next => {
-                    self.needed = rest;
+                    self.required = rest;
                     return Ok(());
                 }
                 Some(next) if *first > next => return Ok(()),
                 _ => {
-                    self.needed = rest;
+                    self.required = rest;
                     self.begin_bucket(first)?;
                     self.end_bucket()?;
                 }
@@ -496,9 +497,9 @@ mod tests {
     }
 
     /// A fake record source: it yields the given records, and then optionally fails.
-    struct Elsewhere(Vec<Vec<u8>>, bool, Vec<u8>);
+    struct ExternalRecords(Vec<Vec<u8>>, bool, Vec<u8>);
 
-    impl Records for Elsewhere {
+    impl Records for ExternalRecords {
         fn next_record(&mut self) -> Result<Option<Pair<'_>>, RecordsFault> {
             match self.0.pop() {
                 Some(key) => {
@@ -514,7 +515,7 @@ mod tests {
     /// External records replace the source's own record 7. A failing record source or a missing
     /// `key` bucket is an error.
     #[test]
-    fn records_from_elsewhere_are_all_there_is_or_nothing_is() {
+    fn external_records_replace_the_key_bucket_or_fail() {
         let key = |number| RecordKey::first_of(Revision::new(number).unwrap()).to_bytes();
         let own = key(7);
         let check = |buckets: &[(&[u8], &[&[u8]])], cut_off| {
@@ -522,7 +523,8 @@ mod tests {
             let db = Db::open(source).unwrap();
             let whole_source = a_database(&[(schema::KEY, &[&own])]);
             let plan = a_plan(&Backend::open(whole_source).unwrap(), false, BumpRequest::Never);
-            let mut records = Elsewhere((2..=6).rev().map(key).collect(), cut_off, Vec::new());
+            let mut records =
+                ExternalRecords((2..=6).rev().map(key).collect(), cut_off, Vec::new());
             let source = Source { records: Some(&mut records), ..Source::from(&db) };
             rebuild(source, &plan, layout(), Vec::new()).map(|rebuilt| rebuilt.records)
         };
@@ -535,7 +537,7 @@ mod tests {
 
     /// A copy adds, removes and changes no bucket, not even the raft metadata.
     #[test]
-    fn a_copy_has_what_the_source_has() {
+    fn copy_changes_no_bucket() {
         let key = |number| RecordKey::first_of(Revision::new(number).unwrap()).to_bytes();
         let buckets = |records: &[&[u8]]| {
             let voters = schema::meta::CONF_STATE;
@@ -546,7 +548,7 @@ mod tests {
             ])
         };
         let db = Db::open(buckets(&[&key(7)])).unwrap();
-        let mut records = Elsewhere((2..=6).rev().map(key).collect(), false, Vec::new());
+        let mut records = ExternalRecords((2..=6).rev().map(key).collect(), false, Vec::new());
         let source = Source { records: Some(&mut records), ..Source::from(&db) };
         let copied = copy(source, None, layout(), Vec::new()).unwrap();
         assert_eq!(copied.records, 5);
@@ -568,7 +570,7 @@ mod tests {
     /// An alarm is also cleared if it is not encoded exactly as etcd encodes it, for example with
     /// an unknown field.
     #[test]
-    fn a_cleared_alarm_is_gone_however_it_is_written() {
+    fn cleared_alarm_is_removed_in_any_encoding() {
         let no_space: [&[u8]; 3] =
             [b"\x08\x07\x10\x01", b"\x08\x07\x10\x81\x00", b"\x10\x01\x18\x05"];
         let source = a_database(&[(schema::ALARM, &no_space), (schema::KEY, &[])]);
@@ -577,8 +579,8 @@ mod tests {
         let cluster = InitialCluster::parse("a=http://h:1").unwrap().with_token("t").unwrap();
         let leases = LeaseFate::Restore;
         let request = Request { cluster, bump: BumpRequest::Never, leases };
-        let said = a_source(&facts, false);
-        let plan = plan(&said, &request).unwrap();
+        let source_facts = a_source(&facts, false);
+        let plan = plan(&source_facts, &request).unwrap();
         assert_eq!(plan.alarms.len(), 3);
         let rebuilt = rebuild(source.db().into(), &plan, layout(), Vec::new()).unwrap();
         let restored = Backend::open(whole(rebuilt.file)).unwrap();
@@ -614,9 +616,9 @@ mod tests {
     }
 
     /// An external record source whose records have values.
-    struct Written(std::vec::IntoIter<(Vec<u8>, Vec<u8>)>, (Vec<u8>, Vec<u8>));
+    struct ExternalPairs(std::vec::IntoIter<(Vec<u8>, Vec<u8>)>, (Vec<u8>, Vec<u8>));
 
-    impl Records for Written {
+    impl Records for ExternalPairs {
         fn next_record(&mut self) -> Result<Option<Pair<'_>>, RecordsFault> {
             let Some(next) = self.0.next() else { return Ok(None) };
             self.1 = next;
@@ -627,7 +629,7 @@ mod tests {
     /// A lock was acquired and released between two base backups, so neither has its lease. A
     /// restore to a revision in between must add the lease, or the lock is held forever.
     #[test]
-    fn a_lock_of_which_no_base_had_the_lease_ends() {
+    fn lease_missing_from_the_base_backup_is_granted() {
         let record = |revision: i64, key: &[u8], lease: i64| {
             let kv = KeyValue { key, mod_revision: revision, lease, ..KeyValue::default() };
             (RecordKey::first_of(Revision::new(revision).unwrap()).to_bytes(), kv.to_bytes())
@@ -647,7 +649,7 @@ mod tests {
                 record(6, b"let go", 4),
                 record(7, b"let go", 0),
             ];
-            let mut records = Written(records.into_iter(), Default::default());
+            let mut records = ExternalPairs(records.into_iter(), Default::default());
             let (db, plain) = (Db::open(source.clone()).unwrap(), a_keyspace(200));
             let a_plan = a_plan(&plain, false, BumpRequest::Never);
             let plan = fate.map(|leases| Plan { leases, ..a_plan });
@@ -676,7 +678,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_are_the_new_ones_and_a_downgrade_is_over() {
+    fn restore_replaces_voters_and_cancels_a_downgrade() {
         let old_voters = br#"{"voters":[7],"auto_leave":false}"#;
         let downgrade = br#"{"target-version":"3.5.0","enabled":true}"#;
         let source = pairs(&[
@@ -710,7 +712,7 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_that_nobody_saw_coming_stops_it() {
+    fn unexpected_kubernetes_keys_fail_the_rebuild() {
         // In a large keyspace, only a sample of the leaves is checked. The sample must include the
         // last leaf, or the restore would reject its own plan.
         assert!(a_keyspace(120).holds_kubernetes().unwrap());

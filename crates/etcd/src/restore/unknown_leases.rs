@@ -19,13 +19,13 @@ pub(super) type LeaseKey = [u8; 8];
 /// Tracks the leases of live keys, for records from a given revision on. etcd only attaches keys to
 /// existing leases, so these leases all existed at the time. Older records are ignored, because
 /// their leases may have been removed deliberately.
-pub(super) struct Hanging {
+pub(super) struct AttachedLeases {
     from: Revision,
     /// The lease ID of each key. Keys are stored as hashes, because there may be millions.
     leases: HashMap<u64, i64>,
 }
 
-impl Hanging {
+impl AttachedLeases {
     pub(super) fn new(from: Revision) -> Self {
         Self { from, leases: HashMap::new() }
     }

@@ -224,7 +224,7 @@ fn inspect_source(
     let applied = facts.consistent_index.unwrap_or_default();
     let revision = facts.revision();
     let newer = since.filter(|since| *since <= revision && fault.is_none());
-    let newer = newer.map(|since| backend.changed_behind(since)).transpose();
+    let newer = newer.map(|since| backend.changed_after(since)).transpose();
     let newer = newer.map_err(Failure::from)?.map(NewerKeyCounts::from);
     let roster = backend.roster_with_log(&log.state, applied).map_err(Failure::from)?;
     let VoterSets { likely: members, alternatives } = VoterSets::from_roster(&roster);
@@ -233,7 +233,7 @@ fn inspect_source(
         member: metadata.member.0,
         changes: roster.pending_changes,
         first: log.state.first_entry.unwrap_or_default().0,
-        prints: log.state.prints().map(|(index, print)| (index.0, print)).collect(),
+        prints: log.state.fingerprints().map(|(index, print)| (index.0, print)).collect(),
         last_term: term.0,
         last_index: index.0,
         applied: applied.0,
