@@ -4,6 +4,7 @@ use crate::unattended::Standing;
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::fmt;
 
 /// The `--state` file of `rekindle check` in a cluster's state directory. Also holds the last
 /// member list.
@@ -138,11 +139,13 @@ pub struct Finding {
 pub struct Next {
     /// Type of recommendation: `nothing` (no action is needed), `wait` (check again first), `ask`
     /// (an administrator must decide) or `do` (the action is safe).
-    pub decision: String,
+    #[schemars(with = "String")]
+    pub decision: Decision,
     /// Reason why the action cannot be taken automatically yet.
     pub why: Option<String>,
     /// The action: `restart`, `replace`, `remove` or `recover`.
-    pub step: Option<String>,
+    #[schemars(with = "Option<String>")]
+    pub step: Option<Step>,
     /// Name of the member that the action applies to.
     pub member: Option<String>,
     /// Whether the affected member runs on the agent's host.
@@ -155,6 +158,55 @@ impl Next {
     /// Whether an action is needed, by either the agent or an administrator.
     #[must_use]
     pub fn needs_action(&self) -> bool {
-        ["do", "ask"].contains(&&*self.decision)
+        matches!(self.decision, Decision::Do | Decision::Ask)
+    }
+
+    /// Whether the agent on this host may perform the action without an administrator.
+    #[must_use]
+    pub fn is_automatic_here(&self) -> bool {
+        self.decision == Decision::Do && self.here
+    }
+}
+
+/// The type of a recommendation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Decision {
+    /// No action is needed.
+    #[default]
+    Nothing,
+    /// Check again before acting.
+    Wait,
+    /// An administrator must decide.
+    Ask,
+    /// The action loses no data.
+    Do,
+    /// A decision that only a newer version knows.
+    #[serde(untagged)]
+    Unknown(String),
+}
+
+/// A recommended action.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Step {
+    /// Restart the member with its existing data.
+    Restart,
+    /// Replace the member, or finish its replacement.
+    Replace,
+    /// Remove the member from the cluster.
+    Remove,
+    /// Compare the member's data with the archive.
+    Compare,
+    /// Recover the whole cluster.
+    Recover,
+    /// An action that only a newer version knows.
+    #[serde(untagged)]
+    Unknown(String),
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
     }
 }

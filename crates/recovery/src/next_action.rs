@@ -9,7 +9,7 @@ use crate::health::{
 use crate::member::steps::excluded_marker_path;
 use crate::member::{LocalMember, MemberOptions, data_dir};
 use crate::plan::decide::{
-    MemberFacts, MemberState, RepairDecision, RepairInputs, RepairPolicy, RepairStep, decide,
+    MemberFacts, MemberState, RepairDecision, RepairInputs, RepairStep, decide,
 };
 use crate::plan::replace::DataDirState;
 use rekindle_datadir::{RealDisk, fence_at};
@@ -17,12 +17,8 @@ use rekindle_ops::context::Context;
 use rekindle_ops::options::ConnectOptions;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
-use rekindle_protocol::health::Next;
+use rekindle_protocol::health::{Decision, Next, Step};
 use std::collections::BTreeSet;
-
-/// Restart limit for the repair decision. `check` always reports zero restarts, because the agent
-/// that performs them keeps the count.
-const RESTARTS_MAX: u32 = 1;
 
 /// The recommended next step, printable as text or JSON.
 pub(crate) struct Recommendation {
@@ -81,14 +77,8 @@ pub(crate) fn recommend(
         is_upgrading: versions.len() > 1,
         has_clock_skew: has_finding("Clock"),
         has_unstable_leader: has_finding("Elections"),
-        ..RepairInputs::default()
     };
-    let policy = RepairPolicy {
-        is_automatic: true,
-        failure_threshold: thresholds.failures,
-        restarts_max: RESTARTS_MAX,
-    };
-    let decision = decide(&inputs, policy);
+    let decision = decide(&inputs, thresholds.failures);
     let subject = match &decision {
         RepairDecision::Execute(step) | RepairDecision::NeedsApproval(_, step) => step_member(step),
         RepairDecision::NoAction | RepairDecision::Wait(_) => None,
@@ -202,7 +192,7 @@ fn local_state(local: &LocalMember) -> Option<MemberState> {
     }
     Some(match state {
         DataDirState::Member(_) => match data_dir::verify_data(&local.paths) {
-            Ok(()) => MemberState::Crashed { here: Some(0) },
+            Ok(()) => MemberState::Crashed,
             Err(failure) if failure.code == Code::BadData => MemberState::DataLost,
             // For example, etcd has started in the meantime.
             Err(_) => return None,
@@ -242,22 +232,22 @@ impl Recommendation {
     /// The recommendation as `check` prints it in JSON.
     pub(crate) fn json(&self, advisor: &Advisor<'_>) -> Next {
         let (decision, why, step) = match &self.decision {
-            RepairDecision::NoAction => ("nothing", None, None),
-            RepairDecision::Wait(why) => ("wait", Some(*why), None),
-            RepairDecision::Execute(step) => ("do", None, Some(step)),
-            RepairDecision::NeedsApproval(why, step) => ("ask", Some(*why), Some(step)),
+            RepairDecision::NoAction => (Decision::Nothing, None, None),
+            RepairDecision::Wait(why) => (Decision::Wait, Some(*why), None),
+            RepairDecision::Execute(step) => (Decision::Do, None, Some(step)),
+            RepairDecision::NeedsApproval(why, step) => (Decision::Ask, Some(*why), Some(step)),
         };
         let verb = step.map(|step| match step {
-            RepairStep::Restart(_) => "restart",
-            RepairStep::Replace(_) | RepairStep::FinishReplacement(_) => "replace",
-            RepairStep::Remove(_) => "remove",
-            RepairStep::Compare(_) => "compare",
-            RepairStep::Recover => "recover",
+            RepairStep::Restart(_) => Step::Restart,
+            RepairStep::Replace(_) | RepairStep::FinishReplacement(_) => Step::Replace,
+            RepairStep::Remove(_) => Step::Remove,
+            RepairStep::Compare(_) => Step::Compare,
+            RepairStep::Recover => Step::Recover,
         });
         Next {
-            decision: decision.to_owned(),
+            decision,
             why: why.map(|why| advisor.fill(why, Topic::default())),
-            step: verb.map(str::to_owned),
+            step: verb,
             member: step.and_then(step_member).map(str::to_owned),
             here: self.is_local,
             command: step.map(|step| self.command(advisor, step)),

@@ -347,7 +347,7 @@ impl AlertEvaluator<'_> {
             self.raise((kind, severity), &subject, what, remedy, seen.since);
         }
         if let Some((since, next)) = health.needed_action.as_ref().filter(|_| !is_auto_recovering) {
-            let repairs = next.decision == "do" && next.here && self.has_auto_repair();
+            let repairs = next.is_automatic_here() && self.has_auto_repair();
             let why = health.repair_blocker.clone().or_else(|| next.why.clone());
             let cause = health.report.findings.iter().find(|it| it.member == next.member);
             let cause = cause.map(|finding| with_member_error(finding, health));
@@ -356,7 +356,7 @@ impl AlertEvaluator<'_> {
             if !repairs || health.repair_blocker.is_some() {
                 let whose =
                     next.member.as_ref().map(|name| format!(" member {name}")).unwrap_or_default();
-                let step = next.step.as_deref().unwrap_or_default();
+                let step = next.step.as_ref().map(ToString::to_string).unwrap_or_default();
                 let why = why.map(|why| format!(": {why}")).unwrap_or_default();
                 let remedy = next.command.as_deref().unwrap_or_default();
                 let kind = ("RecoveryWanted", Severity::Critical);
@@ -654,7 +654,8 @@ mod tests {
             move |state: &mut ClusterState| {
                 let (what, remedy) = (String::new(), None);
                 state.auto_recovery = Some(Standing { phase, what, remedy, since: at(since) });
-                let (decision, command) = ("ask".to_owned(), Some("rekindle recover".to_owned()));
+                let decision = rekindle_protocol::health::Decision::Ask;
+                let command = Some("rekindle recover".to_owned());
                 let next =
                     rekindle_protocol::health::Next { decision, command, ..Default::default() };
                 state.health.needed_action = Some((at(0), next));

@@ -126,12 +126,13 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rekindle_protocol::health::Decision;
 
     #[test]
     fn single_check_neither_confirms_nor_resolves() {
         let at = |second| Timestamp::from_second(second).unwrap();
         let finding = Finding { name: "Down".to_owned(), ..Finding::default() };
-        let next = Next { decision: "do".to_owned(), ..Next::default() };
+        let next = Next { decision: Decision::Do, ..Next::default() };
         let bad =
             HealthReport { findings: vec![finding], next: Some(next), ..HealthReport::default() };
         let thresholds = HealthThresholds { failure: 3, success: 2 };

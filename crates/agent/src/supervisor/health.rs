@@ -12,7 +12,7 @@ use rekindle_archive::{Store, StoreError};
 use rekindle_os::child::OnFreeze;
 use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::diagnostics::split_remedy;
-use rekindle_protocol::health::{HealthReport, Next, STATE_FILE};
+use rekindle_protocol::health::{Decision, HealthReport, Next, STATE_FILE, Step};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ const RESTARTS_MAX: usize = 3;
 const JOB: &str = "repair";
 
 pub(super) fn run(context: &Arc<ClusterContext>) {
-    let mut repairer = Repairer { context, restarts: Vec::new(), last_failure: None };
+    let mut repairer = Repairer { context, limits: RepairLimits::default() };
     let mut history = HistoryFile::load(&context.directory);
     loop {
         let (began, check) = (Instant::now(), &context.cluster.check);
@@ -38,7 +38,7 @@ pub(super) fn run(context: &Arc<ClusterContext>) {
         next.iter().for_each(|next| repairer.repair_if_allowed(next));
         // With automatic repair, check more often while a problem is unconfirmed, so that the
         // repair starts sooner.
-        let waits = check.repair && next.is_some_and(|next| next.decision == "wait");
+        let waits = check.repair && next.is_some_and(|next| next.decision == Decision::Wait);
         let every = check.every.0 / if waits { check.fails_after.max(1) } else { 1 };
         let is_recovering = context.with_state(|state| state.health.is_recovering());
         let every = if is_recovering { every.min(RECHECK_INTERVAL) } else { every };
@@ -130,39 +130,71 @@ fn check_once(context: &ClusterContext, history: Option<&Path>) -> Result<Health
     })
 }
 
-struct Repairer<'a> {
-    context: &'a Arc<ClusterContext>,
+/// The rules that hold back a repair on this host. [`claim_replacement`] adds those that concern
+/// all hosts.
+#[derive(Default)]
+struct RepairLimits {
     restarts: Vec<Instant>,
     last_failure: Option<Instant>,
+}
+
+/// The reason why a recommended repair does not run.
+#[derive(Debug, PartialEq, Eq)]
+enum Blocker {
+    Paused,
+    RecentFailure,
+    RestartLimit,
+}
+
+impl RepairLimits {
+    /// Allows `step` to start at `now`, and counts it if it is a restart.
+    fn admit(&mut self, step: &Step, is_paused: bool, now: Instant) -> Result<(), Blocker> {
+        let is_recent = |at: &Instant| now.duration_since(*at) < REPAIR_COOLDOWN;
+        if is_paused {
+            return Err(Blocker::Paused);
+        }
+        if self.last_failure.as_ref().is_some_and(is_recent) {
+            return Err(Blocker::RecentFailure);
+        }
+        if *step == Step::Restart {
+            self.restarts.retain(is_recent);
+            if self.restarts.len() >= RESTARTS_MAX {
+                return Err(Blocker::RestartLimit);
+            }
+            self.restarts.push(now);
+        }
+        Ok(())
+    }
+}
+
+/// Executes the repairs that `rekindle check` recommends for this host's member.
+struct Repairer<'a> {
+    context: &'a Arc<ClusterContext>,
+    limits: RepairLimits,
 }
 
 impl Repairer<'_> {
     /// Performs the recommended repair if it may run automatically, or records why it cannot.
     fn repair_if_allowed(&mut self, next: &Next) {
-        let is_ours = next.decision == "do" && next.here;
-        if !is_ours || !self.context.cluster.check.repair {
+        let Some(step) = &next.step else { return };
+        if !next.is_automatic_here() || !self.context.cluster.check.repair {
             return;
         }
-        let hindrance = match next.step.as_deref() {
-            _ if self.context.with_state(|state| state.paused.is_some()) => {
-                Some("automatic repair is paused".to_owned())
+        let is_paused = self.context.with_state(|state| state.paused.is_some());
+        let blocker = match (self.limits.admit(step, is_paused, Instant::now()), step) {
+            (Ok(()), Step::Restart) => self.restart(),
+            (Ok(()), Step::Replace) => self.replace(),
+            (Err(Blocker::Paused), _) => Some("automatic repair is paused".to_owned()),
+            (Err(Blocker::RestartLimit), _) => {
+                Some(format!("etcd was already restarted {RESTARTS_MAX} times in the last hour"))
             }
-            _ if self.last_failure.is_some_and(|at| at.elapsed() < REPAIR_COOLDOWN) => return,
-            Some("restart") => self.restart(),
-            Some("replace") => self.replace(),
-            _ => return,
+            // After a failure, its error remains the recorded reason.
+            (Err(Blocker::RecentFailure) | Ok(()), _) => return,
         };
-        self.context.with_state(|state| state.health.repair_blocker = hindrance);
+        self.context.with_state(|state| state.health.repair_blocker = blocker);
     }
 
     fn restart(&mut self) -> Option<String> {
-        self.restarts.retain(|at| at.elapsed() < REPAIR_COOLDOWN);
-        if self.restarts.len() >= RESTARTS_MAX {
-            return Some(format!(
-                "etcd was already restarted {RESTARTS_MAX} times in the last hour"
-            ));
-        }
-        self.restarts.push(Instant::now());
         self.run_repair(&run_of(&self.context.cluster.name, now()), &["on-host", "start"])
     }
 
@@ -216,7 +248,7 @@ impl Repairer<'_> {
         let record = Record { command, reason: why.clone(), ..record };
         record_sync::save_record(context, &record);
         if outcome == Outcome::Failed || outcome == Outcome::Refused {
-            self.last_failure = Some(Instant::now());
+            self.limits.last_failure = Some(Instant::now());
             let why = why.unwrap_or_else(|| "no error message was printed".to_owned());
             context.log(Level::Warning, Some(JOB), &*why);
             return Some(format!("automatic repair failed: {why}"));
@@ -282,6 +314,59 @@ fn truncate_to_hour(at: Timestamp) -> Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_pause_blocks_every_repair_and_uses_up_no_restart() {
+        let mut limits = RepairLimits::default();
+        for step in [Step::Restart, Step::Replace] {
+            assert_eq!(limits.admit(&step, true, Instant::now()), Err(Blocker::Paused));
+        }
+        assert!(limits.restarts.is_empty());
+    }
+
+    #[test]
+    fn restarts_are_limited_in_each_hour() {
+        let mut limits = RepairLimits::default();
+        let start = Instant::now();
+        let mut admit = |step, elapsed| limits.admit(&step, false, start + elapsed);
+        for second in 0..3 {
+            assert_eq!(admit(Step::Restart, SECOND * second), Ok(()));
+        }
+        assert_eq!(admit(Step::Restart, SECOND * 3599), Err(Blocker::RestartLimit));
+        assert_eq!(admit(Step::Replace, SECOND * 3599), Ok(()));
+        assert_eq!(admit(Step::Restart, SECOND * 3600), Ok(()));
+        assert_eq!(admit(Step::Restart, SECOND * 3600), Err(Blocker::RestartLimit));
+    }
+
+    #[test]
+    fn a_failed_repair_delays_the_next_by_an_hour() {
+        let failed = Instant::now();
+        let mut limits = RepairLimits { last_failure: Some(failed), restarts: Vec::new() };
+        for step in [Step::Restart, Step::Replace] {
+            let early = limits.admit(&step, false, failed + SECOND * 3599);
+            assert_eq!(early, Err(Blocker::RecentFailure));
+            assert_eq!(limits.admit(&step, false, failed + SECOND * 3600), Ok(()));
+        }
+    }
+
+    #[test]
+    fn agents_replace_one_member_at_a_time_and_each_member_once_an_hour() {
+        let store = Store::memory().unwrap();
+        let agent = |id: &str| AgentIdentity { id: id.to_owned(), host: id.to_owned() };
+        // The first replacement runs across the end of an hour.
+        let at = |minute: i64| Timestamp::from_second(1_800_000_000 + minute * 60).unwrap();
+        let claim = |id, minute| claim_replacement(&store, "prod", &agent(id), at(minute)).unwrap();
+        let first = claim("a", 58).unwrap();
+        assert!(claim("b", 59).is_err());
+        assert!(claim("b", 61).is_err());
+        let record = Record::new(&first, &agent("a"), at(58), at(62), Outcome::Done);
+        records::put(&store, &record).unwrap();
+        assert!(claim("a", 63).is_err());
+        assert!(claim("b", 63).is_ok());
+        assert!(claim("a", 124).is_ok());
+    }
 
     #[test]
     fn replacement_is_refused_with_a_single_writer_archive() {

@@ -12,6 +12,7 @@ use crate::text::group_digits;
 use jiff::Timestamp;
 use maud::{Markup, html};
 use rekindle_os::command::ShellCommand;
+use rekindle_protocol::health::Decision;
 use rekindle_protocol::unattended::Phase;
 
 /// Renders the card. Returns `None` if the cluster is not known to be down.
@@ -67,7 +68,7 @@ fn next_action(server: &Server, state: &ClusterState, view: &ClusterView) -> Mar
         return html! { p { (advice(&capitalize(other))) } };
     }
     html! {
-        @if let Some(why) = next.filter(|next| next.decision == "wait").and_then(|next| next.why.as_ref()) {
+        @if let Some(why) = next.filter(|next| next.decision == Decision::Wait).and_then(|next| next.why.as_ref()) {
             p { (advice(&capitalize(why))) "." }
         }
         p { "Start the members that are down. If they cannot start, preview the recovery on host "

@@ -4,8 +4,7 @@ use super::*;
 use std::collections::BTreeSet;
 
 const TABLE: &str = include_str!("table.txt");
-const POLICY: RepairPolicy =
-    RepairPolicy { is_automatic: true, failure_threshold: 3, restarts_max: 3 };
+const FAILURE_THRESHOLD: u32 = 3;
 
 fn member(number: usize, letter: char, times: u32) -> MemberFacts {
     let state = match letter {
@@ -13,9 +12,7 @@ fn member(number: usize, letter: char, times: u32) -> MemberFacts {
         'w' => MemberState::Slow,
         'q' | 'm' => MemberState::Unresponsive,
         'u' => MemberState::UnreachableFromHere,
-        'c' => MemberState::Crashed { here: None },
-        'C' => MemberState::Crashed { here: Some(0) },
-        'R' => MemberState::Crashed { here: Some(POLICY.restarts_max) },
+        'C' => MemberState::Crashed,
         'x' => MemberState::DataLost,
         'k' => MemberState::Corrupt,
         'n' => MemberState::NeverStarted,
@@ -34,32 +31,25 @@ fn members(text: &str) -> Vec<MemberFacts> {
     for letter in text.chars() {
         match (letter.to_digit(10), found.last_mut()) {
             (Some(times), Some(last)) => last.consecutive_checks = times,
-            _ => found.push(member(found.len() + 1, letter, POLICY.failure_threshold)),
+            _ => found.push(member(found.len() + 1, letter, FAILURE_THRESHOLD)),
         }
     }
     found
 }
 
-fn parse(text: &str) -> (RepairInputs, RepairPolicy) {
-    let (mut words, mut policy) = (text.split_whitespace(), POLICY);
+fn parse(text: &str) -> RepairInputs {
+    let mut words = text.split_whitespace();
     let members = members(words.next().unwrap());
     let mut situation = RepairInputs { members, ..RepairInputs::default() };
     for word in words {
         match word {
-            "paused" => situation.is_paused = true,
-            "busy" => situation.is_busy = true,
             "upgrade" => situation.is_upgrading = true,
             "clocks" => situation.has_clock_skew = true,
             "elections" => situation.has_unstable_leader = true,
-            "failed" => situation.replacement_failed = true,
-            "stale" => situation.backup = BackupState::Stale,
-            "unproven" => situation.backup = BackupState::Unverified,
-            "none" => situation.backup = BackupState::Missing,
-            "manual" => policy.is_automatic = false,
             other => panic!("{other}"),
         }
     }
-    (situation, policy)
+    situation
 }
 
 fn format_decision(decision: &RepairDecision) -> String {
@@ -78,52 +68,47 @@ fn every_situation_is_decided_as_the_table_says() {
     for line in lines {
         let (text, want) = line.split_once(" => ").unwrap();
         assert!(seen.insert(text), "{text} is there twice");
-        let (situation, policy) = parse(text);
-        let is = format_decision(&decide(&situation, policy));
+        let situation = parse(text);
+        let is = format_decision(&decide(&situation, FAILURE_THRESHOLD));
         if is != want {
             wrong.push(format!("{text} => {want}, and not {is}"));
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
-    assert!(seen.len() >= 200, "{}", seen.len());
+    assert!(seen.len() >= 140, "{}", seen.len());
 }
 
 /// In every situation, automatic steps never discard intact data. Without a quorum, they only
 /// restart crashed members.
 #[test]
 fn automatic_steps_lose_no_data() {
-    let letters: Vec<char> = "swqucCRxknlm".chars().collect();
-    let flags = ["", "paused", "busy", "upgrade", "clocks", "elections", "failed", "manual"];
+    let letters: Vec<char> = "swquCxknlm".chars().collect();
+    let flags = ["", "upgrade", "clocks", "elections"];
     let mut count = 0;
     for size in 1..=4_u32 {
         for number in 0..letters.len().pow(size) {
             let places = (0..size).map(|place| number / letters.len().pow(place) % letters.len());
             let text: String = places.map(|place| letters[place]).collect();
             for flag in flags {
-                let (situation, policy) = parse(&format!("{text} {flag}"));
-                check_loses_nothing(&situation, policy, &format!("{text} {flag}"));
+                let situation = parse(&format!("{text} {flag}"));
+                check_loses_nothing(&situation, &format!("{text} {flag}"));
                 count += 1;
             }
         }
     }
-    assert!(count > 100_000, "{count}");
+    assert!(count > 40_000, "{count}");
 }
 
 #[track_caller]
-fn check_loses_nothing(situation: &RepairInputs, policy: RepairPolicy, case: &str) {
-    let RepairDecision::Execute(step) = decide(situation, policy) else { return };
+fn check_loses_nothing(situation: &RepairInputs, case: &str) {
+    let RepairDecision::Execute(step) = decide(situation, FAILURE_THRESHOLD) else { return };
     let named = |name: &String| situation.members.iter().find(|it| it.name == *name).unwrap();
     let voters = situation.members.iter().filter(|member| member.is_voter);
-    let well =
-        |member: &&MemberFacts| matches!(member.state, MemberState::Serving | MemberState::Slow);
-    let (alive, all) = (voters.clone().filter(well).count(), voters.count());
-    assert!(policy.is_automatic && !situation.is_paused && !situation.is_busy, "{case}: {step}");
+    let alive = voters.clone().filter(|member| member.is_healthy()).count();
+    let all = voters.count();
     match &step {
         RepairStep::Restart(name) => {
-            assert!(
-                matches!(named(name).state, MemberState::Crashed { here: Some(_) }),
-                "{case}: {step}"
-            );
+            assert_eq!(named(name).state, MemberState::Crashed, "{case}: {step}");
         }
         RepairStep::Replace(name) => {
             let is_gone = named(name).state == MemberState::DataLost;
