@@ -11,11 +11,24 @@ use std::path::{Path, PathBuf};
 /// Name of the second private key that `rekindle init` writes next to the agent's own. The user must move it off the host.
 pub const RECOVERY_KEY_FILE: &str = "recovery-key.txt";
 
+/// The kinds of risk. Each is reported as the alert and the finding of the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RiskKind {
+    /// All backups are on one disk or in one bucket.
+    OneDestination,
+    /// An archive depends on the cluster that it backs up.
+    ArchiveInCluster,
+    /// All private keys of an archive are on a member's host.
+    IdentitiesOnHost,
+    /// The keys for Kubernetes encryption at rest are not backed up.
+    AtRestKeysUnsaved,
+}
+
 /// A risk in the setup. Backups still work.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetupRisk {
-    /// Name of the alert.
-    pub name: &'static str,
+    /// The kind of risk.
+    pub kind: RiskKind,
     /// The archive or file that is at risk; empty for the entire cluster.
     pub subject: String,
     /// Description of the risk.
@@ -42,7 +55,7 @@ pub fn find_risks(cluster: &Cluster, host_info: HostInfo<'_>) -> Vec<SetupRisk> 
     let mut found = Vec::new();
     if destinations(cluster, host_info).len() == 1 {
         found.push(SetupRisk {
-            name: "OneDestination",
+            kind: RiskKind::OneDestination,
             subject: String::new(),
             summary: "all backups are stored on a single disk or in a single bucket".to_owned(),
             remedy: "add an archive in a second location to the configuration",
@@ -52,7 +65,7 @@ pub fn find_risks(cluster: &Cluster, host_info: HostInfo<'_>) -> Vec<SetupRisk> 
         let place = &archive.place;
         if let Some(why) = colocation_reason(cluster, archive) {
             found.push(SetupRisk {
-                name: "ArchiveInCluster",
+                kind: RiskKind::ArchiveInCluster,
                 subject: place.clone(),
                 summary: format!(
                     "archive {place} {why}, so a failure of the cluster can also destroy its \
@@ -63,7 +76,7 @@ pub fn find_risks(cluster: &Cluster, host_info: HostInfo<'_>) -> Vec<SetupRisk> 
         }
         if is_on_member(cluster) && (host_info.other_recipients)(archive) == Some(0) {
             found.push(SetupRisk {
-                name: "IdentitiesOnHost",
+                kind: RiskKind::IdentitiesOnHost,
                 subject: place.clone(),
                 summary: format!(
                     "all private keys of archive {place} are on this host, which also runs an \
@@ -85,7 +98,7 @@ pub fn find_risks(cluster: &Cluster, host_info: HostInfo<'_>) -> Vec<SetupRisk> 
     };
     if let Some(path) = host_info.at_rest.filter(|path| !is_saved(path)) {
         found.push(SetupRisk {
-            name: "AtRestKeysUnsaved",
+            kind: RiskKind::AtRestKeysUnsaved,
             subject: path.to_owned(),
             summary: format!(
                 "the keys for Kubernetes encryption at rest in {path} are not backed up. Without \
@@ -181,19 +194,20 @@ mod tests {
     use crate::Config;
 
     #[track_caller]
-    fn check(yaml: &str, at_rest: Option<&str>, recipients: Option<usize>, want: &[&str]) {
+    fn check(yaml: &str, at_rest: Option<&str>, recipients: Option<usize>, want: &[RiskKind]) {
         let names = names(
             yaml,
             HostInfo { at_rest, other_recipients: &|_| recipients, device_id: &|_| None },
         );
-        let names: Vec<_> = names.into_iter().filter(|name| *name != "OneDestination").collect();
+        let names: Vec<_> =
+            names.into_iter().filter(|name| *name != RiskKind::OneDestination).collect();
         assert_eq!(names, want);
     }
 
-    fn names(yaml: &str, host_info: HostInfo<'_>) -> Vec<&'static str> {
+    fn names(yaml: &str, host_info: HostInfo<'_>) -> Vec<RiskKind> {
         let config = Config::parse(&format!("clusters:\n- name: a\n{yaml}")).unwrap();
         let found = find_risks(&config.clusters[0], host_info);
-        found.iter().map(|warning| warning.name).collect()
+        found.iter().map(|warning| warning.kind).collect()
     }
 
     #[test]
@@ -206,7 +220,11 @@ mod tests {
             let disk = |path: &Path| Some(u64::from(path.starts_with("/mnt")));
             let host_info =
                 HostInfo { at_rest: None, other_recipients: &|_| None, device_id: &disk };
-            assert_eq!(names(&yaml, host_info) == ["OneDestination"], want, "{first} {second}");
+            assert_eq!(
+                names(&yaml, host_info) == [RiskKind::OneDestination],
+                want,
+                "{first} {second}"
+            );
         };
         check("/a", "/b/%Y.db", true);
         check("/a", "file:///b/%Y.db", true);
@@ -232,7 +250,7 @@ mod tests {
             "https://10.0.0.1:9000",
             "http://[fd00::1]:9000",
         ] {
-            check(&yaml(inside), None, None, &["ArchiveInCluster"]);
+            check(&yaml(inside), None, None, &[RiskKind::ArchiveInCluster]);
         }
     }
 
@@ -243,12 +261,12 @@ mod tests {
         check(away, None, Some(0), &[]);
         check(here, None, Some(1), &[]);
         check(here, None, None, &[]);
-        check(here, None, Some(0), &["IdentitiesOnHost"]);
+        check(here, None, Some(0), &[RiskKind::IdentitiesOnHost]);
         check(
             &here.replace("endpoints: ['127.0.0.1:2379']", "manifest: /m"),
             None,
             Some(0),
-            &["IdentitiesOnHost"],
+            &[RiskKind::IdentitiesOnHost],
         );
     }
 
@@ -257,12 +275,12 @@ mod tests {
         let yaml = |files: &str| format!("  manifest: /m\n  archives: [{{place: /a{files}}}]\n");
         check(&yaml(""), None, None, &[]);
         let at_rest = Some("/etc/kubernetes/enc/keys.yaml");
-        check(&yaml(""), at_rest, None, &["AtRestKeysUnsaved"]);
+        check(&yaml(""), at_rest, None, &[RiskKind::AtRestKeysUnsaved]);
         check(
             &yaml(", hostFiles: {paths: [/etc/kubernetes/pki]}"),
             at_rest,
             None,
-            &["AtRestKeysUnsaved"],
+            &[RiskKind::AtRestKeysUnsaved],
         );
         check(&yaml(", hostFiles: {paths: [/etc/kubernetes]}"), at_rest, None, &[]);
         check(&yaml(", hostFiles: {}"), at_rest, None, &[]);

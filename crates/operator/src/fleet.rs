@@ -70,7 +70,7 @@ fn cluster_view(
         if verdict.errors.is_empty() && now.duration_since(since) > STARTUP_GRACE {
             raise_alert(
                 &mut view,
-                "NotGuarded",
+                AlertName::NotGuarded,
                 "no agent is backing up this cluster".to_owned(),
                 since,
             );
@@ -80,11 +80,11 @@ fn cluster_view(
     for (node, agent) in of_group() {
         if let Some(why) = &agent.poll_error {
             let what = format!("cannot reach the agent on {node}: {why}");
-            raise_alert(&mut view, "NotGuarded", what, since);
+            raise_alert(&mut view, AlertName::NotGuarded, what, since);
         }
     }
     if !verdict.errors.is_empty() {
-        raise_alert(&mut view, "ConfigurationBad", join_errors(&verdict.errors), since);
+        raise_alert(&mut view, AlertName::ConfigurationBad, join_errors(&verdict.errors), since);
     }
     (view, agent)
 }

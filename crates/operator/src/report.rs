@@ -12,7 +12,7 @@ use crate::secret_hints::with_secret_hint;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use rekindle_agent::monitor::overview::{How, Standing};
-use rekindle_agent::state::alert::{Alarm, Severity};
+use rekindle_agent::state::alert::{Alarm, AlertName, Severity};
 use rekindle_protocol::jobs::JobOutput;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,9 +23,11 @@ const MESSAGE_CHARS_MAX: usize = 1000;
 /// Minimum interval between status updates that only advance the restore points.
 const STATUS_UPDATE_INTERVAL: SignedDuration = SignedDuration::from_secs(120);
 /// Alerts that mean that continuous backup is not reaching an archive.
-const CAPTURE_ALERTS: [&str; 3] = ["NotFollowed", "ArchiveBehind", "NotGuarded"];
+const CAPTURE_ALERTS: [AlertName; 3] =
+    [AlertName::NotFollowed, AlertName::ArchiveBehind, AlertName::NotGuarded];
 /// Warnings that a wrong Secret can cause.
-const FAILURE_ALERTS: [&str; 3] = ["JobFailed", "BaseFailed", "NotChecked"];
+const FAILURE_ALERTS: [AlertName; 3] =
+    [AlertName::JobFailed, AlertName::BaseFailed, AlertName::NotChecked];
 
 /// Computes the status of a configuration. `before` is its previous status.
 #[must_use]
@@ -285,7 +287,7 @@ impl ConditionEvaluator<'_> {
             None => "The agents are running, and are waiting for the first backup.".to_owned(),
         };
         let alarms = || views().flat_map(|(_, view)| &view.alarms);
-        let names: BTreeSet<_> = alarms().map(|alarm| alarm.name).collect();
+        let names: BTreeSet<_> = alarms().map(|alarm| alarm.name.as_str()).collect();
         if !names.is_empty() {
             message = format!("{message} Warnings: {}.", Vec::from_iter(names).join(", "));
         }
@@ -323,7 +325,8 @@ impl ConditionEvaluator<'_> {
     /// The state of `Ready` if an agent finds no etcd on its node, or cannot read its files.
     fn discovery_failure(&self) -> Option<ConditionState> {
         self.clusters.iter().find_map(|(node, cluster)| {
-            let mut alarms = cluster.view.alarms.iter().filter(|it| it.name == "NotChecked");
+            let mut alarms =
+                cluster.view.alarms.iter().filter(|it| it.name == AlertName::NotChecked);
             let alarm = alarms.find(|it| it.summary.contains(HOST_PATHS_FIELD))?;
             Some(state("False", "EtcdNotFound", format!("{node}: {}.", alarm.summary)))
         })
@@ -397,7 +400,10 @@ impl ConditionEvaluator<'_> {
     /// condition False, regardless of earlier successes.
     fn verified(&self, methods: &[How], job: &str, not: &'static str) -> ConditionState {
         let mut alarms = self.clusters.values().flat_map(|it| &it.view.alarms);
-        let fails = |it: &&Alarm| it.name.starts_with("Job") && it.subject.starts_with(job);
+        let fails = |alarm: &&Alarm| {
+            matches!(alarm.name, AlertName::JobFailed | AlertName::JobOverdue)
+                && alarm.subject.starts_with(job)
+        };
         if let Some(Alarm { subject, summary, remedy, .. }) = alarms.find(fails) {
             return self.failure("Failed", &format!("{subject}: {summary}. {remedy}"));
         }

@@ -1,5 +1,9 @@
 //! Output of `rekindle check`.
 
+mod finding;
+
+pub use finding::{FindingKind, Severity};
+
 use crate::unattended::Standing;
 use jiff::Timestamp;
 use schemars::JsonSchema;
@@ -122,9 +126,9 @@ pub struct RecordedHash {
 #[serde(rename_all = "camelCase", default)]
 pub struct Finding {
     /// Name of the problem, such as `Down` or `NoSpace`.
-    pub name: String,
+    pub name: FindingKind,
     /// Severity of the problem: `urgent` or `warning`.
-    pub severity: String,
+    pub severity: Severity,
     /// Name of the affected member. `None` if the problem affects the whole cluster.
     pub member: Option<String>,
     /// Description of the problem.

@@ -1,8 +1,8 @@
 //! Formats the result of a health check.
 
 use crate::health::{
-    DebouncedState, Finding, HashSource, Health, HealthHistory, ObservedCluster, ObservedMember,
-    Severity, Verdict,
+    DebouncedState, Finding, FindingKind, HashSource, Health, HealthHistory, ObservedCluster,
+    ObservedMember, Severity, Verdict,
 };
 use rekindle_ops::report::{Output, Tone};
 use rekindle_ops::text;
@@ -53,8 +53,8 @@ pub(crate) fn member_prefix(finding: &Finding) -> String {
 
 /// A finding's description, escaped. Only a list of candidates has lines of its own.
 pub(crate) fn finding_text(finding: &Finding) -> String {
-    match finding.name {
-        "AmbiguousLatest" => escape_controls_in_lines(&finding.what).into_owned(),
+    match finding.kind {
+        FindingKind::AmbiguousLatest => escape_controls_in_lines(&finding.what).into_owned(),
         _ => escape_controls(&finding.what).into_owned(),
     }
 }
@@ -215,13 +215,9 @@ pub(crate) fn health_json(
 }
 
 fn finding_json(finding: &Finding) -> json::Finding {
-    let severity = match finding.severity {
-        Severity::Warning => "warning",
-        Severity::Urgent => "urgent",
-    };
     json::Finding {
-        name: finding.name.to_owned(),
-        severity: severity.to_owned(),
+        name: finding.kind.clone(),
+        severity: finding.severity,
         member: finding.member.clone(),
         what: finding.what.clone(),
         remedy: finding.remedy.clone(),

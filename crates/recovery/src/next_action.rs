@@ -4,7 +4,7 @@ use crate::advice::{Advisor, Topic};
 use crate::deployment::RUNBOOK_REMEDY;
 use crate::doctor::REPLACE_FENCE_PREFIX;
 use crate::health::{
-    DebouncedState, Health, HealthHistory, ObservedCluster, ObservedMember, Thresholds,
+    DebouncedState, FindingKind, Health, HealthHistory, ObservedCluster, ObservedMember, Thresholds,
 };
 use crate::member::steps::excluded_marker_path;
 use crate::member::{LocalMember, MemberOptions, data_dir};
@@ -47,7 +47,7 @@ pub(crate) fn recommend(
             is_owned: false,
         };
     }
-    if health.findings.iter().any(|finding| matches!(finding.name, "Split" | "WentBack")) {
+    if health.findings.iter().any(|finding| finding.kind.is_replaced_cluster()) {
         let decision = RepairDecision::Wait("an administrator must decide which data to keep");
         return Recommendation { decision, is_local: false, is_owned: false };
     }
@@ -66,7 +66,8 @@ pub(crate) fn recommend(
         .resolve_paths(context, connect)
         .ok()
         .filter(|_| !observed.is_unreachable());
-    let has_finding = |name: &str| health.findings.iter().any(|finding| finding.name == name);
+    let has_finding =
+        |kind: FindingKind| health.findings.iter().any(|finding| finding.kind == kind);
     let mut members = listed_member_facts(observed, health, history, thresholds, local.as_ref());
     members
         .extend(local.as_ref().and_then(|local| removed_local_member(local, observed, thresholds)));
@@ -75,8 +76,8 @@ pub(crate) fn recommend(
     let inputs = RepairInputs {
         members,
         is_upgrading: versions.len() > 1,
-        has_clock_skew: has_finding("Clock"),
-        has_unstable_leader: has_finding("Elections"),
+        has_clock_skew: has_finding(FindingKind::Clock),
+        has_unstable_leader: has_finding(FindingKind::Elections),
     };
     let decision = decide(&inputs, thresholds.failures);
     let subject = match &decision {
@@ -159,16 +160,16 @@ fn member_state(
     own: Option<&LocalMember>,
 ) -> MemberState {
     let label = member.label();
-    let has_finding = |name: &str| {
+    let has_finding = |kind: FindingKind| {
         let mut findings = health.findings.iter();
-        findings.any(|finding| finding.name == name && finding.member.as_ref() == Some(&label))
+        findings.any(|finding| finding.kind == kind && finding.member.as_ref() == Some(&label))
     };
     let own = || own.and_then(local_state);
     match member.is_serving() {
-        _ if has_finding("Corrupt") => MemberState::Corrupt,
-        true if has_finding("Slow") => MemberState::Slow,
+        _ if has_finding(FindingKind::Corrupt) => MemberState::Corrupt,
+        true if has_finding(FindingKind::Slow) => MemberState::Slow,
         true => MemberState::Serving,
-        false if has_finding("NotStarted") => own().unwrap_or(MemberState::NeverStarted),
+        false if has_finding(FindingKind::NotStarted) => own().unwrap_or(MemberState::NeverStarted),
         false => own().unwrap_or(MemberState::Unresponsive),
     }
 }

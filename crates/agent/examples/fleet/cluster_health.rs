@@ -1,10 +1,10 @@
 //! Simulated members, a month of measurements, and an outage.
 
 use super::{MINUTES, ago, used};
-use rekindle_agent::state::alert::{Alarm, Severity};
+use rekindle_agent::state::alert::{Alarm, AlertName, Severity};
 use rekindle_agent::state::trends::Trends;
 use rekindle_agent::state::{ClusterState, known_members};
-use rekindle_protocol::health::{Finding, HealthReport, MemberHealth};
+use rekindle_protocol::health::{Finding, FindingKind, HealthReport, MemberHealth};
 use std::sync::{Arc, LazyLock};
 
 const QUOTA: u64 = 2 << 30;
@@ -98,8 +98,8 @@ pub(super) fn lose_quorum(name: &str, state: &mut ClusterState) -> Vec<Alarm> {
             _ => MemberHealth { error: error("connection refused"), ..member(number) },
         };
     }
-    let (kind, what) = ("NoQuorum".to_owned(), CAUSE.to_owned());
-    report.findings = vec![Finding { name: kind, what, ..Finding::default() }];
+    let what = CAUSE.to_owned();
+    report.findings = vec![Finding { name: FindingKind::NoQuorum, what, ..Finding::default() }];
     state.archives.values_mut().for_each(|archive| archive.complete_at = Some(ago(OUTAGE_AGE)));
     for (_, points) in state.listings.values_mut().filter_map(|it| it.points.as_mut()) {
         let points = Arc::make_mut(points);
@@ -108,12 +108,20 @@ pub(super) fn lose_quorum(name: &str, state: &mut ClusterState) -> Vec<Alarm> {
     }
     state.trends = Arc::new(measure(OUTAGE_AGE));
     let alerts = [
-        ("NoQuorum", "", CAUSE),
-        ("MemberUnwell", "node-2 Down", "member node-2 does not respond: connection refused"),
-        ("MemberUnwell", "node-3 Down", "member node-3 does not respond: connection refused"),
-        ("NotFollowed", "", "continuous backup gets no response from the cluster"),
+        (AlertName::NoQuorum, "", CAUSE),
+        (
+            AlertName::MemberUnwell,
+            "node-2 Down",
+            "member node-2 does not respond: connection refused",
+        ),
+        (
+            AlertName::MemberUnwell,
+            "node-3 Down",
+            "member node-3 does not respond: connection refused",
+        ),
+        (AlertName::NotFollowed, "", "continuous backup gets no response from the cluster"),
     ];
-    let alert = |(alert, subject, summary): (&'static str, &str, &str)| Alarm {
+    let alert = |(alert, subject, summary): (AlertName, &str, &str)| Alarm {
         name: alert,
         severity: Severity::Critical,
         cluster: name.to_owned(),

@@ -11,7 +11,7 @@ mod inside;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_agent::http::{ServerSettings, start};
 use rekindle_agent::jobs::records::{AgentIdentity, JobRun, Outcome, Record, put};
-use rekindle_agent::state::alert::{Alarm, Severity};
+use rekindle_agent::state::alert::{Alarm, AlertName, Severity};
 use rekindle_agent::state::restore_points::{ArchivePoints, BasePoint, Span, Stored};
 use rekindle_agent::state::usage::DayUse;
 use rekindle_agent::state::{
@@ -153,19 +153,19 @@ fn cluster(name: &str, points: &Arc<ArchivePoints>) -> ClusterState {
 fn wrong(agent_state: &mut AgentState, name: &str, kind: usize) {
     let told = [
         (
-            "ArchiveBehind",
+            AlertName::ArchiveBehind,
             Severity::Critical,
             "archive s3://backups is missing recent changes of the cluster: access denied",
             "check the agent log, the storage backend and the cluster's health",
         ),
         (
-            "JobFailed",
+            AlertName::JobFailed,
             Severity::Warning,
             "job verify-main failed at 2026-12-18T03:17:02Z: cannot read from object storage",
             "run the job manually: rekindle archive verify s3://backups --level read",
         ),
         (
-            "OneDestination",
+            AlertName::OneDestination,
             Severity::Warning,
             "all backups are stored in one location",
             "add an archive in another location",
@@ -173,7 +173,7 @@ fn wrong(agent_state: &mut AgentState, name: &str, kind: usize) {
     ];
     let Some((alarm, severity, summary, remedy)) = told.get(kind) else { return };
     agent_state.alerts.push(Alarm {
-        name: alarm,
+        name: alarm.clone(),
         severity: *severity,
         cluster: name.to_owned(),
         subject: String::new(),

@@ -172,7 +172,7 @@ mod tests {
     use crate::state::ArchiveListing;
     use crate::state::restore_points::ArchivePoints;
     use rekindle_config::Config;
-    use rekindle_protocol::health::Finding;
+    use rekindle_protocol::health::{Finding, FindingKind};
     use std::sync::Arc;
 
     /// Returns the commands for an encrypted archive and members with these names and peer URLs.
@@ -190,7 +190,7 @@ mod tests {
             let (name, peer_urls) = ((*name).to_owned(), vec![(*url).to_owned()]);
             state.health.known_members.push(KnownMember { name, peer_urls });
         }
-        let lost = Finding { name: "NoQuorum".to_owned(), ..Finding::default() };
+        let lost = Finding { name: FindingKind::NoQuorum, ..Finding::default() };
         state.health.report.findings.extend(is_down.then_some(lost));
         let commands =
             ClusterCommands { config: Path::new("/c.yaml"), host: "cp1", cluster, state: &state };

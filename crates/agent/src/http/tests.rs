@@ -388,7 +388,7 @@ fn live_updates_send_only_changed_parts() {
     let mut agent_state = served.shared.lock();
     agent_state.clusters.get_mut("prod").unwrap().paused = Some("upgrade".to_owned());
     agent_state.alerts = vec![crate::state::alert::Alarm {
-        name: "Paused",
+        name: crate::state::alert::AlertName::Paused,
         severity: crate::state::alert::Severity::Warning,
         cluster: "prod".to_owned(),
         subject: String::new(),

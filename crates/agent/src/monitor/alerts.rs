@@ -2,7 +2,7 @@
 
 use super::summary::{one_line, sanitize};
 use crate::jobs::records::{Outcome, Record};
-use crate::state::alert::{ALERTS, Alarm, Severity};
+use crate::state::alert::{ALERTS, Alarm, AlertDefinition, AlertName, Severity};
 use crate::state::gaps::GAP_ALERT_DURATION;
 use crate::state::health::Health;
 use crate::state::{AgentState, CaptureState, ClusterState, JobState};
@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Config;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::diagnostics::split_remedy;
-use rekindle_protocol::health::Finding;
+use rekindle_protocol::health::{Finding, FindingKind, Severity as FindingSeverity};
 use rekindle_protocol::unattended::{Phase, Standing};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -36,8 +36,10 @@ pub fn reference() -> String {
     let mut page =
         "\n## Alert conditions\n\nThe kind determines [when an alert ends](monitoring.md#when-an-alert-ends).\n\n\
          | Alert | Kind | Severity | Condition |\n|---|---|---|---|\n".to_owned();
-    for (name, kind, severity, condition) in ALERTS {
-        page += &format!("| `{name}` | {} | {severity} | {condition} |\n", kind.label());
+    for (name, AlertDefinition { kind, severities, condition }) in ALERTS {
+        let severities: Vec<_> = severities.iter().map(|severity| severity.name()).collect();
+        let severities = severities.join(", ");
+        page += &format!("| `{name}` | {} | {severities} | {condition} |\n", kind.label());
     }
     page
 }
@@ -60,16 +62,21 @@ pub(crate) fn firing_alerts(
     now: Timestamp,
 ) -> Vec<Alarm> {
     let config_path = if agent_state.config_error.is_some() { files.copy } else { files.original };
-    let (cluster, alarms) = (String::new(), Vec::new());
-    let mut judge =
-        AlertEvaluator { config, config_path, now, cluster, is_muted: false, alerts: alarms };
+    let mut judge = AlertEvaluator {
+        config,
+        config_path,
+        now,
+        cluster: String::new(),
+        is_muted: false,
+        alerts: Vec::new(),
+    };
     if let Some((since, fault)) = &agent_state.config_error {
         let check =
             ShellCommand::rekindle("agent --check").flag("--config", files.original.display());
         judge.raise(
-            ("ConfigurationBad", Severity::Critical),
+            AlertName::ConfigurationBad,
             "",
-            format!(
+            &format!(
                 "the changed configuration is invalid, so the agent still uses the previous \
                  configuration: {fault}"
             ),
@@ -87,7 +94,7 @@ pub(crate) fn firing_alerts(
         let remedy = format!(
             "free space on the disk (`{space}` shows its use), or repair the disk or its permissions"
         );
-        judge.raise(("StateDiskFailing", Severity::Critical), "", summary, &remedy, since);
+        judge.raise(AlertName::StateDiskFailing, "", &summary, &remedy, since);
     }
     for (name, state) in &agent_state.clusters {
         name.clone_into(&mut judge.cluster);
@@ -107,24 +114,27 @@ struct AlertEvaluator<'a> {
 }
 
 impl AlertEvaluator<'_> {
+    /// Adds an alert with its highest severity. Returns it, so that the caller can lower that.
     fn raise(
         &mut self,
-        (name, severity): (&'static str, Severity),
+        name: AlertName,
         subject: &str,
-        summary: String,
+        summary: &str,
         remedy: &str,
         since: Timestamp,
-    ) {
-        let (cluster, subject, remedy) =
-            (self.cluster.clone(), one_line(subject), one_line(remedy));
-        let summary = sanitize(&summary);
-        debug_assert!(
-            ALERTS.iter().any(|(known, ..)| *known == name),
-            "alert {name} is missing from ALARMS"
-        );
-        let muted = self.is_muted;
-        let alarm = Alarm { name, severity, cluster, subject, summary, remedy, since, muted };
-        self.alerts.push(alarm);
+    ) -> &mut Alarm {
+        let index = self.alerts.len();
+        self.alerts.push(Alarm {
+            severity: name.severity(),
+            name,
+            cluster: self.cluster.clone(),
+            subject: one_line(subject),
+            summary: sanitize(summary),
+            remedy: one_line(remedy),
+            since,
+            muted: self.is_muted,
+        });
+        &mut self.alerts[index]
     }
 
     /// A command for the whole agent.
@@ -176,7 +186,7 @@ impl AlertEvaluator<'_> {
                  or make etcd keep more history",
                 self.command("archive list").location(place)
             );
-            self.raise(("LogGap", Severity::Warning), place, summary, &remedy, since);
+            self.raise(AlertName::LogGap, place, &summary, &remedy, since);
         }
     }
 
@@ -188,17 +198,15 @@ impl AlertEvaluator<'_> {
         if let Some(reason) = &state.paused {
             let summary = format!("scheduled jobs are paused: {reason}");
             let remedy = &self.resume_steps(state);
-            self.raise(("Paused", Severity::Warning), "", summary, remedy, self.now);
+            self.raise(AlertName::Paused, "", &summary, remedy, self.now);
         }
         if let Some((since, fault)) = &state.start_error {
             let summary = format!("cannot start backups of the cluster: {fault}");
             let remedy = "fix the reported error; the agent retries automatically";
-            self.raise(("NotGuarded", Severity::Critical), "", summary, remedy, *since);
+            self.raise(AlertName::NotGuarded, "", &summary, remedy, *since);
         }
-        for warning in &state.risks {
-            let kind = (warning.name, Severity::Warning);
-            let (subject, summary) = (&warning.subject, warning.summary.clone());
-            self.raise(kind, subject, summary, warning.remedy, began);
+        for risk in &state.risks {
+            self.raise(risk.kind.into(), &risk.subject, &risk.summary, risk.remedy, began);
         }
         if let Some(capture) = &state.capture {
             self.check_capture(capture, state);
@@ -236,8 +244,7 @@ impl AlertEvaluator<'_> {
                      the history of the previous snapshot. The previous snapshot was kept";
                 let remedy = "if the cluster was not restored on purpose, check its data; the agent log \
                      names the snapshot to restore";
-                let kind = ("AnotherHistory", Severity::Warning);
-                self.raise(kind, name, summary.to_owned(), remedy, since);
+                self.raise(AlertName::AnotherHistory, name, summary, remedy, since);
             }
         }
     }
@@ -254,7 +261,7 @@ impl AlertEvaluator<'_> {
             let summary = format!("continuous backup has stopped: {why}");
             let check = self.agent_command("agent --check");
             let remedy = &format!("run `{check}` to test the connections to etcd and the storage");
-            self.raise(("NotFollowed", Severity::Critical), "", summary, remedy, last_contact);
+            self.raise(AlertName::NotFollowed, "", &summary, remedy, last_contact);
         }
         if let Some((since, text)) = &capture.hash_mismatch {
             let remedy = &format!(
@@ -262,14 +269,14 @@ impl AlertEvaluator<'_> {
                  during its scan",
                 self.command("check --force-hash-scan")
             );
-            self.raise(("MembersDiffer", Severity::Critical), "", text.clone(), remedy, *since);
+            self.raise(AlertName::MembersDiffer, "", text, remedy, *since);
         }
         if let Some((since, text)) = &capture.timeline_change
             && self.elapsed_since(*since) < NEW_TIMELINE_ALERT_DURATION
         {
             let remedy = "find out who restored or replaced the cluster; if that was intended, no action \
                  is needed";
-            self.raise(("AnotherHistory", Severity::Warning), "", text.clone(), remedy, *since);
+            self.raise(AlertName::AnotherHistory, "", text, remedy, *since);
         }
         for (place, archive) in &state.archives {
             let since = archive.complete_at.unwrap_or(capture.first_started_at);
@@ -288,7 +295,7 @@ impl AlertEvaluator<'_> {
                 let check = self.agent_command("agent --check");
                 let remedy =
                     &format!("run `{check}` to test the connections to etcd and the storage");
-                self.raise(("ArchiveBehind", Severity::Critical), place, summary, remedy, since);
+                self.raise(AlertName::ArchiveBehind, place, &summary, remedy, since);
             }
             if let Some((since, text)) = &archive.base_conflict {
                 let remedy = &format!(
@@ -296,13 +303,12 @@ impl AlertEvaluator<'_> {
                      cluster may have wrong data",
                     self.command("check --deep")
                 );
-                let kind = ("BaseContradicts", Severity::Critical);
-                self.raise(kind, place, text.clone(), remedy, *since);
+                self.raise(AlertName::BaseContradicts, place, text, remedy, *since);
             }
             if let Some((since, text)) = &archive.base_failure {
                 let remedy =
                     "fix the reported error; the agent retries the base backup automatically";
-                self.raise(("BaseFailed", Severity::Warning), place, text.clone(), remedy, *since);
+                self.raise(AlertName::BaseFailed, place, text, remedy, *since);
             }
         }
     }
@@ -327,24 +333,21 @@ impl AlertEvaluator<'_> {
                 self.command("runbook")
             ),
         };
-        self.raise(("BroughtBack", severity), "", what.clone(), remedy, *since);
+        self.raise(AlertName::BroughtBack, "", what, remedy, *since).severity = severity;
     }
 
     /// Raises the alerts of the health check. `RecoveryWanted` is suppressed if automatic recovery
     /// is handling the cluster, because the `BroughtBack` alert reports that.
     fn check_health(&mut self, health: &Health, is_auto_recovering: bool) {
-        for ((name, member), seen) in health.problems.iter().filter(|(_, seen)| seen.is_confirmed) {
-            let severity = match &*seen.finding.severity {
-                "urgent" => Severity::Critical,
-                _ => Severity::Warning,
+        for (key, problem) in health.problems.iter().filter(|(_, problem)| problem.is_confirmed) {
+            let (name, subject) = key.alert();
+            let finding = &problem.finding;
+            let summary = with_member_error(finding, health);
+            let alert = self.raise(name, &subject, &summary, &finding.remedy, problem.since);
+            alert.severity = match finding.severity {
+                FindingSeverity::Urgent => Severity::Critical,
+                FindingSeverity::Warning => Severity::Warning,
             };
-            let (kind, subject) = match (&**name, &**member) {
-                ("NoQuorum", _) => ("NoQuorum", String::new()),
-                (name, "") => ("ClusterUnwell", name.to_owned()),
-                (name, member) => ("MemberUnwell", format!("{member} {name}")),
-            };
-            let (what, remedy) = (with_member_error(&seen.finding, health), &seen.finding.remedy);
-            self.raise((kind, severity), &subject, what, remedy, seen.since);
         }
         if let Some((since, next)) = health.needed_action.as_ref().filter(|_| !is_auto_recovering) {
             let repairs = next.is_automatic_here() && self.has_auto_repair();
@@ -359,16 +362,15 @@ impl AlertEvaluator<'_> {
                 let step = next.step.as_ref().map(ToString::to_string).unwrap_or_default();
                 let why = why.map(|why| format!(": {why}")).unwrap_or_default();
                 let remedy = next.command.as_deref().unwrap_or_default();
-                let kind = ("RecoveryWanted", Severity::Critical);
                 let summary = format!("manual action is required ({step}{whose}){why}");
-                self.raise(kind, "", summary, remedy, *since);
+                self.raise(AlertName::RecoveryWanted, "", &summary, remedy, *since);
             }
         }
         if let Some((since, why)) = &health.failure {
             let summary =
                 format!("cannot check the health of the members: {}", split_remedy(why).0);
             let remedy = &format!("run `{}` for details", self.command("check"));
-            self.raise(("NotChecked", Severity::Warning), "", summary, remedy, *since);
+            self.raise(AlertName::NotChecked, "", &summary, remedy, *since);
         }
     }
 
@@ -398,8 +400,14 @@ impl AlertEvaluator<'_> {
             let since = i64::try_from(soon.as_secs())
                 .ok()
                 .and_then(|soon| found.not_after.checked_sub(SignedDuration::from_secs(soon)).ok());
-            let kind = ("CertificateExpires", severity);
-            self.raise(kind, &found.path, summary, remedy, since.unwrap_or(self.now));
+            self.raise(
+                AlertName::CertificateExpires,
+                &found.path,
+                &summary,
+                remedy,
+                since.unwrap_or(self.now),
+            )
+            .severity = severity;
         }
     }
 
@@ -437,7 +445,7 @@ impl AlertEvaluator<'_> {
                 ),
                 [] => format!("{own}read the agent log on host {}", last.host),
             };
-            self.raise(("JobFailed", severity), name, summary, &remedy, *since);
+            self.raise(AlertName::JobFailed, name, &summary, &remedy, *since).severity = severity;
         }
         let Some(since) = job.last_success.or(job.since) else { return };
         let begun = resumed.map_or(since, |resumed| since.max(resumed));
@@ -458,15 +466,16 @@ impl AlertEvaluator<'_> {
                 "check the job history with `{}`, and check that an agent with this job is running",
                 self.command("records").flag("--job", name)
             );
-            self.raise(("JobOverdue", Severity::Critical), name, summary, remedy, since);
+            self.raise(AlertName::JobOverdue, name, &summary, remedy, since);
         }
     }
 }
 
 /// Describes a finding, with the error of its member. For a lost quorum, that is any member.
 fn with_member_error(finding: &Finding, health: &Health) -> String {
-    let is_affected =
-        |name: &String| finding.name == "NoQuorum" || finding.member.as_ref() == Some(name);
+    let is_affected = |name: &String| {
+        finding.name == FindingKind::NoQuorum || finding.member.as_ref() == Some(name)
+    };
     let mut members = health.report.members.iter().filter(|member| is_affected(&member.name));
     match members.find_map(|member| Some((&member.name, member.error.as_ref()?))) {
         Some((name, error)) if !finding.what.contains(error) => {
@@ -527,7 +536,7 @@ mod tests {
         agent_state.clusters.insert("a".to_owned(), state);
         let found = firing_alerts(&agent_state, &config(), files(), at(999));
         let [disk, paused, overdue] = &found[..] else { panic!("{found:?}") };
-        assert_eq!(disk.name, "StateDiskFailing");
+        assert_eq!(disk.name, AlertName::StateDiskFailing);
         assert_eq!(paused.summary, r"scheduled jobs are paused: a\x1b; b");
         let resume = "run `rekindle agent resume --config '/my etc/c.yaml' --config-cluster a`";
         assert_eq!(paused.remedy, resume);
@@ -570,10 +579,12 @@ mod tests {
         change(&mut state);
         agent_state.clusters.insert("a".to_owned(), state);
         let found = firing_alerts(&agent_state, &config(), files(), at(now));
-        let names: Vec<_> = found.iter().map(|alarm| alarm.name).collect();
+        let names: Vec<_> = found.iter().map(|alarm| alarm.name.as_str()).collect();
         assert_eq!(names, want);
         let is_paused = names.contains(&"Paused");
-        assert!(found.iter().all(|it| it.muted == (is_paused && it.name.starts_with("Job"))));
+        assert!(
+            found.iter().all(|it| it.muted == (is_paused && it.name.as_str().starts_with("Job")))
+        );
         assert!(found.iter().all(|alarm| !alarm.remedy.is_empty() && alarm.since <= at(now)));
     }
 
@@ -640,7 +651,7 @@ mod tests {
         check(archive(|it| it.base_failure = Some((at(1), String::new()))), 9, &["BaseFailed"]);
         check(|state| state.paused = Some("upgrade".to_owned()), 9, &["Paused"]);
         let one = rekindle_config::risks::SetupRisk {
-            name: "OneDestination",
+            kind: rekindle_config::risks::RiskKind::OneDestination,
             subject: String::new(),
             summary: String::new(),
             remedy: "add one",
@@ -750,7 +761,7 @@ mod tests {
         let mut agent_state = AgentState::new(at(0));
         agent_state.config_error = Some((at(1), "line 3".to_owned()));
         let found = firing_alerts(&agent_state, &config(), files(), at(2));
-        assert_eq!((found.len(), found[0].name), (1, "ConfigurationBad"));
-        assert_eq!(found[0].key(), ("ConfigurationBad", String::new(), String::new()));
+        assert_eq!(found.len(), 1);
+        assert_eq!(found[0].key(), (AlertName::ConfigurationBad, String::new(), String::new()));
     }
 }

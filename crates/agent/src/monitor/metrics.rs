@@ -1,5 +1,6 @@
 //! The agent's metrics, in the Prometheus text format.
 
+use super::metric::{Metric, MetricDefinition};
 use super::overview::{How, proofs};
 use crate::jobs::records::Outcome;
 use crate::jobs::records::Record;
@@ -11,251 +12,64 @@ use rekindle_protocol::host_files::Certificate;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// Name, type and help text of every metric.
-pub(crate) const METRICS: &[(&str, &str, &str)] = &[
-    (
-        "rekindle_agent_start_time_seconds",
-        "gauge",
-        "Start time of the agent, in seconds since the Unix epoch.",
-    ),
-    (
-        "rekindle_config_good",
-        "gauge",
-        "1 if the configuration file is valid, 0 if the agent rejected a changed configuration.",
-    ),
-    ("rekindle_alarm", "gauge", "1 for each agent alert that is firing."),
-    (
-        "rekindle_notification_failures_total",
-        "counter",
-        "Number of failed attempts to deliver an alert or a heartbeat, by receiver.",
-    ),
-    ("rekindle_cluster_paused", "gauge", "1 while the cluster's scheduled jobs are paused."),
-    (
-        "rekindle_capture_running",
-        "gauge",
-        "1 while the continuous backup (capture) process is running.",
-    ),
-    (
-        "rekindle_capture_starts_total",
-        "counter",
-        "Number of times the continuous backup (capture) process was started.",
-    ),
-    (
-        "rekindle_head_revision",
-        "gauge",
-        "Latest revision that continuous backup has received from the cluster.",
-    ),
-    (
-        "rekindle_behind_revisions",
-        "gauge",
-        "Number of the cluster's revisions that continuous backup has not received yet.",
-    ),
-    (
-        "rekindle_histories_begun_total",
-        "counter",
-        "Number of new timelines started because the cluster was restored or replaced.",
-    ),
-    (
-        "rekindle_heard_time_seconds",
-        "gauge",
-        "Time when continuous backup last had a response from the cluster, in seconds since the \
-         Unix epoch.",
-    ),
-    (
-        "rekindle_archive_revision",
-        "gauge",
-        "Latest revision that is durably stored in the archive.",
-    ),
-    (
-        "rekindle_archive_lag_seconds",
-        "gauge",
-        "Seconds since the archive last contained all of the cluster's changes. A disaster now \
-         would lose the changes of this period.",
-    ),
-    (
-        "rekindle_archive_standing_by",
-        "gauge",
-        "1 while this agent is on standby because another host writes to the archive.",
-    ),
-    (
-        "rekindle_archive_record_bytes_total",
-        "counter",
-        "Bytes that the current capture process has written to the archive's change log, before \
-         compression.",
-    ),
-    (
-        "rekindle_archive_stored_bytes_total",
-        "counter",
-        "Bytes that the current capture process has written to the archive's change log, as \
-         stored after compression.",
-    ),
-    (
-        "rekindle_archive_gap_revisions_total",
-        "counter",
-        "Number of revisions that are missing from the archive's change log and cannot be \
-         restored.",
-    ),
-    ("rekindle_base_revision", "gauge", "Revision of the newest base backup."),
-    (
-        "rekindle_base_time_seconds",
-        "gauge",
-        "Time of the cluster state in the newest base backup, in seconds since the Unix epoch.",
-    ),
-    (
-        "rekindle_base_proven_revision",
-        "gauge",
-        "Latest revision at which the archive was verified to match a snapshot of the cluster.",
-    ),
-    (
-        "rekindle_archive_verified_time_seconds",
-        "gauge",
-        "Time when a verification or drill last read a backup in the archive and found it intact, \
-         in seconds since the Unix epoch. Includes those of `rekindle init` and of administrators.",
-    ),
-    ("rekindle_bases_total", "counter", "Number of base backups attempted, by result."),
-    ("rekindle_job_runs_total", "counter", "Number of runs of the job on this agent, by result."),
-    ("rekindle_job_running", "gauge", "1 while the job is running."),
-    (
-        "rekindle_job_success_time_seconds",
-        "gauge",
-        "Time of the job's last success on any agent that shares the job, in seconds since the Unix \
-         epoch.",
-    ),
-    (
-        "rekindle_job_next_time_seconds",
-        "gauge",
-        "Time of the job's next scheduled run, in seconds since the Unix epoch.",
-    ),
-    (
-        "rekindle_job_period_seconds",
-        "gauge",
-        "Interval between the job's scheduled runs, in seconds.",
-    ),
-    ("rekindle_job_duration_seconds", "gauge", "Duration of the job's last run, in seconds."),
-    ("rekindle_job_bytes", "gauge", "Bytes written by the job's last run."),
-    (
-        "rekindle_restore_seconds",
-        "gauge",
-        "Duration of the last drill's restore, in seconds. Measured until etcd responded or, in a \
-         drill without etcd, until the data was verified.",
-    ),
-    (
-        "rekindle_archive_forks",
-        "gauge",
-        "Number of revision ranges for which the change log has conflicting data, as found by the \
-         archive's last verification.",
-    ),
-    (
-        "rekindle_check_time_seconds",
-        "gauge",
-        "Time of the last health check of the members, in seconds since the Unix epoch.",
-    ),
-    ("rekindle_voting_members", "gauge", "Number of voting members in the cluster."),
-    (
-        "rekindle_serving_members",
-        "gauge",
-        "Number of voting members that answered a linearizable read in the last health check.",
-    ),
-    ("rekindle_quorum_members", "gauge", "Number of voting members required for a quorum."),
-    (
-        "rekindle_member_serves",
-        "gauge",
-        "1 if the member answered a linearizable read in the last health check.",
-    ),
-    (
-        "rekindle_member_read_seconds",
-        "gauge",
-        "Duration of the linearizable read from the member in the last health check, in seconds.",
-    ),
-    ("rekindle_member_revision", "gauge", "Current revision of the member."),
-    (
-        "rekindle_member_unapplied_entries",
-        "gauge",
-        "Number of raft log entries that the member has not yet applied to its database.",
-    ),
-    ("rekindle_member_db_bytes", "gauge", "Size of the member's database file, in bytes."),
-    ("rekindle_member_db_in_use_bytes", "gauge", "Bytes in use in the member's database file."),
-    (
-        "rekindle_member_db_quota_bytes",
-        "gauge",
-        "Database quota of the member, in bytes. Reported by etcd 3.6 and later.",
-    ),
-    (
-        "rekindle_member_clock_ahead_seconds",
-        "gauge",
-        "Seconds by which the member's clock is ahead of the agent's clock.",
-    ),
-    (
-        "rekindle_member_certificate_expiry_time_seconds",
-        "gauge",
-        "Expiry time of the member's server certificate, in seconds since the Unix epoch.",
-    ),
-    (
-        "rekindle_certificate_expiry_time_seconds",
-        "gauge",
-        "Earliest expiry time of the certificates in a backed-up host file, in seconds since the \
-         Unix epoch.",
-    ),
-];
-
 /// Renders all metrics for the `/metrics` endpoint.
 #[must_use]
 pub fn render(agent_state: &AgentState, alarms: &[Alarm], now: Timestamp) -> String {
     let mut samples = Samples::default();
-    samples.add("rekindle_agent_start_time_seconds", &[], seconds(agent_state.started_at));
-    samples.add("rekindle_config_good", &[], flag(agent_state.config_error.is_none()));
+    samples.add(Metric::AgentStartTimeSeconds, &[], seconds(agent_state.started_at));
+    samples.add(Metric::ConfigGood, &[], flag(agent_state.config_error.is_none()));
     for (receiver, count) in &agent_state.delivery_failures {
         let labels = [("receiver", &**receiver)];
-        samples.add("rekindle_notification_failures_total", &labels, *count as f64);
+        samples.add(Metric::NotificationFailuresTotal, &labels, *count as f64);
     }
     for alarm in alarms {
         let labels = [
-            ("name", alarm.name),
+            ("name", alarm.name.as_str()),
             ("severity", alarm.severity.name()),
             ("cluster", &*alarm.cluster),
             ("subject", &*alarm.subject),
         ];
-        samples.add("rekindle_alarm", &labels, 1.0);
+        samples.add(Metric::Alarm, &labels, 1.0);
     }
     for (name, state) in &agent_state.clusters {
         let cluster = ("cluster", &**name);
-        samples.add("rekindle_cluster_paused", &[cluster], flag(state.paused.is_some()));
+        samples.add(Metric::ClusterPaused, &[cluster], flag(state.paused.is_some()));
         if let Some(capture) = &state.capture {
             let one = [cluster];
-            samples.add("rekindle_capture_running", &one, flag(capture.is_running));
-            samples.add("rekindle_capture_starts_total", &one, capture.starts as f64);
-            samples.add_if("rekindle_head_revision", &one, capture.head.map(|it| it as f64));
-            samples.add("rekindle_behind_revisions", &one, capture.lag_revisions as f64);
+            samples.add(Metric::CaptureRunning, &one, flag(capture.is_running));
+            samples.add(Metric::CaptureStartsTotal, &one, capture.starts as f64);
+            samples.add_if(Metric::HeadRevision, &one, capture.head.map(|it| it as f64));
+            samples.add(Metric::BehindRevisions, &one, capture.lag_revisions as f64);
             let histories = capture.timeline_changes as f64;
-            samples.add("rekindle_histories_begun_total", &one, histories);
-            samples.add_if("rekindle_heard_time_seconds", &one, capture.last_contact.map(seconds));
+            samples.add(Metric::HistoriesBegunTotal, &one, histories);
+            samples.add_if(Metric::HeardTimeSeconds, &one, capture.last_contact.map(seconds));
             for (place, archive) in &state.archives {
                 let two = [cluster, ("archive", &**place)];
                 let line = &archive.status;
                 let lag = archive.lag(capture.first_started_at, now).as_secs_f64();
                 let number = |it: Option<i64>| it.map(|it| it as f64);
-                samples.add_if("rekindle_archive_revision", &two, number(line.written));
-                samples.add("rekindle_archive_lag_seconds", &two, lag);
-                samples.add("rekindle_archive_standing_by", &two, flag(line.stands_by));
+                samples.add_if(Metric::ArchiveRevision, &two, number(line.written));
+                samples.add(Metric::ArchiveLagSeconds, &two, lag);
+                samples.add(Metric::ArchiveStandingBy, &two, flag(line.stands_by));
                 let (records, stored) = (line.record_bytes as f64, line.stored_bytes as f64);
-                samples.add("rekindle_archive_record_bytes_total", &two, records);
-                samples.add("rekindle_archive_stored_bytes_total", &two, stored);
+                samples.add(Metric::ArchiveRecordBytesTotal, &two, records);
+                samples.add(Metric::ArchiveStoredBytesTotal, &two, stored);
                 let gap = archive.gap_revisions as f64;
-                samples.add("rekindle_archive_gap_revisions_total", &two, gap);
+                samples.add(Metric::ArchiveGapRevisionsTotal, &two, gap);
                 // On a standby, only the listing shows the writer's base backups.
                 let listing = state.listings.get(place).filter(|_| line.stands_by);
                 let listed = listing.and_then(|it| it.points.as_ref()?.1.bases.last());
                 let base = listed.map(|it| (it.at, it.revision)).max(line.base_time.zip(line.base));
                 samples.add_if(
-                    "rekindle_base_revision",
+                    Metric::BaseRevision,
                     &two,
                     number(base.map(|(_, revision)| revision)),
                 );
-                samples.add_if("rekindle_base_time_seconds", &two, base.map(|(at, _)| seconds(at)));
-                samples.add_if("rekindle_base_proven_revision", &two, number(line.proven));
+                samples.add_if(Metric::BaseTimeSeconds, &two, base.map(|(at, _)| seconds(at)));
+                samples.add_if(Metric::BaseProvenRevision, &two, number(line.proven));
                 for (result, count) in [("done", archive.bases), ("failed", archive.bases_failed)] {
                     let three = [two[0], two[1], ("result", result)];
-                    samples.add("rekindle_bases_total", &three, count as f64);
+                    samples.add(Metric::BasesTotal, &three, count as f64);
                 }
             }
         }
@@ -275,32 +89,32 @@ fn add_verification_samples(samples: &mut Samples, cluster: (&str, &str), state:
     let newest: BTreeMap<_, _> = proofs.iter().map(|proof| (&*proof.place, proof.at)).collect();
     for (place, at) in newest {
         let two = [cluster, ("archive", place)];
-        samples.add("rekindle_archive_verified_time_seconds", &two, seconds(at));
+        samples.add(Metric::ArchiveVerifiedTimeSeconds, &two, seconds(at));
     }
 }
 
 fn add_health_samples(samples: &mut Samples, cluster: (&str, &str), health: &Health) {
     let Some(at) = health.checked_at else { return };
     let report = &health.report;
-    samples.add("rekindle_check_time_seconds", &[cluster], seconds(at));
-    samples.add("rekindle_voting_members", &[cluster], report.voters as f64);
-    samples.add("rekindle_serving_members", &[cluster], report.serving as f64);
-    samples.add("rekindle_quorum_members", &[cluster], report.quorum as f64);
+    samples.add(Metric::CheckTimeSeconds, &[cluster], seconds(at));
+    samples.add(Metric::VotingMembers, &[cluster], report.voters as f64);
+    samples.add(Metric::ServingMembers, &[cluster], report.serving as f64);
+    samples.add(Metric::QuorumMembers, &[cluster], report.quorum as f64);
     for member in report.members.iter().filter(|it| !it.name.is_empty() && !it.unchecked) {
         let two = [cluster, ("member", &*member.name)];
         let bytes = |bytes: Option<u64>| bytes.map(|bytes| bytes as f64);
-        samples.add("rekindle_member_serves", &two, flag(member.serves));
-        samples.add_if("rekindle_member_read_seconds", &two, member.read_seconds);
-        samples.add_if("rekindle_member_revision", &two, member.revision.map(|it| it as f64));
+        samples.add(Metric::MemberServes, &two, flag(member.serves));
+        samples.add_if(Metric::MemberReadSeconds, &two, member.read_seconds);
+        samples.add_if(Metric::MemberRevision, &two, member.revision.map(|it| it as f64));
         let lag = member.raft_index.zip(member.applied_index);
         let lag = lag.map(|(last, applied)| last.saturating_sub(applied));
-        samples.add_if("rekindle_member_unapplied_entries", &two, bytes(lag));
-        samples.add_if("rekindle_member_db_bytes", &two, bytes(member.db_size));
-        samples.add_if("rekindle_member_db_in_use_bytes", &two, bytes(member.db_size_in_use));
-        samples.add_if("rekindle_member_db_quota_bytes", &two, bytes(member.db_size_quota));
-        samples.add_if("rekindle_member_clock_ahead_seconds", &two, member.clock_ahead_seconds);
+        samples.add_if(Metric::MemberUnappliedEntries, &two, bytes(lag));
+        samples.add_if(Metric::MemberDbBytes, &two, bytes(member.db_size));
+        samples.add_if(Metric::MemberDbInUseBytes, &two, bytes(member.db_size_in_use));
+        samples.add_if(Metric::MemberDbQuotaBytes, &two, bytes(member.db_size_quota));
+        samples.add_if(Metric::MemberClockAheadSeconds, &two, member.clock_ahead_seconds);
         let expiry = member.certificate_expires.map(seconds);
-        samples.add_if("rekindle_member_certificate_expiry_time_seconds", &two, expiry);
+        samples.add_if(Metric::MemberCertificateExpiryTimeSeconds, &two, expiry);
     }
 }
 
@@ -310,23 +124,23 @@ fn add_job_samples(samples: &mut Samples, two: [(&str, &str); 2], state: &JobSta
     for outcome in outcomes.map(Outcome::name) {
         let count = state.run_counts.get(outcome).copied().unwrap_or_default();
         let three = [two[0], two[1], ("result", outcome)];
-        samples.add("rekindle_job_runs_total", &three, count as f64);
+        samples.add(Metric::JobRunsTotal, &three, count as f64);
     }
-    samples.add("rekindle_job_running", &two, flag(state.running_since.is_some()));
+    samples.add(Metric::JobRunning, &two, flag(state.running_since.is_some()));
     let succeeded = state.last_success.map(seconds);
-    samples.add_if("rekindle_job_success_time_seconds", &two, succeeded);
-    samples.add_if("rekindle_job_next_time_seconds", &two, state.next_run.map(seconds));
-    samples.add("rekindle_job_period_seconds", &two, state.period.as_secs_f64());
+    samples.add_if(Metric::JobSuccessTimeSeconds, &two, succeeded);
+    samples.add_if(Metric::JobNextTimeSeconds, &two, state.next_run.map(seconds));
+    samples.add(Metric::JobPeriodSeconds, &two, state.period.as_secs_f64());
     let last = state.last_run.as_ref();
     let took = last.map(|it| it.ended.duration_since(it.began).as_secs_f64());
-    samples.add_if("rekindle_job_duration_seconds", &two, took);
+    samples.add_if(Metric::JobDurationSeconds, &two, took);
     let bytes = last.and_then(Record::bytes).map(|it| it as f64);
-    samples.add_if("rekindle_job_bytes", &two, bytes);
+    samples.add_if(Metric::JobBytes, &two, bytes);
     let drilled = last.and_then(|record| record.drills().next()).map(|drill| drill.seconds);
-    samples.add_if("rekindle_restore_seconds", &two, drilled);
+    samples.add_if(Metric::RestoreSeconds, &two, drilled);
     let findings = last.and_then(Record::verification).map(|verification| verification.findings);
     let forks = findings.map(|all| all.iter().filter(|it| it.found == "FORKED").count() as f64);
-    samples.add_if("rekindle_archive_forks", &two, forks);
+    samples.add_if(Metric::ArchiveForks, &two, forks);
     let mut expiry = BTreeMap::<_, Timestamp>::new();
     for Certificate { path, not_after, .. } in &state.certificates {
         let soonest = expiry.entry(path).or_insert(*not_after);
@@ -334,7 +148,7 @@ fn add_job_samples(samples: &mut Samples, two: [(&str, &str); 2], state: &JobSta
     }
     for (path, not_after) in expiry {
         let three = [two[0], two[1], ("path", &**path)];
-        samples.add("rekindle_certificate_expiry_time_seconds", &three, seconds(not_after));
+        samples.add(Metric::CertificateExpiryTimeSeconds, &three, seconds(not_after));
     }
 }
 
@@ -346,14 +160,14 @@ fn seconds(at: Timestamp) -> f64 {
     at.as_millisecond() as f64 / 1000.0
 }
 
-/// Rendered sample lines, grouped by metric name.
+/// Rendered sample lines, grouped by metric.
 #[derive(Default)]
-struct Samples(BTreeMap<&'static str, String>);
+struct Samples(BTreeMap<Metric, String>);
 
 impl Samples {
-    fn add(&mut self, metric: &'static str, labels: &[(&str, &str)], value: f64) {
+    fn add(&mut self, metric: Metric, labels: &[(&str, &str)], value: f64) {
         let text = self.0.entry(metric).or_default();
-        text.push_str(metric);
+        text.push_str(metric.definition().name);
         let labels: Vec<_> = labels
             .iter()
             .map(|(name, value)| format!("{name}=\"{}\"", escape_label(value)))
@@ -364,7 +178,7 @@ impl Samples {
         let _ = writeln!(text, " {value}");
     }
 
-    fn add_if(&mut self, metric: &'static str, labels: &[(&str, &str)], value: Option<f64>) {
+    fn add_if(&mut self, metric: Metric, labels: &[(&str, &str)], value: Option<f64>) {
         if let Some(value) = value {
             self.add(metric, labels, value);
         }
@@ -372,10 +186,9 @@ impl Samples {
 
     fn render(&self) -> String {
         let mut page = String::new();
-        for (name, kind, help) in METRICS {
-            if let Some(samples) = self.0.get(name) {
-                let _ = write!(page, "# HELP {name} {help}\n# TYPE {name} {kind}\n{samples}");
-            }
+        for (metric, samples) in &self.0 {
+            let MetricDefinition { name, kind, help } = metric.definition();
+            let _ = write!(page, "# HELP {name} {help}\n# TYPE {name} {kind}\n{samples}");
         }
         page
     }
@@ -386,11 +199,12 @@ fn escape_label(value: &str) -> String {
     value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n")
 }
 
-/// Renders [`METRICS`] as a Markdown table for the configuration reference.
+/// Renders all metrics as a Markdown table for the configuration reference.
 #[must_use]
 pub fn reference() -> String {
     let mut page = "\n## Metrics\n\n| Metric | Type | Description |\n|---|---|---|\n".to_owned();
-    for (name, kind, help) in METRICS {
+    for metric in Metric::ALL {
+        let MetricDefinition { name, kind, help } = metric.definition();
         let _ = writeln!(page, "| `{name}` | {kind} | {help} |");
     }
     page
@@ -501,7 +315,7 @@ mod tests {
         agent_state.clusters.insert("a".to_owned(), busy_cluster());
         agent_state.delivery_failures.insert("webhooks[0]".to_owned(), 0);
         let alarm = Alarm {
-            name: "Paused",
+            name: crate::state::alert::AlertName::Paused,
             severity: crate::state::alert::Severity::Warning,
             cluster: "a".to_owned(),
             subject: String::new(),
@@ -511,7 +325,8 @@ mod tests {
             muted: false,
         };
         let page = render(&agent_state, &[alarm], at(10));
-        for (name, kind, help) in METRICS {
+        for metric in Metric::ALL {
+            let MetricDefinition { name, kind, help } = metric.definition();
             assert!(
                 page.contains(&format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name}")),
                 "{name}"

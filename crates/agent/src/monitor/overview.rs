@@ -2,7 +2,7 @@
 //! and how the backups were verified.
 
 use crate::jobs::records::{Outcome, Record};
-use crate::state::alert::{Alarm, Severity};
+use crate::state::alert::{Alarm, AlertName, Severity};
 use crate::state::restore_points::ArchivePoints;
 use crate::state::{AgentState, ArchiveChecks, ClusterState, JobState};
 use crate::text::group_digits;
@@ -241,18 +241,20 @@ pub fn view(
 }
 
 fn verdict(standing: Standing, alarms: &[Alarm], has_failed: bool) -> String {
-    let has = |names: &[&str]| alarms.iter().any(|alarm| names.contains(&alarm.name));
+    let has = |names: &[AlertName]| alarms.iter().any(|alarm| names.contains(&alarm.name));
     let text = match standing {
         Standing::Lost if has_failed => "Not restorable: no backup can be read.",
         Standing::Lost => "Not restorable: no backup exists yet.",
         Standing::Begins => "The agent has just started and is checking the backups.",
-        Standing::Urgent if has(&["NoQuorum"]) => {
+        Standing::Urgent if has(&[AlertName::NoQuorum]) => {
             "The cluster is down. It can be restored from a backup."
         }
-        Standing::Urgent if has(&["BaseContradicts", "MembersDiffer"]) => {
+        Standing::Urgent if has(&[AlertName::BaseContradicts, AlertName::MembersDiffer]) => {
             "Restorable, but the backup may contain inconsistent data."
         }
-        Standing::Urgent if has(&["ArchiveBehind", "NotFollowed", "NotGuarded"]) => {
+        Standing::Urgent
+            if has(&[AlertName::ArchiveBehind, AlertName::NotFollowed, AlertName::NotGuarded]) =>
+        {
             "Restorable, but the latest changes are not backed up."
         }
         Standing::Urgent => "Restorable, but a critical alert is firing.",
@@ -452,7 +454,7 @@ mod tests {
         state
     }
 
-    fn alarm(name: &'static str, severity: Severity) -> Alarm {
+    fn alarm(name: AlertName, severity: Severity) -> Alarm {
         Alarm {
             name,
             severity,
@@ -483,10 +485,10 @@ mod tests {
         );
         check(&state(), &[], 60, (Standing::Lost, lost));
         check(&written(), &[], 100, (Standing::Well, "Restorable, with no alerts."));
-        let warned = alarm("OneDestination", Severity::Warning);
+        let warned = alarm(AlertName::OneDestination, Severity::Warning);
         let look = "Restorable, with 1 warning.";
         check(&written(), std::slice::from_ref(&warned), 100, (Standing::Warned, look));
-        let down = [warned, alarm("NoQuorum", Severity::Critical)];
+        let down = [warned, alarm(AlertName::NoQuorum, Severity::Critical)];
         let back = "The cluster is down. It can be restored from a backup.";
         check(&written(), &down, 100, (Standing::Urgent, back));
         check(&state(), &down, 100, (Standing::Lost, lost));
@@ -503,8 +505,10 @@ mod tests {
         for (name, state) in [("b", written()), ("a", written()), ("c", state())] {
             agent_state.clusters.insert(name.to_owned(), state);
         }
-        agent_state.alerts =
-            vec![Alarm { cluster: "b".to_owned(), ..alarm("ArchiveBehind", Severity::Critical) }];
+        agent_state.alerts = vec![Alarm {
+            cluster: "b".to_owned(),
+            ..alarm(AlertName::ArchiveBehind, Severity::Critical)
+        }];
         let names: Vec<_> =
             overview(&agent_state, at(100)).into_iter().map(|view| view.name).collect();
         assert_eq!(names, ["c", "b", "a"]);

@@ -1,8 +1,11 @@
 //! The catalogue of alerts, and the representation of a firing alert.
 
 use jiff::Timestamp;
+use rekindle_config::risks::RiskKind;
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
+use std::cmp::Ordering;
+use std::fmt;
 use std::time::Duration;
 
 /// Maximum interval between checks of a condition that an alert reports. It leaves time for the
@@ -33,174 +36,161 @@ impl AlertKind {
     }
 }
 
-/// Name, kind, severity and condition of every alert.
-pub const ALERTS: &[(&str, AlertKind, &str, &str)] = &[
-    (
-        "NotFollowed",
-        AlertKind::State,
-        "critical",
+/// The fixed properties of an alert.
+#[derive(Clone, Copy, Debug)]
+pub struct AlertDefinition {
+    /// What the alert reports.
+    pub kind: AlertKind,
+    /// The severities that the alert can have, the highest first.
+    pub severities: &'static [Severity],
+    /// When the alert fires, for the reference.
+    pub condition: &'static str,
+}
+
+/// Defines [`AlertName`] from rows of name, kind, severities and condition.
+macro_rules! alerts {
+    ($($name:ident: $kind:ident, [$($severity:ident),+], $condition:literal;)+) => {
+        /// The name of an alert. Each variant is spelled like its released name.
+        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum AlertName {
+            $(#[doc = $condition] $name,)+
+            /// Sent only by `rekindle agent test-alert`.
+            TestAlert,
+            /// An alert that only a newer version knows, from another agent or from saved state.
+            #[serde(untagged)]
+            Unknown(String),
+        }
+
+        /// The released name and the definition of every alert that the agent raises,
+        /// in the order of the reference.
+        pub const ALERTS: &[(&str, AlertDefinition)] = &[$((
+            stringify!($name),
+            AlertDefinition {
+                kind: AlertKind::$kind,
+                severities: &[$(Severity::$severity),+],
+                condition: $condition,
+            },
+        )),+];
+
+        impl AlertName {
+            /// The released name.
+            #[must_use]
+            pub fn as_str(&self) -> &str {
+                match self {
+                    $(Self::$name => stringify!($name),)+
+                    Self::TestAlert => "TestAlert",
+                    Self::Unknown(name) => name,
+                }
+            }
+
+            /// The highest severity that the alert can have. Most alerts have no other.
+            #[must_use]
+            pub fn severity(&self) -> Severity {
+                match self {
+                    $(Self::$name => [$(Severity::$severity),+][0],)+
+                    Self::TestAlert | Self::Unknown(_) => Severity::Warning,
+                }
+            }
+        }
+    };
+}
+
+alerts! {
+    NotFollowed: State, [Critical],
         "Continuous backup has had no response from the cluster for a minute: the cluster is \
-         unreachable, or the capture process keeps exiting.",
-    ),
-    (
-        "ArchiveBehind",
-        AlertKind::State,
-        "critical",
+         unreachable, or the capture process keeps exiting.";
+    ArchiveBehind: State, [Critical],
         "An archive lags behind the cluster by `alerts.maxLag` or more. Does not fire while \
-         another host writes to the archive.",
-    ),
-    (
-        "LogGap",
-        AlertKind::Event,
-        "warning",
+         another host writes to the archive.";
+    LogGap: Event, [Warning],
         "Revisions cannot be restored from an archive, because etcd compacted them before they \
          were backed up. Fires for one day, or until the archive has them. Pruned revisions are \
-         not a gap.",
-    ),
-    (
-        "StateDiskFailing",
-        AlertKind::State,
-        "critical",
+         not a gap.";
+    StateDiskFailing: State, [Critical],
         "The state directory is full, read-only or failing, or has not responded for a minute. \
-         Health checks and alerts continue. Resolves when writes succeed.",
-    ),
-    (
-        "MembersDiffer",
-        AlertKind::State,
-        "critical",
-        "Members reported different HashKV values for the same revision. Resolves when they agree.",
-    ),
-    (
-        "BaseContradicts",
-        AlertKind::FailedJob,
-        "critical",
+         Health checks and alerts continue. Resolves when writes succeed.";
+    MembersDiffer: State, [Critical],
+        "Members reported different HashKV values for the same revision. Resolves when they agree.";
+    BaseContradicts: FailedJob, [Critical],
         "A snapshot of the cluster differs from the archive's data for the same revisions. \
-         Resolves when a later base backup matches the archive's data.",
-    ),
-    (
-        "BaseFailed",
-        AlertKind::FailedJob,
-        "warning",
-        "A base backup failed. Resolves when a base backup succeeds.",
-    ),
-    (
-        "AnotherHistory",
-        AlertKind::Event,
-        "warning",
-        "The cluster was restored or replaced, so a new timeline started. Fires for one day.",
-    ),
-    (
-        "JobFailed",
-        AlertKind::FailedJob,
-        "critical, warning",
+         Resolves when a later base backup matches the archive's data.";
+    BaseFailed: FailedJob, [Warning],
+        "A base backup failed. Resolves when a base backup succeeds.";
+    AnotherHistory: Event, [Warning],
+        "The cluster was restored or replaced, so a new timeline started. Fires for one day.";
+    JobFailed: FailedJob, [Critical, Warning],
         "Critical: a job was refused, so a retry will not help. Warning: a scheduled run of a job \
-         failed three times. Resolves when the job succeeds on any agent that shares it.",
-    ),
-    (
-        "JobOverdue",
-        AlertKind::FailedJob,
-        "critical",
+         failed three times. Resolves when the job succeeds on any agent that shares it.";
+    JobOverdue: FailedJob, [Critical],
         "A job has not succeeded in its last `alerts.missedRuns` scheduled runs, on any agent that \
-         shares it. Fires only after at least a minute without a success.",
-    ),
-    (
-        "CertificateExpires",
-        AlertKind::State,
-        "critical, warning",
+         shares it. Fires only after at least a minute without a success.";
+    CertificateExpires: State, [Critical, Warning],
         "A certificate in `hostFiles` expires within `alerts.certExpiryWarning`. The alert \
-         becomes critical in the last quarter of that time.",
-    ),
-    (
-        "ConfigurationBad",
-        AlertKind::State,
-        "critical",
+         becomes critical in the last quarter of that time.";
+    ConfigurationBad: State, [Critical],
         "The changed configuration is invalid, so the agent still uses the previous configuration. \
-         The agent loads the file as soon as it is valid.",
-    ),
-    (
-        "NotGuarded",
-        AlertKind::State,
-        "critical",
-        "The agent cannot start continuous backup and jobs for a cluster. It retries every second.",
-    ),
-    (
-        "NoQuorum",
-        AlertKind::State,
-        "critical",
+         The agent loads the file as soon as it is valid.";
+    NotGuarded: State, [Critical],
+        "The agent cannot start continuous backup and jobs for a cluster. It retries every second.";
+    NoQuorum: State, [Critical],
         "No member was available in `healthCheck.failureThreshold` consecutive checks. Resolves \
-         after `healthCheck.successThreshold` consecutive successful checks.",
-    ),
-    (
-        "MemberUnwell",
-        AlertKind::State,
-        "critical, warning",
+         after `healthCheck.successThreshold` consecutive successful checks.";
+    MemberUnwell: State, [Critical, Warning],
         "A member had the same problem (such as Down, NotServing, NoSpace, Corrupt, Quota, Lags, \
          Certificate or Clock) in `healthCheck.failureThreshold` consecutive checks. The severity \
-         depends on the problem.",
-    ),
-    (
-        "ClusterUnwell",
-        AlertKind::State,
-        "critical, warning",
+         depends on the problem.";
+    ClusterUnwell: State, [Critical, Warning],
         "The cluster had the same problem (such as NoLeader, Hashes, Elections or Versions) in \
-         `healthCheck.failureThreshold` consecutive checks. The severity depends on the problem.",
-    ),
-    (
-        "RecoveryWanted",
-        AlertKind::State,
-        "critical",
+         `healthCheck.failureThreshold` consecutive checks. The severity depends on the problem.";
+    RecoveryWanted: State, [Critical],
         "A member or the cluster needs a repair that the agent does not perform automatically. \
-         The alert gives the command to run.",
-    ),
-    (
-        "BroughtBack",
-        AlertKind::State,
-        "critical, warning",
+         The alert gives the command to run.";
+    BroughtBack: State, [Critical, Warning],
         "Critical: automatic recovery is in progress or is waiting for an administrator. Warning: \
-         automatic recovery has been unavailable for 30 minutes.",
-    ),
-    (
-        "NotChecked",
-        AlertKind::State,
-        "warning",
-        "The agent cannot run the health check of the members.",
-    ),
-    ("OneDestination", AlertKind::State, "warning", "All backups are stored in one location."),
-    (
-        "ArchiveInCluster",
-        AlertKind::State,
-        "warning",
-        "An archive is stored inside the cluster that it backs up, or on a member's host.",
-    ),
-    (
-        "IdentitiesOnHost",
-        AlertKind::State,
-        "warning",
+         automatic recovery has been unavailable for 30 minutes.";
+    NotChecked: State, [Warning],
+        "The agent cannot run the health check of the members.";
+    OneDestination: State, [Warning],
+        "All backups are stored in one location.";
+    ArchiveInCluster: State, [Warning],
+        "An archive is stored inside the cluster that it backs up, or on a member's host.";
+    IdentitiesOnHost: State, [Warning],
         "All private keys that decrypt an archive are stored on the host of an etcd member. If \
-         that host is lost, the archive cannot be decrypted.",
-    ),
-    (
-        "AtRestKeysUnsaved",
-        AlertKind::State,
-        "warning",
-        "The Kubernetes encryption-at-rest keys are not backed up by any `hostFiles` setting.",
-    ),
-    (
-        "Paused",
-        AlertKind::State,
-        "warning",
-        "Scheduled jobs are paused. During the pause, job alerts neither fire nor resolve.",
-    ),
-];
+         that host is lost, the archive cannot be decrypted.";
+    AtRestKeysUnsaved: State, [Warning],
+        "The Kubernetes encryption-at-rest keys are not backed up by any `hostFiles` setting.";
+    Paused: State, [Warning],
+        "Scheduled jobs are paused. During the pause, job alerts neither fire nor resolve.";
+}
 
-/// An alert name from [`ALERTS`].
-pub type AlertName = &'static str;
+impl From<RiskKind> for AlertName {
+    fn from(risk: RiskKind) -> Self {
+        match risk {
+            RiskKind::OneDestination => Self::OneDestination,
+            RiskKind::ArchiveInCluster => Self::ArchiveInCluster,
+            RiskKind::IdentitiesOnHost => Self::IdentitiesOnHost,
+            RiskKind::AtRestKeysUnsaved => Self::AtRestKeysUnsaved,
+        }
+    }
+}
 
-/// Deserializes an alert name from another agent. Names that only a newer version knows become
-/// `Unknown`.
-fn deserialize_name<'a, D: Deserializer<'a>>(deserializer: D) -> Result<AlertName, D::Error> {
-    let name = String::deserialize(deserializer)?;
-    Ok(ALERTS.iter().find(|(known, ..)| *known == name).map_or("Unknown", |(known, ..)| known))
+impl fmt::Display for AlertName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+/// Alerts are logged and delivered in alphabetical order.
+impl Ord for AlertName {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.as_str().cmp(other.as_str())
+    }
+}
+
+impl PartialOrd for AlertName {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 /// An alert that is firing.
@@ -208,7 +198,7 @@ fn deserialize_name<'a, D: Deserializer<'a>>(deserializer: D) -> Result<AlertNam
 #[serde(rename_all = "camelCase")]
 pub struct Alarm {
     /// Name of the alert, such as `JobFailed`.
-    #[serde(deserialize_with = "deserialize_name")]
+    #[schemars(with = "String")]
     pub name: AlertName,
     /// Severity of the alert.
     pub severity: Severity,
@@ -258,6 +248,21 @@ impl Alarm {
     /// The identity of this alert.
     #[must_use]
     pub fn key(&self) -> AlertKey {
-        (self.name, self.cluster.clone(), self.subject.clone())
+        (self.name.clone(), self.cluster.clone(), self.subject.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_name_survives_serialisation() {
+        for name in ALERTS.iter().map(|(name, _)| *name).chain(["FromNewerAgent"]) {
+            let parsed: AlertName = serde_json::from_value(name.into()).unwrap();
+            assert_eq!(matches!(parsed, AlertName::Unknown(_)), name == "FromNewerAgent");
+            assert_eq!(parsed.as_str(), name);
+            assert_eq!(serde_json::to_value(parsed).unwrap(), name);
+        }
     }
 }

@@ -1,8 +1,9 @@
 //! Tracks the health of a cluster's members across repeated runs of `rekindle check`.
 
+use super::alert::AlertName;
 use super::known_members::{self, KnownMember};
 use jiff::Timestamp;
-use rekindle_protocol::health::{Finding, HealthReport, Next};
+use rekindle_protocol::health::{Finding, FindingKind, HealthReport, Next};
 use std::collections::BTreeMap;
 
 /// Thresholds that keep brief changes in health from raising or resolving alerts.
@@ -12,6 +13,29 @@ pub(crate) struct HealthThresholds {
     pub failure: u32,
     /// Number of consecutive checks without a confirmed problem to resolve it.
     pub success: u32,
+}
+
+/// The identity of a problem across health checks.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ProblemKey {
+    kind: FindingKind,
+    /// Empty if the problem affects the whole cluster.
+    member: String,
+}
+
+impl ProblemKey {
+    pub(crate) fn of(finding: &Finding) -> Self {
+        Self { kind: finding.name.clone(), member: finding.member.clone().unwrap_or_default() }
+    }
+
+    /// The name and the subject of the alert that reports the problem.
+    pub(crate) fn alert(&self) -> (AlertName, String) {
+        match (&self.kind, &*self.member) {
+            (FindingKind::NoQuorum, _) => (AlertName::NoQuorum, String::new()),
+            (kind, "") => (AlertName::ClusterUnwell, kind.to_string()),
+            (kind, member) => (AlertName::MemberUnwell, format!("{member} {kind}")),
+        }
+    }
 }
 
 /// A problem that is tracked across health checks.
@@ -37,8 +61,8 @@ pub struct Health {
     pub checked_at: Option<Timestamp>,
     /// Start time and latest error message, while the check itself cannot run.
     pub failure: Option<(Timestamp, String)>,
-    /// Tracked problems, by problem name and member name.
-    pub problems: BTreeMap<(String, String), TrackedProblem>,
+    /// Tracked problems, by kind and member.
+    pub problems: BTreeMap<ProblemKey, TrackedProblem>,
     /// Time since which an action has been needed, and the currently recommended action.
     pub needed_action: Option<(Timestamp, Next)>,
     /// Reason why an automatic repair was skipped or failed.
@@ -55,10 +79,9 @@ impl Health {
         now: Timestamp,
         thresholds: HealthThresholds,
     ) {
-        let key =
-            |finding: &Finding| (finding.name.clone(), finding.member.clone().unwrap_or_default());
+        let findings = report.findings.iter();
         let found: BTreeMap<_, _> =
-            report.findings.iter().map(|it| (key(it), it.clone())).collect();
+            findings.map(|finding| (ProblemKey::of(finding), finding.clone())).collect();
         self.problems.retain(|key, problem| {
             match (found.contains_key(key), problem.is_confirmed) {
                 (true, _) => true,
@@ -79,15 +102,12 @@ impl Health {
             };
             let problem = self.problems.entry(key).or_insert(new);
             problem.finding = finding;
-            match problem.is_confirmed {
-                true => problem.streak = 0,
-                false => {
-                    problem.streak += 1;
-                    problem.is_confirmed = problem.streak >= thresholds.failure;
-                    if problem.is_confirmed {
-                        problem.streak = 0;
-                    }
-                }
+            if !problem.is_confirmed {
+                problem.streak += 1;
+                problem.is_confirmed = problem.streak >= thresholds.failure;
+            }
+            if problem.is_confirmed {
+                problem.streak = 0;
             }
         }
         let since = self.needed_action.as_ref().map_or(now, |(since, _)| *since);
@@ -97,12 +117,13 @@ impl Health {
             self.repair_blocker = None;
         }
         let listed = known_members::listed_in(&report);
-        let is_replaced =
-            report.findings.iter().any(|it| matches!(&*it.name, "Split" | "WentBack"));
+        let is_replaced = report.findings.iter().any(|finding| finding.name.is_replaced_cluster());
         if !listed.is_empty() && !is_replaced {
             self.known_members = listed;
         }
-        (self.report, self.checked_at, self.failure) = (report, Some(now), None);
+        self.report = report;
+        self.checked_at = Some(now);
+        self.failure = None;
     }
 
     /// Whether the last check no longer found a confirmed problem, so that only further checks
@@ -113,7 +134,9 @@ impl Health {
 
     /// The cause of the outage, if the last completed check found no healthy member.
     pub(crate) fn outage(&self) -> Option<&Finding> {
-        let is_cause = |finding: &&Finding| matches!(&*finding.name, "NoQuorum" | "Unreached");
+        let is_cause = |finding: &&Finding| {
+            matches!(finding.name, FindingKind::NoQuorum | FindingKind::Unreached)
+        };
         self.report.findings.iter().find(is_cause)
     }
 
@@ -131,7 +154,7 @@ mod tests {
     #[test]
     fn single_check_neither_confirms_nor_resolves() {
         let at = |second| Timestamp::from_second(second).unwrap();
-        let finding = Finding { name: "Down".to_owned(), ..Finding::default() };
+        let finding = Finding { name: FindingKind::Down, ..Finding::default() };
         let next = Next { decision: Decision::Do, ..Next::default() };
         let bad =
             HealthReport { findings: vec![finding], next: Some(next), ..HealthReport::default() };

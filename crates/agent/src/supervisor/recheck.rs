@@ -12,6 +12,7 @@ use crate::log::Level;
 use crate::state::alert::RECHECK_INTERVAL;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::Archive;
+use rekindle_config::risks::RiskKind;
 use rekindle_config::risks::{HostInfo, at_rest_config, find_risks, other_recipients};
 use rekindle_protocol::host_files::Certificate;
 use std::collections::{BTreeMap, BTreeSet};
@@ -176,7 +177,10 @@ impl ArchiveWatcher<'_> {
     fn open(&mut self, is_free: bool) -> Result<Archive, String> {
         let (context, place) = (self.context, &self.config.place);
         let has_key_alert = context.with_state(|state| {
-            state.risks.iter().any(|it| it.name == "IdentitiesOnHost" && it.subject == *place)
+            state
+                .risks
+                .iter()
+                .any(|it| it.kind == RiskKind::IdentitiesOnHost && it.subject == *place)
         });
         let is_due = is_free || has_key_alert || context.archives.is_skipped(place);
         let is_current = |(_, at): &&(_, Instant)| !is_due && at.elapsed() < BUCKET_KEYS_INTERVAL;

@@ -9,7 +9,7 @@ pub(crate) mod flags;
 mod tests;
 
 use crate::deployment::{adapt_remedies, named_endpoints};
-use crate::health::{Finding, ObservedCluster, ObservedMember};
+use crate::health::{Finding, FindingKind, ObservedCluster, ObservedMember};
 use crate::member::data_dir::wal_metadata;
 use crate::member::{LocalMember, MemberOptions};
 use flags::{
@@ -55,7 +55,7 @@ impl Advisor<'_> {
         if is_owned {
             adapt_remedies(findings);
         }
-        let locked = findings.iter().filter(|finding| finding.name == "Encrypted");
+        let locked = findings.iter().filter(|finding| finding.kind == FindingKind::Encrypted);
         let locked: Vec<_> = locked.map(|finding| finding.subject.clone()).collect();
         for Finding { member, subject, remedy, .. } in findings {
             let is_locked = locked.contains(subject);

@@ -4,7 +4,7 @@ mod recorded_hashes;
 
 use crate::advice::Advisor;
 use crate::health::{
-    Finding, Health, HealthHistory, Membership, ObservedCluster, Rollback, ScanPolicy, Severity,
+    Finding, FindingKind, Health, HealthHistory, Membership, ObservedCluster, Rollback, ScanPolicy,
     Thresholds, Verdict, evaluate, observe_with,
 };
 use crate::health_report::{health_json, health_report, member_prefix};
@@ -184,7 +184,7 @@ fn check_again(
 }
 
 fn rollback_finding(Rollback { from, to }: Rollback, state: Option<&Path>) -> Finding {
-    let kind = ("WentBack", Severity::Urgent);
+    let kind = FindingKind::WentBack;
     let message = format!(
         "the cluster's revision went backwards from {from} to {to}: etcd was started on an empty \
          or outdated data directory"
@@ -223,7 +223,7 @@ pub fn watch(
             check_again(context, options, &calls, &client, &mut history, None)?;
         let is_new = before.as_ref().is_none_or(|before| {
             let summary = |health: &Health| {
-                let identify = |finding: &Finding| (finding.name, finding.member.clone());
+                let identify = |finding: &Finding| (finding.kind.clone(), finding.member.clone());
                 (
                     health.verdict,
                     health.leader,

@@ -2,11 +2,11 @@
 
 use super::LastVerified;
 use crate::doctor::{ArchiveFacts, check_archive};
-use crate::health::{Finding, ObservedCluster, Severity};
+use crate::health::{Finding, FindingKind, ObservedCluster};
 use jiff::Timestamp;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, VerificationLevel};
-use rekindle_config::risks::{HostInfo, find_risks, other_recipients};
+use rekindle_config::risks::{HostInfo, RiskKind, SetupRisk, find_risks, other_recipients};
 use rekindle_etcd::{ClusterId, Revision};
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::access::key_files::unlock;
@@ -70,17 +70,22 @@ pub(super) fn check_backups(
     let others = |archive: &_| other_recipients(archive, || open_configured(archive).ok());
     let host =
         HostInfo { at_rest: at_rest.as_deref(), other_recipients: &others, device_id: &device };
-    findings.extend(find_risks(cluster, host).into_iter().map(|risk| {
-        let remedy = match risk.name {
-            "IdentitiesOnHost" => {
-                "move recovery-key.txt (created by `rekindle init`) to another host. Or run \
-                 `{rekey}` with a public key whose private key is stored elsewhere"
-            }
-            _ => risk.remedy,
-        };
-        Finding::new((risk.name, Severity::Warning), risk.summary, remedy).about(&risk.subject)
-    }));
+    findings.extend(find_risks(cluster, host).into_iter().map(risk_finding));
     findings
+}
+
+fn risk_finding(risk: SetupRisk) -> Finding {
+    let (kind, remedy) = match risk.kind {
+        RiskKind::OneDestination => (FindingKind::OneDestination, risk.remedy),
+        RiskKind::ArchiveInCluster => (FindingKind::ArchiveInCluster, risk.remedy),
+        RiskKind::AtRestKeysUnsaved => (FindingKind::AtRestKeysUnsaved, risk.remedy),
+        RiskKind::IdentitiesOnHost => (
+            FindingKind::IdentitiesOnHost,
+            "move recovery-key.txt (created by `rekindle init`) to another host. Or run \
+             `{rekey}` with a public key whose private key is stored elsewhere",
+        ),
+    };
+    Finding::new(kind, risk.summary, remedy).about(&risk.subject)
 }
 
 fn old_versions_note(context: &Context, archive: &rekindle_config::Archive) -> Option<String> {

@@ -5,7 +5,7 @@ use crate::doctor::{
     DataDirFacts, FlagSource, KeyPair, MUST_MATCH_FLAGS, check_data_dir, check_disk_latency,
     check_flag_sources,
 };
-use crate::health::{Finding, ObservedCluster, Severity};
+use crate::health::{Finding, FindingKind, ObservedCluster, Severity};
 use crate::host::{ServiceManager, held_manifests};
 use crate::member::{LocalMember, data_dir};
 use rekindle_datadir::{RealDisk, fence_at};
@@ -55,7 +55,10 @@ pub(super) fn check_host(
 fn check_changed_directories(mismatches: &[Mismatch]) -> Vec<Finding> {
     let remedy = "change the setting back before etcd restarts or, if the change is intended, stop \
          etcd and move its files to the new directory";
-    let report = |it: &Mismatch| Finding::new(("Flags", Severity::Urgent), &*it.message, remedy);
+    let report = |mismatch: &Mismatch| Finding {
+        severity: Severity::Urgent,
+        ..Finding::new(FindingKind::Flags, &*mismatch.message, remedy)
+    };
     mismatches.iter().filter(|mismatch| mismatch.flag.ends_with("-dir")).map(report).collect()
 }
 

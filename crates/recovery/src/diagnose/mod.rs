@@ -7,7 +7,9 @@ mod stopped_member;
 use crate::advice::{Advisor, Topic};
 use crate::deployment::{named_endpoints, owner, related_etcd};
 use crate::doctor::{check_fragmentation, check_key_pair, check_stray_manifests};
-use crate::health::{Finding, ObservedCluster, ObservedMember, Severity, evaluate, observe_with};
+use crate::health::{
+    Finding, FindingKind, ObservedCluster, ObservedMember, Severity, evaluate, observe_with,
+};
 use crate::health_report::{finding_sign, finding_text, highlight_findings, member_prefix};
 use crate::member::{LocalMember, MemberOptions};
 use crate::replace::peers::with_other_members;
@@ -31,17 +33,17 @@ use rekindle_protocol::exit::Code;
 use std::time::Duration;
 
 /// Findings after which one member or the whole cluster may have to be recovered.
-const RECOVERY_FINDINGS: [&str; 10] = [
-    "Connection",
-    "Corrupt",
-    "Damaged",
-    "FilesGone",
-    "KnowsMore",
-    "NoData",
-    "NoQuorum",
-    "OtherCluster",
-    "Removed",
-    "Unreached",
+const RECOVERY_FINDINGS: [FindingKind; 10] = [
+    FindingKind::Connection,
+    FindingKind::Corrupt,
+    FindingKind::Damaged,
+    FindingKind::FilesGone,
+    FindingKind::KnowsMore,
+    FindingKind::NoData,
+    FindingKind::NoQuorum,
+    FindingKind::OtherCluster,
+    FindingKind::Removed,
+    FindingKind::Unreached,
 ];
 
 /// The options of [`diagnose`].
@@ -114,7 +116,7 @@ pub fn diagnose(
         findings.extend(crate::doctor::check_without_snapshot(context.cluster()));
     }
     // Corrupt data is the cause of the other findings.
-    findings.sort_by_key(|it| std::cmp::Reverse((it.severity, it.name == "Damaged")));
+    findings.sort_by_key(|finding| (finding.severity, finding.kind != FindingKind::Damaged));
     diagnosis.advise(context, options, &observed);
     diagnosis.check_agent_files(context);
     Ok(diagnosis)
@@ -153,12 +155,12 @@ fn examine(
 }
 
 fn is_data_loss(finding: &Finding) -> bool {
-    matches!(finding.name, "Damaged" | "NoData")
+    matches!(finding.kind, FindingKind::Damaged | FindingKind::NoData)
 }
 
 fn connection_finding(what: String) -> Finding {
     let remedy = "check --endpoints, --cacert, --cert and --key";
-    Finding::new(("Connection", Severity::Urgent), what, remedy)
+    Finding::new(FindingKind::Connection, what, remedy)
 }
 
 fn not_checked_note(failure: &Failure) -> String {
@@ -251,7 +253,7 @@ impl Diagnosis {
         match find_unusable_files(config, path) {
             Ok(None) => {}
             Ok(Some(UnusableFiles { message, remedy })) => {
-                let finding = Finding::new(("AgentFiles", Severity::Urgent), message, "");
+                let finding = Finding::new(FindingKind::AgentFiles, message, "");
                 let at = self.findings.partition_point(|other| other.severity == Severity::Urgent);
                 self.findings.insert(at, Finding { remedy, ..finding });
             }
@@ -264,7 +266,7 @@ impl Diagnosis {
         let (name, runbook) = (procedure.name, advisor.fill("{runbook}", Topic::default()));
         let mut text =
             format!("{name} manages this etcd. `{runbook}` prints its recovery procedure.\n");
-        if self.findings.iter().any(|finding| RECOVERY_FINDINGS.contains(&finding.name)) {
+        if self.findings.iter().any(|finding| RECOVERY_FINDINGS.contains(&finding.kind)) {
             let status = observed.members.iter().find_map(|member| member.status());
             let values =
                 default_procedure_values(context, etcd, status.map(|status| &*status.version));
@@ -296,7 +298,7 @@ impl Diagnosis {
         out.highlight("No problems", Tone::Good);
         for finding in findings {
             let (sign, member) = (finding_sign(finding), member_prefix(finding));
-            let (name, what, remedy) = (finding.name, finding_text(finding), &finding.remedy);
+            let (name, what, remedy) = (&finding.kind, finding_text(finding), &finding.remedy);
             out.text += &format!("{sign} {name}: {member}{what}\n   what to do: {remedy}\n");
         }
         out.text.extend(self.notes.iter().map(|note| format!("note: {note}\n")));

@@ -1,6 +1,6 @@
 //! Checks that backups exist, are recent and have been verified.
 
-use crate::health::{Finding, Severity};
+use crate::health::{Finding, FindingKind};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Cluster;
 use rekindle_etcd::ClusterId;
@@ -53,7 +53,7 @@ pub(crate) fn check_archive(
     if let Some(why) = &archive.access_error {
         let message = format!("cannot access archive {place}: {why}{versions}");
         add(
-            ("ArchiveAway", Severity::Urgent),
+            FindingKind::ArchiveAway,
             message,
             "run `{probe}` to diagnose the storage. If the archive was never created, \
                 run `{init}`",
@@ -65,7 +65,7 @@ pub(crate) fn check_archive(
             "the contents of archive {place} were not checked, because it is encrypted: {why}"
         );
         add(
-            ("Encrypted", Severity::Warning),
+            FindingKind::Encrypted,
             message,
             "run `{doctor-with-key}` with a private key of the archive. A host that \
                 only saves backups does not need the key",
@@ -74,7 +74,7 @@ pub(crate) fn check_archive(
     let Some((_, time)) = archive.newest else {
         let message = format!("archive {place} has no restore point{versions}");
         add(
-            ("NoBackup", Severity::Urgent),
+            FindingKind::NoBackup,
             message,
             "run `{save}` now, and start the agent for continuous backup",
         );
@@ -87,7 +87,7 @@ pub(crate) fn check_archive(
             age.as_hours()
         );
         add(
-            ("Stale", Severity::Urgent),
+            FindingKind::Stale,
             message,
             "run `{save}` now. Then check that the agent is running (`systemctl status \
                 rekindle`), and check its job history with `{records}`",
@@ -99,7 +99,7 @@ pub(crate) fn check_archive(
             None => format!("archive {place} has never been fully verified"),
         };
         add(
-            ("Unproven", Severity::Warning),
+            FindingKind::Unproven,
             message,
             "run `{verify}`. The agent does this weekly if \
              `verify` is configured",
@@ -118,7 +118,7 @@ pub(crate) fn check_snapshot(file: &str, saved: i64, revision: i64) -> Option<Fi
         );
         let remedy = "restore the snapshot with `{recover-snapshot}`, unless you restored older \
             data on purpose. The cluster was started empty or from older data";
-        Finding::new(("WentBack", Severity::Urgent), message, remedy).about(file)
+        Finding::new(FindingKind::WentBack, message, remedy).about(file)
     })
 }
 
@@ -138,7 +138,7 @@ pub(crate) fn check_without_snapshot(cluster: Option<&Cluster>) -> Option<Findin
              are already set up, add --config to check them",
         ),
     };
-    Some(Finding::new(("NoKnownBackup", Severity::Warning), message, remedy))
+    Some(Finding::new(FindingKind::NoKnownBackup, message, remedy))
 }
 
 fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding> {
@@ -155,7 +155,7 @@ fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding
         let remedy = "run `{deep-check}` to see whether the members still differ. Find the \
             member that differs from the archive with `{verify}`, and run \
             `{replace-elsewhere}` on its host. Then run `{save}`";
-        add(("WitnessesDiffer", Severity::Urgent), message, remedy);
+        add(FindingKind::WitnessesDiffer, message, remedy);
     }
     if let Some((revision, farthest)) = revision.zip(archive.expected_revision)
         && revision < farthest
@@ -168,7 +168,7 @@ fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding
             `{recover-point}`. The cluster was started empty or restored from older \
             data, so watchers may have seen revisions that no longer exist. To keep \
             its current data instead, back it up to a new archive";
-        add(("WentBack", Severity::Urgent), message, remedy);
+        add(FindingKind::WentBack, message, remedy);
     }
     if let Some(((live, archived), (newest, _))) = archive.other_cluster.zip(archive.newest) {
         let message = format!(
@@ -177,13 +177,13 @@ fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding
         );
         let remedy = "if the cluster has the data that you expect, for example after a restore, run \
              `{save}` or start the agent";
-        add(("NewCluster", Severity::Warning), message, remedy);
+        add(FindingKind::NewCluster, message, remedy);
     }
     if let Some(why) = &archive.ambiguity {
         let message = format!("a restore from {place} requires a choice: {why}");
         let remedy = "name one of these restore points when you restore; `{list}` shows them \
             all. Use a separate archive for each cluster that runs at the same time";
-        add(("AmbiguousLatest", Severity::Warning), message, remedy);
+        add(FindingKind::AmbiguousLatest, message, remedy);
     }
     found
 }
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn reports_a_revision_below_the_last_snapshot() {
         assert!(check_snapshot("/a.db", 50, 50).is_none());
-        assert_eq!(check_snapshot("/a.db", 50, 1).unwrap().name, "WentBack");
+        assert_eq!(check_snapshot("/a.db", 50, 1).unwrap().kind, FindingKind::WentBack);
     }
 
     #[test]
@@ -210,7 +210,10 @@ mod tests {
             ..ArchiveFacts::default()
         };
         let names = |archive: &ArchiveFacts, revision| {
-            check_archive(archive, revision, now).iter().map(|found| found.name).collect::<Vec<_>>()
+            check_archive(archive, revision, now)
+                .iter()
+                .map(|found| found.kind.to_string())
+                .collect::<Vec<_>>()
         };
         assert!(names(&good, Some(50)).is_empty() && names(&good, None).is_empty());
         assert_eq!(names(&good, Some(49)), ["WentBack"]);

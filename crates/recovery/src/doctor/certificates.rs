@@ -1,6 +1,6 @@
 //! Checks a member's certificate files.
 
-use crate::health::{Finding, Severity};
+use crate::health::{Finding, FindingKind};
 use jiff::Timestamp;
 use rekindle_client::{is_issued_by, unsupported_algorithm};
 use std::net::IpAddr;
@@ -34,14 +34,14 @@ pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
         let message =
             format!("private key {key} is accessible to other users (mode {:o})", mode & 0o7777);
         let remedy = "run `{chmod-key}`, and make the user that runs etcd the file's owner";
-        found.push(Finding::new(("KeyReadable", Severity::Warning), message, remedy).about(key));
+        found.push(Finding::new(FindingKind::KeyReadable, message, remedy).about(key));
     }
     let pems = parse_pems(&pair.cert.1);
     let Some(certificate) = pems.first().and_then(|pem| pem.parse_x509().ok()) else {
         let message = format!("no certificate found in {path}");
         let remedy = "check the file, and renew the certificate with `kubeadm certs renew all` or from its \
              issuer";
-        found.push(Finding::new(("NoCertificate", Severity::Urgent), message, remedy));
+        found.push(Finding::new(FindingKind::NoCertificate, message, remedy));
         return found;
     };
     found.extend(check_validity(path, &certificate, now));
@@ -53,7 +53,7 @@ pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     if let Some(algorithm) = unsupported_algorithm(&presented, &trusted) {
         // The issuer cannot be checked, and etcd itself may still accept the certificate.
         let message = format!("Rekindle cannot verify certificate {path}: {algorithm}");
-        let kind = ("UnsupportedAlgorithm", Severity::Warning);
+        let kind = FindingKind::UnsupportedAlgorithm;
         found.push(Finding::new(kind, message, algorithm.remedy()));
     } else if let Some((authorities, _)) = &pair.ca_bundle {
         let is_current = |ca: &X509Certificate<'_>| check_ca_validity(path, ca, now).is_none();
@@ -94,12 +94,12 @@ fn check_validity(
         );
         let remedy = "renew the certificate with `kubeadm certs renew all` or from its issuer. etcd \
              reloads it from disk";
-        return Some(Finding::new(("Expired", Severity::Urgent), message, remedy));
+        return Some(Finding::new(FindingKind::Expired, message, remedy));
     }
     (now.as_second() < from).then(|| {
         let message = format!("certificate {path} is not valid until {}", format_second(from));
         Finding::new(
-            ("NotYetValid", Severity::Urgent),
+            FindingKind::NotYetValid,
             message,
             "check the clock of this host (`timedatectl`) and the clock of the certificate's \
              issuer",
@@ -111,14 +111,18 @@ fn check_validity(
 /// period, although Rekindle's own connections succeed.
 fn check_ca_validity(path: &str, ca: &X509Certificate<'_>, now: Timestamp) -> Option<Finding> {
     let (from, to) = (ca.validity().not_before.timestamp(), ca.validity().not_after.timestamp());
-    let (name, state, remedy) = if now.as_second() > to {
+    let (kind, state, remedy) = if now.as_second() > to {
         let remedy = "renew the CA certificate, replace it on all members and clients, and restart \
              etcd. `kubeadm certs renew` does not renew a CA";
-        ("AuthorityExpired", format!("expired at {}", format_second(to)), remedy)
+        (FindingKind::AuthorityExpired, format!("expired at {}", format_second(to)), remedy)
     } else if now.as_second() < from {
         let remedy =
             "check the clock of this host (`timedatectl`) and of the host that created the CA";
-        ("AuthorityNotYetValid", format!("is not valid until {}", format_second(from)), remedy)
+        (
+            FindingKind::AuthorityNotYetValid,
+            format!("is not valid until {}", format_second(from)),
+            remedy,
+        )
     } else {
         return None;
     };
@@ -127,7 +131,7 @@ fn check_ca_validity(path: &str, ca: &X509Certificate<'_>, now: Timestamp) -> Op
          certificate has expired or is not yet valid)",
         ca.subject()
     );
-    Some(Finding::new((name, Severity::Urgent), message, remedy))
+    Some(Finding::new(kind, message, remedy))
 }
 
 fn format_second(second: i64) -> String {
@@ -153,7 +157,7 @@ fn check_alt_names(
             all.join(", ")
         );
         Finding::new(
-            ("HostName", Severity::Urgent),
+            FindingKind::HostName,
             message,
             "issue a certificate that has every host name and address of the member's URLs as a \
              subject alternative name",
@@ -206,7 +210,7 @@ fn check_key_usage(
          an incompatible key usage)"
     );
     Some(Finding::new(
-        ("KeyUsage", Severity::Urgent),
+        FindingKind::KeyUsage,
         message,
         "issue a certificate with both serverAuth and clientAuth, because a peer is both a server \
          and a client",
@@ -245,7 +249,7 @@ fn unknown_authority(path: &str, certificate: &X509Certificate<'_>, authorities:
     );
     let remedy = "add the issuing CA to the CA bundle of all members and clients, or issue a \
          certificate from a CA that they trust";
-    Finding::new(("Authority", Severity::Urgent), message, remedy)
+    Finding::new(FindingKind::Authority, message, remedy)
 }
 
 #[cfg(test)]
@@ -273,7 +277,11 @@ mod tests {
             let ca_bundle = Some(file(bundle));
             let pair = KeyPair { cert: file(cert), ca_bundle, ..KeyPair::default() };
             let found = check_key_pair(&pair, Timestamp::now());
-            assert_eq!(found.first().map(|finding| finding.name), want, "{cert} with {bundle}");
+            assert_eq!(
+                found.first().map(|finding| finding.kind.as_str()),
+                want,
+                "{cert} with {bundle}"
+            );
         }
     }
 
@@ -299,7 +307,8 @@ mod tests {
             let ca_bundle = Some(file(bundle));
             let pair = KeyPair { cert: file(cert), ca_bundle, ..KeyPair::default() };
             let now = Timestamp::now() + jiff::SignedDuration::from_hours(hours);
-            let names: Vec<_> = check_key_pair(&pair, now).iter().map(|it| it.name).collect();
+            let names: Vec<_> =
+                check_key_pair(&pair, now).iter().map(|finding| finding.kind.to_string()).collect();
             assert_eq!(names.join(" "), want, "{cert} with {bundle} in {hours} hours");
         }
     }

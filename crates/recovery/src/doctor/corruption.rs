@@ -1,6 +1,6 @@
 //! Explains why etcd cannot start on a data directory, and chooses the way to recover.
 
-use crate::health::{Finding, Severity};
+use crate::health::{Finding, FindingKind};
 use rekindle_ops::source::WalFault;
 
 /// The state of a stopped member's files that keeps etcd from working.
@@ -164,14 +164,13 @@ impl Corruption {
                  bounds out of range\", run `{replace}` if the other members have a quorum. If \
                  not, run `{move-data}` and `{restore-directory}`";
             let message = format!("{path}: {state}");
-            return Finding::new(("RaftSnapshot", Severity::Warning), message, remedy);
+            return Finding::new(FindingKind::RaftSnapshot, message, remedy);
         }
         let mut message = format!("the data in {path} is corrupt or unreadable: {state}");
         if !messages.is_empty() {
             message += &format!(". etcd typically fails with {messages}");
         }
-        let mut finding =
-            Finding::new(("Damaged", Severity::Urgent), message, self.remedy(can_replace));
+        let mut finding = Finding::new(FindingKind::Damaged, message, self.remedy(can_replace));
         if let Self::Wal(WalFault::Missing)
         | Self::OutdatedWithoutWal { fault: WalFault::Missing, .. } = self
         {

@@ -1,7 +1,7 @@
 //! Checks the flags, data directory and disk of a member.
 
 use super::Corruption;
-use crate::health::{Finding, Severity};
+use crate::health::{Finding, FindingKind};
 use crate::plan::reconfigure::describe_if_ahead;
 use crate::plan::unattended;
 use rekindle_client::Status;
@@ -47,7 +47,7 @@ pub(crate) fn check_flag_sources(claims: &[FlagSource]) -> Vec<Finding> {
                 format!("--{flag} mismatch: {value} in {first}, but {differs} in {other}");
             let remedy = "use the same value in both places. Restart etcd to apply changed flags. Use \
                  `{member-update}` to change the listed peer URLs";
-            found.push(Finding::new(("Flags", Severity::Warning), message, remedy));
+            found.push(Finding::new(FindingKind::Flags, message, remedy));
         }
     }
     found
@@ -74,8 +74,7 @@ pub(crate) fn check_stray_manifests(strays: &[PathBuf]) -> Vec<Finding> {
             path.display()
         );
         let remedy = "move the file out of the kubelet's manifest directory: `{move-up}`";
-        Finding::new(("StrayManifest", Severity::Warning), message, remedy)
-            .about(&path.to_string_lossy())
+        Finding::new(FindingKind::StrayManifest, message, remedy).about(&path.to_string_lossy())
     };
     strays.iter().map(report).collect()
 }
@@ -136,7 +135,7 @@ pub(crate) fn check_data_dir(
              or does not support it"
         );
         add(
-            ("NewerData", Severity::Urgent),
+            FindingKind::NewerData,
             message,
             "install the newer etcd version again. `{status}` lists the versions \
              that can use this data",
@@ -145,7 +144,7 @@ pub(crate) fn check_data_dir(
     if let Some(journal) = &dir.restore_journal {
         let message = format!("a restore into {path} has not finished (journal: {journal})");
         add(
-            ("Unfinished", Severity::Urgent),
+            FindingKind::Unfinished,
             message,
             "run `{restore-resume}`, or replace --resume with --rollback",
         );
@@ -155,7 +154,7 @@ pub(crate) fn check_data_dir(
             "data directory {path} has mode {:o}, so other users may be able to read all keys",
             mode & 0o7777
         );
-        add(("DataReadable", Severity::Warning), message, "run `{chmod-data}`");
+        add(FindingKind::DataReadable, message, "run `{chmod-data}`");
     }
     // A running etcd has opened its files. kubespray runs it as root in another user's directory.
     if let Some(stranger) = dir.foreign_owned_path.as_ref().filter(|_| !dir.is_running) {
@@ -164,7 +163,7 @@ pub(crate) fn check_data_dir(
         );
         let remedy = "run `{chown}` if the directory's owner is the user that runs etcd. Otherwise, \
              make that user the owner of both";
-        found.push(Finding::new(("Owner", Severity::Urgent), message, remedy).about(stranger));
+        found.push(Finding::new(FindingKind::Owner, message, remedy).about(stranger));
     }
     if let Some(corruption) = dir.corruption.as_ref().filter(|_| !dir.is_running) {
         // A member serves only if the cluster has a quorum.
@@ -192,7 +191,7 @@ fn check_membership(
                  endpoints belong to cluster {theirs:x}"
             );
             add(
-                ("OtherCluster", Severity::Urgent),
+                FindingKind::OtherCluster,
                 message,
                 "find out which cluster is correct, then run `{replace}` on this host if it \
                  is that of the endpoints",
@@ -202,13 +201,13 @@ fn check_membership(
         {
             let remedy = "do not replace or start this member. Copy its data directory to a safe \
                  location (COPY), then run `{recover-copy}` to restore the cluster from that copy";
-            add(("KnowsMore", Severity::Urgent), format!("{path}: {why}"), remedy);
+            add(FindingKind::KnowsMore, format!("{path}: {why}"), remedy);
         } else if !members.contains(&member) {
             let message = format!(
                 "the data in {path} belongs to member {member:x}, which was removed from the \
                  cluster"
             );
-            add(("Removed", Severity::Urgent), message, "run `{replace}` on this host");
+            add(FindingKind::Removed, message, "run `{replace}` on this host");
         }
     }
     found
@@ -225,7 +224,7 @@ fn fence_finding(path: &str, id: &str) -> Finding {
         "run `{recover-resume}` to resume the recovery, with its original source if that was \
          another one. Add --rollback to roll it back instead"
     };
-    Finding::new(("Fenced", Severity::Urgent), message, remedy).about(id)
+    Finding::new(FindingKind::Fenced, message, remedy).about(id)
 }
 
 /// Reports conditions that prevent etcd from starting, or make a start unsafe.
@@ -239,7 +238,7 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
              data will be lost when it stops"
         );
         add(
-            ("FilesGone", Severity::Urgent),
+            FindingKind::FilesGone,
             message,
             "do not restart etcd. Run `{save-member}` while it still responds. Then run \
                 `{replace}` if the other members have a quorum, or `{recover-saved}` if \
@@ -250,7 +249,7 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
         let message =
             format!("no member data in {path}: the data is lost, or its disk is not mounted");
         add(
-            ("NoData", Severity::Urgent),
+            FindingKind::NoData,
             message,
             "check for a missing mount (`findmnt`, /etc/fstab), and do not start etcd on an empty \
              directory. If the data is lost, run `{replace}` if the other members have a \
@@ -260,7 +259,7 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
     if let Some(why) = &dir.write_error {
         let message = format!("cannot write to the file system of {path}: {why}");
         add(
-            ("NotWritable", Severity::Urgent),
+            FindingKind::NotWritable,
             message,
             "free some space, or find out why the file system is read-only (`dmesg`, `findmnt`). \
              etcd will exit at its next write",
@@ -268,7 +267,7 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
     } else if let Some(free) = dir.free_bytes.filter(|free| *free < FREE_BYTES_MIN) {
         let message = format!("only {} is free on the file system of {path}", format_bytes(free));
         add(
-            ("DiskFull", Severity::Urgent),
+            FindingKind::DiskFull,
             message,
             "free some space. etcd exits if it cannot create its next WAL file (64 MB)",
         );
@@ -280,7 +279,7 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
             dir.held_manifests.len()
         );
         add(
-            ("Held", Severity::Urgent),
+            FindingKind::Held,
             message,
             "run the interrupted replacement or recovery again, or move the manifests \
                 back when etcd is healthy",
@@ -298,7 +297,7 @@ pub(crate) fn check_fragmentation(member: &str, status: &Status) -> Option<Findi
     let percent = free.saturating_mul(100).checked_div(status.db_size).unwrap_or_default();
     (free >= BYTES_MIN && percent >= 45).then(|| {
         let message = format!("{percent}% of the database file is unused ({})", format_bytes(free));
-        let found = Finding::new(("Fragmented", Severity::Warning), message, "run `{defragment}`");
+        let found = Finding::new(FindingKind::Fragmented, message, "run `{defragment}`");
         Finding { member: Some(member.to_owned()), ..found }
     })
 }
@@ -319,7 +318,7 @@ pub(crate) fn check_disk_latency(path: &str, mut durations: Vec<Duration>) -> Op
         slow.as_secs_f64() * 1000.0
     );
     Some(Finding::new(
-        ("SlowDisk", Severity::Warning),
+        FindingKind::SlowDisk,
         message,
         "give etcd a dedicated SSD, and check which other processes write to this disk (`iotop`)",
     ))
@@ -348,7 +347,10 @@ mod tests {
     #[test]
     fn reports_missing_or_full_directory() {
         let found = |dir: &DataDirFacts| {
-            check_data_dir(dir, None, None).iter().map(|finding| finding.name).collect::<Vec<_>>()
+            check_data_dir(dir, None, None)
+                .iter()
+                .map(|finding| finding.kind.to_string())
+                .collect::<Vec<_>>()
         };
         let none = DataDirFacts {
             is_empty: true,
@@ -376,7 +378,7 @@ mod tests {
         let found = |revision| {
             let dir = DataDirFacts { wal_ids: Some((7, 2)), revision, ..DataDirFacts::default() };
             let found = check_data_dir(&dir, Some((7, &[1])), Some(11));
-            found.iter().map(|finding| finding.name).collect::<Vec<_>>()
+            found.iter().map(|finding| finding.kind.to_string()).collect::<Vec<_>>()
         };
         assert_eq!(found(Some(11)), ["Removed"]);
         assert_eq!(found(Some(41)), ["KnowsMore"]);

@@ -1,10 +1,12 @@
 //! Tracks health over consecutive checks, so that a single failure or success does not change a
 //! member's state. Pure.
 
-use super::judge::{Finding, Health, Severity, Verdict};
+use super::finding::Finding;
+use super::judge::{Health, Verdict};
 use super::observe::ObservedCluster;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::Membership;
+use rekindle_protocol::health::{FindingKind, Severity};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -208,7 +210,7 @@ impl HealthHistory {
         if self.elections.len() >= ELECTIONS_MAX {
             let minutes = ELECTION_WINDOW.as_mins();
             health.findings.push(Finding::new(
-                ("Elections", Severity::Warning),
+                FindingKind::Elections,
                 format!("the leader changed {} times in {minutes} min", self.elections.len()),
                 "check the members' disks, the network between them, and etcd's heartbeat interval",
             ));
@@ -227,8 +229,10 @@ impl Health {
     /// the cluster is down.
     fn mark_previously_reached(&mut self) {
         self.verdict = Verdict::NoQuorum;
-        for finding in self.findings.iter_mut().filter(|finding| finding.name == "Unreached") {
-            finding.name = "NoQuorum";
+        for finding in
+            self.findings.iter_mut().filter(|finding| finding.kind == FindingKind::Unreached)
+        {
+            finding.kind = FindingKind::NoQuorum;
             finding.what =
                 "no endpoint responds any more: all members are down or unreachable from this host"
                     .to_owned();
@@ -259,12 +263,8 @@ mod tests {
         let mut believed = String::new();
         for (minute, look) in (0..).zip(checks.chars()) {
             let finding = Finding {
-                name: "Down",
-                severity: Severity::Urgent,
                 member: Some("m1".to_owned()),
-                what: String::new(),
-                remedy: String::new(),
-                subject: None,
+                ..Finding::new(FindingKind::Down, "", "")
             };
             let findings = if look == '.' { Vec::new() } else { vec![finding] };
             let verdict = match look {
@@ -315,9 +315,9 @@ mod tests {
             };
             let observed = ObservedCluster { at: at(minute), ..ObservedCluster::default() };
             history.record(&observed, &mut health, Thresholds::default());
-            names.push(health.findings.first().map_or("", |finding| finding.name));
+            names.push(health.findings.first().map(|finding| finding.kind.clone()));
         }
-        assert_eq!(names, ["", "", "", "Elections", ""]);
+        assert_eq!(names, [None, None, None, Some(FindingKind::Elections), None]);
     }
 
     #[test]
@@ -328,14 +328,7 @@ mod tests {
             serving: 0,
             quorum: 1,
             leader: None,
-            findings: vec![Finding {
-                name: "Unreached",
-                severity: Severity::Urgent,
-                member: None,
-                what: String::new(),
-                remedy: String::new(),
-                subject: None,
-            }],
+            findings: vec![Finding::new(FindingKind::Unreached, "", "")],
         };
         let thresholds = Thresholds { failures: 1, successes: 1 };
         let mut history = HealthHistory::default();
@@ -345,13 +338,13 @@ mod tests {
                 &mut health,
                 thresholds,
             );
-            (health.verdict, health.findings.first().map(|finding| finding.name))
+            (health.verdict, health.findings.first().map(|finding| finding.kind.clone()))
         };
-        assert_eq!(look(unreached()), (Verdict::Unreached, Some("Unreached")));
+        assert_eq!(look(unreached()), (Verdict::Unreached, Some(FindingKind::Unreached)));
         let well =
             Health { verdict: Verdict::Healthy, leader: Some(1), findings: vec![], ..unreached() };
         assert_eq!(look(well), (Verdict::Healthy, None));
-        assert_eq!(look(unreached()), (Verdict::NoQuorum, Some("NoQuorum")));
+        assert_eq!(look(unreached()), (Verdict::NoQuorum, Some(FindingKind::NoQuorum)));
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! Turns the members' responses into findings and a verdict. Pure.
 
+use super::finding::Finding;
 use super::observe::{EndpointProbe, HashError, ObservedCluster, ObservedMember};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::Status;
 use rekindle_etcd::Version;
 use rekindle_ops::access::topology::{V2_KEYS_REMEDY, V2_KEYS_WARNING};
+use rekindle_protocol::health::{FindingKind, Severity};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,51 +43,6 @@ pub enum Verdict {
     NoQuorum,
     /// No endpoint has ever answered, so it is unknown whether a cluster exists.
     Unreached,
-}
-
-/// The severity of a finding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub enum Severity {
-    /// The problem needs attention before it becomes critical.
-    Warning,
-    /// The problem is critical now.
-    Urgent,
-}
-
-/// A problem found by a health check or by `doctor`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Finding {
-    /// Stable identifier of the kind of problem, such as `NoQuorum`.
-    pub name: &'static str,
-    /// The severity of the problem.
-    pub severity: Severity,
-    /// Label of the affected member. `None` if the problem is not specific to a member.
-    pub member: Option<String>,
-    /// Description of the problem, with its evidence.
-    pub what: String,
-    /// Advice for fixing the problem. It names commands in braces until the advisor completes it.
-    pub remedy: String,
-    /// The archive, file or operation ID that the remedy's commands act on.
-    #[serde(skip)]
-    pub subject: Option<String>,
-}
-
-impl Finding {
-    /// A finding that is not specific to a member.
-    pub(crate) fn new(
-        (name, severity): (&'static str, Severity),
-        what: impl Into<String>,
-        remedy: &'static str,
-    ) -> Self {
-        let (what, remedy) = (what.into(), remedy.to_owned());
-        Self { name, severity, member: None, what, remedy, subject: None }
-    }
-
-    /// Sets [`Self::subject`].
-    pub(crate) fn about(self, subject: &str) -> Self {
-        Self { subject: Some(subject.to_owned()), ..self }
-    }
 }
 
 /// The result of a health check.
@@ -126,7 +83,7 @@ pub(crate) fn evaluate(observed: &ObservedCluster) -> Health {
     judge.check_alarms(observed);
     judge.compare_members(observed);
     let mut findings = judge.findings;
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+    findings.sort_by_key(|finding| finding.severity);
     let verdict = match (serving, findings.first().map(|finding| finding.severity)) {
         _ if observed.is_unreachable() => Verdict::Unreached,
         (0, _) if !observed.has_only_learners() => Verdict::NoQuorum,
@@ -165,13 +122,16 @@ struct Evaluator {
 impl Evaluator {
     fn add_finding(
         &mut self,
-        (name, severity): (&'static str, Severity),
+        kind: FindingKind,
         member: Option<&ObservedMember>,
         message: impl Into<String>,
         remedy: &'static str,
     ) {
-        let (member, message) = (member.map(ObservedMember::label), message.into());
-        self.findings.push(Finding { member, ..Finding::new((name, severity), message, remedy) });
+        self.add(member, Finding::new(kind, message, remedy));
+    }
+
+    fn add(&mut self, member: Option<&ObservedMember>, finding: Finding) {
+        self.findings.push(Finding { member: member.map(ObservedMember::label), ..finding });
     }
 
     fn check_cluster(&mut self, observed: &ObservedCluster, serving: usize, leaders: &[u64]) {
@@ -182,12 +142,12 @@ impl Evaluator {
                 "no endpoint is reachable: the endpoints are wrong, or no member is running";
             let remedy = "check --endpoints, --cacert, --cert, --key and --user. If they are correct, run \
                  `systemctl status etcd` or `crictl ps` on each host";
-            return self.add_finding(("Unreached", Severity::Urgent), None, message, remedy);
+            return self.add_finding(FindingKind::Unreached, None, message, remedy);
         }
         self.check_member_list(observed);
         self.check_separation(observed);
         if observed.members.iter().flat_map(|it| &it.probes).any(|probe| probe.has_v2_keys) {
-            self.add_finding(("V2Keys", Severity::Warning), None, V2_KEYS_WARNING, V2_KEYS_REMEDY);
+            self.add_finding(FindingKind::V2Keys, None, V2_KEYS_WARNING, V2_KEYS_REMEDY);
         }
         let unchecked = observed.members.iter().filter(|it| it.is_voter && it.is_unchecked).count();
         if serving == 0 && !observed.has_only_learners() {
@@ -206,24 +166,19 @@ impl Evaluator {
             };
             let remedy = "start the members that are down. If their data is lost, run `{doctor}` on \
                  each host for the next step";
-            self.add_finding(("NoQuorum", Severity::Urgent), None, message, remedy);
+            self.add_finding(FindingKind::NoQuorum, None, message, remedy);
         }
         if answering > 0 && leaders.is_empty() {
             let remedy = "check the members' logs. If leader elections keep repeating, the disk or network \
                  is probably slow";
-            self.add_finding(
-                ("NoLeader", Severity::Urgent),
-                None,
-                "the cluster has no leader",
-                remedy,
-            );
+            self.add_finding(FindingKind::NoLeader, None, "the cluster has no leader", remedy);
         }
         if leaders.len() > 1 {
             let seen: Vec<_> = leaders.iter().map(|leader| format!("{leader:x}")).collect();
             let message = format!("members report different leaders: {}", seen.join(", "));
             let remedy = "run the check again, because an election takes a few seconds. If the result is \
                  the same, the members belong to different clusters";
-            self.add_finding(("Leaders", Severity::Urgent), None, message, remedy);
+            self.add_finding(FindingKind::Leaders, None, message, remedy);
         }
     }
 
@@ -232,12 +187,7 @@ impl Evaluator {
             let message = "the member was added but has not started, so it has no client URL";
             let remedy = "start the member with --initial-cluster-state=existing, or remove it with \
                  `{member-remove}`";
-            return self.add_finding(
-                ("NotStarted", Severity::Urgent),
-                Some(member),
-                message,
-                remedy,
-            );
+            return self.add_finding(FindingKind::NotStarted, Some(member), message, remedy);
         };
         match (&best.status, &best.read) {
             (Err(why), Ok(_)) => {
@@ -245,26 +195,26 @@ impl Evaluator {
                     format!("the member serves reads, but its status request failed: {why}");
                 let remedy = "add --user with the name and password of an etcd user that may read the \
                      status, or set both in the configuration";
-                self.add_finding(("Unasked", Severity::Urgent), Some(member), message, remedy);
+                self.add_finding(FindingKind::Unasked, Some(member), message, remedy);
             }
             (Err(why), Err(_)) => {
                 let message = format!("the member does not respond at {}: {why}", best.endpoint);
                 let remedy = "run `systemctl status etcd`, or `crictl ps` and `crictl logs`, on the \
                      member's host. If etcd crashed and its data is intact, restart it instead of \
                      replacing it";
-                self.add_finding(("Down", Severity::Urgent), Some(member), message, remedy);
+                self.add_finding(FindingKind::Down, Some(member), message, remedy);
             }
             (Ok(status), Err(why)) if !status.is_learner => {
                 let message = format!("the member responds, but a linearizable read failed: {why}");
                 let remedy = "check the member's log, its disk and its network connection to its peers. \
                      The member cannot reach a quorum";
-                self.add_finding(("NotServing", Severity::Urgent), Some(member), message, remedy);
+                self.add_finding(FindingKind::NotServing, Some(member), message, remedy);
             }
             (Ok(_), Ok(took)) if *took > SLOW_READ_THRESHOLD => {
                 let message = format!("a linearizable read took {:.1} s", took.as_secs_f64());
                 let remedy = "check the metric etcd_disk_wal_fsync_duration_seconds and the network \
                      between the members";
-                self.add_finding(("Slow", Severity::Warning), Some(member), message, remedy);
+                self.add_finding(FindingKind::Slow, Some(member), message, remedy);
             }
             _ => {}
         }
@@ -279,7 +229,7 @@ impl Evaluator {
         for complaint in status.errors.iter().filter(|it| Alarm::parse(it).is_none()) {
             let message = format!("the member reports an error: {complaint}");
             self.add_finding(
-                ("Complains", Severity::Urgent),
+                FindingKind::Complains,
                 Some(member),
                 message,
                 "check etcd's log on the member's host",
@@ -291,13 +241,13 @@ impl Evaluator {
                 "the member rejects writes, because {lag} raft entries are not applied yet"
             );
             let remedy = "check the member's disk and CPU load. A restart does not help";
-            self.add_finding(("Lags", Severity::Urgent), Some(member), message, remedy);
+            self.add_finding(FindingKind::Lags, Some(member), message, remedy);
         }
         if status.is_learner {
             let message =
                 "the member is a learner, so it does not vote or count towards the quorum";
             let remedy = "run `{member-promote}` when the learner has caught up";
-            self.add_finding(("Learner", Severity::Warning), Some(member), message, remedy);
+            self.add_finding(FindingKind::Learner, Some(member), message, remedy);
         }
     }
 
@@ -318,7 +268,8 @@ impl Evaluator {
         let severity = if is_critical { Severity::Urgent } else { Severity::Warning };
         let remedy = "run `{defragment-all}` if much of the database is unused. Otherwise, find the \
              client that writes the most, or raise --quota-backend-bytes";
-        self.add_finding(("Quota", severity), Some(member), message, remedy);
+        let finding = Finding::new(FindingKind::Quota, message, remedy);
+        self.add(Some(member), Finding { severity, ..finding });
     }
 
     fn check_separation(&mut self, observed: &ObservedCluster) {
@@ -335,7 +286,7 @@ impl Evaluator {
         );
         let remedy = "stop etcd on the separated member, and run `{replace-separated}` on its \
             host. If its data is the data to keep, stop the original members instead";
-        self.add_finding(("Split", Severity::Urgent), None, message, remedy);
+        self.add_finding(FindingKind::Split, None, message, remedy);
     }
 
     /// Reports why there is no member list.
@@ -345,7 +296,7 @@ impl Evaluator {
             let message = "the endpoint is a gRPC proxy that hides the members, so only the cluster \
                  as a whole was checked";
             let remedy = "set --endpoints to the members' client URLs to check each member";
-            return self.add_finding(("Proxy", Severity::Warning), None, message, remedy);
+            return self.add_finding(FindingKind::Proxy, None, message, remedy);
         }
         let (why, remedy) = match observed.has_only_learners() {
             true => (
@@ -359,7 +310,7 @@ impl Evaluator {
             ),
         };
         let message = format!("cannot get the member list: {why}");
-        self.add_finding(("Unlisted", Severity::Urgent), None, message, remedy);
+        self.add_finding(FindingKind::Unlisted, None, message, remedy);
     }
 
     /// Reports each alarm once, although every member lists the alarms of the whole cluster.
@@ -368,21 +319,16 @@ impl Evaluator {
         let alarms: BTreeSet<_> = reported.filter_map(|reported| Alarm::parse(reported)).collect();
         for Alarm { member, kind } in alarms {
             let whose = observed.members.iter().find(|it| member.is_some() && it.id == member);
-            let (name, remedy) = match kind {
+            let (finding, remedy) = match kind {
                 "NOSPACE" => (
-                    "NoSpace",
+                    FindingKind::NoSpace,
                     "run `{compact}` to discard the history, then `{defragment-all}` and \
                         `{alarm-disarm}`. etcd rejects writes until then",
                 ),
-                "CORRUPT" => ("Corrupt", INCONSISTENCY_REMEDY),
-                _ => ("Complains", "check etcd's log on the member's host"),
+                "CORRUPT" => (FindingKind::Corrupt, INCONSISTENCY_REMEDY),
+                _ => (FindingKind::Complains, "check etcd's log on the member's host"),
             };
-            self.add_finding(
-                (name, Severity::Urgent),
-                whose,
-                format!("etcd has raised the {kind} alarm"),
-                remedy,
-            );
+            self.add_finding(finding, whose, format!("etcd has raised the {kind} alarm"), remedy);
         }
     }
 
@@ -399,7 +345,8 @@ impl Evaluator {
                 let message = format!("the member's certificate {word} at {expires}");
                 let remedy = "renew the certificate with `kubeadm certs renew all` or from its issuer. \
                      etcd reloads it from disk";
-                self.add_finding(("Certificate", severity), Some(member), message, remedy);
+                let finding = Finding::new(FindingKind::Certificate, message, remedy);
+                self.add(Some(member), Finding { severity, ..finding });
             }
         }
         if let Some(ahead) = seen.clock_skew.filter(|ahead| ahead.abs() > CLOCK_SKEW_MAX) {
@@ -408,7 +355,7 @@ impl Evaluator {
                 format!("the member's clock is {:#} {word} this host's clock", ahead.abs());
             let remedy =
                 "check time synchronisation on both hosts with `chronyc tracking` or `timedatectl`";
-            self.add_finding(("Clock", Severity::Warning), Some(member), message, remedy);
+            self.add_finding(FindingKind::Clock, Some(member), message, remedy);
         }
     }
 
@@ -425,7 +372,7 @@ impl Evaluator {
                 versions.iter().map(|(major, minor)| format!("{major}.{minor}")).collect();
             let message = format!("members run different etcd versions: {}", shown.join(" and "));
             let remedy = "finish the upgrade. Mixed versions are supported only during an upgrade";
-            self.add_finding(("Versions", Severity::Warning), None, message, remedy);
+            self.add_finding(FindingKind::Versions, None, message, remedy);
         }
         for (member, status) in statuses(observed) {
             if observed.cluster.is_some_and(|cluster| cluster != status.header.cluster_id) {
@@ -435,14 +382,14 @@ impl Evaluator {
                 );
                 let remedy = "stop the member and check its data directory. It was started with the wrong \
                      data";
-                self.add_finding(("Foreign", Severity::Urgent), Some(member), message, remedy);
+                self.add_finding(FindingKind::Foreign, Some(member), message, remedy);
             } else if newest.saturating_sub(status.raft_applied_index) > APPLY_LAG_MAX {
                 let behind = newest - status.raft_applied_index;
                 let message =
                     format!("the member is {behind} raft entries behind the other members");
                 let remedy = "check the member's disk and network. It catches up automatically if they are \
                      fast enough";
-                self.add_finding(("Behind", Severity::Urgent), Some(member), message, remedy);
+                self.add_finding(FindingKind::Behind, Some(member), message, remedy);
             }
         }
         self.compare_hashes(observed);
@@ -456,7 +403,8 @@ impl Evaluator {
         remedy: &'static str,
     ) {
         let message = format!("the member's data was not compared, because {why}");
-        self.add_finding(("Unhashed", severity), Some(member), message, remedy);
+        let finding = Finding::new(FindingKind::Unhashed, message, remedy);
+        self.add(Some(member), Finding { severity, ..finding });
     }
 
     fn compare_hashes(&mut self, observed: &ObservedCluster) {
@@ -475,8 +423,12 @@ impl Evaluator {
                         "the member does not have revision {revision}, but another member does. \
                          This member is far behind, or was restored from a different backup"
                     );
-                    let name = ("Hashes", Severity::Urgent);
-                    self.add_finding(name, Some(member), message, INCONSISTENCY_REMEDY);
+                    self.add_finding(
+                        FindingKind::Hashes,
+                        Some(member),
+                        message,
+                        INCONSISTENCY_REMEDY,
+                    );
                 }
                 Some(Err(HashError::Failed(why))) => {
                     let why = format!("its HashKV request failed: {why}");
@@ -514,13 +466,13 @@ impl Evaluator {
         }
         if hashes.values().any(|hashes| hashes.len() > 1) {
             let message = "HashKV mismatch: members have different data at the same revision";
-            self.add_finding(("Hashes", Severity::Urgent), None, message, INCONSISTENCY_REMEDY);
+            self.add_finding(FindingKind::Hashes, None, message, INCONSISTENCY_REMEDY);
         }
         if hashes.len() > 1 {
             let message = "the data of some members could not be compared, because the members are \
                  compacted to different revisions";
             let remedy = "run the check again. A compaction reaches all members within seconds";
-            self.add_finding(("Unhashed", Severity::Warning), None, message, remedy);
+            self.add_finding(FindingKind::Unhashed, None, message, remedy);
         }
     }
 }
@@ -592,7 +544,7 @@ mod tests {
         let mut observed = cluster(3);
         change(&mut observed);
         let health = evaluate(&observed);
-        let names: Vec<_> = health.findings.iter().map(|finding| finding.name).collect();
+        let names: Vec<_> = health.findings.iter().map(|finding| finding.kind.as_str()).collect();
         assert_eq!((health.verdict, &*names), (verdict, want), "{:#?}", health.findings);
         assert!(health.findings.iter().all(|it| !it.what.is_empty() && !it.remedy.is_empty()));
     }
@@ -712,7 +664,8 @@ mod tests {
             member.probes[0].hash = Some(Ok(hash));
         }
         let findings = evaluate(&observed).findings;
-        let names: Vec<_> = findings.iter().map(|it| (it.name, it.member.as_deref())).collect();
+        let names: Vec<_> =
+            findings.iter().map(|it| (it.kind.as_str(), it.member.as_deref())).collect();
         assert_eq!(names, [("Corrupt", Some("m3")), ("Hashes", None)]);
         assert!(findings.iter().all(|it| it.remedy.starts_with("do not replace any member")));
     }

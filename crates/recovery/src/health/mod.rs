@@ -2,6 +2,7 @@
 //! over time.
 
 mod attribute;
+mod finding;
 mod hashes;
 mod history;
 mod judge;
@@ -10,11 +11,13 @@ pub mod observe;
 mod quota;
 mod separation;
 
+pub use finding::Finding;
 pub(crate) use hashes::HashSource;
 pub use hashes::ScanPolicy;
 pub use history::Thresholds;
 pub(crate) use history::{DebouncedState, HealthHistory, Rollback};
 pub(crate) use judge::evaluate;
-pub use judge::{Finding, Health, Severity, Verdict};
+pub use judge::{Health, Verdict};
 pub(crate) use observe::{EndpointProbe, ObservedCluster, ObservedMember, observe, observe_with};
 pub use rekindle_client::Membership;
+pub(crate) use rekindle_protocol::health::{FindingKind, Severity};

@@ -10,6 +10,7 @@ use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
 use crate::jobs::records::Outcome;
 use crate::monitor::overview::{ClusterView, Destination, Proof};
+use crate::state::alert::AlertName;
 use crate::text::{bytes, group_digits};
 use jiff::Timestamp;
 use maud::{Markup, html};
@@ -18,8 +19,14 @@ use rekindle_os::command::ShellCommand;
 use std::sync::Arc;
 
 /// Names of the alerts that the Members page shows.
-const MEMBER_ALERTS: [&str; 6] =
-    ["NoQuorum", "MemberUnwell", "ClusterUnwell", "RecoveryWanted", "NotChecked", "MembersDiffer"];
+const MEMBER_ALERTS: [AlertName; 6] = [
+    AlertName::NoQuorum,
+    AlertName::MemberUnwell,
+    AlertName::ClusterUnwell,
+    AlertName::RecoveryWanted,
+    AlertName::NotChecked,
+    AlertName::MembersDiffer,
+];
 
 /// Renders the Overview page.
 pub(in super::super) fn cluster(server: &Server, request: &ApiRequest) -> Result<Page, Reply> {

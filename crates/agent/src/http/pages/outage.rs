@@ -8,11 +8,12 @@ use crate::http::restore_commands::ClusterCommands;
 use crate::monitor::overview::ClusterView;
 use crate::state::ClusterState;
 use crate::state::alert::Alarm;
+use crate::state::health::ProblemKey;
 use crate::text::group_digits;
 use jiff::Timestamp;
 use maud::{Markup, html};
 use rekindle_os::command::ShellCommand;
-use rekindle_protocol::health::Decision;
+use rekindle_protocol::health::{Decision, FindingKind};
 use rekindle_protocol::unattended::Phase;
 
 /// Renders the card. Returns `None` if the cluster is not known to be down.
@@ -24,11 +25,11 @@ pub(super) fn card(
     let rendered_at = request.rendered_at;
     server.with_cluster(request, |name, state| {
         let (health, cause) = (&state.health, state.health.outage()?);
-        let problem = health.problems.get(&(cause.name.clone(), String::new()));
+        let problem = health.problems.get(&ProblemKey::of(cause));
         let silent = health.report.members.iter().filter(|member| !member.serves);
         Some(html! {
             section .verdict .bad .outage {
-                h1 { @if cause.name == "NoQuorum" { "The cluster is down." } @else { "The cluster is unreachable." } }
+                h1 { @if cause.name == FindingKind::NoQuorum { "The cluster is down." } @else { "The cluster is unreachable." } }
                 p {
                     strong { "Cause: " } (capitalize(&cause.what)) "."
                     @if let Some(problem) = problem { " First seen " (age(problem.since, rendered_at)) "." }

@@ -89,7 +89,7 @@ impl Receiver {
                 }
                 Attempt::Expired { resolution, cause } => {
                     self.tracker.finish(&resolution);
-                    let name = resolution.alarm.name;
+                    let name = &resolution.alarm.name;
                     format!("for a day: dropped the resolved alert {name} for {receiver}: {cause}")
                 }
             };

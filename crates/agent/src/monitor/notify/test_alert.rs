@@ -4,7 +4,7 @@ use super::format::host_name;
 use super::keeps_state;
 use super::sender::deliver;
 use super::transport::Transport;
-use crate::state::alert::{Alarm, Severity};
+use crate::state::alert::{Alarm, AlertName, Severity};
 use jiff::Timestamp;
 use rekindle_config::Webhook;
 
@@ -14,7 +14,7 @@ use rekindle_config::Webhook;
 /// A request failed. The message contains no secret.
 pub fn send_test_alert(webhook: &Webhook) -> Result<(), String> {
     let alarm = Alarm {
-        name: "TestAlert",
+        name: AlertName::TestAlert,
         severity: Severity::Warning,
         cluster: String::new(),
         subject: String::new(),

@@ -114,6 +114,7 @@ impl Tracker {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::state::alert::AlertName;
     use crate::state::alert::Severity;
 
     pub(in crate::monitor::notify) fn at(second: i64) -> Timestamp {
@@ -122,7 +123,7 @@ pub(super) mod tests {
 
     pub(in crate::monitor::notify) fn alarm(subject: &str) -> Alarm {
         Alarm {
-            name: "JobFailed",
+            name: AlertName::JobFailed,
             severity: Severity::Critical,
             cluster: "prod".to_owned(),
             subject: subject.to_owned(),

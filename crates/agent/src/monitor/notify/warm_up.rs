@@ -2,7 +2,7 @@
 //! absence of an alert does not mean that it is resolved.
 
 use crate::jobs::records::Outcome;
-use crate::state::alert::Alarm;
+use crate::state::alert::{Alarm, AlertName};
 use crate::state::{AgentState, ClusterState, JobState};
 use jiff::{SignedDuration, Timestamp};
 
@@ -17,8 +17,8 @@ pub(super) fn is_undecided(alarm: &Alarm, agent: &AgentState, now: Timestamp) ->
     let job = state.jobs.get(&alarm.subject);
     let has_not_succeeded = |job: &JobState| job.last_success.is_none_or(|at| at <= alarm.since);
     let is_job_unresolved = match alarm.name {
-        "JobFailed" => job.is_some_and(|job| job.failing.is_some()),
-        "JobOverdue" => job.is_some_and(has_not_succeeded),
+        AlertName::JobFailed => job.is_some_and(|job| job.failing.is_some()),
+        AlertName::JobOverdue => job.is_some_and(has_not_succeeded),
         _ => false,
     };
     if is_job_unresolved && state.paused.is_some() {
@@ -37,31 +37,37 @@ fn lacks_evidence(alarm: &Alarm, state: &ClusterState) -> Option<bool> {
     let is_unchecked =
         config.is_some_and(|it| it.check.enabled) && state.health.checked_at.is_none();
     Some(match alarm.name {
-        "Paused" | "NotGuarded" | "JobFailed" | "JobOverdue" => false,
-        "NotChecked" | "RecoveryWanted" => is_unchecked,
-        "NoQuorum" | "MemberUnwell" | "ClusterUnwell" => {
+        AlertName::Paused
+        | AlertName::NotGuarded
+        | AlertName::JobFailed
+        | AlertName::JobOverdue => false,
+        AlertName::NotChecked | AlertName::RecoveryWanted => is_unchecked,
+        AlertName::NoQuorum | AlertName::MemberUnwell | AlertName::ClusterUnwell => {
             // The problem was found again, but has not reached the failure threshold.
-            let is_found = state.health.problems.keys().any(|(name, member)| {
-                alarm.name == name || alarm.subject == format!("{member} {name}").trim_start()
+            let is_found = state.health.problems.keys().any(|problem| {
+                let (name, subject) = problem.alert();
+                alarm.name == name && alarm.subject == subject
             });
             is_unchecked || is_found
         }
-        "NotFollowed" => capture.is_some_and(|it| it.last_contact.is_none()),
-        "MembersDiffer" => capture.is_some_and(|it| it.last_hash_check.is_none()),
-        "ArchiveBehind" => {
+        AlertName::NotFollowed => capture.is_some_and(|it| it.last_contact.is_none()),
+        AlertName::MembersDiffer => capture.is_some_and(|it| it.last_hash_check.is_none()),
+        AlertName::ArchiveBehind => {
             archive.is_some_and(|it| it.complete_at.is_none() && !it.status.stands_by)
         }
-        "BaseFailed" | "BaseContradicts" => archive.is_some_and(|it| it.bases == 0),
-        "IdentitiesOnHost" => {
+        AlertName::BaseFailed | AlertName::BaseContradicts => {
+            archive.is_some_and(|it| it.bases == 0)
+        }
+        AlertName::IdentitiesOnHost => {
             let is_configured =
                 config.is_some_and(|it| it.archives.iter().any(|it| it.place == alarm.subject));
             is_configured
                 && state.checks.get(&alarm.subject).is_none_or(|it| it.other_recipients.is_none())
         }
-        "BroughtBack" => {
+        AlertName::BroughtBack => {
             config.is_some_and(|it| it.unattended.is_some()) && state.auto_recovery.is_none()
         }
-        "CertificateExpires" => state.jobs.iter().any(|(name, job)| {
+        AlertName::CertificateExpires => state.jobs.iter().any(|(name, job)| {
             let has_run = job.run_counts.get(Outcome::Done.name()).is_some_and(|runs| *runs > 0);
             name.starts_with("files-") && job.certificates.is_empty() && !has_run
         }),
@@ -75,9 +81,9 @@ mod tests {
     use crate::monitor::notify::tracker::tests::{alarm, at};
     use crate::state::CaptureState;
     use crate::state::health::HealthThresholds;
-    use rekindle_protocol::health::{Finding, HealthReport};
+    use rekindle_protocol::health::{Finding, FindingKind, HealthReport};
 
-    fn is_held(name: &'static str, subject: &str, state: &ClusterState, second: i64) -> bool {
+    fn is_held(name: AlertName, subject: &str, state: &ClusterState, second: i64) -> bool {
         let mut agent = AgentState::new(at(0));
         agent.clusters.insert("prod".to_owned(), state.clone());
         is_undecided(&Alarm { name, ..alarm(subject) }, &agent, at(second))
@@ -87,21 +93,21 @@ mod tests {
     fn an_alert_is_held_until_its_check_has_a_result() {
         let capture = Some(CaptureState::new(at(0)));
         let mut state = ClusterState { capture, ..ClusterState::default() };
-        assert!(is_held("NotFollowed", "", &state, 59));
-        assert!(!is_held("NotFollowed", "", &state, 600));
+        assert!(is_held(AlertName::NotFollowed, "", &state, 59));
+        assert!(!is_held(AlertName::NotFollowed, "", &state, 600));
         state.capture.as_mut().unwrap().last_contact = Some(at(1));
-        assert!(!is_held("NotFollowed", "", &state, 1));
+        assert!(!is_held(AlertName::NotFollowed, "", &state, 1));
         assert!(!is_undecided(&alarm("removed"), &AgentState::new(at(0)), at(0)));
     }
 
     #[test]
     fn a_problem_below_the_failure_threshold_is_not_resolved() {
-        let (name, member) = ("Down".to_owned(), Some("m1".to_owned()));
-        let findings = vec![Finding { name, member, ..Finding::default() }];
+        let member = Some("m1".to_owned());
+        let findings = vec![Finding { name: FindingKind::Down, member, ..Finding::default() }];
         let report = HealthReport { findings, ..HealthReport::default() };
         let mut state = ClusterState::default();
         state.health.apply_report(report, at(1), HealthThresholds { failure: 3, success: 2 });
-        assert!(is_held("MemberUnwell", "m1 Down", &state, 30));
-        assert!(!is_held("MemberUnwell", "m2 Down", &state, 30));
+        assert!(is_held(AlertName::MemberUnwell, "m1 Down", &state, 30));
+        assert!(!is_held(AlertName::MemberUnwell, "m2 Down", &state, 30));
     }
 }

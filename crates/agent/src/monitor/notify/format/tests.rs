@@ -2,7 +2,7 @@
 
 use super::message::{Part, split_remedy};
 use super::{body, pagerduty, payload};
-use crate::state::alert::{Alarm, Severity};
+use crate::state::alert::{Alarm, AlertName, Severity};
 use jiff::Timestamp;
 use rekindle_config::{Webhook, WebhookFormat};
 use rekindle_os::command::ShellCommand;
@@ -12,7 +12,7 @@ const MARKUP: &str = "<!channel> @everyone [a](https://b.example) *c* `d`";
 
 fn alarm(subject: &str, summary: &str, remedy: &str) -> Alarm {
     Alarm {
-        name: "JobFailed",
+        name: AlertName::JobFailed,
         severity: Severity::Critical,
         cluster: "prod".to_owned(),
         subject: subject.to_owned(),

@@ -1,0 +1,42 @@
+//! A problem that a check has found.
+
+use rekindle_protocol::health::{FindingKind, Severity};
+use serde::Serialize;
+
+/// A problem found by a health check or by `doctor`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// The kind of problem.
+    #[serde(rename = "name")]
+    pub kind: FindingKind,
+    /// The severity of the problem.
+    pub severity: Severity,
+    /// Label of the affected member. `None` if the problem is not specific to a member.
+    pub member: Option<String>,
+    /// Description of the problem, with its evidence.
+    pub what: String,
+    /// Advice for fixing the problem. It names commands in braces until the advisor completes it.
+    pub remedy: String,
+    /// The archive, file or operation ID that the remedy's commands act on.
+    #[serde(skip)]
+    pub subject: Option<String>,
+}
+
+impl Finding {
+    /// A finding with its kind's usual severity, which is not specific to a member.
+    pub(crate) fn new(kind: FindingKind, what: impl Into<String>, remedy: &'static str) -> Self {
+        Self {
+            severity: kind.severity(),
+            kind,
+            member: None,
+            what: what.into(),
+            remedy: remedy.into(),
+            subject: None,
+        }
+    }
+
+    /// Sets [`Self::subject`].
+    pub(crate) fn about(self, subject: &str) -> Self {
+        Self { subject: Some(subject.to_owned()), ..self }
+    }
+}
