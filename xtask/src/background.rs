@@ -23,6 +23,7 @@ pub struct Background {
 }
 
 impl Background {
+    /// Starts `command`, with its output in `log`.
     pub fn start(mut command: Command, log: &Path) -> Result<Self> {
         let output =
             File::create(log).with_context(|| format!("cannot create {}", log.display()))?;
@@ -49,6 +50,7 @@ impl Background {
         }
     }
 
+    /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }

@@ -27,6 +27,7 @@ const LOG_LINES_SHOWN: usize = 10;
 /// A member's name and ports.
 #[derive(Clone, Debug)]
 pub struct Site {
+    /// The member's name.
     pub name: String,
     client_port: u16,
     peer_port: u16,
@@ -61,6 +62,7 @@ impl Site {
         format!("127.0.0.1:{}", self.client_port)
     }
 
+    /// The URL at which the other members reach this one.
     pub fn peer_url(&self) -> String {
         format!("http://127.0.0.1:{}", self.peer_port)
     }

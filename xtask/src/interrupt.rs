@@ -15,6 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
+    /// Installs the signal handlers.
     pub fn listen() -> Result<Self> {
         let flag = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM] {

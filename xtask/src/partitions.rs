@@ -8,7 +8,7 @@ use lexopt::{Arg, Parser, ValueExt};
 
 use crate::{Command, checkout, packages, tools};
 
-pub const COMMAND: Command = Command {
+pub(crate) const COMMAND: Command = Command {
     name: "partitions",
     summary: "Test check, replace and recover on real clusters with network partitions and a kill at each step",
     help: "
@@ -68,7 +68,9 @@ fn code(is_good: bool) -> ExitCode {
 
 /// A series of automatic recovery runs with injected failures.
 pub struct Nights {
+    /// Number of runs.
     pub runs: u64,
+    /// Number of members in each cluster.
     pub members: u64,
     /// Seed of the first run.
     pub seed: u64,

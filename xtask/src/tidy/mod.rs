@@ -27,7 +27,7 @@ use lexopt::{Arg, Parser};
 use crate::{Command, checkout, tools};
 use project::Project;
 
-pub const COMMAND: Command = Command {
+pub(crate) const COMMAND: Command = Command {
     name: "tidy",
     summary: "Check the code against ARCHITECTURE.md and the style rules",
     help: "
@@ -48,7 +48,7 @@ const PURE: &[&str] = &["bolt", "etcd", "k8s", "browse"];
 
 /// One violation: its location, the rule, and how to fix it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Finding {
+struct Finding {
     path: String,
     /// Counted from 1.
     line: usize,

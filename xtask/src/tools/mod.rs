@@ -21,7 +21,7 @@ use recipe::Recipe;
 pub use recipe::go;
 pub use versions::{Pin, VERSIONS, parse};
 
-pub const COMMAND: Command = Command {
+pub(crate) const COMMAND: Command = Command {
     name: "tools",
     summary: "Install the pinned versions of the servers that the tests and the quickstart run",
     help: "

@@ -13,7 +13,9 @@ pub const VERSIONS: &str = "tools/versions";
 /// One tool at its version.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Pin {
+    /// The tool's name.
     pub name: String,
+    /// The version, as the tool's source writes it.
     pub version: String,
 }
 

@@ -1,0 +1,88 @@
+//! Extracts the commands from the runbooks. Tests run them as written, so a wrong command fails a
+//! test.
+
+use std::fs;
+
+use anyhow::{Context, Result, anyhow};
+use xtask::checkout;
+
+/// Example values that the runbooks use for site-specific settings.
+pub const CONFIG: &str = "/etc/rekindle/config.yaml";
+pub const ARCHIVE: &str = "s3://bucket/etcd";
+pub const TIME: &str = "2026-11-20T10:00:00Z";
+
+/// Returns all commands of a runbook in order, with the `(from, to)` replacements in `words`
+/// applied. Fails unless there are exactly `N`, so that a newly added command cannot go untested.
+pub fn commands<const N: usize>(page: &str, words: &[(&str, &str)]) -> Result<[String; N]> {
+    section_commands(&format!("runbooks/{page}"), "", words)
+}
+
+/// Like [`commands`], for the text of `docs/PAGE.md` from `heading` to the next heading. An empty
+/// `heading` selects the whole page.
+pub fn section_commands<const N: usize>(
+    page: &str,
+    heading: &str,
+    words: &[(&str, &str)],
+) -> Result<[String; N]> {
+    let path = checkout::root().join(format!("docs/{page}.md"));
+    let text =
+        fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text = match heading {
+        "" => &*text,
+        _ => {
+            let found = text.split_once(&format!("# {heading}\n"));
+            let (_, rest) = found.with_context(|| format!("{page}.md has no heading {heading}"))?;
+            rest.split("\n##").next().unwrap_or(rest)
+        }
+    };
+    let typed =
+        |line: &str| words.iter().fold(line.to_owned(), |line, (from, to)| line.replace(from, to));
+    let all: Vec<_> = commands_in(text).map(typed).collect();
+    let count = all.len();
+    all.try_into().map_err(|_| anyhow!("{page}.md has {count} commands, but the test runs {N}"))
+}
+
+fn commands_in(text: &str) -> impl Iterator<Item = &str> {
+    let mut is_command = false;
+    text.lines().filter(move |line| {
+        let is_fence = line.starts_with("```");
+        if is_fence {
+            is_command = *line == "```sh";
+        }
+        is_command && !is_fence
+    })
+}
+
+/// Replaces the word `ID` in a command with the recovery ID that the output `said` reports.
+pub fn of_recovery(line: &str, said: &str) -> Result<String> {
+    let id = said.split_once("*.fenced-").and_then(|(_, rest)| rest.split_whitespace().next());
+    let id = id.with_context(|| format!("the output has no recovery ID:\n{said}"))?;
+    let words = line.split(' ').map(|word| if word == "ID" { id } else { word });
+    Ok(words.collect::<Vec<_>>().join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_is_typed_is_a_command() {
+        let page =
+            "text\n```sh\none --a\ntwo\n```\n```text\nno\n```\n```\nno\n```\n```sh\nthree\n```\n";
+        assert_eq!(commands_in(page).collect::<Vec<_>>(), ["one --a", "two", "three"]);
+    }
+
+    #[test]
+    fn a_command_that_nobody_types_is_told_of() {
+        let all = commands::<1>("systemd", &[]).unwrap_err().to_string();
+        assert!(all.ends_with(" commands, but the test runs 1"), "{all}");
+    }
+
+    #[test]
+    fn a_recovery_is_known_by_what_it_has_set_aside() {
+        let said = "Any replaced data was moved to *.fenced-r1\nverified\n";
+        let line = of_recovery("x --resume ID --rollback", said).unwrap();
+        assert_eq!(line, "x --resume r1 --rollback");
+        assert!(of_recovery("x", "nothing").is_err());
+    }
+}

@@ -1,0 +1,84 @@
+//! The benchmarks and slow lanes. Their code is in the package `xtask-lanes`, which is built only
+//! when one of them runs.
+
+use std::env;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context, Result};
+
+use crate::checkout;
+
+/// A command of `xtask-lanes`.
+pub struct Lane {
+    /// The word after `cargo xtask`.
+    pub name: &'static str,
+    /// One-line description, shown in the list of commands.
+    pub summary: &'static str,
+}
+
+/// Every command of `xtask-lanes`.
+pub const LANES: &[Lane] = &[
+    Lane {
+        name: "stores",
+        summary: "Run the storage tests against SeaweedFS, Ceph RGW, Garage and FUSE mounts",
+    },
+    Lane {
+        name: "bench",
+        summary: "Benchmark rekindle against etcd's tools, and print medians, ranges and ratios",
+    },
+    Lane {
+        name: "soak",
+        summary: "Repeatedly save and restore real clusters, killing rekindle at random times",
+    },
+    Lane {
+        name: "fuzz",
+        summary: "Fuzz one or all decoders and update the totals in docs/fuzzing.md",
+    },
+    Lane {
+        name: "planted",
+        summary: "Plant bugs in a copy of the checkout, and check that the tests detect each one",
+    },
+    Lane {
+        name: "recovery-times",
+        summary: "Measure check, replace and recover on real clusters with 1 GB",
+    },
+    Lane {
+        name: "alerts",
+        summary: "Test the alerting rules, the Grafana dashboard and delivery to Alertmanager",
+    },
+    Lane { name: "pages", summary: "Test every dashboard page in Chromium" },
+    Lane {
+        name: "systemd",
+        summary: "Test the units of dist/systemd under a real systemd in an isolated test machine",
+    },
+    Lane {
+        name: "node",
+        summary: "Destroy the etcd of a real Kubernetes node and test point-in-time recovery",
+    },
+    Lane {
+        name: "operator",
+        summary: "Install the operator on a real Kubernetes node and test it, including disaster recovery",
+    },
+    Lane {
+        name: "package",
+        summary: "Build the static binary, Debian package, container image, SBOM and checksums",
+    },
+    Lane {
+        name: "kubernetes-objects",
+        summary: "Check that decoded Kubernetes objects match what the API returns",
+    },
+    Lane { name: "kubernetes-types", summary: "Generate the table of Kubernetes protobuf types" },
+    Lane {
+        name: "put-back",
+        summary: "Delete a namespace on a real API server and restore it with put-back",
+    },
+];
+
+/// Builds `xtask-lanes` and replaces this process with it, so that signals reach the lane. Returns
+/// only on failure.
+pub(crate) fn run() -> Result<ExitCode> {
+    let mut lanes = Command::new(checkout::build_workspace("xtask-lanes")?);
+    let error = lanes.args(env::args_os().skip(1)).exec();
+    Err(error).with_context(|| checkout::missing(&lanes))
+}
