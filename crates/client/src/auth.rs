@@ -1,4 +1,4 @@
-//! Users, roles and whether they matter.
+//! etcd's Auth API: users, roles, and enabling authentication.
 
 use crate::client::Client;
 use crate::error::Error;
@@ -6,23 +6,23 @@ use crate::kv::Keys;
 use crate::proto::authpb::{Permission, permission};
 use crate::proto::etcdserverpb as pb;
 
-/// Whether authentication is on.
+/// The authentication state of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuthStatus {
-    /// Whether it is.
+    /// Whether authentication is enabled.
     pub enabled: bool,
-    /// Grows with every change of users and roles.
+    /// The auth revision, which increases with each change of users or roles.
     pub auth_revision: u64,
 }
 
-/// What a role may do with keys.
+/// The permission that a role has for a range of keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Read them.
+    /// Permission to read.
     Read,
-    /// Write them.
+    /// Permission to write.
     Write,
-    /// Both.
+    /// Permission to read and to write.
     ReadWrite,
 }
 
@@ -37,52 +37,50 @@ impl From<Access> for permission::Type {
 }
 
 impl Client {
-    /// Whether authentication is on. A read.
+    /// Gets the authentication state. Fails over as a read.
     ///
     /// # Errors
-    /// [`Error::Rpc`] with [`Code::Unimplemented`](crate::Code::Unimplemented) from 3.4, which does
-    /// not know this call.
+    /// [`Error::Rpc`] with [`Code::Unimplemented`](crate::Code::Unimplemented) from etcd 3.4, which
+    /// does not have this method.
     pub async fn auth_status(&self) -> Result<AuthStatus, Error> {
         let pb::AuthStatusResponse { enabled, auth_revision, .. } =
             self.read(&pb::AUTH_STATUS, pb::AuthStatusRequest {}).await?;
         Ok(AuthStatus { enabled, auth_revision })
     }
 
-    /// Turns authentication on. A write.
+    /// Enables authentication. Fails over as a write.
     ///
     /// # Errors
-    /// [`EtcdFault::NoRoot`](crate::EtcdFault::NoRoot) without a user root that has the role root.
+    /// [`EtcdFault::NoRoot`](crate::EtcdFault::NoRoot) unless the user `root` exists and has the
+    /// role `root`.
     pub async fn auth_enable(&self) -> Result<(), Error> {
         self.write(&pb::AUTH_ENABLE, pb::AuthEnableRequest {}).await.map(drop)
     }
 
-    /// Turns authentication off. A write.
-    ///
-    /// # Errors
-    /// Those of any call.
+    /// Disables authentication. Fails over as a write.
     pub async fn auth_disable(&self) -> Result<(), Error> {
         self.write(&pb::AUTH_DISABLE, pb::AuthDisableRequest {}).await.map(drop)
     }
 
-    /// Adds a user, without any role. A write.
+    /// Adds a user who has no roles. Fails over as a write.
     pub async fn user_add(&self, user: &str, password: &str) -> Result<(), Error> {
         let (name, password) = (user.to_owned(), password.to_owned());
         let request = pb::AuthUserAddRequest { name, password, options: None };
         self.write(&pb::USER_ADD, request).await.map(drop)
     }
 
-    /// Gives a user a role. A write.
+    /// Grants a role to a user. Fails over as a write.
     pub async fn user_grant_role(&self, user: &str, role: &str) -> Result<(), Error> {
         let request = pb::AuthUserGrantRoleRequest { user: user.to_owned(), role: role.to_owned() };
         self.write(&pb::USER_GRANT_ROLE, request).await.map(drop)
     }
 
-    /// Adds a role that may do nothing yet. A write.
+    /// Adds a role that has no permissions. Fails over as a write.
     pub async fn role_add(&self, role: &str) -> Result<(), Error> {
         self.write(&pb::ROLE_ADD, pb::AuthRoleAddRequest { name: role.to_owned() }).await.map(drop)
     }
 
-    /// Lets a role do something with keys. A write.
+    /// Grants a role a permission for `keys`. Fails over as a write.
     pub async fn role_grant(&self, role: &str, access: Access, keys: Keys) -> Result<(), Error> {
         let perm_type = permission::Type::from(access).into();
         let Keys { key, range_end } = keys;

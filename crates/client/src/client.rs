@@ -1,4 +1,4 @@
-//! A cluster as a whole: calls that any member can answer.
+//! [`Client`], which sends requests that any member can serve, and fails over between endpoints.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,14 +13,18 @@ use crate::member::Member;
 use crate::method::Method;
 use crate::tls::TlsSource;
 
-/// A cluster, reached through one or more endpoints.
+/// A client for a cluster, with one or more endpoints.
 ///
-/// A call goes to the endpoint that answered last and from there to the others in turn. A *read*
-/// goes on whenever a member cannot be reached, does not answer, or cannot serve it, and is tried
-/// once more where the connection broke or the leader changed; a *write* goes on only where it
-/// surely was not carried out: no connection was made, TLS was not agreed on, or the member is a
-/// learner. Each call's documentation says which it is. Each attempt has the whole
-/// of the command's time, so that a member that hangs does not use up the others'.
+/// A request goes first to the endpoint that answered last, and then to the others in turn. Each
+/// method documents which of two failover rules it uses:
+///
+/// - A *read* fails over if the member is unreachable, times out, or cannot serve the request.
+///   After a lost connection or a leader change, it is first retried once on the same member.
+/// - A *write* fails over only if it was certainly not executed: the connection, the TLS handshake
+///   or the login failed, or the member is a learner.
+///
+/// Each attempt gets the full command timeout, so that a hung member does not use up the time of
+/// the others.
 #[derive(Debug)]
 pub struct Client {
     config: Config,
@@ -31,7 +35,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Checks the configuration and reads its files. Connects to nothing yet.
+    /// Validates the configuration and reads the TLS files. Connections are opened on first use.
     pub fn new(config: Config) -> Result<Self, Error> {
         let tls = TlsSource::new(config.tls.clone().unwrap_or_default());
         Self::with_tls(config, tls)
@@ -55,9 +59,10 @@ impl Client {
         &self.members
     }
 
-    /// A client for its members, and behind them those at these endpoints that are none of them yet.
+    /// A client with this client's endpoints, followed by those of `endpoints` that are new.
     ///
-    /// Nothing checks who answers there. For URLs from a member list, use [`Client::discover`].
+    /// The identity of the new endpoints is not verified. For URLs from a member list, use
+    /// [`Client::discover`].
     ///
     /// # Errors
     /// Those of [`Client::new`].
@@ -80,7 +85,7 @@ impl Client {
         if members.is_empty() { Err(Error::NoEndpoints) } else { Ok(self.with_members(members)) }
     }
 
-    /// A client with the same settings for these members. Without any, each call fails.
+    /// A client with the same settings for `members`. If there are none, every request fails.
     pub(crate) fn with_members(&self, members: Vec<Member>) -> Self {
         let endpoints = members.iter().map(|it| it.endpoint().to_string()).collect();
         let config = Config { endpoints, ..self.config.clone() };
@@ -113,7 +118,7 @@ impl Client {
         Member::new(endpoint, self.tls.clone(), credentials, timeouts)
     }
 
-    /// Makes a call that changes nothing, at the first member that can answer.
+    /// Sends a read-only request, with the failover rule for reads.
     pub(crate) async fn read<Q, P>(&self, method: &Method<Q, P>, request: Q) -> Result<P, Error>
     where
         Q: Message + Clone + 'static,
@@ -126,7 +131,7 @@ impl Client {
         self.first(Error::is_this_members_alone, call).await
     }
 
-    /// Makes a call that changes something, at the first member that does not surely refuse it.
+    /// Sends a request that changes the cluster, with the failover rule for writes.
     pub(crate) async fn write<Q, P>(&self, method: &Method<Q, P>, request: Q) -> Result<P, Error>
     where
         Q: Message + Clone + 'static,
@@ -136,7 +141,8 @@ impl Client {
         self.first(Error::was_not_carried_out, call).await
     }
 
-    /// The first member's answer, going on to the next after an error of which `go_on` says so.
+    /// Runs `call` on each member in turn, until it succeeds or fails with an error for which
+    /// `should_fail_over` is false.
     pub(crate) async fn first<'a, T, F>(
         &'a self,
         go_on: impl Fn(&Error) -> bool,
@@ -164,8 +170,8 @@ impl Client {
     }
 }
 
-/// Whether what failed a read is most likely over already: an old connection broke unnoticed and
-/// the next one is new, or an election took away the leader that was asked, and there is another.
+/// Whether a failed read is likely to succeed at once on the same member. After a lost connection,
+/// the retry opens a new one. After a leader change, it reaches the new leader.
 fn may_be_over(error: &Error) -> bool {
     matches!(error, Error::Lost { .. } | Error::Etcd { fault: EtcdFault::LeaderChanged, .. })
 }

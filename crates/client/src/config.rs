@@ -1,4 +1,4 @@
-//! What a [`Client`](crate::Client) is made from.
+//! The configuration of a [`Client`](crate::Client).
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -8,22 +8,22 @@ use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::tls::TlsFiles;
 
-/// Which cluster, how to speak with it, and as whom.
+/// The endpoints, TLS files, credentials and timeouts for connecting to a cluster.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Endpoints as etcdctl takes them; one text may hold several, separated by commas.
+    /// The endpoints, in etcdctl's syntax. Each string may be a comma-separated list.
     pub endpoints: Vec<String>,
-    /// How TLS is spoken. Where it is given, endpoints without a scheme use it; where it is not,
-    /// `https://` endpoints are checked against the system's authorities.
+    /// The TLS files. If set, endpoints without a scheme use TLS. If not, `https://` endpoints are
+    /// verified against the system's CAs.
     pub tls: Option<TlsFiles>,
-    /// The user, for a cluster with authentication.
+    /// The user name and password, for a cluster with authentication.
     pub credentials: Option<Credentials>,
-    /// How long is waited for what.
+    /// Timeouts for connections and requests.
     pub timeouts: Timeouts,
 }
 
 impl Config {
-    /// These endpoints, and etcdctl's defaults for the rest.
+    /// A configuration for `endpoints`, with etcdctl's defaults for everything else.
     pub fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Self {
         Self {
             endpoints: endpoints.into_iter().map(Into::into).collect(),
@@ -33,7 +33,7 @@ impl Config {
         }
     }
 
-    /// Every endpoint once, in the order given.
+    /// Parses the endpoints and removes duplicates. The order is preserved.
     pub(crate) fn parsed_endpoints(&self) -> Result<Vec<Endpoint>, Error> {
         let mut endpoints: Vec<Endpoint> = Vec::new();
         for text in self.endpoints.iter().flat_map(|list| list.split(',')) {
@@ -46,23 +46,24 @@ impl Config {
     }
 }
 
-/// How long is waited for what. No limit bounds a whole stream, only the time without a message.
+/// Timeouts for connections and requests. A stream has no overall timeout, only one between
+/// messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timeouts {
-    /// For a connection, TLS included. etcdctl's `--dial-timeout`.
+    /// Timeout for connecting, including the TLS handshake. etcdctl's `--dial-timeout`.
     pub dial: Duration,
-    /// For an answer, from one member. etcdctl's `--command-timeout`.
+    /// Timeout for a request to one member. etcdctl's `--command-timeout`.
     pub command: Duration,
-    /// For an answer that makes the member read its whole database: HashKV, Defragment, and a
-    /// compaction that waits for the disk.
+    /// Timeout for a request that reads the member's whole database: HashKV, Defragment, and a
+    /// physical compaction.
     pub scan: Duration,
-    /// For the next message of a stream that should be moving.
+    /// Timeout for the next message of a snapshot stream.
     pub stall: Duration,
-    /// How long a connection is silent before the peer is asked whether it is there. etcdctl's
-    /// `--keepalive-time`; less than 10 s is raised to 10 s, as Go's gRPC does, because etcd closes
-    /// the connections of clients that ask more often than every 5 s.
+    /// Idle time after which a keepalive ping is sent. etcdctl's `--keepalive-time`. As in Go's
+    /// gRPC, less than 10 s is raised to 10 s, because etcd disconnects clients that ping more
+    /// often than every 5 s.
     pub keepalive_time: Duration,
-    /// How long the peer may take to say so. etcdctl's `--keepalive-timeout`.
+    /// Timeout for the reply to a keepalive ping. etcdctl's `--keepalive-timeout`.
     pub keepalive_timeout: Duration,
 }
 
@@ -79,7 +80,7 @@ impl Default for Timeouts {
     }
 }
 
-/// A user and its password. Its `Debug` shows only the user.
+/// A user name and password. The `Debug` output omits the password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     user: String,
@@ -88,7 +89,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// A user and its password.
+    /// Creates credentials without a password file.
     pub fn new(user: impl Into<String>, password: impl Into<String>) -> Self {
         Self { user: user.into(), password: password.into(), password_file: None }
     }
@@ -103,11 +104,11 @@ impl Credentials {
         self.password_file.as_deref()
     }
 
-    /// Reads etcdctl's `--user` and `--password`: where there is no password, `user` is
-    /// `NAME:PASSWORD`, divided at the first colon (`etcdctl/ctlv3/command/global.go`).
+    /// Parses etcdctl's `--user` and `--password`. Without a password, `user` is `NAME:PASSWORD`,
+    /// split at the first colon (`etcdctl/ctlv3/command/global.go`).
     ///
     /// # Errors
-    /// [`Error::NoPassword`] when neither holds a password; etcdctl then asks on the terminal.
+    /// [`Error::NoPassword`] if neither has a password. etcdctl prompts for one in that case.
     pub fn from_flags(user: &str, password: Option<&str>) -> Result<Self, Error> {
         let divided = match password {
             Some(password) => Some((user, password)),
@@ -118,7 +119,7 @@ impl Credentials {
         Ok(Self::new(user, password))
     }
 
-    /// The user.
+    /// The user name.
     pub fn user(&self) -> &str {
         &self.user
     }

@@ -1,4 +1,4 @@
-//! Making a connection, so that every way in which it can fail has a name of its own.
+//! Opens connections to an endpoint, and diagnoses why one failed.
 
 use std::future::Future;
 use std::io;
@@ -21,7 +21,7 @@ use crate::probe;
 use crate::tls::{Tls, TlsSource, handshake_fault, session_fault};
 use crate::wire::{Stream, Trace, Wire, tls_error};
 
-/// Makes the connections to one endpoint, one after the other.
+/// Opens the successive connections to one endpoint.
 #[derive(Clone)]
 pub(crate) struct Connector {
     endpoint: Endpoint,
@@ -30,7 +30,7 @@ pub(crate) struct Connector {
     latest: Arc<Mutex<Latest>>,
 }
 
-/// The latest connection, for the explanation of its end.
+/// The state of the most recent connection, kept to explain why it was lost.
 #[derive(Clone, Default)]
 struct Latest {
     trace: Arc<Trace>,
@@ -42,7 +42,7 @@ impl Connector {
         Self { endpoint, tls, timeouts, latest: Arc::default() }
     }
 
-    /// Looks for a better explanation of a lost connection than "it was lost".
+    /// Returns a TLS error if a TLS problem explains the loss of the most recent connection.
     pub(crate) async fn explain_loss(&self) -> Option<Error> {
         let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let fault = match (latest.trace.tls_error(), &latest.tls) {
@@ -55,9 +55,9 @@ impl Connector {
         Some(self.tls_failed(fault))
     }
 
-    /// What a server says that ended a session without ever having said anything. It may have
-    /// done so in the first place, and the alert been lost: a peer that closes while we write
-    /// resets the connection.
+    /// Reconnects to get the TLS alert of a server that closed the connection without sending data.
+    /// The original alert may have been lost: if a peer closes while we write, the connection is
+    /// reset.
     async fn first_alert(&self, tls: &Tls) -> Option<rustls::Error> {
         let listened = async { probe::first_alert(self.handshake(tls).await.ok()?.0).await };
         timeout(self.timeouts.dial, listened).await.ok().flatten()
@@ -68,12 +68,12 @@ impl Connector {
         timeout(self.timeouts.dial, asked).await.is_ok_and(|answer| answer == Some(true))
     }
 
-    /// Whether anything accepts a connection, within the time for one.
+    /// Whether the endpoint accepts a connection within the dial timeout.
     pub(crate) async fn is_heard(&self) -> bool {
         timeout(self.timeouts.dial, self.dial()).await.is_ok_and(|dialled| dialled.is_ok())
     }
 
-    /// Makes a connection, TLS included, within the time for one.
+    /// Connects within the dial timeout, including the TLS handshake.
     pub(crate) async fn connect(&self) -> Result<Wire, Error> {
         let within = self.timeouts.dial;
         match timeout(within, self.connect_without_limit()).await {
@@ -97,7 +97,8 @@ impl Connector {
         Ok(Wire::new(stream, trace))
     }
 
-    /// Whether the TLS files have changed since the latest connection was made. Only one caller is told.
+    /// Whether the TLS files have changed since the most recent connection was opened. Each change
+    /// is reported to only one caller.
     pub(crate) async fn take_tls_change(&self) -> bool {
         let latest = || self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         if latest().tls.is_none() {
@@ -137,7 +138,8 @@ impl Connector {
         for address in addresses {
             match TcpStream::connect(address).await {
                 Ok(stream) => {
-                    // Requests are small and waited for. A socket that refuses the option works too.
+                    // Requests are small and sensitive to latency. The socket also works without
+                    // this option.
                     let _ = stream.set_nodelay(true);
                     return Ok(Box::new(stream));
                 }
@@ -147,7 +149,8 @@ impl Connector {
         Err(failure)
     }
 
-    /// A connection of its own, and the certificate that the peer has shown, in DER.
+    /// Opens a separate HTTP/1.1 connection. With TLS, also returns the server's certificate in
+    /// DER.
     pub(crate) async fn introduction(&self) -> Result<(Wire, Option<Vec<u8>>), Error> {
         let within = self.timeouts.dial;
         let met = async {
@@ -161,7 +164,7 @@ impl Connector {
         Ok((Wire::new(stream, Arc::default()), shown))
     }
 
-    /// The connection, and the peer's certificate.
+    /// Connects with TLS, and returns the stream and the server's certificate in DER.
     async fn handshake(&self, tls: &Tls) -> Result<(Box<dyn Stream>, Option<Vec<u8>>), Error> {
         let name = self.endpoint.server_name();
         let server_name = ServerName::try_from(name.clone())
@@ -177,7 +180,7 @@ impl Connector {
             Err(error) => error,
         };
         let fault = match tls_error(&error) {
-            // Something that is not TLS came back, or nothing at all.
+            // The reply was not TLS, or there was no reply.
             Some(rustls::Error::InvalidMessage(_)) | None if self.peer_is_plain().await => {
                 TlsFault::PeerIsPlain
             }
@@ -210,7 +213,8 @@ fn io_fault(error: &io::Error) -> DialFault {
     }
 }
 
-/// How tonic asks for a connection. The address is this connector's own.
+/// The interface through which tonic opens connections. The URI is ignored in favour of the
+/// connector's own endpoint.
 impl Service<Uri> for Connector {
     type Response = TokioIo<Wire>;
     type Error = Error;

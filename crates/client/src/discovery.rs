@@ -51,7 +51,8 @@ impl Member {
 }
 
 impl MemberList {
-    /// Whether `etcd grpc-proxy` made up this list. It then names proxies, which have no ID and no peer URL.
+    /// Whether this list comes from `etcd grpc-proxy`. Such a list names proxies, which have no ID
+    /// and no peer URL.
     pub fn is_from_proxy(&self) -> bool {
         let is_proxy = |member: &MemberInfo| member.id == 0 && member.peer_urls.is_empty();
         !self.members.is_empty() && self.members.iter().all(is_proxy)
@@ -78,10 +79,8 @@ impl Client {
         self.members().iter().filter(|member| member.expected().is_none())
     }
 
-    /// The member list of the first endpoint that answers. It needs no quorum, and may be out of date. A read.
-    ///
-    /// # Errors
-    /// Those of any call.
+    /// The member list of the first endpoint that answers. It needs no quorum, and may be out of
+    /// date. Fails over as a read.
     pub async fn known_members(&self) -> Result<MemberList, Error> {
         let request = pb::MemberListRequest { linearizable: false };
         Ok(self.read(&pb::MEMBER_LIST, request).await?.into())

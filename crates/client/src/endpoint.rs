@@ -1,4 +1,4 @@
-//! Endpoints as etcdctl takes them: `host:port`, with or without a scheme.
+//! Parses endpoints in etcdctl's syntax: `host:port`, with or without a scheme.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use crate::Error;
 
-/// etcd's port for clients, where an endpoint names none.
+/// etcd's default client port.
 const DEFAULT_PORT: u16 = 2379;
 
-/// Where one member serves clients. Cheap to clone; shown as a URL.
+/// The client address of one member. It is cheap to clone, and is displayed as a URL.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Endpoint(Arc<Parts>);
 
@@ -20,43 +20,43 @@ struct Parts {
     tls: bool,
 }
 
-/// What is dialled.
+/// The network address of an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Address {
     /// A host name or an IP address, without brackets.
     Tcp { host: String, port: u16 },
-    /// A socket in the file system.
+    /// The path of a Unix socket.
     Unix(PathBuf),
 }
 
-/// What is wrong with the text of an endpoint.
+/// Why an endpoint is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EndpointFault {
-    /// There is no host, or no path of a socket.
+    /// The host name or the socket path is missing.
     #[error("the host name or socket path is missing")]
     NoHost,
-    /// Only http, https, unix and unixs are known.
+    /// The scheme is not http, https, unix or unixs.
     #[error("unsupported scheme {0:?}: expected http, https, unix or unixs")]
     Scheme(String),
     /// The port is not a number from 1 to 65535.
     #[error("invalid port {0:?}: expected a number from 1 to 65535")]
     Port(String),
-    /// Something follows the port.
+    /// A path follows the port.
     #[error("an endpoint must not have a path, but got {0:?}")]
     Path(String),
-    /// User and password stand elsewhere; the text is not repeated, as it may hold one.
+    /// The endpoint contains a user name. The text is not included, because it may contain a
+    /// password.
     #[error("an endpoint must not contain a user name or password (the part before \"@\")")]
     UserInfo,
 }
 
 impl Endpoint {
-    /// Reads an endpoint.
+    /// Parses an endpoint.
     ///
-    /// `http` and `https` say whether TLS is spoken, as do `unix` and `unixs`; without a scheme,
-    /// and for `unix`, `tls_by_default` says so, like etcd's own client
-    /// (`client/v3/internal/endpoint`). The port is 2379 unless given. An IPv6 address with a port
-    /// stands in brackets.
+    /// `https` and `unixs` use TLS, and `http` does not. For `unix` and without a scheme,
+    /// `tls_by_default` decides, as in etcd's client (`client/v3/internal/endpoint`). The default
+    /// port is 2379. An IPv6 address with a port must be in brackets.
     pub fn parse(text: &str, tls_by_default: bool) -> Result<Self, Error> {
         parse(text.trim(), tls_by_default).map(|parts| Self(Arc::new(parts))).map_err(|fault| {
             let shown = text.rsplit('@').next().unwrap_or_default();
@@ -64,7 +64,7 @@ impl Endpoint {
         })
     }
 
-    /// Whether TLS is spoken there.
+    /// Whether the endpoint uses TLS.
     pub fn is_tls(&self) -> bool {
         self.0.tls
     }
@@ -73,11 +73,11 @@ impl Endpoint {
         &self.0.address
     }
 
-    /// The name that the server's certificate must bear.
+    /// The name for which the server's certificate must be valid.
     pub(crate) fn server_name(&self) -> String {
         match &self.0.address {
             Address::Tcp { host, .. } => host.clone(),
-            // etcd's client takes the file's name up to a colon.
+            // Like etcd's client, use the socket's file name up to the first colon.
             Address::Unix(path) => {
                 let file = path.file_name().unwrap_or_default().to_string_lossy();
                 file.split(':').next().unwrap_or_default().to_owned()
@@ -85,13 +85,13 @@ impl Endpoint {
         }
     }
 
-    /// Host and port, as HTTP writes them.
+    /// The host and port, as in an HTTP `Host` header.
     pub(crate) fn authority(&self) -> String {
         let origin = self.origin();
         origin.split_once("://").map_or(origin.as_str(), |(_, rest)| rest).to_owned()
     }
 
-    /// The URL whose authority goes into each request. A socket has none of its own.
+    /// The URL whose authority is sent with each request. A Unix socket uses `localhost`.
     pub(crate) fn origin(&self) -> String {
         match &self.0.address {
             Address::Tcp { .. } => self.to_string(),

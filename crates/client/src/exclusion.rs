@@ -1,4 +1,4 @@
-//! Keeps defragmentation and snapshot streams apart on a member.
+//! Prevents a defragmentation and a snapshot stream from running on a member at the same time.
 //!
 //! A defragmentation takes the backend's locks and then waits for open read transactions, so one
 //! that starts during a stream blocks the member until the stream ends. A stream that is requested
@@ -26,13 +26,13 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// for streams and the arrival of its request.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 
-/// Keeps this host's snapshot streams away from a member until it is dropped.
+/// Blocks this host's snapshot streams from a member until it is dropped.
 #[derive(Debug)]
 pub struct DefragmentPermit {
     _lock: HostLock,
 }
 
-/// A stream's part in the exclusion.
+/// The lock and the pending defragmentation check of a snapshot stream.
 #[derive(Debug)]
 pub(crate) struct StreamGuard {
     _lock: Option<HostLock>,

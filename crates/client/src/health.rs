@@ -1,4 +1,4 @@
-//! What a member shows of itself beside its status: whether a quorum is behind it, whom it knows, its certificate and its
+//! Health probes of one member: a linearizable read, its member list, its certificate and its
 //! clock.
 
 use http::header;
@@ -10,27 +10,30 @@ use crate::member::Member;
 use crate::membership::MemberList;
 use crate::proto::etcdserverpb as pb;
 
-/// A key that need not be there, as etcdctl's `endpoint health` asks for it.
+/// The key that etcdctl's `endpoint health` reads. It does not have to exist.
 const HEALTH: &[u8] = b"health";
 
-/// How a member introduces itself.
+/// What a new HTTP connection reveals about a member.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Introduction {
     /// The member's server certificate in DER format, or `None` without TLS.
     pub certificate: Option<Vec<u8>>,
-    /// Its clock, as the `Date` of an HTTP answer has it (RFC 9110, 6.6.1); none where it answers none.
+    /// The member's clock, from the `Date` header of its HTTP response (RFC 9110, 6.6.1). `None` if
+    /// there was no response, or it had no such header.
     pub date: Option<String>,
     /// Whether the HTTP answer is that of a gRPC proxy, and not of a member.
     pub is_proxy: bool,
 }
 
 impl Member {
-    /// Reads as of now: the member answers only with a leader, and a quorum behind that. That the user may not read
-    /// what was asked for is an answer, too; so is that the password is wrong, for etcd reads as of now before it looks at that
-    /// (`Authenticate` in `server/etcdserver/v3_server.go`).
+    /// Performs a linearizable read, which succeeds only if the member has a leader with a quorum.
+    ///
+    /// A denied permission counts as success. So does a wrong password, because etcd performs a
+    /// linearizable read before it checks the password (`Authenticate` in
+    /// `server/etcdserver/v3_server.go`).
     ///
     /// # Errors
-    /// [`Error::Deadline`] without a quorum; those of any call.
+    /// [`Error::Deadline`] if there is no quorum, or any other request error.
     pub async fn read_as_of_now(&self) -> Result<(), Error> {
         let request =
             pb::RangeRequest { key: HEALTH.into(), keys_only: true, ..Default::default() };
@@ -43,19 +46,17 @@ impl Member {
         }
     }
 
-    /// The members that this one knows, be they right or not: it is asked where there is no quorum to ask.
-    ///
-    /// # Errors
-    /// Those of any call.
+    /// This member's local member list. It needs no quorum, and may be out of date.
     pub async fn members_known(&self) -> Result<MemberList, Error> {
         let request = pb::MemberListRequest { linearizable: false };
         Ok(self.call(&pb::MEMBER_LIST, request).await?.into())
     }
 
-    /// Has it introduce itself, on a connection of its own, within the times of a dial and a command.
+    /// Gets the member's certificate and clock over a separate connection. Takes at most the dial
+    /// timeout plus the command timeout.
     ///
     /// # Errors
-    /// No connection comes about.
+    /// The connection cannot be opened.
     pub async fn introduction(&self) -> Result<Introduction, Error> {
         let (wire, certificate) = self.connector().introduction().await?;
         let response = timeout(self.timeouts().command, self.get(wire, VERSION_PATH, 0)).await;

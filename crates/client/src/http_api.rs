@@ -17,7 +17,7 @@ use crate::wire::Wire;
 pub(crate) const VERSION_PATH: &str = "/version";
 /// Timeout for an optional request, including its connection.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of bytes that are read of `/metrics`, which usually has less than 1 MiB.
+/// Maximum number of bytes that are read from `/metrics`, which is usually smaller than 1 MiB.
 const METRICS_BYTES_MAX: usize = 8 << 20;
 /// Number of bytes of a v2 directory listing that show whether it has entries.
 const V2_LISTING_BYTES: usize = 256;

@@ -9,25 +9,25 @@ use crate::method::Method;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::mvccpb::KeyValue;
 
-/// The largest range that is taken, as in etcd's own client. Callers bound it by
+/// Maximum size of a range response in bytes, as in etcd's own client. Callers limit the size with
 /// [`Range::limit`].
 const RANGE_BYTES_MAX: usize = i32::MAX as usize;
 
 const RANGE: Method<pb::RangeRequest, pb::RangeResponse> = pb::RANGE.up_to(RANGE_BYTES_MAX);
 
-/// Hardly any key comes behind this one.
+/// A key that sorts after almost all real keys, so a range from it is cheap to read.
 const LAST: &[u8] = b"\xff";
 
-/// What every answer begins with.
+/// The header of every etcd response.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Header {
-    /// The cluster's id.
+    /// The cluster ID.
     pub cluster_id: u64,
-    /// The id of the member that answered.
+    /// The ID of the member that answered.
     pub member_id: u64,
-    /// The key space's revision at that member, when it answered.
+    /// The member's revision at the time of the response.
     pub revision: i64,
-    /// The raft term at that member.
+    /// The member's raft term.
     pub raft_term: u64,
 }
 
@@ -39,36 +39,36 @@ impl From<Option<pb::ResponseHeader>> for Header {
     }
 }
 
-/// Which keys: one, a range, or all.
+/// A selection of keys: one key, a range, or all keys.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Keys {
     pub(crate) key: Bytes,
-    /// Exclusive; empty for one key, a zero byte for no end.
+    /// The exclusive end. It is empty for a single key, and one zero byte for an unbounded range.
     pub(crate) range_end: Bytes,
 }
 
 impl Keys {
-    /// This key alone.
+    /// Only `key`.
     pub fn one(key: impl Into<Bytes>) -> Self {
         Self { key: key.into(), range_end: Bytes::new() }
     }
 
-    /// Every key.
+    /// All keys.
     pub fn all() -> Self {
         Self { key: Bytes::from_static(b"\0"), range_end: Bytes::from_static(b"\0") }
     }
 
-    /// Every key from this one on, itself included.
+    /// All keys from `first` on, including `first`.
     pub fn from(first: impl Into<Bytes>) -> Self {
         Self { key: first.into(), range_end: Bytes::from_static(b"\0") }
     }
 
-    /// Those of them that come behind this key, which must be one of them.
+    /// The part of this range after `key`, which must be in the range.
     pub fn behind(&self, key: &[u8]) -> Self {
         Self { key: [key, b"\0"].concat().into(), range_end: self.range_end.clone() }
     }
 
-    /// Every key from `first` to before `end`.
+    /// All keys from `first` (inclusive) to `end` (exclusive).
     pub fn between(first: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         Self { key: first.into(), range_end: end.into() }
     }
@@ -76,7 +76,8 @@ impl Keys {
     /// Every key that begins with `prefix`.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let prefix = prefix.into();
-        // The smallest key beyond: the last byte that can grow does, and the rest falls away.
+        // The range ends at the prefix with its last byte below 0xff incremented, and the rest
+        // removed.
         match prefix.iter().rposition(|byte| *byte < 0xff) {
             None if prefix.is_empty() => Self::all(),
             None => Self::from(prefix),
@@ -89,12 +90,12 @@ impl Keys {
     }
 }
 
-/// A question for keys. Linearizable and at the newest revision unless told otherwise.
+/// A range request. By default it is linearizable and reads the newest revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Range(pb::RangeRequest);
 
 impl Range {
-    /// These keys with their values.
+    /// Requests these keys and their values.
     pub fn new(Keys { key, range_end }: Keys) -> Self {
         Self(pb::RangeRequest { key, range_end, ..Default::default() })
     }
@@ -105,25 +106,25 @@ impl Range {
         self
     }
 
-    /// As of this revision.
+    /// Reads the keys as of `revision`.
     pub fn at_revision(mut self, revision: i64) -> Self {
         self.0.revision = revision;
         self
     }
 
-    /// As the member knows them, without asking the others. Answers without a quorum, too.
+    /// Reads the member's local state, which may be stale. This needs no quorum.
     pub fn serializable(mut self) -> Self {
         self.0.serializable = true;
         self
     }
 
-    /// Without their values.
+    /// Omits the values.
     pub fn keys_only(mut self) -> Self {
         self.0.keys_only = true;
         self
     }
 
-    /// Only their number.
+    /// Requests only the number of keys.
     pub fn count_only(mut self) -> Self {
         self.0.count_only = true;
         self
@@ -134,16 +135,16 @@ impl Range {
     }
 }
 
-/// What a [`Range`] found.
+/// The response to a [`Range`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct RangeResult {
-    /// Who answered, and at which revision.
+    /// The response header.
     pub header: Header,
-    /// The keys, ascending.
+    /// The keys, in ascending order.
     pub kvs: Vec<KeyValue>,
-    /// Whether the limit left some out.
+    /// Whether the limit excluded some keys.
     pub more: bool,
-    /// How many there are, those left out included.
+    /// Number of keys in the range, regardless of the limit.
     pub count: i64,
 }
 
@@ -154,29 +155,29 @@ impl From<pb::RangeResponse> for RangeResult {
     }
 }
 
-/// A key to be written.
+/// A put request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Put(pub(crate) pb::PutRequest);
 
 impl Put {
-    /// This key with this value, attached to no lease.
+    /// Sets `key` to `value`, without a lease.
     pub fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         Self(pb::PutRequest { key: key.into(), value: value.into(), lease: 0 })
     }
 
-    /// Attached to this lease.
+    /// Attaches the key to the lease `id`.
     pub fn lease(mut self, id: i64) -> Self {
         self.0.lease = id;
         self
     }
 }
 
-/// What a deletion did.
+/// The response to a delete request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Deleted {
-    /// Who answered, and at which revision.
+    /// The response header.
     pub header: Header,
-    /// How many keys there were.
+    /// Number of deleted keys.
     pub count: i64,
 }
 
@@ -186,51 +187,52 @@ impl From<pb::DeleteRangeResponse> for Deleted {
     }
 }
 
-/// When a compaction answers.
+/// The point at which a compaction request returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Compaction {
-    /// When the old revisions can no longer be read.
+    /// Return when the old revisions can no longer be read.
     Scheduled,
-    /// When the answering member has removed them from its database.
+    /// Return when the member has removed the old revisions from its database (etcd's `physical`).
     Finished,
 }
 
 impl Client {
-    /// Reads keys. A read.
+    /// Reads keys. Fails over as a read.
     ///
     /// # Errors
-    /// [`EtcdFault::Compacted`](crate::EtcdFault::Compacted) and
-    /// [`EtcdFault::FutureRevision`](crate::EtcdFault::FutureRevision) for a revision that is not
-    /// there.
+    /// [`EtcdFault::Compacted`](crate::EtcdFault::Compacted) or
+    /// [`EtcdFault::FutureRevision`](crate::EtcdFault::FutureRevision) if the revision is not
+    /// available.
     pub async fn range(&self, range: Range) -> Result<RangeResult, Error> {
         Ok(self.read(&RANGE, range.into_request()).await?.into())
     }
 
-    /// The revision that the cluster has agreed on now: a linearizable read of as little as
-    /// possible. What a member answers later is at least as new, if it is not behind. A read.
+    /// The cluster's current revision, from a minimal linearizable read. Later responses have at
+    /// least this revision, unless their member lags. Fails over as a read.
     ///
     /// # Errors
-    /// [`EtcdFault::PermissionDenied`](crate::EtcdFault::PermissionDenied) for a user who may read some
-    /// keys only.
+    /// [`EtcdFault::PermissionDenied`](crate::EtcdFault::PermissionDenied) if the user may read
+    /// only some keys.
     pub async fn linearizable_revision(&self) -> Result<i64, Error> {
         Ok(self.header().await?.revision)
     }
 
-    /// Who answers a linearizable read, and the revision that the cluster is at. A read.
+    /// The response header of a minimal linearizable read. Fails over as a read.
     ///
     /// # Errors
     /// Those of [`Client::linearizable_revision`].
     pub async fn header(&self) -> Result<Header, Error> {
-        // etcd counts all keys that are asked for, whatever the limit, and no key is written meanwhile
-        // (`server/storage/mvcc/index.go`, `Revisions`).
+        // etcd counts every key in the range, whatever the limit, and blocks writes while it does
+        // (`server/storage/mvcc/index.go`, `Revisions`). The range must therefore be nearly empty.
         let few = Range::new(Keys::from(LAST)).keys_only().limit(1);
         Ok(self.range(few).await?.header)
     }
 
-    /// Whether the keyspace can still be read, and watched, as of a revision: it was not compacted beyond that.
+    /// Whether `revision` can still be read and watched, because it has not been compacted.
     ///
     /// # Errors
-    /// Those of [`Client::range`], but for [`EtcdFault::Compacted`](crate::EtcdFault::Compacted).
+    /// Those of [`Client::range`], except for
+    /// [`EtcdFault::Compacted`](crate::EtcdFault::Compacted).
     pub async fn has_revision(&self, revision: i64) -> Result<bool, Error> {
         match self.range(Range::new(Keys::from(LAST)).count_only().at_revision(revision)).await {
             Err(error) if error.etcd_fault() == Some(crate::EtcdFault::Compacted) => Ok(false),
@@ -238,28 +240,25 @@ impl Client {
         }
     }
 
-    /// Writes a key. A write.
+    /// Writes a key. Fails over as a write.
     ///
     /// # Errors
-    /// [`EtcdFault::NoSpace`](crate::EtcdFault::NoSpace),
-    /// [`EtcdFault::LeaseNotFound`](crate::EtcdFault::LeaseNotFound) and the like.
+    /// For example [`EtcdFault::NoSpace`](crate::EtcdFault::NoSpace) or
+    /// [`EtcdFault::LeaseNotFound`](crate::EtcdFault::LeaseNotFound).
     pub async fn put(&self, put: Put) -> Result<Header, Error> {
         Ok(self.write(&pb::PUT, put.0).await?.header.into())
     }
 
-    /// Deletes keys. A write.
-    ///
-    /// # Errors
-    /// Those of any call.
+    /// Deletes keys. Fails over as a write.
     pub async fn delete(&self, Keys { key, range_end }: Keys) -> Result<Deleted, Error> {
         let request = pb::DeleteRangeRequest { key, range_end };
         Ok(self.write(&pb::DELETE_RANGE, request).await?.into())
     }
 
-    /// Forgets what was before `revision`. A write.
+    /// Compacts the history before `revision`. Fails over as a write.
     ///
     /// # Errors
-    /// [`EtcdFault::Compacted`](crate::EtcdFault::Compacted) when it is forgotten already.
+    /// [`EtcdFault::Compacted`](crate::EtcdFault::Compacted) if that revision is already compacted.
     pub async fn compact(&self, revision: i64, answer: Compaction) -> Result<Header, Error> {
         let physical = answer == Compaction::Finished;
         let request = pb::CompactionRequest { revision, physical };

@@ -1,4 +1,4 @@
-//! Leases.
+//! etcd's Lease API.
 
 use bytes::Bytes;
 
@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::method::Method;
 use crate::proto::etcdserverpb as pb;
 
-/// Room for a million leases, or for a lease with as many keys: some ten bytes each and more.
+/// Maximum size of a response, in bytes. It fits a million leases, or a lease with a million keys.
 const LEASES_BYTES_MAX: usize = 256 << 20;
 
 const LEASES: Method<pb::LeaseLeasesRequest, pb::LeaseLeasesResponse> =
@@ -16,16 +16,16 @@ const LEASES: Method<pb::LeaseLeasesRequest, pb::LeaseLeasesResponse> =
 const TIME_TO_LIVE: Method<pb::LeaseTimeToLiveRequest, pb::LeaseTimeToLiveResponse> =
     pb::LEASE_TIME_TO_LIVE.up_to(LEASES_BYTES_MAX);
 
-/// A lease and how long it has to live.
+/// A lease and its time to live (TTL).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lease {
-    /// Its id.
+    /// The ID of the lease.
     pub id: i64,
-    /// The time to live that it was granted and returns to when kept alive, in seconds.
+    /// The granted TTL in seconds, to which each keep-alive resets the lease.
     pub granted_ttl_s: i64,
-    /// What is left of it, in seconds.
+    /// The remaining TTL, in seconds.
     pub remaining_ttl_s: i64,
-    /// The keys attached to it, where they were asked for.
+    /// The attached keys, if they were requested.
     pub keys: Vec<Bytes>,
 }
 
@@ -39,37 +39,32 @@ pub enum LeaseKeys {
 }
 
 impl Client {
-    /// Grants a lease of `ttl_s` seconds, under an id of etcd's choice for 0. A write.
+    /// Grants a lease with a TTL of `ttl_s` seconds. If `id` is 0, etcd chooses the ID. Fails over
+    /// as a write.
     pub async fn lease_grant(&self, id: i64, ttl_s: i64) -> Result<Lease, Error> {
         let request = pb::LeaseGrantRequest { id, ttl: ttl_s };
         let granted = self.write(&pb::LEASE_GRANT, request).await?;
-        // etcd raises what is shorter than an election.
+        // etcd raises a TTL that is below its minimum, which depends on the election timeout.
         let pb::LeaseGrantResponse { id, ttl, .. } = granted;
         Ok(Lease { id, granted_ttl_s: ttl, remaining_ttl_s: ttl, keys: Vec::new() })
     }
 
-    /// Ends a lease, and with it the keys attached to it. A write.
+    /// Revokes a lease, which deletes its attached keys. Fails over as a write.
     pub async fn lease_revoke(&self, id: i64) -> Result<(), Error> {
         self.write(&pb::LEASE_REVOKE, pb::LeaseRevokeRequest { id }).await.map(drop)
     }
 
-    /// A lease's state; none when there is no such lease. A read.
-    ///
-    /// # Errors
-    /// Those of any call.
+    /// Gets a lease, or `None` if it does not exist. Fails over as a read.
     pub async fn lease(&self, id: i64, keys: LeaseKeys) -> Result<Option<Lease>, Error> {
         let keys = keys == LeaseKeys::Listed;
         let found = self.read(&TIME_TO_LIVE, pb::LeaseTimeToLiveRequest { id, keys }).await?;
         let pb::LeaseTimeToLiveResponse { id, ttl, granted_ttl, keys, .. } = found;
-        // etcd answers -1 for a lease that is not there (`server/etcdserver/api/v3rpc/lease.go`).
+        // etcd returns a TTL of -1 for an unknown lease (`server/etcdserver/api/v3rpc/lease.go`).
         let lease = Lease { id, granted_ttl_s: granted_ttl, remaining_ttl_s: ttl, keys };
         Ok((ttl >= 0).then_some(lease))
     }
 
-    /// The ids of all leases. A read.
-    ///
-    /// # Errors
-    /// Those of any call.
+    /// Lists the IDs of all leases. Fails over as a read.
     pub async fn lease_ids(&self) -> Result<Vec<i64>, Error> {
         let answer = self.read(&LEASES, pb::LeaseLeasesRequest {}).await?;
         Ok(answer.leases.into_iter().map(|lease| lease.id).collect())

@@ -1,14 +1,15 @@
-//! The etcd v3 gRPC API as Rekindle uses it.
+//! A client for the parts of the etcd v3 gRPC API that Rekindle uses.
 //!
-//! A [`Client`] is a cluster, a [`Member`] one of its members. What any member can answer is asked
-//! of the client, which goes from one endpoint to the next; what concerns one member (its status,
-//! its snapshot, its hash) is asked of the member. Connections are made when they are needed.
+//! A [`Client`] represents a cluster, and a [`Member`] one of its members. A request that any
+//! member can serve goes through the client, which fails over between endpoints. A request about
+//! one member (its status, snapshot or hash) goes through that member. Connections are opened on
+//! first use.
 //!
-//! - Nothing here prints, waits for a user, or decides when to try again: errors say what failed,
-//!   where, and through [`Error::retry`] whether trying again helps.
-//! - No stream has a deadline. A stream that stops moving fails, one that is slow does not.
-//! - No error, log line or `Debug` output holds a password, a token or a key.
-//! - TLS is rustls with ring, named explicitly: the process's default provider does not matter.
+//! - This crate does not print, prompt, or schedule retries. An error names what failed and where,
+//!   and [`Error::retry`] tells the caller whether a retry can help.
+//! - A stream has no overall deadline. A stalled stream fails, but a slow one does not.
+//! - No error, log line or `Debug` output contains a password, a token or a private key.
+//! - TLS uses rustls with an explicit ring provider, so the process's default provider is ignored.
 
 mod auth;
 mod client;

@@ -1,4 +1,4 @@
-//! A member's status, its hash of the key space, alarms, and upkeep.
+//! etcd's Maintenance API: status, HashKV, alarms, defragmentation and leadership transfer.
 
 use crate::client::Client;
 use crate::error::Error;
@@ -7,42 +7,42 @@ use crate::member::Member;
 use crate::proto::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 
-/// How a member is.
+/// The status of a member.
 #[derive(Default, Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    /// Who answered, and at which revision. The answer is the member's own: it may be behind.
+    /// The response header. Its revision is the member's own, and may lag behind the cluster.
     pub header: Header,
-    /// Its etcd version: `3.6.16`.
+    /// The member's etcd version, such as `3.6.16`.
     pub version: String,
-    /// The version of its database's layout, `3.6.0`; empty before 3.6, and in the first seconds of
-    /// a new cluster.
+    /// The storage version of the database, such as `3.6.0`. Empty before etcd 3.6, and in the
+    /// first seconds of a new cluster.
     pub storage_version: String,
-    /// Size of its database file in bytes.
+    /// The size of the database file, in bytes.
     pub db_size: u64,
-    /// How much of that is in use.
+    /// The size of the database's pages that are in use, in bytes.
     pub db_size_in_use: u64,
-    /// How large it may become; 0 where it does not say (before 3.6).
+    /// The backend quota in bytes; 0 if the member does not report it (before etcd 3.6).
     pub db_size_quota: u64,
-    /// The leader's member id; 0 when it sees none.
+    /// The member ID of the leader; 0 if the member has no leader.
     pub leader: u64,
-    /// The newest raft index that it knows to be committed.
+    /// The highest raft index that the member knows to be committed.
     pub raft_index: u64,
-    /// Its raft term.
+    /// The member's raft term.
     pub raft_term: u64,
-    /// The newest raft index that it has applied.
+    /// The highest raft index that the member has applied.
     pub raft_applied_index: u64,
-    /// Whether it is a learner.
+    /// Whether the member is a learner.
     pub is_learner: bool,
-    /// What it complains of: alarms, no leader.
+    /// The problems that the member reports, such as alarms or a missing leader.
     pub errors: Vec<String>,
-    /// The downgrade under way, if any (since 3.6).
+    /// The downgrade in progress, if there is one (since etcd 3.6).
     pub downgrade: Option<Downgrade>,
 }
 
-/// A downgrade of the cluster that is under way.
+/// A cluster downgrade that is in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Downgrade {
-    /// To which version: `3.5.0`.
+    /// The target version, such as `3.5.0`.
     pub target_version: String,
 }
 
@@ -71,37 +71,37 @@ fn unsigned(size: i64) -> u64 {
     u64::try_from(size).unwrap_or_default()
 }
 
-/// A member's hash of the key space. Two are comparable when both revisions are equal.
+/// A member's HashKV. Two hashes are comparable only if both of their revisions are equal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HashKv {
-    /// Who answered.
+    /// The response header.
     pub header: Header,
-    /// The hash: CRC-32C over the records that count (etcd's `storage/mvcc/hash.go`).
+    /// The CRC-32C of the keyspace (etcd's `storage/mvcc/hash.go`).
     pub hash: u32,
-    /// The revision up to which was hashed.
+    /// The last revision that was hashed.
     pub revision: i64,
-    /// The compact revision that decided what counts; -1 where nothing was ever compacted.
+    /// The compact revision at the time of hashing; -1 if there was never a compaction.
     pub compact_revision: i64,
 }
 
-/// Something that keeps the cluster from working normally until it is disarmed.
+/// An etcd alarm, which restricts the cluster until it is disarmed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Alarm {
-    /// The member that raised it.
+    /// The member that raised the alarm.
     pub member_id: u64,
-    /// What is wrong.
+    /// The type of the alarm.
     pub kind: AlarmKind,
 }
 
-/// What is wrong.
+/// The type of an alarm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum AlarmKind {
-    /// The database has reached its quota: nothing can be written.
+    /// The database has reached its quota; writes are refused.
     NoSpace,
-    /// The member's data differs from the others': nothing is served.
+    /// The member's data differs from that of the others; reads and writes are refused.
     Corrupt,
-    /// One that we do not know, by its number.
+    /// An unknown alarm type, with its number.
     Unknown(i32),
 }
 
@@ -125,18 +125,18 @@ impl AlarmKind {
 }
 
 impl Member {
-    /// How it is.
+    /// Gets the member's status.
     ///
     /// # Errors
-    /// Those of any call, and those of [`Member::verify`].
+    /// Any request error, or that of [`Member::verify`].
     pub async fn status(&self) -> Result<Status, Error> {
         let status: Status = self.call(&pb::STATUS, pb::StatusRequest {}).await?.into();
         self.verify(status.header.into())?;
         Ok(status)
     }
 
-    /// Its hash of the key space up to `revision`, or up to its newest for 0. It reads its whole
-    /// database for that, and writes wait meanwhile.
+    /// Gets the member's HashKV up to `revision`, or up to its newest revision for 0. The member
+    /// reads its whole database, which delays writes.
     ///
     /// # Errors
     /// [`EtcdFault::Compacted`](crate::EtcdFault::Compacted),
@@ -180,7 +180,7 @@ impl Member {
         self.call_within(within, &pb::DEFRAGMENT, pb::DefragmentRequest {}).await.map(drop)
     }
 
-    /// Hands leadership to the member `target_id`.
+    /// Transfers leadership to the member `target_id`.
     ///
     /// # Errors
     /// [`EtcdFault::NotLeader`](crate::EtcdFault::NotLeader) unless this member leads,
@@ -191,18 +191,12 @@ impl Member {
 }
 
 impl Client {
-    /// The alarms of all members. A read.
-    ///
-    /// # Errors
-    /// Those of any call.
+    /// Lists the alarms of all members. Fails over as a read.
     pub async fn alarms(&self) -> Result<Vec<Alarm>, Error> {
         Ok(self.alarm_list().await?.1)
     }
 
-    /// [`Client::alarms`] with the response header.
-    ///
-    /// # Errors
-    /// Those of any call.
+    /// Like [`Client::alarms`], but also returns the response header.
     pub async fn alarm_list(&self) -> Result<(Header, Vec<Alarm>), Error> {
         let request = pb::AlarmRequest::default();
         let answer = self.read(&pb::ALARM, request).await?;
@@ -213,18 +207,12 @@ impl Client {
         Ok((answer.header.into(), answer.alarms.into_iter().map(alarm).collect()))
     }
 
-    /// Ends an alarm. A write.
-    ///
-    /// # Errors
-    /// Those of any call.
+    /// Disarms an alarm. Fails over as a write.
     pub async fn disarm(&self, alarm: Alarm) -> Result<(), Error> {
         self.alarm(AlarmAction::Deactivate, alarm).await
     }
 
-    /// Raises an alarm, for a drill. A write.
-    ///
-    /// # Errors
-    /// Those of any call.
+    /// Raises an alarm, to simulate a fault. Fails over as a write.
     pub async fn raise(&self, alarm: Alarm) -> Result<(), Error> {
         self.alarm(AlarmAction::Activate, alarm).await
     }

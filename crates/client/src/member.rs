@@ -1,4 +1,4 @@
-//! One member: its connection, made when first needed, and calls that are meant for it alone.
+//! [`Member`], which sends requests to one endpoint over a connection that is opened on first use.
 
 use std::error::Error as StdError;
 use std::fmt;
@@ -29,16 +29,17 @@ const WINDOW_BYTES: u32 = 1 << 20;
 /// snapshot data cannot stall a watch on the same connection. A stalled watch is costly for etcd.
 const CONNECTION_WINDOW_BYTES: u32 = 8 * WINDOW_BYTES;
 
-/// Go's gRPC clients never ask more often than this whether their peer is there
-/// (`internal/internal.go`, `KeepaliveMinPingTime`), and etcd relies on it: it closes connections
-/// of clients that ask more often than `--grpc-keepalive-min-time`, 5 s by default: one that asks
-/// every 2 s loses its watch after 9.
+/// The minimum interval between keepalive pings, as in Go's gRPC (`internal/internal.go`,
+/// `KeepaliveMinPingTime`). etcd disconnects clients that ping more often than
+/// `--grpc-keepalive-min-time`, 5 s by default. A client that pings every 2 s loses its watch after
+/// 9 s.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 
-/// The token's name among a request's metadata (etcd's `api/v3rpc/rpctypes/metadatafields.go`).
+/// The metadata key of the authentication token (etcd's `api/v3rpc/rpctypes/metadatafields.go`).
 const TOKEN: &str = "token";
 
-/// Asks a member to refuse a stream, or to end it, while it sees no leader (`rpctypes/md.go`).
+/// The metadata key that makes a member refuse or end a stream while it has no leader
+/// (`rpctypes/md.go`).
 const HAS_LEADER: &str = "hasleader";
 
 /// One member of a cluster, reached at one endpoint. Cheap to clone; clones share a connection.
@@ -66,7 +67,8 @@ impl Member {
         Self(Arc::new(inner), None)
     }
 
-    /// The same connection, on which [`Member::status`] fails unless this member answers.
+    /// A handle to the same connection, on which [`Member::status`] fails unless `identity`
+    /// answers.
     pub(crate) fn expecting(&self, identity: Identity) -> Self {
         Self(Arc::clone(&self.0), Some(identity))
     }
@@ -76,7 +78,7 @@ impl Member {
         self.1
     }
 
-    /// Where it is reached.
+    /// The endpoint of the member.
     pub fn endpoint(&self) -> &Endpoint {
         &self.0.endpoint
     }
@@ -89,7 +91,7 @@ impl Member {
         &self.0.timeouts
     }
 
-    /// Calls a method that answers once, within the time of a command.
+    /// Calls a unary method, with the command timeout.
     pub(crate) async fn call<Q, P>(&self, method: &Method<Q, P>, request: Q) -> Result<P, Error>
     where
         Q: Message + Clone + 'static,
@@ -98,8 +100,8 @@ impl Member {
         self.call_within(self.0.timeouts.command, method, request).await
     }
 
-    /// Calls a method that answers once. Where the token turns out to be stale the call is made
-    /// once more with a new one: etcd looks at the token before it does anything.
+    /// Calls a unary method. If the token is stale, the call is repeated once with a new one. That
+    /// is safe because etcd checks the token before it executes anything.
     pub(crate) async fn call_within<Q, P>(
         &self,
         within: Duration,
@@ -125,7 +127,7 @@ impl Member {
         }
     }
 
-    /// Calls a method that answers once, once, with this token or none.
+    /// Calls a unary method with the given token, without any retry.
     pub(crate) async fn call_once<Q, P>(
         &self,
         within: Duration,
@@ -146,8 +148,8 @@ impl Member {
         self.settle(method, within, timeout(within, answer).await).await
     }
 
-    /// Calls a method that answers with a stream. The token is always a new one, as etcd's own
-    /// client has it: a watch of 3.4 says "permission denied" to a stale one.
+    /// Calls a server-streaming method. Like etcd's own client, it always gets a new token, because
+    /// etcd 3.4 answers a watch that has a stale token with "permission denied".
     pub(crate) async fn call_streaming<Q, P>(
         &self,
         within: Duration,
@@ -169,8 +171,7 @@ impl Member {
         self.settle(method, within, timeout(within, answer).await).await
     }
 
-    /// Calls a method that takes a stream and answers with one, as long as the cluster has a
-    /// leader.
+    /// Calls a bidirectional streaming method. The member ends the stream if it loses its leader.
     pub(crate) async fn call_bidirectional<Q, P, S>(
         &self,
         within: Duration,
@@ -196,10 +197,10 @@ impl Member {
         self.settle(method, within, timeout(within, answer).await).await
     }
 
-    /// What a failed call, or the end of a stream, means.
+    /// Converts the gRPC status of a failed call or stream into an [`Error`].
     pub(crate) async fn explain<Q, P>(&self, method: &Method<Q, P>, status: &Status) -> Error {
         let (endpoint, call) = (self.0.endpoint.clone(), method.name());
-        // The transport failed, and not etcd. What it says cannot be held while something is awaited.
+        // A status with a source is a transport failure. The source cannot be held across an await.
         let said =
             status.source().map(|source| ours(source).cloned().ok_or_else(|| causes(source)));
         match said {
@@ -213,7 +214,7 @@ impl Member {
         let message = status.message().to_owned();
         match (EtcdFault::from_message(&message), status.code()) {
             (Some(fault), _) => Error::Etcd { endpoint, call, fault, message },
-            // This is what gRPC says when a member was stopped in the middle of a call.
+            // gRPC returns these codes when a member is stopped during a call.
             (None, Code::Unavailable | Code::Cancelled) if !message.starts_with("etcdserver") => {
                 Error::Lost { endpoint, call, cause: message }
             }
@@ -254,8 +255,8 @@ impl Member {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keep_alive_interval(timeouts.keepalive_time.max(KEEPALIVE_TIME_MIN))
             .keep_alive_timeout(timeouts.keepalive_timeout);
-        // What no URI can say (a host with an underscore, a zone) goes without an authority of its
-        // own, which etcd does not look at.
+        // If the endpoint is not a valid URI (a host with an underscore, or an IPv6 zone), keep the
+        // placeholder authority. etcd ignores the authority.
         let builder = match endpoint.origin().parse() {
             Ok(origin) => builder.origin(origin),
             Err(_) => builder,
@@ -281,19 +282,19 @@ fn with_token<T>(mut request: Request<T>, token: Option<&Token>) -> Request<T> {
     request
 }
 
-/// An error, what caused it, what caused that, and so on.
+/// An error, followed by its chain of sources.
 fn chain<'a>(
     error: &'a (dyn StdError + 'static),
 ) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
     std::iter::successors(Some(error), |&error| error.source())
 }
 
-/// The error of our connector, somewhere below what tonic made of it.
+/// Finds the [`Connector`]'s error inside a tonic error.
 fn ours<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
     chain(error).find_map(|cause| cause.downcast_ref())
 }
 
-/// An error and what caused it, each said once.
+/// Joins the messages of an error and its sources, without repetitions.
 fn causes(error: &(dyn StdError + 'static)) -> String {
     let mut said = String::new();
     for text in chain(error).map(ToString::to_string) {

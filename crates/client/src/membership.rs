@@ -1,4 +1,4 @@
-//! The cluster's members: listing and changing them.
+//! etcd's Cluster API: listing and changing members.
 
 use crate::client::Client;
 use crate::error::Error;
@@ -6,27 +6,27 @@ use crate::kv::Header;
 use crate::member::Member;
 use crate::proto::etcdserverpb as pb;
 
-/// A member as the cluster knows it.
+/// An entry of the member list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberInfo {
-    /// Its id.
+    /// The member ID.
     pub id: u64,
-    /// Its name; empty until it has started for the first time.
+    /// The member's name. Empty until the member has started for the first time.
     pub name: String,
-    /// Where its peers reach it.
+    /// The URLs at which the other members reach this member.
     pub peer_urls: Vec<String>,
-    /// Where it says that clients reach it; empty until it has started for the first time.
+    /// The advertised client URLs. Empty until the member has started for the first time.
     pub client_urls: Vec<String>,
-    /// Whether it votes.
+    /// Whether the member is a voter or a learner.
     pub role: Role,
 }
 
 /// Whether a member votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It votes.
+    /// A voting member.
     Voter,
-    /// It only learns, until it is promoted.
+    /// A member that receives the log, but does not vote until it is promoted.
     Learner,
 }
 
@@ -45,9 +45,9 @@ impl From<pb::Member> for MemberInfo {
 /// All members of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberList {
-    /// Who answered. Its revision is always 0: members are not part of the key space.
+    /// The response header. Its revision is always 0, because members are not part of the keyspace.
     pub header: Header,
-    /// The members, in no certain order.
+    /// The members, in arbitrary order.
     pub members: Vec<MemberInfo>,
 }
 
@@ -59,17 +59,18 @@ impl From<pb::MemberListResponse> for MemberList {
 }
 
 impl Client {
-    /// The members that the cluster agrees on (3.4 knows only what the answering member knows). A
-    /// read.
+    /// Lists the members with a linearizable read. etcd 3.4 returns the local list of the member
+    /// that answers. Fails over as a read.
     ///
     /// # Errors
-    /// Without a quorum [`Error::Deadline`] or [`EtcdFault::TimedOut`](crate::EtcdFault::TimedOut).
+    /// [`Error::Deadline`] or [`EtcdFault::TimedOut`](crate::EtcdFault::TimedOut) if there is no
+    /// quorum.
     pub async fn member_list(&self) -> Result<MemberList, Error> {
         let request = pb::MemberListRequest { linearizable: true };
         Ok(self.read(&pb::MEMBER_LIST, request).await?.into())
     }
 
-    /// Adds a member that is to be started at these peer URLs. A write.
+    /// Adds a member that will start with these peer URLs. Fails over as a write.
     pub async fn member_add(
         &self,
         peer_urls: Vec<String>,
@@ -81,17 +82,17 @@ impl Client {
         Ok(added.member.map(Into::into))
     }
 
-    /// Removes a member. A write.
+    /// Removes a member. Fails over as a write.
     pub async fn member_remove(&self, id: u64) -> Result<(), Error> {
         self.write(&pb::MEMBER_REMOVE, pb::MemberRemoveRequest { id }).await.map(drop)
     }
 
-    /// Makes a learner a voter. A write.
+    /// Promotes a learner to a voter. Fails over as a write.
     pub async fn member_promote(&self, id: u64) -> Result<(), Error> {
         self.write(&pb::MEMBER_PROMOTE, pb::MemberPromoteRequest { id }).await.map(drop)
     }
 
-    /// Replaces a member's peer URLs. A write.
+    /// Replaces a member's peer URLs. Fails over as a write.
     pub async fn member_update(&self, id: u64, peer_urls: Vec<String>) -> Result<(), Error> {
         let request = pb::MemberUpdateRequest { id, peer_ur_ls: peer_urls };
         self.write(&pb::MEMBER_UPDATE, request).await.map(drop)
@@ -99,10 +100,7 @@ impl Client {
 }
 
 impl Member {
-    /// The members that this one knows of. Answers without a quorum, too, and may be behind.
-    ///
-    /// # Errors
-    /// Those of any call.
+    /// This member's local member list. It needs no quorum, and may be out of date.
     pub async fn known_members(&self) -> Result<MemberList, Error> {
         let request = pb::MemberListRequest { linearizable: false };
         Ok(self.call(&pb::MEMBER_LIST, request).await?.into())

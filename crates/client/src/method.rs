@@ -1,13 +1,13 @@
-//! An RPC as a value: its path, tied to the types of its request and its response.
+//! [`Method`], which ties the path of a gRPC method to its request and response types.
 
 use std::fmt;
 use std::marker::PhantomData;
 
 use http::uri::PathAndQuery;
 
-/// The largest answer that is taken unless a method needs more. Bounds what a peer that is not an
-/// etcd, or a broken one, can make us allocate; the largest of these answers (a member list, a
-/// status) is some kilobytes.
+/// The default size limit of a response, in bytes. It bounds the memory that a broken or foreign
+/// server can make us allocate. The largest ordinary responses, a member list or a status, have a
+/// few kilobytes.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// One method of etcd's API.
@@ -23,12 +23,12 @@ impl<Q, P> Method<Q, P> {
         Self { path, response_bytes_max: RESPONSE_BYTES_MAX, types: PhantomData }
     }
 
-    /// The same method, taking answers of up to `bytes`.
+    /// The same method, with a response size limit of `bytes`.
     pub const fn up_to(self, bytes: usize) -> Self {
         Self { response_bytes_max: bytes, ..self }
     }
 
-    /// Its name without the service: `Range`.
+    /// The method's name without its service, such as `Range`.
     pub fn name(&self) -> &'static str {
         self.path.rsplit_once('/').map_or(self.path, |(_, name)| name)
     }

@@ -1,4 +1,4 @@
-//! The port on which members speak with each other: does a member serve there, and whose?
+//! Probes a peer URL to find out whether a member listens there, and to which cluster it belongs.
 
 use bytes::Bytes;
 use http::{Request, header};
@@ -15,38 +15,39 @@ use crate::kv::Header;
 use crate::membership::{MemberInfo, MemberList, Role};
 use crate::tls::{TlsFiles, TlsSource};
 
-/// Where a member tells anyone its cluster (etcd's `server/etcdserver/api/etcdhttp/peer.go`).
+/// The path at which a member serves its member list (etcd's
+/// `server/etcdserver/api/etcdhttp/peer.go`).
 const MEMBERS: &str = "/members";
-/// The header that does so, in hexadecimal.
+/// The response header with the cluster ID, in hexadecimal.
 const CLUSTER_ID: &str = "x-etcd-cluster-id";
 
-/// Most bytes of the answer: a cluster has few members.
+/// Maximum size of the member list, in bytes.
 const ANSWER_MAX: usize = 1 << 20;
 
-/// What was found at a peer URL.
+/// The result of probing a peer URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AtPeerUrl {
-    /// No connection can be made.
+    /// Nothing accepts connections at the URL.
     Nobody,
-    /// A member of a cluster serves there.
+    /// An etcd member answered.
     Cluster {
-        /// The cluster's id.
+        /// The ID of the member's cluster.
         id: u64,
         /// The IDs of the members that have published their client URLs. A member does so when it
         /// first starts.
         started: Vec<u64>,
     },
-    /// Something listens, and this is why its cluster is not known.
+    /// A server accepts connections, but its cluster is unknown for this reason.
     Unknown(String),
 }
 
-/// Looks who serves at a peer URL, within the time of a dial and then that of a command.
+/// Probes a peer URL. Takes at most the dial timeout plus the command timeout.
 ///
-/// `identity` is what members present to each other; the file of authorities in it is not used, as
-/// nothing is entrusted to the answer.
+/// `identity` has the peer certificate and key. Its CA file is ignored and the server is not
+/// verified, because nothing is entrusted to the response.
 ///
 /// # Errors
-/// [`Error::Endpoint`] where it is no URL of a host and port.
+/// [`Error::Endpoint`] if `url` is invalid.
 pub async fn at_peer_url(
     url: &str,
     identity: TlsFiles,
@@ -99,7 +100,7 @@ pub async fn members_at_peer_url(
     Some(MemberList { header, members: members.collect() })
 }
 
-/// The cluster's ID and its member list as JSON, or why there is none.
+/// Fetches the cluster ID and the JSON member list. The error is a message for the user.
 async fn ask(endpoint: &Endpoint, connector: &Connector) -> Result<(u64, Bytes), String> {
     let wire = connector.connect().await.map_err(|error| error.to_string())?;
     let failed = |error: hyper::Error| error.to_string();

@@ -1,8 +1,8 @@
-//! Questions to a peer with which no connection came about: does it speak TLS, or plain HTTP/2, and
-//! why did it end the session?
+//! Probes that diagnose a failed connection: whether the server uses TLS or plain HTTP/2, and which
+//! TLS alert it sends.
 //!
-//! Asked only after a failure, on a connection of their own, to tell `http://` written for
-//! `https://`, the reverse, and a client certificate that is missing from a server that is broken.
+//! A probe runs only after a failure, on a separate connection. It distinguishes a wrong scheme
+//! (`http://` or `https://`) and a missing client certificate from a broken server.
 
 use std::io;
 
@@ -13,13 +13,13 @@ use tokio_rustls::TlsConnector;
 use crate::tls::TlsFiles;
 use crate::wire::{Stream, tls_error};
 
-/// The client's greeting and an empty SETTINGS frame (RFC 9113, 3.4).
+/// The HTTP/2 client preface and an empty SETTINGS frame (RFC 9113, 3.4).
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00";
 
 /// The type of a SETTINGS frame, in the fourth byte of its header (RFC 9113, 6.5).
 const SETTINGS: u8 = 4;
 
-/// Whether the peer answers a plain HTTP/2 greeting with one of its own.
+/// Whether the server answers a plain HTTP/2 preface with a SETTINGS frame.
 pub(crate) async fn speaks_plain_http2(mut stream: Box<dyn Stream>) -> io::Result<bool> {
     stream.write_all(GREETING).await?;
     let mut header = [0; 9];
@@ -27,7 +27,7 @@ pub(crate) async fn speaks_plain_http2(mut stream: Box<dyn Stream>) -> io::Resul
     Ok(header[3] == SETTINGS)
 }
 
-/// Whether a TLS handshake gets anywhere. Who the peer is does not matter.
+/// Whether the server responds to a TLS handshake. Its certificate is not verified.
 pub(crate) async fn speaks_tls(stream: Box<dyn Stream>) -> io::Result<bool> {
     let anyone = TlsFiles { insecure_skip_verify: true, ..TlsFiles::default() };
     let tls = anyone.load().map_err(io::Error::other)?;
@@ -40,8 +40,8 @@ pub(crate) async fn speaks_tls(stream: Box<dyn Stream>) -> io::Result<bool> {
     }
 }
 
-/// Listens, saying nothing, to how a peer ends a TLS session. In TLS 1.3 that is when we learn what
-/// it thinks of our certificate.
+/// Waits, without sending anything, for the alert with which the server ends a TLS session. In TLS
+/// 1.3, that is how a client learns that its certificate was rejected.
 pub(crate) async fn first_alert(mut stream: Box<dyn Stream>) -> Option<rustls::Error> {
     let error = stream.read_u8().await.err()?;
     tls_error(&error).cloned()

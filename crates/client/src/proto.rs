@@ -1,5 +1,5 @@
-//! The messages of etcd's API, generated from `proto/`. They stay inside this crate, but for
-//! [`mvccpb::KeyValue`] and [`mvccpb::Event`], which are passed on as they are.
+//! The messages of etcd's API, generated from `proto/`. Only [`mvccpb::KeyValue`] and
+//! [`mvccpb::Event`] are exported from this crate.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ pub mod authpb {
     include!(concat!(env!("OUT_DIR"), "/authpb.rs"));
 }
 
-/// `mvccpb`: keys with their values, and what happens to them.
+/// `mvccpb`: key-value pairs and watch events.
 pub mod mvccpb {
     include!(concat!(env!("OUT_DIR"), "/mvccpb.rs"));
 }

@@ -1,8 +1,9 @@
-//! A member's token: got when first needed, renewed when etcd no longer knows it.
+//! The authentication token for one member. It is obtained on first use, and renewed when etcd
+//! rejects it.
 //!
-//! Where authentication turns out to be off, calls go on without a token, as etcd's own client does
-//! (`client/v3/client.go`, `getToken`); should it be turned on later, etcd asks for a user, and a
-//! token is got then.
+//! If authentication is disabled, requests are sent without a token, as in etcd's own client
+//! (`client/v3/client.go`, `getToken`). If it is enabled later, etcd rejects the next request, and
+//! the session logs in then.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -16,7 +17,7 @@ use crate::error::{Error, EtcdFault};
 use crate::member::Member;
 use crate::proto::etcdserverpb::{AUTHENTICATE, AuthenticateRequest};
 
-/// What etcd gave for user and password. Its `Debug` does not show it.
+/// An authentication token. The `Debug` output hides it.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Token(MetadataValue<Ascii>);
 
@@ -32,7 +33,7 @@ impl fmt::Debug for Token {
     }
 }
 
-/// Who we are to one member.
+/// The credentials and the current token for one member.
 pub(crate) struct Session {
     credentials: Option<Credentials>,
     /// The contents of the password file, if there is one.
@@ -42,9 +43,9 @@ pub(crate) struct Session {
 
 #[derive(PartialEq, Eq)]
 enum State {
-    /// Nothing was asked yet.
+    /// No login has been attempted, or its token was discarded.
     New,
-    /// The answer: a token, or none where authentication is off.
+    /// The result of the login: a token, or `None` if authentication is disabled.
     Known(Option<Token>),
 }
 
@@ -55,7 +56,7 @@ impl Session {
         Self { credentials, password, state: Mutex::new(State::New) }
     }
 
-    /// The token to use, asking for one if none was asked for yet.
+    /// The current token. Logs in first if necessary.
     pub(crate) async fn token(&self, member: &Member) -> Result<Option<Token>, Error> {
         let Some(credentials) = &self.credentials else {
             return Ok(None);
@@ -67,7 +68,7 @@ impl Session {
         }
     }
 
-    /// A token other than `stale`. Of calls that find theirs stale at once, one logs in.
+    /// Replaces the token `stale`. If several requests find it stale together, only one logs in.
     pub(crate) async fn renewed(
         &self,
         member: &Member,
@@ -83,9 +84,11 @@ impl Session {
         }
     }
 
-    /// From now on another one than this is used: a call with it was not answered. Where the cluster was restored under the same
-    /// URLs, etcd waits with that until it has as many entries as when it gave the token, which may take days
-    /// (`server/auth/simple_token.go`, `isValidSimpleToken`).
+    /// Discards `token` after a request with it got no response.
+    ///
+    /// If the cluster was restored at the same URLs, etcd blocks a request with an old token until
+    /// its raft index reaches that of the token. This can take days (`server/auth/simple_token.go`,
+    /// `isValidSimpleToken`).
     pub(crate) async fn forget(&self, token: Option<Token>) {
         let mut state = self.state.lock().await;
         if token.is_some() && *state == State::Known(token) {
@@ -93,7 +96,7 @@ impl Session {
         }
     }
 
-    /// A token that was got just now.
+    /// Logs in and returns a new token.
     pub(crate) async fn fresh(&self, member: &Member) -> Result<Option<Token>, Error> {
         let Some(credentials) = &self.credentials else {
             return Ok(None);

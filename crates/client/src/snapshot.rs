@@ -1,4 +1,4 @@
-//! The stream of a member's database.
+//! Streams a snapshot of a member's database.
 
 use std::time::Duration;
 
@@ -12,21 +12,22 @@ use crate::member::Member;
 use crate::method::Method;
 use crate::proto::etcdserverpb as pb;
 
-/// etcd sends 32 KiB at a time (`server/etcdserver/api/v3rpc/maintenance.go`); this leaves room for
-/// a server that changes its mind, and none for one that means to fill our memory.
+/// Maximum size of a chunk, in bytes. etcd sends 32 KiB
+/// (`server/etcdserver/api/v3rpc/maintenance.go`). The limit allows larger chunks in the future,
+/// but stops a server from exhausting our memory.
 const CHUNK_BYTES_MAX: usize = 4 << 20;
 
 const SNAPSHOT: Method<pb::SnapshotRequest, pb::SnapshotResponse> =
     pb::SNAPSHOT.up_to(CHUNK_BYTES_MAX);
 
-/// A member's database as it arrives: a copy as of one moment, then the SHA-256 of all of it.
+/// A snapshot stream: a point-in-time copy of a member's database, followed by its SHA-256.
 ///
-/// The pieces come in order and as the server cut them. The last 32 bytes of the whole are the
-/// digest, always as a piece of their own so far, which nothing but the end of the stream tells
-/// from data: the reader keeps the last 32 bytes apart, and compares. A stream that a server ends
-/// early, but properly, is only found out that way.
+/// Chunks arrive in order, with the sizes that the server chose. The last 32 bytes of the stream
+/// are the checksum. etcd sends them as a separate chunk, but only the end of the stream
+/// distinguishes them from data. The caller must verify the checksum: nothing else detects a stream
+/// that the server ends early without an error.
 ///
-/// Dropping it ends the call.
+/// Dropping the stream cancels the call.
 #[derive(Debug)]
 pub struct SnapshotStream {
     member: Member,
@@ -36,25 +37,27 @@ pub struct SnapshotStream {
     guard: Option<StreamGuard>,
 }
 
-/// A piece of a [`SnapshotStream`].
+/// A chunk of a [`SnapshotStream`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotChunk {
-    /// The bytes.
+    /// The content of the chunk.
     pub blob: Bytes,
-    /// How many bytes of data are to come; the digest is not counted. 0 is not yet the end.
+    /// Number of database bytes that follow, without the checksum. 0 does not mean the end of the
+    /// stream.
     pub remaining_bytes: u64,
-    /// The version of the database's layout, `3.6.0`; empty before 3.6, and in the first seconds of
-    /// a new cluster.
+    /// The storage version of the database, such as `3.6.0`. Empty before etcd 3.6, and in the
+    /// first seconds of a new cluster.
     pub version: String,
 }
 
 impl Member {
-    /// Asks for its database. That is the member's own state: it may be behind the cluster's.
-    /// Backups use [`Member::guarded_snapshot`].
+    /// Requests a snapshot of the member's own state, which may lag behind the cluster. Backups use
+    /// [`Member::guarded_snapshot`].
     ///
     /// # Errors
     /// [`EtcdFault::PermissionDenied`](crate::EtcdFault::PermissionDenied) without the root role,
-    /// here or with the first piece; [`Error::Deadline`] when nothing came for the time of a stall.
+    /// here or at the first chunk. [`Error::Deadline`] if there is no response within the stall
+    /// timeout.
     pub async fn snapshot(&self) -> Result<SnapshotStream, Error> {
         let stall = self.timeouts().stall;
         let stream = self.call_streaming(stall, &SNAPSHOT, pb::SnapshotRequest {}).await?;
@@ -67,11 +70,12 @@ impl SnapshotStream {
         Self { guard: Some(guard), ..self }
     }
 
-    /// The next piece; none when the server has ended the stream properly.
+    /// The next chunk, or `None` when the server has ended the stream without an error.
     ///
     /// # Errors
-    /// [`Error::Stalled`] when nothing came for the time of a stall, counted from this call: a slow
-    /// stream never fails. [`Error::Lost`] when the connection ended before the stream did.
+    /// [`Error::Stalled`] if no chunk arrives within the stall timeout. The timeout starts with
+    /// this call, so a slow stream does not fail. [`Error::Lost`] if the connection ends before the
+    /// stream.
     pub async fn next(&mut self) -> Result<Option<SnapshotChunk>, Error> {
         if let Some(guard) = &mut self.guard {
             guard.check(&self.member).await?;
@@ -95,12 +99,12 @@ impl SnapshotStream {
         Ok(Some(SnapshotChunk { blob, remaining_bytes, version }))
     }
 
-    /// How many bytes have come so far.
+    /// Number of bytes received so far.
     pub fn received(&self) -> u64 {
         self.received
     }
 
-    /// The member whose database it is.
+    /// The member that sends the snapshot.
     pub fn member(&self) -> &Member {
         &self.member
     }

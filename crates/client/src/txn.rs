@@ -1,4 +1,4 @@
-//! Transactions: conditions, and what is done when all of them hold, or otherwise.
+//! etcd transactions: conditions, and the operations to run if they hold and if they do not.
 
 use bytes::Bytes;
 
@@ -11,17 +11,18 @@ use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 use pb::response_op::Response;
 
-/// As for ranges, which a transaction may contain.
+/// Maximum size of a response, in bytes. It equals that of a range, which a transaction may
+/// contain.
 const TXN_BYTES_MAX: usize = i32::MAX as usize;
 
 const TXN: Method<pb::TxnRequest, pb::TxnResponse> = pb::TXN.up_to(TXN_BYTES_MAX);
 
-/// A transaction: one revision for all that it changes.
+/// A transaction. All of its changes get the same revision.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Txn(pb::TxnRequest);
 
 impl Txn {
-    /// One that does nothing yet, under no condition.
+    /// A transaction without conditions or operations.
     pub fn new() -> Self {
         Self::default()
     }
@@ -32,13 +33,13 @@ impl Txn {
         self
     }
 
-    /// Adds what is done when every condition holds.
+    /// Adds an operation that runs if all conditions hold.
     pub fn then(mut self, op: Op) -> Self {
         self.0.success.push(op.into_request());
         self
     }
 
-    /// Adds what is done when one does not.
+    /// Adds an operation that runs if any condition fails.
     pub fn otherwise(mut self, op: Op) -> Self {
         self.0.failure.push(op.into_request());
         self
@@ -49,36 +50,36 @@ impl Txn {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Compare(pb::Compare);
 
-/// How a key's property must relate to the one given.
+/// The operator of a [`Compare`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CompareIs {
-    /// It is the same.
+    /// The key's field equals the given value.
     Equal,
-    /// It is greater.
+    /// The key's field is greater than the given value.
     Greater,
-    /// It is less.
+    /// The key's field is less than the given value.
     Less,
-    /// It is another.
+    /// The key's field differs from the given value.
     NotEqual,
 }
 
 impl Compare {
-    /// The key's version; 0 where there is no such key.
+    /// Compares the key's version, which is 0 if the key does not exist.
     pub fn version(key: impl Into<Bytes>, is: CompareIs, version: i64) -> Self {
         Self::new(key.into(), is, CompareTarget::Version, TargetUnion::Version(version))
     }
 
-    /// The revision that created the key; 0 where there is no such key.
+    /// Compares the key's create revision, which is 0 if the key does not exist.
     pub fn create_revision(key: impl Into<Bytes>, is: CompareIs, revision: i64) -> Self {
         Self::new(key.into(), is, CompareTarget::Create, TargetUnion::CreateRevision(revision))
     }
 
-    /// The revision that wrote the key last; 0 where there is no such key.
+    /// Compares the key's mod revision, which is 0 if the key does not exist.
     pub fn mod_revision(key: impl Into<Bytes>, is: CompareIs, revision: i64) -> Self {
         Self::new(key.into(), is, CompareTarget::Mod, TargetUnion::ModRevision(revision))
     }
 
-    /// The key's value. Never holds where there is no such key.
+    /// Compares the key's value. The condition fails if the key does not exist.
     pub fn value(key: impl Into<Bytes>, is: CompareIs, value: impl Into<Bytes>) -> Self {
         Self::new(key.into(), is, CompareTarget::Value, TargetUnion::Value(value.into()))
     }
@@ -106,7 +107,7 @@ pub enum Op {
     Put(Put),
     /// Deletes keys.
     Delete(Keys),
-    /// Reads keys, as the operations before left them.
+    /// Reads keys, including the changes of the preceding operations.
     Range(Range),
 }
 
@@ -123,18 +124,18 @@ impl Op {
     }
 }
 
-/// What a transaction did.
+/// The response to a transaction.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TxnResult {
-    /// Who answered, and at which revision.
+    /// The response header.
     pub header: Header,
     /// Whether every condition held.
     pub succeeded: bool,
-    /// One result for each operation that was carried out, in order.
+    /// The result of each executed operation, in order.
     pub results: Vec<OpResult>,
 }
 
-/// What one operation of a transaction did.
+/// The result of one operation of a transaction.
 #[derive(Debug, Clone, PartialEq)]
 pub enum OpResult {
     /// The key was written.
@@ -156,7 +157,7 @@ impl OpResult {
 }
 
 impl Client {
-    /// Carries out a transaction. A write, even where it only reads.
+    /// Executes a transaction. Fails over as a write, even if it only reads.
     ///
     /// # Errors
     /// [`EtcdFault::TooManyOps`](crate::EtcdFault::TooManyOps),

@@ -1,7 +1,7 @@
-//! The bytes of one connection, with a note of what the layers above would forget.
+//! A connection wrapper that records the details that HTTP/2 errors omit.
 //!
-//! HTTP/2 reports a broken connection as text. Whether anything was ever received, and which TLS
-//! alert ended it, is noted here, so that an error can say more than "broken pipe".
+//! HTTP/2 reports a broken connection only as text. The wrapper records whether any data was
+//! received and which TLS error occurred, so that an error can say more than "broken pipe".
 
 use std::io;
 use std::pin::Pin;
@@ -16,7 +16,7 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// What one connection went through.
+/// The diagnostic record of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     heard: AtomicBool,
@@ -24,12 +24,12 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// Whether the peer ever sent anything, after TLS was agreed on.
+    /// Whether the peer has sent any data, not counting the TLS handshake.
     pub(crate) fn heard(&self) -> bool {
         self.heard.load(Ordering::Relaxed)
     }
 
-    /// What TLS said when it ended the connection.
+    /// The first TLS error of the connection.
     pub(crate) fn tls_error(&self) -> Option<&rustls::Error> {
         self.tls_error.get()
     }
@@ -44,7 +44,7 @@ impl Trace {
     }
 }
 
-/// The TLS error inside an I/O error, if that is what it is.
+/// The TLS error that an I/O error wraps, if there is one.
 pub(crate) fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref()?.downcast_ref()
 }

@@ -1,78 +1,55 @@
-//! The door to the file system. [`RealDisk`](crate::RealDisk) is the real one; tests have one that
-//! fails at any operation and one that loses what was not synced.
+//! The file system interface of this crate. [`RealDisk`](crate::RealDisk) is the real
+//! implementation. Tests use one that injects failures, and one that loses unsynced data.
 //!
-//! A caller that wants something to survive a power cut says so: a file by
-//! [`NewFile::sync`], an entry of a directory by [`Disk::sync_directory`].
+//! Nothing survives a power failure unless it is synced: a file with [`NewFile::sync`], and a
+//! directory entry with [`Disk::sync_directory`].
 
 use std::io;
 use std::path::Path;
 
-/// What the data directory's code asks of a file system.
+/// The file system operations that building and replacing a data directory requires.
 pub trait Disk: Sync {
-    /// Makes a directory with these permissions, which the umask does not narrow.
+    /// Creates a directory with exactly the permissions `mode`, regardless of the umask.
     ///
     /// # Errors
-    /// Also where it exists.
+    /// The path already exists, or any other I/O error.
     fn create_directory(&self, path: &Path, mode: u32) -> io::Result<()>;
 
-    /// Makes new files, one at each path, all of which get what is written.
+    /// Creates a file at each path. Every write to the result goes to all of them.
     ///
     /// # Errors
-    /// Also where one exists.
+    /// One of the paths already exists, or any other I/O error.
     fn create_files(&self, paths: &[&Path], mode: u32) -> io::Result<Box<dyn NewFile + '_>>;
 
-    /// Moves a file or directory; the new place is free, or an empty directory.
-    ///
-    /// # Errors
-    /// Whatever the medium reports.
+    /// Renames a file or directory. `to` must not exist, or must be an empty directory.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Exchanges two files or directories in one step.
+    /// Exchanges two files or directories atomically.
     ///
     /// # Errors
-    /// Whatever the medium reports; some file systems cannot.
+    /// The file system does not support the exchange, or any other I/O error.
     fn exchange(&self, one: &Path, other: &Path) -> io::Result<()>;
 
     /// Removes a file.
-    ///
-    /// # Errors
-    /// Whatever the medium reports.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes a directory with all that is in it.
-    ///
-    /// # Errors
-    /// Whatever the medium reports.
+    /// Removes a directory and its contents.
     fn remove_tree(&self, path: &Path) -> io::Result<()>;
 
     /// Makes a directory's entries durable.
-    ///
-    /// # Errors
-    /// Whatever the medium reports.
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
 
-    /// What is at a path, links not followed; `None`: nothing.
-    ///
-    /// # Errors
-    /// Whatever the medium reports but that nothing is there.
+    /// The metadata of `path`, without following a symbolic link. `None` if the path does not
+    /// exist.
     fn stat(&self, path: &Path) -> io::Result<Option<Stat>>;
 
-    /// A small file's bytes; `None` where there is none.
-    ///
-    /// # Errors
-    /// Whatever the medium reports but that nothing is there.
+    /// Reads a small file. `None` if it does not exist.
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>>;
 
     /// The names in a directory, sorted.
-    ///
-    /// # Errors
-    /// Whatever the medium reports.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
 
-    /// Gives a new file or directory the owner and the security label of another.
-    ///
-    /// # Errors
-    /// Whatever the medium reports.
+    /// Gives `path` the owner and the SELinux label of `like`.
     fn adopt(&self, path: &Path, like: &Path) -> io::Result<()>;
 
     /// Locks a file or directory, as seen by [`Disk::is_locked`], until the lock is dropped or the
@@ -82,34 +59,26 @@ pub trait Disk: Sync {
     /// [`io::ErrorKind::WouldBlock`] if the path is already locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Lock>>;
 
-    /// Some process has locked the file or directory, as etcd locks its database.
-    ///
-    /// # Errors
-    /// Whatever the medium reports; a file that is not there is not locked.
+    /// Whether a process has locked `path`, as etcd locks its database. A path that does not exist
+    /// is not locked.
     fn is_locked(&self, path: &Path) -> io::Result<bool>;
 }
 
-/// Something locked; dropping it unlocks it.
+/// A lock on a file or directory. Dropping it releases the lock.
 pub trait Lock: std::fmt::Debug {}
 
-/// New files that are being written, all alike.
+/// One or more new files that receive the same content.
 pub trait NewFile: io::Write + Send {
-    /// Writes at a place that was written before, or leaves a hole.
-    ///
-    /// # Errors
-    /// Whatever the medium reports.
+    /// Writes `bytes` at `offset`. Writing past the end of the file leaves a hole.
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Gives the file room up to this length, zeros behind what was written.
-    ///
-    /// # Errors
-    /// Whatever the medium reports.
+    /// Preallocates the file to `length` bytes. The space after the content reads as zeros.
     fn reserve(&mut self, length: u64) -> io::Result<()>;
 
     /// Makes all that was written durable.
     ///
     /// # Errors
-    /// Whatever the medium reports; after that the file is not to be trusted.
+    /// After an error, the content of the files is unreliable.
     fn sync(&mut self) -> io::Result<()>;
 
     /// Makes all that was written durable, releases the locks and closes the files.
@@ -121,22 +90,22 @@ pub trait NewFile: io::Write + Send {
     }
 }
 
-/// What a path names, whatever it is called.
+/// Identifies a file or directory independently of its name, so it survives a rename.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Identity {
-    /// The device.
+    /// The device number of the file system.
     pub device: u64,
-    /// The file's number on it.
+    /// The inode number.
     pub inode: u64,
 }
 
-/// What is at a path.
+/// The metadata of a file or directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
-    /// Which one it is.
+    /// The device and inode numbers.
     pub identity: Identity,
-    /// It is a directory.
+    /// Whether the path is a directory.
     pub is_directory: bool,
-    /// Its permissions.
+    /// The permission bits.
     pub mode: u32,
 }

@@ -1,19 +1,19 @@
-//! What can go wrong with a data directory.
+//! Errors of operations on data directories and snapshot files.
 
 use rekindle_etcd::restore::RebuildError;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why something was not done.
+/// Why an operation on a data directory or a snapshot file failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The file system has failed.
+    /// A file system operation failed.
     #[error("{action} {}: {error}", path.display())]
     Io {
-        /// What was tried, such as "creating".
+        /// The operation, such as "creating".
         action: &'static str,
-        /// With which path.
+        /// The path that the operation was applied to.
         path: PathBuf,
         /// The underlying I/O error.
         error: io::Error,
@@ -27,10 +27,10 @@ pub enum Error {
         /// The database that is locked.
         database: PathBuf,
     },
-    /// Another run is at work on the same directory or file.
+    /// Another Rekindle process is using the same directory or file.
     #[error("another Rekindle process is using {}", path.display())]
     AtWork {
-        /// What it is building, or has put in place.
+        /// The path that the other process has locked.
         path: PathBuf,
     },
     /// A restore was interrupted while it exchanged the directories.
@@ -38,15 +38,15 @@ pub enum Error {
     Unfinished {
         /// The data directory.
         data_dir: PathBuf,
-        /// Its journal.
+        /// The path of the restore journal.
         journal: PathBuf,
     },
-    /// Something is in the directory, and no member of a cluster.
+    /// The directory is not empty, but has no `member` subdirectory.
     #[error("{} is not an etcd data directory: it contains {holds}, but no \"member\" subdirectory", path.display())]
     NotADataDir {
         /// The directory.
         path: PathBuf,
-        /// The first of what is there instead.
+        /// The first name in the directory.
         holds: String,
     },
     /// A member's WAL is outside its data directory, and no WAL directory was given.
@@ -58,37 +58,37 @@ pub enum Error {
     /// There is nothing to resume or to roll back.
     #[error("nothing to {verb} in {}: {reason}", target.display())]
     NothingTo {
-        /// "resume" or "roll back".
+        /// The requested action: "resume", "roll back" or "install".
         verb: &'static str,
         /// The data directory.
         target: PathBuf,
-        /// What is missing.
+        /// Why the action is not possible.
         reason: &'static str,
     },
     /// The journal of a restore cannot be read.
     #[error("invalid restore journal {}: {reason}", journal.display())]
     Journal {
-        /// Its path.
+        /// The path of the journal.
         journal: PathBuf,
-        /// What is wrong with it.
+        /// Why the journal is invalid.
         reason: String,
     },
-    /// Something that this program did not make stands where it would build.
+    /// A path that the restore needs already exists, and the restore did not create it.
     #[error("{} already exists, and was not created by an unfinished restore", path.display())]
     InTheWay {
-        /// What it is.
+        /// The existing path.
         path: PathBuf,
     },
-    /// Something else than a directory stands where etcd's should.
+    /// A path that must be a directory is another kind of file.
     #[error("{} is not a directory", path.display())]
     NotADirectory {
-        /// What it is.
+        /// The path that is not a directory.
         path: PathBuf,
     },
-    /// A directory stands where a file should go.
+    /// A path that must be a file is a directory.
     #[error("{} is a directory, but a file is required", path.display())]
     NotAFile {
-        /// What it is.
+        /// The path of the directory.
         path: PathBuf,
     },
     /// Exchanging the directories failed, and so did undoing it.
@@ -96,31 +96,31 @@ pub enum Error {
     Stuck {
         /// The data directory.
         data_dir: PathBuf,
-        /// What failed first.
+        /// The error of the exchange.
         error: Box<Error>,
-        /// What failed then.
+        /// The error of the rollback.
         undo: Box<Error>,
     },
-    /// No id of a fence.
+    /// A fence ID is invalid.
     #[error("invalid fence ID \"{id}\": expected 1 to 64 letters, digits or hyphens")]
     FenceId {
-        /// What it is.
+        /// The invalid ID.
         id: String,
     },
-    /// Another fence stands there.
+    /// Another operation has fenced the directory.
     #[error("{} is fenced by operation {id}, so etcd cannot start on this directory", path.display())]
     FencedBy {
-        /// What is fenced.
+        /// The fenced path.
         path: PathBuf,
-        /// By which fence.
+        /// The ID of the other operation's fence.
         id: String,
     },
-    /// A fence does not stand there any more, or not yet.
+    /// The fence was removed, or was never created.
     #[error("{} is not fenced by operation {id}: the fence was removed or never created", path.display())]
     NotFenced {
-        /// What should be fenced.
+        /// The path that should be fenced.
         path: PathBuf,
-        /// By which fence.
+        /// The ID of the expected fence.
         id: String,
     },
     /// The operation was canceled on request.
@@ -128,7 +128,7 @@ pub enum Error {
     Interrupted,
 }
 
-/// Says of an [`io::Error`] what was being done with which path.
+/// Adds the operation and the path to an [`io::Error`].
 pub(crate) trait At<T> {
     fn at(self, action: &'static str, path: &Path) -> Result<T, Error>;
 }

@@ -21,29 +21,29 @@ use std::path::{Path, PathBuf};
 
 const TEXT: &str =
     "This file keeps etcd from starting: rekindle has fenced its data directory.\nFence: ";
-/// Longest id.
+/// Maximum length of a fence ID, in bytes.
 const ID_MAX: usize = 64;
 
-/// A fence, there or to be put up.
+/// A fence on a data directory. Creating this value does not create the fence: [`Self::put`] does.
 #[derive(Clone, Debug)]
 pub struct Fence<'a> {
     place: Place,
     id: &'a str,
 }
 
-/// How a fence is.
+/// The state of a fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fenced {
-    /// It was never put up, or is lifted with all as before.
+    /// The fence was never created, or has been rolled back.
     No,
-    /// It stands.
+    /// The fence is in place, so etcd cannot start.
     Yes,
     /// The fence was opened: the new data is installed, and the previous data remains under its
     /// `fenced` name.
     Opened,
 }
 
-/// The id of the fence that stands at a place.
+/// The ID of the fence on the data directory, if there is one.
 pub fn fence_at(disk: &dyn Disk, place: &Place) -> Result<Option<String>, Error> {
     let data_dir = &place.data_dir;
     match is_directory(disk, data_dir)? {
@@ -59,7 +59,7 @@ pub fn fence_at(disk: &dyn Disk, place: &Place) -> Result<Option<String>, Error>
 }
 
 impl<'a> Fence<'a> {
-    /// With an id of letters, digits and `-`: that of what it is put up for.
+    /// `id` is the ID of the operation that needs the fence: 1 to 64 letters, digits or hyphens.
     pub fn new(place: &Place, id: &'a str) -> Result<Self, Error> {
         let is_good = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
         match !id.is_empty() && id.len() <= ID_MAX && id.bytes().all(is_good) {
@@ -79,13 +79,13 @@ impl<'a> Fence<'a> {
         &self.place.swapped
     }
 
-    /// Where what was there is while it stands, and afterwards.
+    /// The path of the previous data, while the fence is in place and after it is opened.
     #[must_use]
     pub fn set_aside(&self) -> PathBuf {
         self.beside(&self.place.swapped, "fenced")
     }
 
-    /// The data directory that is to be built: on the same file system.
+    /// The path at which to build the new data directory. It is on the same file system.
     #[must_use]
     pub fn staged_data_dir(&self) -> PathBuf {
         match self.place.below {
@@ -94,19 +94,19 @@ impl<'a> Fence<'a> {
         }
     }
 
-    /// The same of its log, where that has a directory of its own.
+    /// The path at which to build the new WAL directory, if the member has a separate one.
     #[must_use]
     pub fn staged_wal_dir(&self) -> Option<PathBuf> {
         self.place.wal.as_ref().map(|wal| self.of_wal(wal, "staged"))
     }
 
-    /// The same of its log, where that has a directory of its own.
+    /// The path of the previous WAL, if the member has a separate WAL directory.
     #[must_use]
     pub fn set_aside_wal(&self) -> Option<PathBuf> {
         self.place.wal.as_ref().map(|wal| self.of_wal(wal, "fenced"))
     }
 
-    /// Removes what was staged and not put in place.
+    /// Removes the staged data, unless it has been installed.
     pub fn clear_staged(&self, disk: &dyn Disk) -> Result<(), Error> {
         match self.state(disk)? {
             Fenced::Opened => Ok(()),
@@ -114,10 +114,10 @@ impl<'a> Fence<'a> {
         }
     }
 
-    /// What is there.
+    /// Determines the state of the fence from the files that exist.
     ///
     /// # Errors
-    /// [`Error::FencedBy`] where another fence stands; [`Error::Io`].
+    /// [`Error::FencedBy`] if another operation has fenced the directory; [`Error::Io`].
     pub fn state(&self, disk: &dyn Disk) -> Result<Fenced, Error> {
         match blocked_by(disk, &self.place.swapped)? {
             Some(id) if id == self.id => Ok(Fenced::Yes),
@@ -213,7 +213,7 @@ impl<'a> Fence<'a> {
                 }
             }
         }
-        // Last, because it is what keeps etcd from starting.
+        // The data directory comes last, because its fence is what keeps etcd from starting.
         exchange_in(disk, &self.place.swapped, &staged)?;
         if !self.place.below.is_empty() {
             remove_if_there(disk, &self.staged_data_dir())?;
@@ -234,7 +234,8 @@ impl<'a> Fence<'a> {
         }
         match self.place.below {
             "" => self.empty(disk, &self.place.swapped, &self.set_aside()),
-            // Its parent is there, and etcd's.
+            // The data directory itself still exists and belongs to etcd, which creates `member` in
+            // it.
             _ => unblock(disk, &self.place.swapped),
         }
     }
@@ -243,7 +244,7 @@ impl<'a> Fence<'a> {
     /// may lack the permission to create the directory itself.
     fn empty(&self, disk: &dyn Disk, path: &Path, aside: &Path) -> Result<(), Error> {
         let empty = self.beside(path, "staged");
-        // An interrupted turn has left it.
+        // Remove a blocker file that an interrupted attempt may have left.
         unblock(disk, &empty)?;
         let found = disk.stat(aside).at("inspecting", aside)?;
         let found = found.filter(|found| found.is_directory);
@@ -305,7 +306,7 @@ impl<'a> Fence<'a> {
     fn undo_log_at_mount_point(&self, disk: &dyn Disk, wal: &WalPlace) -> Result<(), Error> {
         let (dir, fenced) = (&wal.wal_dir, self.of_wal(wal, "fenced"));
         if is_directory(disk, &self.staged_data_dir())? {
-            // It was being opened.
+            // Opening the fence was interrupted, so the WAL files that are in place are new ones.
             move_log(disk, dir, &self.of_wal(wal, "staged"))?;
         }
         self.remove_staged(disk)?;
@@ -321,7 +322,8 @@ impl<'a> Fence<'a> {
         remove_if_there(disk, &fenced)
     }
 
-    /// The data directory last: it tells that something was staged.
+    /// Removes the staged directories. The data directory goes last, because its existence shows
+    /// that something was staged.
     fn remove_staged(&self, disk: &dyn Disk) -> Result<(), Error> {
         if let Some(log) = self.staged_wal_dir() {
             unblock(disk, &log)?;
@@ -343,7 +345,8 @@ impl<'a> Fence<'a> {
         }
     }
 
-    /// Those that an etcd holds while it runs: of its database, and of each file of its log.
+    /// Locks the database, and checks that no WAL file is locked. A running etcd holds all these
+    /// locks.
     fn locks(&self, disk: &dyn Disk, swapped: &Path) -> Result<Vec<Box<dyn Lock>>, Error> {
         let database = self.place.database_in(swapped);
         let mut locks = Vec::new();
@@ -368,7 +371,7 @@ impl<'a> Fence<'a> {
         Ok(locks)
     }
 
-    /// Puts a file in the place of what is there, which goes aside.
+    /// Moves the directory `path` to `aside`, and puts a blocker file with `text` in its place.
     fn block(&self, disk: &dyn Disk, path: &Path, aside: &Path, text: &str) -> Result<(), Error> {
         if blocked_by(disk, path)?.is_some_and(|id| id == self.id) {
             // An interrupted attempt could not use an atomic exchange, or there was no previous
@@ -384,7 +387,7 @@ impl<'a> Fence<'a> {
             return Err(Error::NotADirectory { path: path.to_owned() });
         }
         if found.is_none() {
-            // There was nothing, or a file system without exchange and a crash between the two.
+            // There was no directory, or a crash interrupted the fallback below after its rename.
             return self.fill(disk, path, text);
         }
         write_blocker(disk, aside, text)?;
@@ -399,7 +402,7 @@ impl<'a> Fence<'a> {
         disk.sync_directory(&parent(path)).at("syncing", &parent(path))
     }
 
-    /// Puts a file where nothing is; it is whole as soon as it is there.
+    /// Atomically creates a blocker file at `path`, which must not exist.
     fn fill(&self, disk: &dyn Disk, path: &Path, text: &str) -> Result<(), Error> {
         let part = self.beside(path, "part");
         write_blocker(disk, &part, text)?;
@@ -408,7 +411,7 @@ impl<'a> Fence<'a> {
     }
 }
 
-/// The id of the fence whose file is there.
+/// The fence ID in the blocker file at `path`, if there is such a file.
 fn blocked_by(disk: &dyn Disk, path: &Path) -> Result<Option<String>, Error> {
     let found = disk.stat(path).at("inspecting", path)?;
     if found.is_none_or(|found| found.is_directory) {
@@ -423,10 +426,10 @@ fn is_directory(disk: &dyn Disk, path: &Path) -> Result<bool, Error> {
     Ok(disk.stat(path).at("inspecting", path)?.is_some_and(|found| found.is_directory))
 }
 
-/// A blocker that is durable before anything else is done.
+/// Writes a blocker file, and makes it durable.
 fn write_blocker(disk: &dyn Disk, path: &Path, text: &str) -> Result<(), Error> {
     if disk.stat(path).at("inspecting", path)?.is_some() {
-        // A crash has left it.
+        // Remove the file that a crash has left.
         disk.remove_file(path).at("removing", path)?;
     }
     let mut file = disk.create_files(&[path], 0o644).at("creating", path)?;
@@ -435,7 +438,7 @@ fn write_blocker(disk: &dyn Disk, path: &Path, text: &str) -> Result<(), Error> 
     disk.sync_directory(&parent(path)).at("syncing", &parent(path))
 }
 
-/// What is staged comes in the place of a blocker, which goes.
+/// Moves the directory `staged` to `path`, and removes the blocker file that was there.
 fn exchange_in(disk: &dyn Disk, path: &Path, staged: &Path) -> Result<(), Error> {
     let blocked = blocked_by(disk, path)?.is_some();
     let is_free = disk.stat(path).at("inspecting", path)?.is_none();
@@ -447,7 +450,7 @@ fn exchange_in(disk: &dyn Disk, path: &Path, staged: &Path) -> Result<(), Error>
             Err(error) if !crate::restore::cannot_exchange(&error) => {
                 return Err(error).at("exchanging", path);
             }
-            // Without exchange nothing is there in between.
+            // Without an atomic exchange, `path` briefly does not exist.
             Ok(false) | Err(_) => {
                 unblock(disk, path)?;
                 disk.rename(staged, path).at("renaming", staged)?;
@@ -477,7 +480,7 @@ fn is_of_log(name: &str) -> bool {
     [".wal", ".tmp", ".broken"].iter().any(|end| name.ends_with(end))
 }
 
-/// Moves the files of a log into another directory of the same file system.
+/// Moves the files of a WAL into another directory on the same file system.
 fn move_log(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
     if !is_directory(disk, from)? {
         return Ok(());
@@ -498,7 +501,7 @@ fn move_log(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
     disk.sync_directory(from).at("syncing", from)
 }
 
-/// Gives all below a directory to whom another one belongs, if that is there.
+/// Gives the tree at `path` the owner of the directory `like`, if that directory exists.
 fn adopt_tree(disk: &dyn Disk, path: &Path, like: &Path) -> Result<(), Error> {
     if !is_directory(disk, like)? {
         return Ok(());

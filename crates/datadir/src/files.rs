@@ -1,9 +1,9 @@
-//! Writing large files at the speed of the disk and leaving them in the page cache.
+//! Writes large files at the speed of the disk, and leaves them in the page cache.
 //!
-//! Bytes go through the page cache: one thread writes full buffers while the next is filled, another
-//! keeps syncing behind it, so that little is left to do at the end and the kernel never has to slow
-//! the writer down. Beside O_DIRECT this was as fast here, and an etcd that boots on the file finds
-//! it in memory. Several files can be written from the same bytes.
+//! One thread writes full buffers while the caller fills the next. Another thread syncs in the
+//! background, so that the final sync is short and the kernel does not throttle the writer. This
+//! measured as fast as O_DIRECT, and an etcd that starts on the file finds it in memory. Several
+//! files can receive the same content.
 
 use crate::disk::NewFile;
 use rustix::fs::FallocateFlags;
@@ -15,23 +15,24 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread::JoinHandle;
 
-/// Bytes that the writing thread gets at once.
+/// The size of each buffer that is passed to the writer thread, in bytes.
 const BUFFER: usize = 2 << 20;
-/// Bytes of one write. Larger ones get pieces of the page cache of 2 MiB, which a virtual machine's
-/// host may have taken back while they were free: written so, a file took five times as long.
+/// The size of each write call, in bytes. Larger writes make the page cache use 2 MiB pages, which
+/// the host of a virtual machine may have reclaimed while they were free. That made writing a file
+/// five times slower.
 const WRITE: usize = 64 << 10;
-/// Buffers: one is filled, one waits, one is written.
+/// Number of buffers: one is being filled, one is queued, and one is being written.
 const BUFFERS: usize = 3;
-/// Bytes after which the syncing thread is called.
+/// Number of written bytes after which the sync thread is woken.
 const SYNC_EVERY: u64 = 16 << 20;
 
-/// Files that are written from the same bytes.
+/// One or more files that receive the same content.
 pub(crate) struct Files {
     /// The threads share these descriptors. A mount of object storage ends its upload as soon as a
     /// duplicate is closed.
     files: Arc<Vec<File>>,
     buffer: Vec<u8>,
-    /// Bytes handed to the files or their writer.
+    /// Number of bytes passed to the files or to the writer thread.
     written: u64,
     called_at: u64,
     writer: Option<Writer>,
@@ -74,7 +75,7 @@ impl Files {
         Self { is_unsynced: true, ..self }
     }
 
-    /// Hands a full buffer to the writing thread and goes on with an empty one.
+    /// Passes the full buffer to the writer thread, and continues with an empty one.
     fn hand_over(&mut self) -> io::Result<()> {
         let writer = match self.writer.take() {
             Some(writer) => writer,
@@ -90,7 +91,7 @@ impl Files {
         self.call_syncer(length)
     }
 
-    /// Brings everything to the files.
+    /// Waits for the writer thread to end, and writes the rest of the buffer.
     fn settle(&mut self) -> io::Result<()> {
         self.writer.take().map_or(Ok(()), Writer::end)?;
         let rest = std::mem::take(&mut self.buffer);
@@ -125,7 +126,7 @@ impl Write for Files {
         Ok(taken)
     }
 
-    /// Takes all pieces, here and now, each with a write of its own.
+    /// Writes all pieces directly, one write call each, bypassing the buffers.
     fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         self.settle()?;
         for piece in pieces {
@@ -154,7 +155,7 @@ impl NewFile for Files {
 
     fn sync(&mut self) -> io::Result<()> {
         self.settle()?;
-        // A failure is reported once for a file: the thread may have been told of it.
+        // The kernel reports a write error only once, and the sync thread may have received it.
         self.syncer.take().map_or(Ok(()), Syncer::end)?;
         self.files.iter().try_for_each(File::sync_all)
     }
@@ -170,7 +171,7 @@ impl NewFile for Files {
     }
 }
 
-/// Real room where the file system can give it, else a hole.
+/// Preallocates `length` bytes. If the file system cannot, the file is extended with a hole.
 fn reserve(file: &File, length: u64) -> io::Result<()> {
     match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, length) {
         Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => file.set_len(length),
@@ -191,7 +192,7 @@ impl Writer {
         let (full, to_write) = sync_channel::<Vec<u8>>(BUFFERS);
         let (written, empty) = sync_channel(BUFFERS);
         for _ in 1..BUFFERS {
-            // It holds as many.
+            // This cannot block or fail: the channel has room for all buffers.
             let _ = written.send(Vec::with_capacity(BUFFER));
         }
         let write = move || {
@@ -209,7 +210,7 @@ impl Writer {
         Ok(Self { full, empty, thread })
     }
 
-    /// An empty buffer for a full one; none once a write has failed.
+    /// Exchanges a full buffer for an empty one. Returns `None` after a write has failed.
     fn exchange(&self, full: Vec<u8>) -> Option<Vec<u8>> {
         self.full.send(full).ok()?;
         self.empty.recv().ok()
@@ -223,7 +224,7 @@ impl Writer {
     }
 }
 
-/// The thread that syncs behind the writer.
+/// The thread that syncs written data in the background.
 struct Syncer {
     calls: SyncSender<()>,
     thread: JoinHandle<io::Result<()>>,
@@ -243,10 +244,11 @@ impl Syncer {
         Ok(Self { calls, thread })
     }
 
-    /// Wakes it; while it is at work one more call waits for it, and that is enough.
+    /// Requests a sync. At most one request is queued, because it covers all data written before it
+    /// runs.
     fn call(&self) {
         match self.calls.try_send(()) {
-            // Ended by an error, which comes out at the end.
+            // If the thread has ended with an error, `end` returns that error.
             Ok(()) | Err(TrySendError::Full(()) | TrySendError::Disconnected(())) => {}
         }
     }
@@ -305,7 +307,8 @@ mod tests {
         assert!(bytes.starts_with(b"content") && bytes[7..].iter().all(|byte| *byte == 0));
     }
 
-    /// A snapshot on its way into an archive once went to the disk in full, on which an etcd may wait for its own.
+    /// A staged snapshot is not flushed to disk, because that could delay the writes of an etcd on
+    /// the same disk.
     #[test]
     fn what_is_soon_removed_is_not_synced() {
         let directory = tempfile::tempdir().unwrap();
@@ -323,7 +326,7 @@ mod tests {
 
     #[test]
     fn a_full_disk_is_reported() {
-        // /dev/full takes no byte.
+        // Every write to /dev/full fails.
         let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
         let mut files = Files::of(vec![full.try_clone().unwrap()]);
         files.write_all(b"x").unwrap();

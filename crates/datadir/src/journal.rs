@@ -1,4 +1,4 @@
-//! The note beside a data directory that a restore is under way, and how far it is.
+//! The restore journal: a file next to the data directory that records an unfinished restore.
 
 use crate::disk::{Disk, Identity};
 use crate::error::{At, Error};
@@ -7,7 +7,7 @@ use crate::swap::Step;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// The journal's format.
+/// The version of the journal's format.
 const FORMAT: u32 = 1;
 
 /// The content of a restore journal file.
@@ -15,28 +15,28 @@ const FORMAT: u32 = 1;
 pub(crate) struct Journal {
     format: u32,
     pub state: State,
-    /// What a restore has made, and may remove: directories being built, the blocker.
+    /// The paths that the restore created and may remove: its new directories and the blocker file.
     pub made: Vec<Made>,
 }
 
-/// Something that the restore has made.
+/// A file or directory that the restore created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Made {
     pub path: PathBuf,
     pub identity: Identity,
 }
 
-/// How far a restore is.
+/// The phase of a restore.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum State {
-    /// New directories are being written; nothing else was touched.
+    /// The new directories are being written. Nothing else has been changed.
     Building,
-    /// They are complete; these steps put them in place.
+    /// The new directories are complete, and these steps install them.
     Swapping { steps: Vec<Step> },
 }
 
-/// Behind its name until it is whole.
+/// The extension of the journal's temporary file while it is written.
 const PART: &str = "json.part";
 
 impl Journal {
@@ -62,7 +62,7 @@ impl Journal {
         Ok(Some(journal))
     }
 
-    /// What a crash has left of one that was being written.
+    /// Removes the temporary file that a crash during [`Self::write`] may have left.
     pub(crate) fn remove_part(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
         let new = path.with_extension(PART);
         match disk.stat(&new).at("inspecting", &new)? {
@@ -71,7 +71,7 @@ impl Journal {
         }
     }
 
-    /// Puts the journal in place, durably, in place of an earlier one.
+    /// Writes the journal atomically and durably, replacing an earlier one.
     pub(crate) fn write(&self, disk: &dyn Disk, path: &Path) -> Result<(), Error> {
         let new = path.with_extension(PART);
         let bytes = serde_json::to_vec_pretty(self)
@@ -93,7 +93,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Removes what the restore has made, as far as it is still where it was made.
+    /// Removes what the restore created. A path that now holds a different file is left alone.
     pub(crate) fn remove_made(&self, disk: &dyn Disk) -> Result<(), Error> {
         for made in &self.made {
             match disk.stat(&made.path).at("inspecting", &made.path)? {

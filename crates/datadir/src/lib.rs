@@ -1,13 +1,14 @@
-//! Carries out a plan for an etcd data directory: builds it, puts it in place, takes it back.
+//! Builds, installs and rolls back etcd data directories, and writes snapshot files.
 //!
-//! - [`Disk`] is the door to the file system, [`RealDisk`] the real one.
-//! - [`restore()`] builds beside what is there and exchanges; [`resume`] and [`roll_back`] end what
-//!   was interrupted.
-//! - [`Fence`] keeps any etcd from starting on a directory until it is lifted.
-//! - [`NewSnapshot`] is a snapshot file that appears when it is whole.
+//! - [`Disk`] is the file system interface, and [`RealDisk`] its real implementation.
+//! - [`restore()`] builds a new data directory next to the old one, and swaps them. [`resume`] and
+//!   [`roll_back`] finish or undo an interrupted restore.
+//! - [`Fence`] keeps etcd from starting on a directory until the fence is removed.
+//! - [`NewSnapshot`] is a snapshot file that gets its name only when it is complete.
 //!
-//! What may never happen here: a byte of an old data directory removed or changed; a new directory
-//! in place that is not whole and durable; an etcd that can start while old and new are mixed.
+//! This crate guarantees three things. An old data directory is never deleted or modified. A new
+//! directory is installed only when it is complete and durable. etcd cannot start while old and new
+//! files are mixed.
 
 mod disk;
 mod error;

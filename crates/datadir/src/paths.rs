@@ -1,16 +1,17 @@
-//! Where a restore builds, what it exchanges, and where it sets aside what was there.
+//! The paths that a restore uses for a data directory.
 //!
 //! ```text
-//! <data-dir>                 etcd's
-//! <data-dir>.part            the new one while it is built
-//! <data-dir>.before-<time>   the old one afterwards; never deleted
-//! <data-dir>.blocked         a file that takes etcd's place while directories are exchanged
-//! <data-dir>.restore.json    the journal: there only while a restore is under way
+//! <data-dir>                 the directory that etcd uses
+//! <data-dir>.part            the new directory, while it is being built
+//! <data-dir>.before-<time>   the old directory after the restore; never deleted
+//! <data-dir>.blocked         the blocker file, which replaces <data-dir> during the swap
+//! <data-dir>.restore.json    the journal, which exists only while a restore is unfinished
 //! ```
 //!
 //! A data directory that is a mount point cannot be renamed, and one that holds other files must
-//! keep them: there `member` below it takes its place in all of these. A WAL directory of its own is
-//! exchanged like the data directory, and where it is a mount point, its files one by one.
+//! keep them. In these cases, `<data-dir>/member` replaces `<data-dir>` in all of these paths. A
+//! separate WAL directory is swapped like the data directory. If it is a mount point, its files are
+//! moved one by one.
 
 use crate::disk::Disk;
 use crate::error::{At, Error};
@@ -23,18 +24,18 @@ const MEMBER: &str = "member";
 const KNOWN_FILES: [&str; 6] =
     ["fixtures", "lost+found", "name", "config", "tombstone", "revision.json"];
 
-/// The directories of one member and all that is named after them.
+/// The data directory and the WAL directory of one member, and the paths derived from them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
     /// The path that etcd gets as `--data-dir`.
     pub data_dir: PathBuf,
-    /// What is exchanged: the data directory, or `member` below it.
+    /// The path that a restore swaps: the data directory, or its `member` subdirectory.
     pub(crate) swapped: PathBuf,
-    /// Where the data directory's content begins below what is exchanged: empty, or `member`.
+    /// The path of `swapped` relative to the data directory: empty, or `member`.
     pub(crate) below: &'static str,
     /// Whether the data directory is a mount point.
     is_mount_point: bool,
-    /// A WAL directory of its own.
+    /// The separate WAL directory, if the member has one.
     pub wal: Option<WalPlace>,
 }
 
@@ -43,20 +44,20 @@ pub struct Place {
 pub struct WalPlace {
     /// The path that etcd gets as `--wal-dir`.
     pub wal_dir: PathBuf,
-    /// It is a mount point.
+    /// Whether the WAL directory is a mount point.
     pub is_mount_point: bool,
 }
 
 impl Place {
-    /// What is exchanged: the data directory, or `member` below it.
+    /// The path that a restore swaps: the data directory, or its `member` subdirectory.
     #[must_use]
     pub fn exchanged(&self) -> &Path {
         &self.swapped
     }
 
-    /// The place of a data directory, given what is mounted. Both paths are absolute and without
-    /// links. [`Self::for_restore`], [`Self::for_last_restore`] and
-    /// [`Fence::locate`](crate::Fence::locate) adapt it to the files that exist.
+    /// The paths for a data directory and an optional WAL directory. Both must be absolute and free
+    /// of symbolic links. [`Self::for_restore`], [`Self::for_last_restore`] and
+    /// [`Fence::locate`](crate::Fence::locate) adapt the result to the files that exist.
     #[must_use]
     pub fn new(data_dir: &Path, wal_dir: Option<&Path>, mount_points: &[PathBuf]) -> Self {
         let is_mount_point = |path: &Path| mount_points.iter().any(|mount| mount == path);
@@ -65,7 +66,7 @@ impl Place {
         } else {
             (data_dir.to_owned(), "")
         };
-        // Where etcd has its WAL anyway is no directory of its own.
+        // etcd's default WAL location does not count as a separate directory.
         let wal_dir = wal_dir.filter(|wal_dir| *wal_dir != data_dir.join("member/wal"));
         let wal = wal_dir.map(|wal_dir| WalPlace {
             wal_dir: wal_dir.to_owned(),
@@ -135,7 +136,7 @@ impl Place {
         (!self.below.is_empty() && !self.is_mount_point).then(whole)
     }
 
-    /// What is exchanged.
+    /// The same as [`Self::exchanged`].
     #[must_use]
     pub fn swapped(&self) -> &Path {
         &self.swapped
@@ -149,30 +150,31 @@ impl Place {
         with_suffix(&self.swapped, ".blocked")
     }
 
-    /// The journal of a restore under way.
+    /// The path of the restore journal.
     #[must_use]
     pub fn journal(&self) -> PathBuf {
         with_suffix(&self.swapped, ".restore.json")
     }
 
-    /// Where what was there goes.
+    /// The path to which a restore at `time` moves the old data.
     #[must_use]
     pub fn before(&self, time: &str) -> PathBuf {
         with_suffix(&self.swapped, &format!(".before-{time}"))
     }
 
-    /// Where a restore that is rolled back goes.
+    /// The path to which a rollback at `time` moves the restored data.
     #[must_use]
     pub fn undone(&self, time: &str) -> PathBuf {
         with_suffix(&self.swapped, &format!(".undone-{time}"))
     }
 
-    /// The database below a directory that is, or will be, exchanged.
+    /// The path of the database in `swapped`, which is an old or new version of the swapped
+    /// directory.
     pub(crate) fn database_in(&self, swapped: &Path) -> PathBuf {
         swapped.join(self.strip("member/snap/db"))
     }
 
-    /// A path below the data directory as one below what is exchanged.
+    /// Converts a path relative to the data directory into one relative to the swapped directory.
     pub(crate) fn strip<'a>(&self, path: &'a str) -> &'a Path {
         let path = Path::new(path);
         path.strip_prefix(self.below).unwrap_or(path)
@@ -184,7 +186,8 @@ impl Place {
         disk: &dyn Disk,
     ) -> Result<Option<(PathBuf, String)>, Error> {
         let mut found = self.moved_aside(disk)?;
-        // Of a whole directory that holds nothing else, `member` alone can be put back.
+        // If a whole data directory was moved aside and holds only `member`, that can be restored
+        // alone.
         for (path, time) in self.whole().map_or(Ok(Vec::new()), |whole| whole.moved_aside(disk))? {
             if names_in(disk, &path)? == [MEMBER] {
                 found.insert(0, (path.join(MEMBER), time));
@@ -226,7 +229,7 @@ impl WalPlace {
         }
     }
 
-    /// Where the old log goes.
+    /// The path to which a restore at `time` moves the old WAL.
     #[must_use]
     pub fn before(&self, time: &str) -> PathBuf {
         self.aside("before", time)
@@ -245,7 +248,7 @@ impl WalPlace {
     }
 }
 
-/// Whether this is a time as restores write it, `20261120T101112Z`, and not some other word.
+/// Whether `text` is a timestamp as a restore writes it, such as `20261120T101112Z`.
 fn is_time(text: &str) -> bool {
     let pattern = b"00000000T000000Z";
     text.len() == pattern.len()
@@ -273,7 +276,7 @@ pub(crate) fn parent(path: &Path) -> PathBuf {
     }
 }
 
-/// Makes the directories above a path.
+/// Creates the missing parent directories of `path`, durably.
 pub(crate) fn make_parents(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     let parent = parent(path);
     if parent == path || disk.stat(&parent).at("inspecting", &parent)?.is_some() {

@@ -1,4 +1,5 @@
-//! Reading in the background: to copy out of the page cache takes as long as a digest over it.
+//! Reads a file ahead in a background thread. Copying data out of the page cache takes as long as
+//! hashing it, so it pays to do both in parallel.
 
 use crate::source::FileSource;
 use rekindle_bolt::{Piece, ReadAt};
@@ -8,12 +9,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
-/// Batches that may wait or be ready; the oldest goes when there are more.
+/// Maximum number of queued or ready batches. Beyond that, the oldest is dropped.
 const BATCHES_MAX: usize = 4;
-/// Largest batch that is read ahead, in bytes: larger ones gain little. Memory is what the batches
-/// of a scan take, some 128 KiB each.
+/// Maximum size of a batch that is read ahead, in bytes. Larger batches gain little. The batches of
+/// a scan have about 128 KiB each.
 const LEN_MAX: usize = 1 << 20;
-/// Turns to wait for a batch without giving up the core: some 20 µs. To be woken takes longer.
+/// Number of spins while waiting for a batch, about 20 µs. Sleeping and being woken takes longer.
 const SPINS: usize = 2000;
 
 /// A thread that prefetches parts of one file.
@@ -25,14 +26,14 @@ pub(crate) struct ReadAhead {
 
 #[derive(Debug)]
 struct Shared {
-    /// Reads nothing ahead itself.
+    /// The file. This handle has no read-ahead of its own.
     source: FileSource,
     queue: Mutex<Queue>,
-    /// Something was asked for, or the end has come.
+    /// Signalled when a batch is requested, and at shutdown.
     asked: Condvar,
-    /// A batch was read.
+    /// Signalled when a batch has been read.
     read: Condvar,
-    /// Batches that were read.
+    /// Number of batches that have been read.
     count: AtomicUsize,
 }
 
@@ -64,7 +65,7 @@ enum State {
 
 impl ReadAhead {
     /// # Errors
-    /// The machine gives no thread.
+    /// The thread cannot be started.
     pub(crate) fn start(source: FileSource) -> io::Result<Self> {
         let shared = Arc::new(Shared {
             source,
@@ -80,7 +81,7 @@ impl ReadAhead {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// Asks for a batch.
+    /// Queues a batch for reading, unless it is too large.
     pub(crate) fn ask(&self, pieces: &[Piece]) {
         if Piece::sum(pieces) > LEN_MAX {
             return;
@@ -95,8 +96,8 @@ impl ReadAhead {
         self.shared.asked.notify_one();
     }
 
-    /// Takes a batch, where it was asked for and could be read. What was asked for before it is not
-    /// wanted any more.
+    /// Moves the content of a requested batch into `buf`, and drops all earlier batches. Returns
+    /// `false` if the batch was not requested, not started yet, or unreadable.
     pub(crate) fn take(&self, buf: &mut Vec<u8>, pieces: &[Piece]) -> bool {
         let mut queue = self.shared.lock();
         let Some(place) = queue.batches.iter().position(|batch| batch.pieces == pieces) else {
@@ -118,7 +119,7 @@ impl ReadAhead {
                 }
             }
         }
-        // It could not be read.
+        // The read failed.
         false
     }
 }
@@ -134,7 +135,7 @@ impl Drop for ReadAhead {
 }
 
 impl Shared {
-    /// Every state of the queue is whole, so that a panic elsewhere does not matter.
+    /// Locks the queue. Poisoning is ignored, because every state of the queue is valid.
     fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -163,7 +164,7 @@ impl Shared {
         }
     }
 
-    /// Waits until one more batch was read.
+    /// Waits until the thread has read another batch.
     fn wait<'q>(&'q self, queue: MutexGuard<'q, Queue>) -> MutexGuard<'q, Queue> {
         let count = self.count.load(Ordering::Acquire);
         drop(queue);
@@ -183,7 +184,7 @@ impl Shared {
 }
 
 impl Queue {
-    /// Keeps a buffer for the next batch, but none that one huge page has stretched.
+    /// Keeps a buffer for reuse, unless a very large page has inflated it.
     fn keep(&mut self, bytes: Vec<u8>) {
         if bytes.capacity() <= 2 * LEN_MAX && self.spare.len() < BATCHES_MAX {
             self.spare.push(bytes);
@@ -196,8 +197,8 @@ impl Queue {
         }
     }
 
-    /// What was read goes to its batch, where that is still wanted. One that failed goes away: it
-    /// fails again, with its error, where it is read.
+    /// Stores the result of a read in its batch, if that is still queued. A failed batch is
+    /// dropped, so the caller repeats the read and gets the error itself.
     fn finish(&mut self, number: usize, read: bool, bytes: Vec<u8>) {
         match self.batches.iter().position(|batch| batch.number == number) {
             Some(place) if read => self.batches[place].state = State::Ready(bytes),

@@ -1,4 +1,4 @@
-//! The real file system.
+//! [`Disk`] on the local file system.
 
 use crate::disk::{Disk, Identity, Lock, NewFile, Stat};
 use crate::files::Files;
@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
-/// Where SELinux keeps a file's label.
+/// The extended attribute that holds a file's SELinux label.
 const SECURITY_LABEL: &str = "security.selinux";
 
 /// The file system of this machine.
@@ -111,7 +111,7 @@ impl Disk for RealDisk {
             Err(TryLockError::WouldBlock) => return Ok(true),
             Err(TryLockError::Error(error)) => return Err(error),
         }
-        // Files of the log have fcntl(2)'s (etcd's client/pkg/fileutil/lock_linux.go).
+        // etcd locks WAL files with fcntl(2) (`client/pkg/fileutil/lock_linux.go`).
         let Ok(file) = File::options().read(true).write(true).open(path) else { return Ok(false) };
         match rustix::fs::fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(false),
@@ -121,10 +121,10 @@ impl Disk for RealDisk {
     }
 }
 
-/// An flock(2) lasts as long as the handle.
+/// An flock(2) lock is held until the file is closed.
 impl Lock for File {}
 
-/// Makes an answer of "nothing is there".
+/// Converts the errors for a missing path into `None`.
 fn if_there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(found) => Ok(Some(found)),

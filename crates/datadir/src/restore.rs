@@ -1,8 +1,8 @@
-//! Carrying out a restore: build beside, prove, exchange; and finishing or taking back one that was
-//! interrupted.
+//! Executes a restore: builds the new directories, verifies the source, and swaps them in. Also
+//! resumes and rolls back restores.
 //!
-//! Until the new directories are complete and durable, and the caller has found the source good,
-//! nothing that was there is touched. Nothing that was there is ever removed.
+//! Existing data is not touched until the new directories are complete and durable, and the caller
+//! has verified the source. Existing data is never deleted.
 
 use crate::disk::{Disk, Lock, NewFile};
 use crate::error::{At, Error};
@@ -18,56 +18,58 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// One member's data directory that is to be made.
+/// A data directory that a restore creates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Whose.
+    /// The member that will use the directory.
     pub member: Member,
-    /// Where.
+    /// The location of the directory.
     pub place: Place,
 }
 
-/// What a running restore tells, and listens to. Shared with other threads.
+/// The progress and the cancellation flag of a running restore, shared with other threads.
 #[derive(Debug, Default)]
 pub struct Progress {
     /// Bytes of the database written so far.
     pub written: AtomicU64,
-    /// Set to end the restore; nothing is left of it then. Not heeded once directories are being
-    /// exchanged.
+    /// Set to cancel the restore, which then removes what it has written. The flag is ignored once
+    /// the swap has started.
     pub stop: Arc<AtomicBool>,
 }
 
-/// What a restore has done.
+/// The result of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
-    /// Bytes of the database.
+    /// The size of the database, in bytes.
     pub size: u64,
-    /// Records in it.
+    /// Number of records in the database.
     pub records: u64,
     /// Number of leases whose original TTL is unknown, and that were granted for
     /// [`UNKNOWN_LEASE_S`](rekindle_etcd::restore::UNKNOWN_LEASE_S) instead.
     pub unknown_leases: u64,
-    /// What was wrong with the source without costing content.
+    /// Corruption in the source that lost no keys or values. The restored database does not have
+    /// it.
     pub mended: Vec<Damage>,
-    /// Where each target's old directory is now.
+    /// For each target, the path to which its old directory was moved, if it had one.
     pub set_aside: Vec<Option<PathBuf>>,
 }
 
-/// What could be done about an interrupted restore.
+/// The result of [`resume`] or [`roll_back`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// The new directory is in place.
+    /// The interrupted restore was completed: the new directory is in place.
     Completed,
-    /// The old directory is in place, or never was elsewhere.
+    /// The interrupted restore was undone: the old directory is in place.
     TakenBack,
-    /// The directory of before an earlier restore is in place; the restored one is here.
+    /// A finished restore was undone: the previous directory is in place again.
     RolledBack {
-        /// Where what was rolled back is now.
+        /// The path to which the restored directory was moved.
         undone: PathBuf,
     },
 }
 
-/// Refuses what should not be begun: an unfinished restore, a running etcd, a file in the place.
+/// Checks that a restore into `place` can start. Fails, for example, if an earlier restore is
+/// unfinished, etcd is running, or the path is not a directory.
 pub fn check_target(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
     for place in place.whole().iter().chain([place]) {
         let path = place.journal();
@@ -91,7 +93,7 @@ pub fn check_target(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
     check_unlocked(disk, &place.database_in(&place.swapped))
 }
 
-/// Fails where something is in the directory that is no member: it would all be moved away.
+/// Fails if the directory is not empty and has no `member`. A restore would move all of it aside.
 fn check_is_data_dir(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
     let path = &place.data_dir;
     if place.swapped != *path || disk.stat(path).at("inspecting", path)?.is_none() {
@@ -106,8 +108,8 @@ fn check_is_data_dir(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
     }
 }
 
-/// Fails where `swapped`, the old directory now or before, holds a member without its log, and no
-/// directory is named for that: the two must come and go together.
+/// Fails if `swapped` holds a database without a WAL, and no WAL directory was given. A database
+/// and its WAL must be moved together. `swapped` is the current or a previous directory.
 fn check_log_is_known(disk: &dyn Disk, place: &Place, swapped: &Path) -> Result<(), Error> {
     let is_there = |path: &Path| Ok::<_, Error>(disk.stat(path).at("inspecting", path)?.is_some());
     let log = swapped.join(place.strip("member/wal"));
@@ -117,8 +119,8 @@ fn check_log_is_known(disk: &dyn Disk, place: &Place, swapped: &Path) -> Result<
     Ok(())
 }
 
-/// Fails where the restore that has left the journal is still at work: it keeps its new directory
-/// locked, wherever that is by now.
+/// Fails if the restore that wrote the journal is still running. That restore holds a lock on its
+/// new directory, before and after the swap.
 fn check_idle(disk: &dyn Disk, place: &Place, journal: &Journal) -> Result<(), Error> {
     let made = journal.made.iter().map(|made| made.path.as_path());
     for path in made.chain([place.swapped.as_path()]) {
@@ -129,25 +131,26 @@ fn check_idle(disk: &dyn Disk, place: &Place, journal: &Journal) -> Result<(), E
     Ok(())
 }
 
-/// A restore that is to be carried out.
+/// The parameters of a restore.
 #[derive(Clone, Debug)]
 pub struct Job<'a> {
-    /// What becomes of the database.
+    /// The changes to the database.
     pub plan: &'a Plan,
-    /// How its pages are cut.
+    /// The page and leaf sizes of the new database.
     pub layout: Layout,
-    /// The members' directories that are to be made, all from one walk over the source.
+    /// The data directories to create. One pass over the source writes all of them.
     pub targets: &'a [Target],
-    /// Now, as it goes into names: `20261120T100000Z`.
+    /// The current time, as used in directory names: `20261120T100000Z`.
     pub time: &'a str,
 }
 
-/// Builds the directories of all targets, asks `prove` whether the source was good, and only then
-/// exchanges them, one after the other.
+/// Builds the directories of all targets, calls `verify` to check the source, and only then swaps
+/// the directories in, one after the other.
 ///
 /// # Errors
-/// [`Error`]. Targets are then as they were, but for [`Error::Stuck`], and but for those that come
-/// before the one whose exchange failed: they are restored.
+/// After an error, the targets are unchanged, with two exceptions. Targets that were swapped before
+/// the failing one stay restored. After [`Error::Stuck`], the failing target is in the middle of
+/// its swap.
 pub fn restore<S: ReadAt, E: From<Error>>(
     disk: &dyn Disk,
     source: Source<'_, S>,
@@ -162,7 +165,7 @@ pub fn restore<S: ReadAt, E: From<Error>>(
     let mut restored = match proven.and_then(|built| stopped().map_or(Ok(built), Err)) {
         Ok(restored) => restored,
         Err(error) => {
-            // The first failure is what counts; leftovers go with the next restore.
+            // Report the original error. The next restore removes anything that is left.
             sites.iter().for_each(|site| drop(site.abandon(disk)));
             return Err(error);
         }
@@ -180,7 +183,7 @@ pub fn restore<S: ReadAt, E: From<Error>>(
     Ok(restored)
 }
 
-/// The journal of a restore that was interrupted and is not at work any more.
+/// The journal of a restore that was interrupted and is no longer running.
 fn interrupted(disk: &dyn Disk, place: &Place) -> Result<Journal, Error> {
     let journal = Journal::read(disk, &place.journal())?.ok_or_else(|| {
         let reason = "no interrupted restore was found";
@@ -190,7 +193,7 @@ fn interrupted(disk: &dyn Disk, place: &Place) -> Result<Journal, Error> {
     Ok(journal)
 }
 
-/// Checks that [`resume`] has something to do, and touches nothing.
+/// Checks that [`resume`] has something to do, without changing anything.
 ///
 /// # Errors
 /// Those of [`resume`].
@@ -207,10 +210,10 @@ fn not_whole(place: &Place) -> Error {
     Error::NothingTo { verb: "resume", target: place.data_dir.clone(), reason }
 }
 
-/// Goes on with a restore that was interrupted while it exchanged directories.
+/// Completes a restore that was interrupted during the swap.
 ///
 /// # Errors
-/// [`Error::NothingTo`] where none was; [`Error`].
+/// [`Error::NothingTo`] if there is no such restore, or any other [`Error`].
 pub fn resume(disk: &dyn Disk, place: &Place) -> Result<Ended, Error> {
     let path = place.journal();
     let journal = interrupted(disk, place)?;
@@ -226,21 +229,21 @@ pub fn resume(disk: &dyn Disk, place: &Place) -> Result<Ended, Error> {
     Ok(Ended::Completed)
 }
 
-/// What a rollback takes back.
+/// The restore that a rollback undoes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Undo {
     /// A restore that was interrupted.
     Interrupted,
-    /// The newest finished one.
+    /// The most recent finished restore.
     Finished {
         /// The previous directory, which the restore moved aside and the rollback reinstates.
         before: PathBuf,
-        /// When that was, as it stands in the name.
+        /// The time of that restore, from the name of `before`.
         time: String,
     },
 }
 
-/// Finds what [`roll_back`] would take back, and touches nothing.
+/// Determines what [`roll_back`] would undo, without changing anything.
 ///
 /// # Errors
 /// Those of [`roll_back`].
@@ -253,7 +256,8 @@ pub fn plan_roll_back(disk: &dyn Disk, place: &Place) -> Result<Undo, Error> {
         }
     }
     let (before, time) = place.newest_before(disk)?.ok_or_else(|| {
-        // etcd may have run on what is in place, so that is not taken away for nothing.
+        // etcd may have written to the current directory, so it stays if there is none to replace
+        // it.
         let reason = match journal {
             None => "no previous data directory from an earlier restore was found",
             Some(_) => {
@@ -268,7 +272,7 @@ pub fn plan_roll_back(disk: &dyn Disk, place: &Place) -> Result<Undo, Error> {
     Ok(Undo::Finished { before, time })
 }
 
-/// Every step was taken; only the journal is left.
+/// Whether all steps of the swap are done, and only the journal remains to be removed.
 fn is_finished(disk: &dyn Disk, journal: &Journal) -> Result<bool, Error> {
     match &journal.state {
         State::Building => Ok(false),
@@ -329,14 +333,14 @@ pub fn roll_back(disk: &dyn Disk, place: &Place, time: &str) -> Result<Ended, Er
     Ok(Ended::RolledBack { undone: place.undone(time) })
 }
 
-/// How the file begins that takes a data directory's place meanwhile.
+/// The start of the blocker file, which replaces the data directory during the swap.
 const BLOCKER_TEXT: &str = "A restore is exchanging this data directory.";
 
-/// The new directories of one target while they are built.
+/// The new directories of one target while they are being built.
 struct Site<'a> {
     place: &'a Place,
     made: Vec<Made>,
-    /// Tells other restores that this one is at work.
+    /// The lock on the new directory, which shows other restores that this one is running.
     lock: Option<Box<dyn Lock>>,
 }
 
@@ -370,7 +374,7 @@ fn build<'a, S: ReadAt>(
     Ok(restored)
 }
 
-/// Writes the database once into all targets.
+/// Writes the database to all targets in one pass.
 fn write_databases<S: ReadAt>(
     disk: &dyn Disk,
     source: Source<'_, S>,
@@ -391,7 +395,8 @@ fn write_databases<S: ReadAt>(
     }
     let rebuilt = rebuilt?;
     let mut files = rebuilt.file.out.files;
-    // Without metas it is no database: they come when everything else is durable.
+    // The file is not a database without its meta pages, so they are written after the rest is
+    // durable.
     files.sync().at("syncing", first)?;
     files.write_at(&rebuilt.file.metas, 0).at("writing", first)?;
     files.sync().at("syncing", first)?;
@@ -404,7 +409,7 @@ fn write_databases<S: ReadAt>(
     })
 }
 
-/// Counts what is written, and ends it on request.
+/// A writer that counts the written bytes, and fails when the operation is cancelled.
 pub(crate) struct Watched<'f, 'p> {
     pub files: Box<dyn NewFile + 'f>,
     pub progress: &'p Progress,
@@ -426,7 +431,7 @@ impl Write for Watched<'_, '_> {
 }
 
 impl Site<'_> {
-    /// Makes the empty directories, after clearing away what an interrupted build has left.
+    /// Removes what an interrupted build has left, and creates the empty directories.
     fn begin(&mut self, disk: &dyn Disk) -> Result<(), Error> {
         let (part, path) = (self.place.part(), self.place.journal());
         make_parents(disk, &part)?;
@@ -446,8 +451,8 @@ impl Site<'_> {
             make_parents(disk, &log.part())?;
             self.make(disk, &log.part(), &log.wal_dir)?;
         }
-        // Only now, so that the journal can say which directories are ours; one that a crash
-        // leaves before is empty, and an empty one is taken over.
+        // The journal identifies our directories by inode, so they must exist first. A crash before
+        // this point leaves only empty directories, which the next restore replaces.
         Journal::building(self.made.clone()).write(disk, &path)?;
         let mut below = vec!["member", "member/snap"];
         if log.is_none() {
@@ -463,7 +468,7 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// Makes an empty directory with the owner and permissions of the one that it will replace.
+    /// Creates an empty directory with the owner and permissions of `old`, which it will replace.
     fn make(&mut self, disk: &dyn Disk, path: &Path, old: &Path) -> Result<(), Error> {
         if let Some(found) = disk.stat(path).at("inspecting", path)? {
             if !found.is_directory || !disk.list(path).at("listing", path)?.is_empty() {
@@ -480,7 +485,7 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// Where a planned file goes while the directory is built.
+    /// The path of a planned file in the new directories.
     fn path_of(&self, file: &PlannedFile) -> PathBuf {
         match (file.root, &self.place.wal) {
             (Root::Wal, Some(wal)) => wal.part().join(&file.path),
@@ -516,17 +521,17 @@ impl Site<'_> {
         Ok(())
     }
 
-    /// Removes what was made.
+    /// Removes the new directories and the journal.
     fn abandon(&self, disk: &dyn Disk) -> Result<(), Error> {
         Journal::building(self.made.clone()).remove_made(disk)?;
         Journal::remove(disk, &self.place.journal())
     }
 
-    /// Puts the new directories in place; says where the old one is.
+    /// Swaps the new directories in. Returns the path to which the old data directory was moved.
     fn swap(&self, disk: &dyn Disk, time: &str) -> Result<Option<PathBuf>, Error> {
         let place = self.place;
         let part = place.part();
-        // What is put in place is what was built here, and nothing that came there since.
+        // Make sure that the directories are still the ones that this restore built.
         for made in &self.made {
             if found(disk, &made.path)? != Some(made.identity) {
                 return Err(Error::InTheWay { path: made.path.clone() });
@@ -545,13 +550,13 @@ impl Site<'_> {
         Ok(data.leaves.map(|leg| leg.place))
     }
 
-    /// Takes the steps of a swap; what fails is taken back.
+    /// Journals and executes the steps of a swap. If a step fails, the completed steps are undone.
     fn exchange(&self, disk: &dyn Disk, data: &Move, log: &[Move]) -> Result<(), Error> {
         let path = self.place.journal();
         let blocker = match data.leaves {
             None => None,
             Some(_) => self.make_blocker(disk, &path).inspect_err(|_| {
-                // What fails here, too, is left to the next run.
+                // If this cleanup fails too, the next run repeats it.
                 let _ = remove_unnamed(disk, self.place);
             })?,
         };
@@ -595,7 +600,7 @@ impl Site<'_> {
             data = quote_for_display(&self.place.data_dir.to_string_lossy()),
         );
         for path in [&path, &probe] {
-            // A crash before the journal named it has left one.
+            // A crash may have left a blocker file that the journal does not list.
             match disk.read(path).at("reading", path)? {
                 Some(found) if !is_blocker(&found) => {
                     return Err(Error::InTheWay { path: path.clone() });
@@ -622,13 +627,13 @@ impl Site<'_> {
     }
 }
 
-/// The file is a blocker, or as much of one as a crash has left: what did not reach the disk is
-/// missing or zero.
+/// Whether `found` is the content of a blocker file. After a crash, parts of it may be missing or
+/// zeroed.
 fn is_blocker(found: &[u8]) -> bool {
     found.iter().zip(BLOCKER_TEXT.as_bytes()).all(|(found, text)| found == text || *found == 0)
 }
 
-/// The file system has no exchange of two names.
+/// Whether `error` means that the file system does not support an atomic exchange.
 pub(crate) fn cannot_exchange(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported)
 }
@@ -664,7 +669,8 @@ fn wal_moves(
     Ok(moves)
 }
 
-/// What is at a path, with its other place; nothing, where it is an empty directory.
+/// Pairs the identity of `path` with its `other` path. `None` if `path` is missing or an empty
+/// directory.
 fn leg(disk: &dyn Disk, path: &Path, other: PathBuf) -> Result<Option<Leg>, Error> {
     let Some(found) = disk.stat(path).at("inspecting", path)? else { return Ok(None) };
     let empty = found.is_directory && disk.list(path).at("listing", path)?.is_empty();
@@ -675,15 +681,16 @@ fn found(disk: &dyn Disk, path: &Path) -> Result<Option<crate::Identity>, Error>
     Ok(disk.stat(path).at("inspecting", path)?.map(|found| found.identity))
 }
 
-/// Gives a new file or directory the owner of the one that it will replace. Where there is none, that is who has the directory
-/// that it will be in: an etcd with a user of its own could not open what root has restored for it.
+/// Gives a new file or directory the owner of `old`, which it will replace. If `old` does not
+/// exist, the owner of its nearest existing ancestor is used. Otherwise an etcd with its own user
+/// could not open what root has restored.
 fn adopt(disk: &dyn Disk, path: &Path, old: &Path) -> Result<(), Error> {
     if disk.stat(old).at("inspecting", old)?.is_some() {
         return disk.adopt(path, old).at("setting the owner of", path);
     }
     let above = old.ancestors().skip(1).find(|above| matches!(disk.stat(above), Ok(Some(_))));
     match above.map_or(Ok(()), |above| disk.adopt(path, above)) {
-        // Who is not root keeps it.
+        // A user other than root cannot change the owner, and stays the owner.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         adopted => adopted.at("setting the owner of", path),
     }

@@ -27,8 +27,8 @@ const DIGEST_CHUNK_BYTES: usize = 1 << 20;
 /// A snapshot contains the cluster's secrets.
 const MODE: u32 = 0o600;
 
-/// A snapshot that is being written, as `<name>.part` (the name that etcdctl uses). Dropped before
-/// it is published, it leaves nothing behind.
+/// A snapshot that is being written to `<name>.part`, as with etcdctl. If it is dropped before it
+/// is published, the file is removed.
 pub struct NewSnapshot<'a> {
     disk: &'a dyn Disk,
     path: PathBuf,
@@ -41,12 +41,12 @@ pub struct NewSnapshot<'a> {
     owns_part: bool,
 }
 
-/// A database that was written.
+/// A summary of the database that was written into a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Database {
-    /// Its bytes.
+    /// The size of the database, in bytes.
     pub size: u64,
-    /// Records in it.
+    /// Number of records in the database.
     pub records: u64,
     /// Number of leases in the snapshot whose original TTL is unknown; see
     /// [`rekindle_etcd::restore::Source::leased_from`].
@@ -138,13 +138,13 @@ impl<'a> NewSnapshot<'a> {
         Self { disk, path: path.to_owned(), part, file: Some(file), guard: None, owns_part: true }
     }
 
-    /// Where it is until it is published.
+    /// The path of the file until it is published.
     #[must_use]
     pub fn part(&self) -> &Path {
         &self.part
     }
 
-    /// The next bytes, in pieces, each of them worth a write of its own.
+    /// Appends `pieces`. Each gets its own write call, so they should be large.
     pub fn write(&mut self, pieces: &[impl AsRef<[u8]>]) -> Result<(), Error> {
         let mut pieces: Vec<_> = pieces.iter().map(|piece| IoSlice::new(piece.as_ref())).collect();
         let mut left = pieces.as_mut_slice();
@@ -157,8 +157,8 @@ impl<'a> NewSnapshot<'a> {
         Ok(())
     }
 
-    /// Writes a database with the very content of `source` from front to back, and hands it to the
-    /// file system. Its digest is still to come. `bump` is as for [`copy`].
+    /// Writes a database with the same content as `source`. The checksum is not written: see
+    /// [`Self::append_digest`]. `bump` is as for [`copy`].
     pub fn write_database<S: ReadAt>(
         &mut self,
         source: Source<'_, S>,
@@ -233,7 +233,7 @@ impl<'a> NewSnapshot<'a> {
         Ok(())
     }
 
-    /// Gives the file its name, durably, in place of an earlier file of that name.
+    /// Renames the file to its final name, durably. An existing file of that name is replaced.
     pub fn publish(self) -> Result<(), Error> {
         let path = self.path.clone();
         self.rename_with(&path, |disk, part| disk.rename(part, &path))

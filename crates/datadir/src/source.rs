@@ -1,4 +1,4 @@
-//! A file of this machine as the pure crates read it.
+//! [`ReadAt`] for a local file.
 
 use crate::read_ahead::ReadAhead;
 use rekindle_bolt::{Piece, ReadAt, read_one_by_one};
@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// A regular file.
+/// A regular file that is open for reading.
 #[derive(Debug)]
 pub struct FileSource {
     file: Arc<File>,
@@ -20,12 +20,12 @@ impl FileSource {
     /// Opens a file for reading.
     ///
     /// # Errors
-    /// Whatever the medium reports; a directory or device is refused as invalid input.
+    /// Any I/O error. A directory or a device gives [`io::ErrorKind::InvalidInput`].
     pub fn open(path: &Path) -> io::Result<Self> {
         Self::of(File::open(path)?)
     }
 
-    /// A file that is open already, and may have no name any more.
+    /// Uses a file that is already open. The file may have been unlinked.
     pub fn of(file: File) -> io::Result<Self> {
         let found = file.metadata()?;
         if !found.is_file() {
@@ -34,21 +34,21 @@ impl FileSource {
         Ok(Self { file: Arc::new(file), size: found.len(), ahead: None })
     }
 
-    /// The same with a thread that reads in the background what will be read next. That pays where
-    /// the reader leaves a core idle; without a thread, which a machine may refuse, it does nothing.
+    /// Starts a thread that prefetches announced reads. This helps if the reader leaves a CPU core
+    /// idle. If the thread cannot be started, the file is read without prefetching.
     #[must_use]
     pub fn reading_ahead(mut self) -> Self {
         self.ahead = ReadAhead::start(self.shared()).ok();
         self
     }
 
-    /// Another one of the same open file.
+    /// Another handle to the same open file, without read-ahead.
     #[must_use]
     pub fn shared(&self) -> Self {
         Self { file: Arc::clone(&self.file), size: self.size, ahead: None }
     }
 
-    /// The handle.
+    /// The underlying file.
     #[must_use]
     pub fn file(&self) -> &File {
         &self.file
@@ -89,7 +89,8 @@ mod tests {
         FileSource::open(file.path()).unwrap().reading_ahead()
     }
 
-    /// Stretches that were told and read, told and never read, read and never told, in any order.
+    /// Mixes batches that are announced and read, announced but not read, and read but not
+    /// announced.
     #[test]
     fn what_was_read_ahead_is_what_stands_there() {
         let bytes: Vec<u8> = (0..1_000_000_u32).map(|n| (n / 7) as u8).collect();

@@ -12,35 +12,36 @@ use crate::paths::parent;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// One step of a swap. Each can be told from its effect.
+/// One step of a swap. The file system shows whether a step is done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Step {
-    /// Exchange two paths; it is done when `one` is `becomes`.
+    /// Exchanges two paths. The step is done when `one` has the identity `becomes`.
     Exchange {
-        /// The path that etcd knows.
+        /// The path that etcd uses.
         one: PathBuf,
-        /// The other one.
+        /// The path to exchange with `one`.
         other: PathBuf,
-        /// What was at `other` before.
+        /// The identity of `other` before the exchange.
         becomes: Identity,
     },
-    /// Move something to a free place; it is done when `to` is `what`.
+    /// Renames a file or directory to a free path. The step is done when `to` has the identity
+    /// `what`.
     Rename {
-        /// From here.
+        /// The old path.
         from: PathBuf,
-        /// To there.
+        /// The new path.
         to: PathBuf,
-        /// What is moved.
+        /// The identity of the file or directory.
         what: Identity,
     },
     /// Checks that no process has the database open. This step counts as done once any later step
     /// is done.
     CheckUnlocked {
-        /// Where the old database is now.
+        /// The path of the old database at this step.
         database: PathBuf,
     },
-    /// Remove a file; it is done when nothing is there.
+    /// Removes a file. The step is done when the path does not exist.
     Remove {
         /// The file.
         path: PathBuf,
@@ -79,7 +80,7 @@ impl Step {
         }
     }
 
-    /// What takes back this step, if anything does.
+    /// The step that undoes this one, if there is one.
     fn reversed(&self) -> Option<Self> {
         match self {
             Self::Exchange { one, other, becomes } => {
@@ -94,7 +95,7 @@ impl Step {
     }
 }
 
-/// Fails where some process has the database locked.
+/// Fails if a process has locked the database.
 pub(crate) fn check_unlocked(disk: &dyn Disk, database: &Path) -> Result<(), Error> {
     if disk.is_locked(database).at("locking", database)? {
         return Err(Error::InUse { database: database.to_owned() });
@@ -108,10 +109,10 @@ fn sync_parents(disk: &dyn Disk, paths: &[&Path]) -> Result<(), Error> {
     parents.iter().try_for_each(|parent| disk.sync_directory(parent).at("syncing", parent))
 }
 
-/// How many of the steps are done: all up to the last whose effect is there.
+/// Number of completed steps: all steps up to the last one whose effect is visible.
 fn done(disk: &dyn Disk, steps: &[Step]) -> Result<usize, Error> {
     for (index, step) in steps.iter().enumerate().rev() {
-        // That nothing is there says nothing: it may never have come to be where it is removed.
+        // A missing file proves a removal only if the previous step has put the file there.
         let can_be_told = !matches!(step, Step::Remove { .. })
             || index.checked_sub(1).map_or(Ok(true), |before| steps[before].is_done(disk))?;
         if can_be_told && step.is_done(disk)? {
@@ -121,18 +122,18 @@ fn done(disk: &dyn Disk, steps: &[Step]) -> Result<usize, Error> {
     Ok(0)
 }
 
-/// Takes the steps that are left.
+/// Executes the steps that are not done yet.
 pub(crate) fn go_on(disk: &dyn Disk, steps: &[Step]) -> Result<(), Error> {
     let done = done(disk, steps)?;
     steps.iter().skip(done).try_for_each(|step| step.take(disk))
 }
 
-/// All steps are done.
+/// Whether all steps are done.
 pub(crate) fn is_complete(disk: &dyn Disk, steps: &[Step]) -> Result<bool, Error> {
     Ok(done(disk, steps)? == steps.len())
 }
 
-/// Takes back the steps that are done, the last one first.
+/// Undoes the completed steps, in reverse order.
 pub(crate) fn undo(disk: &dyn Disk, steps: &[Step]) -> Result<(), Error> {
     let done = done(disk, steps)?;
     let back = steps.iter().take(done).rev().filter_map(Step::reversed);
@@ -142,34 +143,35 @@ pub(crate) fn undo(disk: &dyn Disk, steps: &[Step]) -> Result<(), Error> {
 /// The replacement of one path's old content with new content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Move {
-    /// The path.
+    /// The path whose content is replaced.
     pub target: PathBuf,
-    /// What is there now and where it goes; `None`: nothing is there, or an empty directory.
+    /// The current content and its destination. `None` if `target` is missing or an empty
+    /// directory.
     pub leaves: Option<Leg>,
     /// The new file or directory and its current location, if there is one.
     pub arrives: Option<Leg>,
 }
 
-/// A file or directory and its other place.
+/// A file or directory that moves to or from the target of a [`Move`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Leg {
-    /// Which one it is.
+    /// The identity of the file or directory.
     pub what: Identity,
-    /// Where it goes to, or comes from.
+    /// The destination of old content, or the origin of new content.
     pub place: PathBuf,
 }
 
-/// The file that takes the data directory's place meanwhile.
+/// The file that replaces the data directory during the swap, so that etcd cannot start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Blocker {
     pub path: PathBuf,
     pub identity: Identity,
-    /// The old database, as a path below the old directory.
+    /// The path of the old database, relative to the old directory.
     pub database: PathBuf,
 }
 
-/// The steps of a swap. Without a blocker (the file system cannot exchange, or nothing is there to
-/// be kept from starting) directories are renamed one after the other.
+/// Plans the steps of a swap. There is no blocker if the file system cannot exchange paths, or if
+/// there is no old directory. The directories are then renamed one after the other.
 pub(crate) fn steps(data: &Move, log: &[Move], blocker: Option<&Blocker>) -> Vec<Step> {
     let leave = |m: &Move, from: &Path| {
         let leg = m.leaves.as_ref()?;
@@ -215,8 +217,8 @@ mod tests {
     use crate::real::RealDisk;
     use std::fs;
 
-    /// `.part` was removed by hand amid a swap: `--resume` took that for the last step's doing, and
-    /// the journal that led out was gone.
+    /// If a user deletes `.part` during a swap, `--resume` must not mistake that for the completed
+    /// last step. It would then delete the journal that a rollback needs.
     #[test]
     fn a_file_that_is_not_there_yet_has_not_been_removed() {
         let directory = tempfile::tempdir().unwrap();

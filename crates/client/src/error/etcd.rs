@@ -1,4 +1,4 @@
-//! etcd's own errors, known by the text that gRPC carries.
+//! etcd's own errors, recognised by the message of their gRPC status.
 
 use super::Retry;
 
@@ -9,22 +9,22 @@ use super::Retry;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum EtcdFault {
-    /// A revision that was asked for is compacted away.
+    /// The requested revision has been compacted.
     #[error("the required revision has been compacted")]
     Compacted,
-    /// A revision that was asked for is not there yet.
+    /// The requested revision is a future revision.
     #[error("the required revision is a future revision: the cluster has not reached it yet")]
     FutureRevision,
-    /// The cluster has no leader, or the member does not see it.
+    /// The cluster has no leader, or the member cannot reach it.
     #[error("the cluster has no leader")]
     NoLeader,
-    /// Only the leader can do this.
+    /// The request must be sent to the leader.
     #[error("the member is not the leader")]
     NotLeader,
-    /// The leader changed meanwhile.
+    /// The leader changed during the request.
     #[error("the leader changed during the request")]
     LeaderChanged,
-    /// The cluster took too long to agree.
+    /// The request timed out inside the cluster, usually while waiting for raft.
     #[error("the request timed out inside the etcd cluster")]
     TimedOut,
     /// The member is stopping.
@@ -33,13 +33,13 @@ pub enum EtcdFault {
     /// Too few members are healthy.
     #[error("the cluster is unhealthy")]
     Unhealthy,
-    /// The cluster does not know this call yet: it is starting, or too old.
+    /// The cluster does not support the request: it is still starting, or its version is too old.
     #[error(
         "the cluster does not support this request (etcd is still starting, or its version is too \
          old)"
     )]
     NotCapable,
-    /// A member found its data to differ from the others'.
+    /// The cluster has a CORRUPT alarm: a member's data differs from that of the others.
     #[error("the cluster has an active CORRUPT alarm")]
     Corrupt,
     /// The database has reached its quota.
@@ -60,19 +60,19 @@ pub enum EtcdFault {
     /// The key is empty.
     #[error("the request has an empty key")]
     EmptyKey,
-    /// User or password is wrong.
+    /// The user name or the password is wrong.
     #[error("authentication failed: invalid user name or password")]
     AuthFailed,
     /// Authentication is off.
     #[error("authentication is not enabled")]
     AuthNotEnabled,
-    /// The user has no right to do this. Maintenance calls want the root role.
+    /// The user lacks the permission. Maintenance requests require the root role.
     #[error("permission denied")]
     PermissionDenied,
     /// The token has expired or is not known.
     #[error("the authentication token is invalid or has expired")]
     InvalidAuthToken,
-    /// Users or roles changed since the token was made.
+    /// Users or roles have changed since the token was issued.
     #[error("the authentication token is outdated, because users or roles have changed")]
     AuthRevisionOld,
     /// Authentication is on, and the request names no user.
@@ -102,22 +102,22 @@ pub enum EtcdFault {
     /// Another member has this peer URL.
     #[error("another member already uses this peer URL")]
     PeerUrlExists,
-    /// A peer URL makes no sense.
+    /// A peer URL is invalid.
     #[error("a peer URL is invalid")]
     BadPeerUrls,
     /// The change would leave too few started members for a quorum.
     #[error("this membership change would leave too few started members for a quorum")]
     TooFewStarted,
-    /// The member is no learner.
+    /// The member is not a learner.
     #[error("the member is not a learner")]
     NotLearner,
     /// The learner has not caught up with the leader yet.
     #[error("the learner has not caught up with the leader yet")]
     LearnerNotReady,
-    /// The cluster has as many learners as it allows.
+    /// The cluster already has the maximum number of learners.
     #[error("the cluster has too many learners")]
     TooManyLearners,
-    /// A learner does not answer this call.
+    /// A learner does not serve this request.
     #[error("the member is a learner, and learners do not serve this request")]
     LearnerCannot,
     /// The member cannot become the leader.
@@ -129,16 +129,16 @@ pub enum EtcdFault {
     /// The lease exists already.
     #[error("the lease already exists")]
     LeaseExists,
-    /// The lease's time is longer than etcd allows.
+    /// The lease's TTL exceeds etcd's maximum.
     #[error("the lease TTL is too large")]
     LeaseTtlTooLarge,
-    /// The server gave the call up.
+    /// The server cancelled the request.
     #[error("the etcd server canceled the request")]
     Canceled,
 }
 
 impl EtcdFault {
-    /// Recognises what a gRPC status, or the reason of a cancelled watch, says.
+    /// Recognises the message of a gRPC status, or the cancel reason of a watch.
     pub(crate) fn from_message(message: &str) -> Option<Self> {
         // A cancelled watch quotes a whole status: "rpc error: code = … desc = etcdserver: …".
         let text = message.rsplit_once("desc = ").map_or(message, |(_, text)| text);

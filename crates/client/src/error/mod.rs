@@ -1,7 +1,7 @@
-//! Everything that can go wrong between us and a cluster.
+//! Errors of the etcd client.
 //!
-//! An error says what failed, at which endpoint or file, and through [`Error::retry`] whether
-//! trying again helps. None carries a password, a token or a key.
+//! An error names what failed, and the endpoint or file. [`Error::retry`] tells whether a retry can
+//! help. No error contains a password, a token or a private key.
 
 mod etcd;
 mod tls;
@@ -18,48 +18,48 @@ pub use tonic::Code;
 use crate::discovery::Identity;
 use crate::endpoint::{Endpoint, EndpointFault};
 
-/// Why something could not be had from a cluster.
+/// Why a request to a cluster failed, or a client could not be configured.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The text of an endpoint makes no sense.
+    /// An endpoint is invalid.
     #[error("invalid endpoint {text:?}: {fault}")]
     Endpoint {
-        /// The text, without anything before an `@`.
+        /// The endpoint as given, without any user information before an `@`.
         text: String,
-        /// What is wrong with it.
+        /// Why the endpoint is invalid.
         fault: EndpointFault,
     },
-    /// No endpoint was given at all.
+    /// No endpoint was given.
     #[error("no etcd endpoint was given")]
     NoEndpoints,
     /// The user was given without a password.
     #[error("no password was given for etcd user {user:?}")]
     NoPassword {
-        /// The user.
+        /// The user name.
         user: String,
     },
-    /// A file that TLS needs cannot be used.
+    /// A TLS file cannot be used.
     #[error("{role} {}: {fault}", path.display())]
     File {
-        /// What the file is for.
+        /// The purpose of the file.
         role: FileRole,
-        /// Where it was looked for.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Why the file cannot be used.
         fault: FileFault,
     },
     /// A client certificate was given without its key, or a key without its certificate.
     #[error("{given} {} was given without a {missing}", path.display())]
     HalfIdentity {
-        /// What was given.
+        /// The kind of file that was given.
         given: FileRole,
-        /// Its path.
+        /// The path of the given file.
         path: PathBuf,
-        /// What was not.
+        /// The kind of file that is missing.
         missing: FileRole,
     },
-    /// The key is not the certificate's.
+    /// The private key does not match the client certificate.
     #[error("the private key in {} does not match the certificate in {}", key.display(), cert.display())]
     KeyMismatch {
         /// The certificate's file.
@@ -67,55 +67,56 @@ pub enum Error {
         /// The key's file.
         key: PathBuf,
     },
-    /// No connection could be made. Nothing was sent.
+    /// The connection could not be opened. No request was sent.
     #[error("cannot connect to {endpoint}: {fault}")]
     Unreachable {
-        /// Where to.
+        /// The unreachable endpoint.
         endpoint: Endpoint,
-        /// Why.
+        /// The cause of the failure.
         fault: DialFault,
     },
     /// The TLS handshake failed. The server did not process any request.
     #[error("TLS handshake with {endpoint} failed: {fault}")]
     Tls {
-        /// With whom.
+        /// The endpoint of the server.
         endpoint: Endpoint,
-        /// Why.
+        /// The cause of the failure.
         fault: Box<TlsFault>,
     },
-    /// The connection ended before the answer did. The request may have been carried out.
+    /// The connection was lost before the response was complete. The request may have been
+    /// executed.
     #[error("connection to {endpoint} was lost during the {call} request: {cause}")]
     Lost {
-        /// To whom.
+        /// The endpoint of the member.
         endpoint: Endpoint,
         /// The method that was called.
         call: &'static str,
-        /// What HTTP/2 or the network said.
+        /// The error of HTTP/2 or of the network.
         cause: String,
     },
-    /// No answer came in time. The request may have been carried out, or may still be.
+    /// The request timed out. It may have been executed, or may still be executed later.
     #[error("{call} request to {endpoint} timed out after {after:?}")]
     Deadline {
-        /// Who.
+        /// The endpoint of the member.
         endpoint: Endpoint,
         /// The method that was called.
         call: &'static str,
-        /// How long was waited.
+        /// The timeout that expired.
         after: Duration,
     },
-    /// A stream stopped moving.
+    /// A stream delivered no message within the stall timeout.
     #[error(
         "{call} stream from {endpoint} stalled: no data for {after:?}, after {received} bytes \
              were received"
     )]
     Stalled {
-        /// Whose.
+        /// The endpoint of the member.
         endpoint: Endpoint,
-        /// The method that streams.
+        /// The streaming method that was called.
         call: &'static str,
-        /// How long was waited for the next message.
+        /// The timeout that expired.
         after: Duration,
-        /// Bytes of content received until then.
+        /// Number of payload bytes received before the stall.
         received: u64,
     },
     /// A snapshot stream was ended, because it would block the member's defragmentation.
@@ -124,34 +125,34 @@ pub enum Error {
         /// The member's endpoint.
         endpoint: Endpoint,
     },
-    /// etcd refused, for a reason that we know.
+    /// etcd rejected the request with a known error.
     #[error("{endpoint} rejected the {call} request: {fault}")]
     Etcd {
-        /// Who.
+        /// The endpoint of the member.
         endpoint: Endpoint,
         /// The method that was called.
         call: &'static str,
-        /// The reason.
+        /// The recognised error.
         fault: EtcdFault,
-        /// The reason in etcd's own words.
+        /// etcd's original message.
         message: String,
     },
-    /// The call failed for a reason that we do not know.
+    /// The request failed with an unrecognised gRPC status.
     #[error("{call} request to {endpoint} failed with gRPC status {code:?}: {message}")]
     Rpc {
-        /// Where.
+        /// The endpoint of the member.
         endpoint: Endpoint,
         /// The method that was called.
         call: &'static str,
         /// gRPC's status code.
         code: Code,
-        /// What the server said.
+        /// The server's message.
         message: String,
     },
-    /// An answer that no etcd gives.
+    /// The response violates etcd's protocol.
     #[error("unexpected response from {endpoint} to the {call} request: received {what}")]
     Protocol {
-        /// Who.
+        /// The endpoint of the member.
         endpoint: Endpoint,
         /// The method that was called.
         call: &'static str,
@@ -168,35 +169,35 @@ pub enum Error {
         /// The member that answered.
         found: Identity,
     },
-    /// A watch cannot go on: what it asks for was compacted away.
+    /// A watch cannot continue, because its next revision has been compacted.
     #[error(
         "cannot watch {endpoint} from revision {start}: revisions before {compact_revision} \
              have been compacted"
     )]
     WatchCompacted {
-        /// Who.
+        /// The endpoint of the member.
         endpoint: Endpoint,
-        /// The revision that the watch wanted next.
+        /// The next revision that the watch needed.
         start: i64,
-        /// The oldest that can be watched.
+        /// The compact revision, which is the oldest revision that can be watched.
         compact_revision: i64,
     },
-    /// One revision holds more than a watch was allowed to hold in memory.
+    /// One revision exceeds the memory limit of a watch.
     #[error(
         "revision {revision} from the watch on {endpoint} exceeds the size limit of {limit} bytes"
     )]
     RevisionTooLarge {
-        /// Whose watch.
+        /// The endpoint of the member.
         endpoint: Endpoint,
-        /// The revision.
+        /// The revision that is too large.
         revision: i64,
         /// The limit in bytes.
         limit: usize,
     },
-    /// No endpoint could do it; why is given for each.
+    /// The request failed on every endpoint.
     #[error("the request failed on every endpoint:{}", listed(failures))]
     AllFailed {
-        /// One error for each endpoint tried, in that order.
+        /// The error of each endpoint, in the order in which they were tried.
         failures: Vec<Self>,
     },
 }
@@ -205,14 +206,14 @@ fn listed(failures: &[Error]) -> String {
     failures.iter().map(|failure| format!("\n  {failure}")).collect()
 }
 
-/// What a file is for, in the words of etcdctl's flags.
+/// The purpose of a TLS file, named after etcdctl's flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum FileRole {
-    /// `--cacert`: who may sign a server's certificate.
+    /// `--cacert`: the CAs that may sign the server's certificate.
     CaCert,
     /// `--cert`: the client's certificate.
     Cert,
-    /// `--key`: its private key.
+    /// `--key`: the client's private key.
     Key,
 }
 
@@ -226,79 +227,79 @@ impl std::fmt::Display for FileRole {
     }
 }
 
-/// What is wrong with a file.
+/// Why a TLS file cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileFault {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read the file: {message}")]
     Read {
-        /// The kind of failure.
+        /// The kind of the I/O error.
         kind: io::ErrorKind,
-        /// The system's words.
+        /// The operating system's message.
         message: String,
     },
-    /// It holds no certificate in PEM.
+    /// The file contains no PEM certificate.
     #[error("no PEM certificate was found")]
     NoCertificate,
-    /// It holds no private key in PEM.
+    /// The file contains no PEM private key.
     #[error("no PEM private key was found")]
     NoKey,
-    /// Its key is encrypted, which etcd's own tools do not take either.
+    /// The private key is encrypted. etcd's own tools do not accept that either.
     #[error("passphrase-protected private keys are not supported, and this key is encrypted")]
     EncryptedKey,
-    /// Its certificate has a key of an unsupported type or size.
+    /// The certificate has a key of an unsupported type or size.
     #[error("{0}")]
     Unsupported(Box<UnsupportedAlgorithm>),
-    /// It is PEM, but what is inside is damaged or of no kind that we know.
+    /// The PEM content is corrupt or of an unsupported type.
     #[error("invalid or unsupported PEM content: {0}")]
     Unusable(String),
 }
 
-/// Why no connection could be made.
+/// Why a connection could not be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DialFault {
-    /// The host is known by no name service.
+    /// The host name cannot be resolved.
     #[error("cannot resolve host name {host:?}: {message}")]
     UnknownHost {
-        /// The name.
+        /// The host name.
         host: String,
-        /// The resolver's words.
+        /// The resolver's message.
         message: String,
     },
     /// The connection was refused: no process listens at the address.
     #[error("connection refused")]
     Refused,
-    /// Connection and TLS handshake took too long.
+    /// The connection and the TLS handshake did not complete within this timeout.
     #[error("connection timed out after {0:?}")]
     TimedOut(Duration),
-    /// Another fault of the network or the socket.
+    /// Any other network or socket error.
     #[error("{message}")]
     Io {
-        /// The kind of failure.
+        /// The kind of the I/O error.
         kind: io::ErrorKind,
-        /// The system's words.
+        /// The operating system's message.
         message: String,
     },
 }
 
-/// The method that gets a token, before the call that needs it.
+/// The name of the method that obtains a token. It precedes the request that needs the token.
 const LOG_IN: &str = "Authenticate";
 
-/// Whether trying again helps.
+/// Whether and how a failed request can be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Retry {
-    /// No: something must be changed first.
+    /// A retry fails again until something is changed.
     Never,
-    /// Another member may well answer at once; the same one perhaps later.
+    /// Another member may succeed at once, and the same member may succeed later.
     Elsewhere,
-    /// The same may work after a while.
+    /// A retry may succeed after a delay.
     Later,
 }
 
 impl Error {
-    /// Whether trying again helps.
+    /// Whether and how the request can be retried.
     pub fn retry(&self) -> Retry {
         match self {
             Self::Unreachable { .. }
@@ -310,7 +311,7 @@ impl Error {
             Self::Etcd { fault, .. } => fault.retry(),
             Self::Rpc { code: Code::Unavailable | Code::DeadlineExceeded, .. } => Retry::Elsewhere,
             Self::Rpc { code: Code::ResourceExhausted | Code::Aborted, .. } => Retry::Later,
-            // The whole was tried everywhere already; one member that may recover is enough.
+            // Every endpoint has been tried. A later retry can succeed if any one of them recovers.
             Self::AllFailed { failures } if failures.iter().any(Self::is_transient) => Retry::Later,
             _ => Retry::Never,
         }
@@ -331,7 +332,7 @@ impl Error {
         }
     }
 
-    /// etcd's reason, where it gave one that we know.
+    /// The error that etcd returned, if it is a known one.
     pub fn etcd_fault(&self) -> Option<EtcdFault> {
         match self {
             Self::Etcd { fault, .. } => Some(*fault),
@@ -339,24 +340,24 @@ impl Error {
         }
     }
 
-    /// Whether the request surely changed nothing, so that even a write may go to another member.
+    /// Whether the request was certainly not executed, so that even a write may fail over.
     pub(crate) fn was_not_carried_out(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Tls { .. } => true,
             Self::Etcd { fault: EtcdFault::LearnerCannot, .. } => true,
-            // The request itself was to follow.
+            // The login failed, so the request itself was never sent.
             Self::Lost { call, .. } | Self::Deadline { call, .. } => *call == LOG_IN,
             Self::Etcd { call, fault, .. } => *call == LOG_IN && fault.retry() == Retry::Elsewhere,
             _ => false,
         }
     }
 
-    /// Whether another member may do what this one did not, for a request that can be repeated.
+    /// Whether a request that is safe to repeat should be tried on another member.
     pub(crate) fn is_this_members_alone(&self) -> bool {
         self.retry() == Retry::Elsewhere || self.was_not_carried_out()
     }
 
-    /// Whether a new token may help.
+    /// Whether the request may succeed with a new authentication token.
     pub(crate) fn wants_new_token(&self) -> bool {
         use EtcdFault::{AuthRevisionOld, InvalidAuthToken, UserEmpty};
         matches!(self.etcd_fault(), Some(InvalidAuthToken | AuthRevisionOld | UserEmpty))

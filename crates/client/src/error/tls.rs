@@ -1,4 +1,4 @@
-//! Why TLS was not agreed on, in an administrator's terms.
+//! TLS failures, described so that an administrator can act on them.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -16,78 +16,78 @@ use x509_parser::prelude::FromDer;
 pub enum TlsFault {
     /// The server's certificate is not signed by a trusted certificate authority.
     UnknownAuthority {
-        /// What the server presented, as far as it can be read.
+        /// The server's certificate, if it can be parsed.
         presented: Option<CertificateSummary>,
-        /// The file with the authorities trusted; without one, the system's are.
+        /// The CA file; `None` if the system's CAs are trusted.
         ca_file: Option<PathBuf>,
-        /// Their names.
+        /// The subjects of the certificates in the CA file.
         trusted: Vec<String>,
     },
-    /// The server's certificate is past its end.
+    /// The server's certificate has expired.
     Expired {
-        /// What the server presented, as far as it can be read.
+        /// The server's certificate, if it can be parsed.
         presented: Option<CertificateSummary>,
     },
     /// The server's certificate is not valid yet.
     NotYetValid {
-        /// What the server presented, as far as it can be read.
+        /// The server's certificate, if it can be parsed.
         presented: Option<CertificateSummary>,
     },
-    /// The server's certificate is for other names.
+    /// The server's certificate is not valid for the endpoint's host name.
     WrongName {
-        /// The name in the endpoint.
+        /// The host name in the endpoint.
         wanted: String,
         /// The names in the certificate.
         presented: Vec<String>,
     },
     /// The server's certificate is refused for another reason.
     BadCertificate {
-        /// What the server presented, as far as it can be read.
+        /// The server's certificate, if it can be parsed.
         presented: Option<CertificateSummary>,
-        /// The reason.
+        /// Why the certificate is invalid.
         reason: String,
     },
     /// The server's certificate, or one of its issuers, uses an unsupported algorithm.
     Unsupported(UnsupportedAlgorithm),
     /// The server accepts none of the offered TLS versions, cipher suites or key types.
     NothingInCommon,
-    /// The server demands a client certificate, and none was given.
+    /// The server requires a client certificate, and none was given.
     ClientCertificateWanted,
     /// The server refused the client certificate.
     ClientCertificateRefused {
-        /// The certificate that we presented.
+        /// The path of the client certificate.
         cert: PathBuf,
-        /// What it says.
+        /// The client certificate, if it can be parsed.
         presented: Option<CertificateSummary>,
         /// The server's TLS alert.
         alert: String,
     },
-    /// TLS was wanted, but the server speaks plain HTTP: the endpoint should begin with `http://`.
+    /// The endpoint uses TLS, but the server does not. The endpoint should start with `http://`.
     PeerIsPlain,
-    /// Plain HTTP was wanted, but the server speaks TLS: the endpoint should begin with `https://`.
+    /// The server uses TLS, but the endpoint does not. The endpoint should start with `https://`.
     PeerIsTls,
-    /// Anything else, in the words of the TLS library.
+    /// Any other failure, with the TLS library's message.
     Other(String),
 }
 
-/// What one certificate says.
+/// The fields of a certificate that error messages show.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificateSummary {
-    /// Whose it is.
+    /// The distinguished name of the subject.
     pub subject: String,
-    /// Who signed it.
+    /// The distinguished name of the issuer.
     pub issuer: String,
-    /// The DNS names and IP addresses that it is for. The common name in its subject is none.
+    /// The subject alternative names: DNS names and IP addresses. The common name is not included.
     pub names: Vec<String>,
-    /// From when on it is valid, in seconds since 1970.
+    /// The start of the validity period, in Unix seconds.
     pub not_before: i64,
-    /// Until when it is valid, in seconds since 1970.
+    /// The end of the validity period, in Unix seconds.
     pub not_after: i64,
 }
 
 impl CertificateSummary {
-    /// Reads a certificate in DER.
+    /// Parses a certificate in DER.
     pub(crate) fn from_der(der: &[u8]) -> Option<Self> {
         let (_, cert) = X509Certificate::from_der(der).ok()?;
         Some(Self {
@@ -204,7 +204,7 @@ impl fmt::Display for TlsFault {
     }
 }
 
-/// A certificate in the middle of a sentence.
+/// Displays a certificate in parentheses, or nothing if there is none.
 struct Presented<'a>(&'a Option<CertificateSummary>);
 
 impl fmt::Display for Presented<'_> {
@@ -216,7 +216,7 @@ impl fmt::Display for Presented<'_> {
     }
 }
 
-/// Seconds since 1970 as RFC 3339.
+/// Displays Unix seconds in RFC 3339 format.
 struct Utc(i64);
 
 impl fmt::Display for Utc {

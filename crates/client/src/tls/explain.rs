@@ -1,4 +1,4 @@
-//! From what the TLS library says to what an administrator can act on.
+//! Converts rustls errors into faults that an administrator can act on.
 
 use rekindle_net::tls::{describe, in_words, parse, unsupported_signature};
 use rustls::{AlertDescription, CertificateError, Error};
@@ -35,8 +35,8 @@ pub(crate) fn handshake_fault(
     }
 }
 
-/// Why a session ended that seemed to be agreed on: in TLS 1.3 a server looks at the client's
-/// certificate only after the client thinks that all is done.
+/// Why a TLS session failed, possibly after its handshake seemed complete. In TLS 1.3, the server
+/// checks the client certificate only after the client has finished the handshake.
 pub(crate) fn session_fault(error: &Error, tls: &Tls) -> TlsFault {
     use AlertDescription as Alert;
     let Error::AlertReceived(alert) = error else {
@@ -57,7 +57,7 @@ pub(crate) fn session_fault(error: &Error, tls: &Tls) -> TlsFault {
         _ if !about_our_certificate => {
             TlsFault::Other(format!("the server ended the TLS session: {}", in_words(alert)))
         }
-        // TLS 1.2 has no alert of its own for this; Go says "bad certificate".
+        // TLS 1.2 has no alert for a missing certificate; Go sends "bad certificate".
         None => TlsFault::ClientCertificateWanted,
         Some((cert, der)) => TlsFault::ClientCertificateRefused {
             cert: cert.clone(),
@@ -81,7 +81,7 @@ fn certificate_fault(
         Reason::UnknownIssuer => TlsFault::UnknownAuthority {
             presented,
             ca_file: tls.ca_file.clone(),
-            // The system's authorities are too many to be listed.
+            // The system has too many CAs to list them.
             trusted: match (&tls.ca_file, &tls.trust) {
                 (Some(_), Some(trust)) => trust.names(),
                 _ => Vec::new(),

@@ -1,6 +1,6 @@
-//! TLS as etcdctl's flags describe it: which files, whom to trust, whom to present.
+//! Loads the TLS configuration from the files that etcdctl's flags name.
 //!
-//! Files that change on disk are used from the next call on, over a new connection.
+//! If a file changes on disk, the next request uses its new content over a new connection.
 
 mod explain;
 mod key;
@@ -22,13 +22,13 @@ use crate::error::{FileFault, FileRole};
 
 pub(crate) use explain::{handshake_fault, session_fault};
 
-/// The files and choices behind a TLS connection; all of them may be left out.
+/// The files and options of a TLS connection. All of them are optional.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The authorities that may sign a server's certificate, or that certificate itself, in PEM.
-    /// Without it the system's authorities are trusted.
+    /// The PEM file with the trusted CAs, or with the server's own certificate. If unset, the
+    /// system's CAs are trusted.
     pub ca_cert: Option<PathBuf>,
-    /// The client certificate, in PEM, followed by intermediate ones if there are any.
+    /// The PEM file with the client certificate, followed by any intermediate certificates.
     pub cert: Option<PathBuf>,
     /// The client certificate's private key, in PEM, not encrypted.
     pub key: Option<PathBuf>,
@@ -36,7 +36,7 @@ pub struct TlsFiles {
     pub insecure_skip_verify: bool,
 }
 
-/// TLS ready for use: the files read and found to fit together.
+/// A TLS configuration whose files have been read and validated.
 #[derive(Clone)]
 pub(crate) struct Tls {
     config: ClientConfig,
@@ -117,7 +117,8 @@ impl Tls {
         (Arc::new(config), verifier)
     }
 
-    /// For who speaks HTTP/1.1: what is agreed on in the handshake is what the server expects then.
+    /// Offers HTTP/1.1 instead of HTTP/2 in ALPN. The server expects the protocol that was
+    /// negotiated.
     pub(crate) fn for_http1(mut self) -> Self {
         self.config.alpn_protocols = vec![b"http/1.1".to_vec()];
         self
@@ -133,7 +134,7 @@ fn file_trust(path: &Path) -> Result<Arc<Trust>, Error> {
     trust.map(Arc::new).ok_or_else(|| unusable(FileRole::CaCert, path, INVALID_CERTIFICATE))
 }
 
-/// The system's authorities, read once.
+/// The system's trusted CAs, which are read only once.
 fn system_trust() -> Result<Arc<Trust>, Error> {
     static TRUST: OnceLock<Option<Arc<Trust>>> = OnceLock::new();
     let trust = TRUST.get_or_init(|| Trust::of_system().map(Arc::new));
@@ -141,7 +142,7 @@ fn system_trust() -> Result<Arc<Trust>, Error> {
     trust.clone().ok_or_else(|| file_error(FileRole::CaCert, path, FileFault::NoCertificate))
 }
 
-/// Reads a certificate chain and its key. Whether the certificate is valid is for the server to say.
+/// Reads a certificate chain and its key. Only the server checks whether the certificate is valid.
 fn load_identity(cert: &Path, key: &Path) -> Result<CertifiedKey, Error> {
     // The key comes first, because an encrypted one hides the certificates in the same file.
     let secret = private_key(key);
@@ -194,7 +195,7 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
     })
 }
 
-/// The library's own text may quote a line of the file, which may be part of a key.
+/// Describes a PEM error without the library's message, which may quote a line of a private key.
 fn pem_fault(error: &pem::Error) -> FileFault {
     let reason = match error {
         pem::Error::MissingSectionEnd { .. } => "an END line is missing",

@@ -1,17 +1,17 @@
-//! Puts revisions together that etcd cut.
+//! Reassembles revisions that etcd has split into fragments.
 //!
-//! Never gives out a part of a revision, nor holds more than one.
+//! Only complete revisions are returned, and at most one incomplete revision is buffered.
 
 use crate::proto::mvccpb::Event;
 
 /// Buffers the events of a revision until all its fragments have arrived.
 #[derive(Debug)]
 pub(super) struct Assembly {
-    /// The changes of the last revision, of which more is to come, and their size.
+    /// The events of the last revision, if more of them may follow.
     unfinished: Vec<Event>,
     bytes: usize,
     pub(super) limit: usize,
-    /// The revision after the last that was delivered, or where the watch began.
+    /// The revision after the last delivered one, or the start revision of the watch.
     pub(super) next_revision: i64,
 }
 
@@ -30,8 +30,8 @@ impl Assembly {
         !self.unfinished.is_empty()
     }
 
-    /// Takes in a message's changes and gives out those of whole revisions. In a fragment all but
-    /// the last revision are whole; in what is not one, or the last, all are.
+    /// Adds the events of a message, and returns those of complete revisions. If the message is a
+    /// fragment, its last revision may be incomplete, and is held back.
     pub(super) fn add(
         &mut self,
         events: Vec<Event>,
@@ -57,7 +57,7 @@ impl Assembly {
     }
 }
 
-/// The revision that made a change.
+/// The revision of an event.
 pub(super) fn revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
     use crate::proto::mvccpb::KeyValue;
 
-    /// Changes at these revisions, of ten bytes each.
+    /// One event of ten bytes for each of these revisions.
     fn changes(revisions: &[i64]) -> Vec<Event> {
         let change = |mod_revision| Event {
             kv: Some(KeyValue {
@@ -87,8 +87,8 @@ mod tests {
         revisions.iter().copied().map(change).collect()
     }
 
-    /// Feeds messages, each with its revisions and whether it is a fragment; what each gives out,
-    /// and where the watch would go on.
+    /// Adds `messages`, each given as its revisions and its fragment flag. Checks the revisions
+    /// that each one returns, and the revision at which the watch would resume.
     #[track_caller]
     fn check(messages: &[(&[i64], bool)], want: &[&[i64]], next_revision: i64) {
         let mut assembly = Assembly::new(1, 1000);
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn a_cut_between_revisions_holds_the_last_back() {
-        // Whether more of it comes, only the next message tells.
+        // Only the next message shows whether the revision continues.
         check(&[(&[2, 3], true), (&[4], false)], &[&[2], &[3, 4]], 5);
         check(&[(&[2], true), (&[], false)], &[&[], &[2]], 3);
     }

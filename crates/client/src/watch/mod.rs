@@ -1,9 +1,9 @@
-//! Watching keys change.
+//! etcd's Watch API.
 //!
-//! - No revision is ever split: the changes of one revision come together, in the order of their
-//!   sub-revisions where all keys are watched.
-//! - A watch ends with an error, never silently; after an error it is of no more use.
-//! - Memory holds one message and one unfinished revision, up to a limit.
+//! - A revision is never split between messages. If all keys are watched, its events are in the
+//!   order of their sub-revisions.
+//! - A watch never ends silently. It ends with an error, and cannot be used afterwards.
+//! - Memory use is one message and one incomplete revision, both with a size limit.
 
 mod assembly;
 
@@ -24,21 +24,22 @@ use crate::proto::mvccpb::Event;
 use assembly::Assembly;
 use pb::watch_request::RequestUnion;
 
-/// The largest message that is taken. etcd cuts what exceeds its `--max-request-bytes` (1.5 MiB)
-/// but never inside one change, and not what it sends while a watch is being created: up to a
-/// thousand revisions at once (`server/etcdserver/api/v3rpc/watch.go`, `sendLoop`).
+/// Maximum size of a watch message, in bytes. etcd fragments a message that exceeds
+/// `--max-request-bytes` (1.5 MiB), but never splits an event. It also does not fragment what it
+/// sends while the watch is being created, which can be a thousand revisions
+/// (`server/etcdserver/api/v3rpc/watch.go`, `sendLoop`).
 const MESSAGE_BYTES_MAX: usize = 512 << 20;
 
-/// The largest revision that is put together unless told otherwise: a hundred times what etcd takes
-/// in one transaction by default.
+/// The default size limit of a reassembled revision, in bytes. It is over a hundred times etcd's
+/// default request size limit.
 const REVISION_BYTES_MAX: usize = 256 << 20;
 
-/// Requests on their way: creation, a cancellation, some questions for progress.
+/// Capacity of the request queue, which holds the creation, progress requests and the cancellation.
 const REQUESTS_WAITING: usize = 8;
 
 const WATCH: Method<pb::WatchRequest, pb::WatchResponse> = pb::WATCH.up_to(MESSAGE_BYTES_MAX);
 
-/// What to watch.
+/// The keys, the start revision and the options of a watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchRequest {
     keys: Keys,
@@ -49,7 +50,7 @@ pub struct WatchRequest {
 }
 
 impl WatchRequest {
-    /// All keys, from this revision on, itself included.
+    /// Watches all keys, starting with the revision `start_revision`.
     pub fn from_revision(start_revision: i64) -> Self {
         Self {
             keys: Keys::all(),
@@ -60,17 +61,17 @@ impl WatchRequest {
         }
     }
 
-    /// These keys instead of all. Sub-revisions cannot be told from the order any more.
+    /// Watches only `keys`. The order of events then no longer gives their sub-revisions.
     pub fn keys(self, keys: Keys) -> Self {
         Self { keys, ..self }
     }
 
-    /// With a message now and then (every 10 minutes by default) while nothing happens.
+    /// Requests periodic progress notifications while no key changes (every 10 minutes by default).
     pub fn progress_notify(self) -> Self {
         Self { progress_notify: true, ..self }
     }
 
-    /// With each change, what the key was before.
+    /// Includes the previous version of the key in each event.
     pub fn prev_kv(self) -> Self {
         Self { prev_kv: true, ..self }
     }
@@ -82,7 +83,7 @@ impl WatchRequest {
     }
 }
 
-/// Changes as they happen. Dropping it ends the call.
+/// An open watch. Dropping it cancels the call.
 #[derive(Debug)]
 pub struct Watch {
     member: Member,
@@ -93,36 +94,37 @@ pub struct Watch {
     assembly: Assembly,
 }
 
-/// What a [`Watch`] delivers.
+/// A message from a [`Watch`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum WatchMessage {
-    /// One or more whole revisions.
+    /// The events of one or more complete revisions.
     Changes(Changes),
-    /// Everything up to this revision, itself included, was delivered before.
+    /// A progress notification.
     Progress {
-        /// That revision.
+        /// All events up to and including this revision have been delivered.
         revision: i64,
     },
 }
 
-/// One or more whole revisions.
+/// The events of one or more complete revisions.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Changes {
-    /// Who told, and its newest revision at that time, to which more may be on its way.
+    /// The response header. Its revision is the member's newest, and may be ahead of `events`.
     pub header: Header,
-    /// The changes, by revision and within it in the order in which they were made. Never empty.
+    /// The events, ordered by revision and sub-revision. Never empty.
     pub events: Vec<Event>,
 }
 
 impl Changes {
-    /// The last revision in here: everything up to it was delivered, these changes included.
+    /// The revision of the last event. All events up to this revision have now been delivered.
     pub fn last_revision(&self) -> i64 {
         self.events.last().map_or(0, assembly::revision)
     }
 }
 
 impl Client {
-    /// Watches through the first member that can. A read, until it has begun.
+    /// Opens a watch on the first member that accepts it. Opening fails over as a read; an open
+    /// watch does not fail over.
     ///
     /// # Errors
     /// Those of [`Member::watch`].
@@ -133,12 +135,12 @@ impl Client {
 }
 
 impl Member {
-    /// Watches through this member, which ends the watch when it loses sight of the leader.
+    /// Opens a watch on this member. The member ends the watch if it loses its leader.
     ///
-    /// Where the start is compacted away, that is known only with the first message.
+    /// A compacted start revision is reported only by the first call of [`Watch::next`].
     ///
     /// # Errors
-    /// [`EtcdFault::PermissionDenied`] for a user who may not read all that is to be watched,
+    /// [`EtcdFault::PermissionDenied`] if the user may not read all watched keys;
     /// [`EtcdFault::NoLeader`].
     pub async fn watch(&self, request: WatchRequest) -> Result<Watch, Error> {
         let (requests, queue) = mpsc::channel(REQUESTS_WAITING);
@@ -152,7 +154,7 @@ impl Member {
             watch_id: 0,
             fragment: true,
         });
-        // The queue is empty and its other end is here, so there is room.
+        // This cannot block or fail: the queue is empty, and its receiver is still here.
         let _ = requests.send(pb::WatchRequest { request_union: Some(create) }).await;
         let within = self.timeouts().command;
         let opened = async {
@@ -163,7 +165,7 @@ impl Member {
             watch.await_created().await?;
             Ok(watch)
         };
-        // The call may be answered at once and the watch be created late, so both are timed.
+        // The stream can open at once while the watch is created late, so the timeout covers both.
         match timeout(within, opened).await {
             Ok(opened) => opened,
             Err(_) => Err(Error::Deadline {
@@ -176,17 +178,18 @@ impl Member {
 }
 
 impl Watch {
-    /// Who watches, and its newest revision when the watch was created.
+    /// The header of the response that created the watch, with the member's revision at that time.
     pub fn header(&self) -> Header {
         self.header
     }
 
-    /// The next message, or none if none comes within `within`. No change is lost when the future
-    /// is dropped.
+    /// The next message, or `None` if none arrives `within` the timeout. Dropping the future loses
+    /// no events.
     ///
     /// # Errors
-    /// [`Error::WatchCompacted`] when what it needs next is compacted away, as it began there or was
-    /// so slow; [`Error::RevisionTooLarge`], [`Error::Lost`], [`EtcdFault::NoLeader`] and the like.
+    /// [`Error::WatchCompacted`] if the next revision has been compacted, because the watch started
+    /// too early or fell behind. Others include [`Error::RevisionTooLarge`], [`Error::Lost`] and
+    /// [`EtcdFault::NoLeader`].
     pub async fn next(&mut self, within: Duration) -> Result<Option<WatchMessage>, Error> {
         match timeout(within, self.next_message()).await {
             Ok(message) => message.map(Some),
@@ -194,9 +197,9 @@ impl Watch {
         }
     }
 
-    /// Asks how far the watch has come. When all was delivered, a [`WatchMessage::Progress`]
-    /// follows; otherwise nothing does, nor does it while the member's revision is below the one
-    /// from which is watched (`server/storage/mvcc/watchable_store.go`, `progressIfSync`).
+    /// Requests a [`WatchMessage::Progress`]. etcd sends one only if it has sent all events, and
+    /// the member's revision has reached the start revision
+    /// (`server/storage/mvcc/watchable_store.go`, `progressIfSync`).
     ///
     /// # Errors
     /// [`Error::Lost`] when the watch has ended.
@@ -204,11 +207,11 @@ impl Watch {
         self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await
     }
 
-    /// Ends the watch and waits until the member has confirmed it. Changes that come meanwhile are
-    /// thrown away.
+    /// Cancels the watch, and waits for the member's confirmation. Events that arrive in the
+    /// meantime are discarded.
     ///
     /// # Errors
-    /// [`Error::Deadline`] when it does not confirm.
+    /// [`Error::Deadline`] if the member does not confirm in time.
     pub async fn cancel(mut self) -> Result<(), Error> {
         let watch_id = self.watch_id;
         self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })).await?;
