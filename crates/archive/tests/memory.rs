@@ -18,8 +18,8 @@ fn peak() -> u64 {
     peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
 }
 
-/// Regression test: comparing a base backup with the log decompressed a small but highly compressed
-/// segment all at once.
+/// Comparing a base backup with the log does not decompress a small but highly compressed segment
+/// all at once.
 #[test]
 fn a_log_that_compresses_well_is_compared_block_by_block() {
     const REVISIONS: i64 = 400;

@@ -330,8 +330,7 @@ fn write_during_erasure_and_prune() {
     });
 }
 
-/// Regression test: two concurrent erasures, of the same or different keys, lost restore points
-/// during a prune.
+/// Two concurrent erasures, of the same or different keys, lose no restore point during a prune.
 #[test]
 fn two_erasures_during_prune() {
     let given = Given::new(2);
@@ -413,7 +412,7 @@ fn restore_during_prune() {
     });
 }
 
-/// Regression test: objects pruned during a verification were reported as lost.
+/// Objects that are pruned during a verification are not reported as lost.
 #[test]
 fn verification_during_prune() {
     let given = Given::new(4);
@@ -452,7 +451,7 @@ fn copy_during_source_prune() {
             })
         });
         assert!(done.as_ref().err().is_none_or(was_gone), "{done:?}");
-        // Regression test: a copy was reported as corrupt if the source was pruned while it ran.
+        // A prune of the source during a copy is not reported as corruption.
         let left = done.iter().flat_map(|done| &done.skipped);
         assert!(left.clone().all(|left| left.is_expected), "{:?}", left.collect::<Vec<_>>());
         round.check_sound();

@@ -177,8 +177,8 @@ fn copy(saving: &Saving, to: &Archive) -> Vec<SkippedObject> {
     transfer.run(unwatched()).unwrap().skipped
 }
 
-/// Regression test: if the destination had stricter retention, nightly copies kept failing, each
-/// claiming that a retry a day later would succeed.
+/// A copy to a destination with stricter retention succeeds. It skips the objects that the
+/// destination is about to prune.
 #[test]
 fn copy_skips_objects_about_to_be_pruned() {
     let saving = Saving::new();
@@ -212,8 +212,8 @@ fn copy_skips_objects_about_to_be_pruned() {
     assert_eq!(copy(&saving, &to), []);
 }
 
-/// Regression test: a corrupt segment that was marked for deletion was reported as lost, and no
-/// repair could clear the finding.
+/// A corrupt segment that is marked for deletion is not reported as lost, because no repair could
+/// clear that finding.
 #[test]
 fn corrupt_marked_object_is_not_reported_lost() {
     let saving = Saving::new();
@@ -246,8 +246,8 @@ fn corrupt_marked_object_is_not_reported_lost() {
     }
 }
 
-/// Regression test: a small cluster was lost twice in one day. A later timeline passed the first
-/// one's revision, and the nightly prune deleted all of the first.
+/// The last base backup of an abandoned timeline is kept for a week, even after a later timeline
+/// has passed its revision. That happens quickly if a small cluster is lost twice in one day.
 #[test]
 fn last_base_of_abandoned_timeline_is_kept_for_a_week() {
     let saving = Saving::new();
@@ -270,8 +270,8 @@ fn last_base_of_abandoned_timeline_is_kept_for_a_week() {
     assert!(!is_there());
 }
 
-/// Regression test: after etcd restarted on an empty directory, the nightly prune deleted all
-/// earlier backups.
+/// After etcd restarts on an empty directory, a prune keeps the earlier timeline with the higher
+/// revision.
 #[test]
 fn timeline_with_higher_revision_is_kept() {
     let saving = Saving::new();
@@ -360,8 +360,8 @@ fn save_broken(saving: &Saving, keyspace: &Keyspace, is_cut: bool) {
     }
 }
 
-/// Regression test: the newest base backup lacked a pack and retention deleted the older ones, so
-/// nothing was restorable.
+/// If the newest base backup lacks a pack, retention keeps the last complete one, so that something
+/// stays restorable.
 #[test]
 fn last_complete_base_is_kept_despite_newer_broken_one() {
     for is_cut in [false, true] {
@@ -414,8 +414,8 @@ fn newest_base_is_kept_despite_slow_clock() {
     check_last_is(&saving, &keyspace);
 }
 
-/// Regression test: a base backup saved with a wrong clock counted as the newest for years, even
-/// after the cluster was restored.
+/// A base backup that was saved with a wrong clock does not count as newer than those saved after
+/// it, even after the cluster is restored.
 #[test]
 fn future_dated_base_does_not_displace_newer_bases() {
     for is_restored in [false, true] {
@@ -527,8 +527,8 @@ fn missing_base_is_reported_unless_pruned() {
     assert!(found().is_empty());
 }
 
-/// Regression test: verification had found the newest base backup corrupt, and retention deleted
-/// all others.
+/// If verification has found the newest base backup corrupt, retention keeps the newest one that is
+/// not known to be corrupt.
 #[test]
 fn newest_base_not_known_corrupt_is_kept() {
     let saving = Saving::new();
@@ -575,8 +575,8 @@ fn a_prune_whose_clock_is_ahead_removes_nothing() {
     assert_eq!(prune(&saving, &at(now)).bases, 5);
 }
 
-/// Regression test: the plan reported all revisions of the pruned base backups as lost, although a
-/// later backup contains them.
+/// The plan does not report the revisions of a pruned base backup as lost if a later backup
+/// contains them.
 #[test]
 fn revisions_in_later_base_stay_restorable() {
     let saving = Saving::new();
@@ -628,8 +628,8 @@ fn log_in_pitr_window_is_kept() {
     check_sound(&saving);
 }
 
-/// Regression test: each base backup was pruned before the retained log could start from it. The
-/// first one was therefore kept forever, with the entire log.
+/// A prune keeps a base backup from which the retained log can later start. Otherwise the first
+/// base backup and the entire log would be kept forever.
 #[test]
 fn retained_log_size_is_bounded() {
     let saving = Saving::new();

@@ -40,8 +40,7 @@ fn second_base_writes_only_new_records() {
     saving.check_agrees(&keyspace, "1004 known, 1 new, 0 garbage, 0 unverified");
 }
 
-/// Regression test: a pack was corrupt but had the right size, and every later base backup kept
-/// depending on it.
+/// Later base backups stop depending on a corrupt pack, even if it has the right size.
 #[test]
 fn later_bases_do_not_depend_on_lost_objects() {
     let saving = Saving::new();
@@ -271,8 +270,8 @@ fn lost_objects_are_rewritten() {
     }
 }
 
-/// Regression test: corruption shows only when an object is read, so every later base backup kept
-/// depending on the corrupt object.
+/// Corruption shows only when an object is read. Once it has been found, later base backups rewrite
+/// the object instead of depending on it.
 #[test]
 fn objects_found_corrupt_are_rewritten() {
     let saving = Saving::new();

@@ -83,8 +83,8 @@ fn deletes_no_more_than_planned() {
     }
 }
 
-/// Regression test: two erasures each rewrote the same base backup. Each result was treated as the
-/// other's replacement, so both were deleted.
+/// If two erasures rewrite the same base backup, neither result counts as the other's replacement.
+/// Otherwise both would be deleted.
 #[test]
 fn two_bases_do_not_replace_each_other() {
     let saving = of_two();
@@ -104,8 +104,7 @@ fn two_bases_do_not_replace_each_other() {
     assert_eq!(records(archive), [1], "of those that are the same");
 }
 
-/// Regression test: an intact base backup was deleted in favour of a replacement with a missing
-/// pack.
+/// An intact base backup is not deleted in favour of a replacement that lacks a pack.
 #[test]
 fn incomplete_base_is_not_a_replacement() {
     let saving = saved(1);

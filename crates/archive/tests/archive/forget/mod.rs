@@ -134,7 +134,7 @@ fn erased_records_are_removed_everywhere() {
     assert_eq!(forget(&saving.archive, &what, &now).unwrap().bases, 2);
 }
 
-/// Regression test: the empty record that a revision bump leaves made every erasure fail.
+/// An erasure accepts and keeps the empty record that a revision bump leaves.
 #[test]
 fn revision_bump_record_is_kept() {
     let saving = Saving::new();
@@ -292,8 +292,7 @@ fn copy_does_not_reintroduce_erased_records() {
     assert!(!is_anywhere(&copied, CANARY.as_bytes()));
     // New data is copied if it contains no erased records.
     forget(&saving.archive, &all_of("/secret/"), &now).unwrap();
-    // Regression test: the copy kept reporting skipped objects although both archives had erased
-    // the records.
+    // A copy reports no skipped objects once both archives have erased the records.
     assert_eq!(copy().skipped, []);
     keyspace.records.retain(|_, (name, _)| !name.starts_with("/secret/"));
     keyspace.write(&[("/new", false)], 10);

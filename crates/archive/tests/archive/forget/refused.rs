@@ -28,7 +28,7 @@ fn check_refused(archive: &Archive, what: &KeySelector, want: &str) -> Error {
     refused
 }
 
-/// Regression test: a segment encrypted to an unavailable key was treated as corrupt and deleted.
+/// A segment that is encrypted to an unavailable key is not treated as corrupt, and is not deleted.
 #[test]
 fn object_for_another_identity_is_not_corrupt() {
     let (one, two) = (Identity::generate(), Identity::generate());

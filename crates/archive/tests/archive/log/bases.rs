@@ -171,9 +171,9 @@ fn snapshot_older_than_the_log() {
     }
 }
 
-/// Regression test: a machine was rolled back to an older disk, and saved before it reached the end
-/// of an encrypted archive's log. The base backup joined the old timeline, and the later log was
-/// restored on top of it.
+/// A machine is rolled back to an older disk, and saves before it reaches the end of an encrypted
+/// archive's log. Its base backup starts a new timeline, so that the later log is not restored on
+/// top of it.
 #[test]
 fn save_after_rollback_starts_new_timeline() {
     let owner = Identity::generate();
@@ -269,8 +269,8 @@ fn check_is_disputed(archive: &Archive, first: i64) {
     assert_eq!(disputes.iter().map(|it| it.first.get()).collect::<Vec<_>>(), [first]);
 }
 
-/// Regression test: a standby had no digest table, so its first base backup compared nothing. A
-/// wrong value was then restored silently.
+/// A standby compares its first base backup with the log, even though it has no digest table.
+/// Otherwise a wrong value would be restored silently.
 #[test]
 fn new_writer_detects_log_mismatch() {
     for is_compacted in [false, true] {
@@ -286,8 +286,8 @@ fn new_writer_detects_log_mismatch() {
     }
 }
 
-/// Regression test: the log before the newest base backup counted as compared, although the host
-/// that saved it had compared nothing.
+/// The log before the newest base backup does not count as compared if the host that saved that
+/// backup compared nothing.
 #[test]
 fn save_by_another_host_does_not_hide_log_mismatch() {
     let (mut following, wrong, mut cluster) = a_log_with_a_lie();
@@ -300,8 +300,8 @@ fn save_by_another_host_does_not_hide_log_mismatch() {
     check_is_disputed(&following.saving.archive, wrong);
 }
 
-/// Regression test: a save on the capture's host took a later snapshot and finished first. The
-/// capture's base backup then blamed a healthy member.
+/// A save on the capture's host may take a later snapshot and finish first. The capture's older
+/// base backup then does not blame a healthy member.
 #[test]
 fn concurrent_older_base_is_not_a_contradiction() {
     let mut following = Following::new();
@@ -430,7 +430,7 @@ fn host_with_same_observations_continues_timeline() {
         0 => cut,
         _ => PendingSegment { source: SourceMember { term: RaftTerm(6), ..witness() }, ..cut },
     };
-    // Regression test: every second failover started a new timeline.
+    // Repeated failovers stay on the same timeline.
     check("one has cut before an election, the other behind it", true, 3000, term, 0);
     let cluster = |cut: PendingSegment, _| PendingSegment {
         source: SourceMember { cluster: ClusterId(7), ..witness() },
@@ -439,8 +439,8 @@ fn host_with_same_observations_continues_timeline() {
     check("of another cluster", false, 3000, cluster, 0);
 }
 
-/// Regression test: the standby started a new timeline, and changes that only its journal had were
-/// lost.
+/// A standby continues the timeline after an idle period, so that the changes that only its journal
+/// has are kept.
 #[test]
 fn standby_continues_timeline_after_idle_period() {
     let check = |quiet_until: i64, went_on: i64, want| {
@@ -537,7 +537,8 @@ fn host_with_other_observations_starts_new_timeline() {
     assert_ne!(base.facts.timeline, timeline);
 }
 
-/// Regression test: a published base backup was reported as failed, so another one was written.
+/// A published base backup is reported as written even if its digest table cannot be saved.
+/// Otherwise another one would be written.
 #[test]
 fn base_succeeds_if_digest_table_cannot_be_saved() {
     let (saving, mut keyspace) = (Saving::new(), Keyspace::new());

@@ -76,8 +76,8 @@ fn tail_planned_before_erasure_is_not_read() {
     let mut want = following.keyspace.pairs();
     forget_in(&mut want, SECRET);
     let got = at(archive, &entry, to).unwrap();
-    // Regression test: the secret was the base backup's last record. Its empty placeholder was
-    // restored among the later records.
+    // If the secret is the base backup's last record, its empty placeholder is not restored among
+    // the later records.
     assert!(got == want, "{} records, and {} are wanted", got.len(), want.len());
 }
 
@@ -111,7 +111,8 @@ fn damage_merged(archive: &Archive, place: &Path) {
     }
 }
 
-/// Regression test: an erasure deleted a corrupt merged segment together with its intact inputs.
+/// An erasure rewrites the intact inputs of a corrupt merged segment, instead of deleting them with
+/// it.
 #[test]
 fn inputs_of_corrupt_merged_segment_are_rewritten() {
     let (_directory, place, saving) = a_place();
@@ -219,8 +220,8 @@ fn prune_reports_revisions_that_lose_timestamps() {
     assert_eq!(undated, [(first, following.end)]);
 }
 
-/// Regression test: a long-abandoned timeline keeps a monthly base backup. Its log after a gap was
-/// reported as lost for months, which blocked all pruning.
+/// A long-abandoned timeline keeps a monthly base backup. Its log after a gap is pruned, and is not
+/// reported as lost, which would block all pruning.
 #[test]
 fn abandoned_timeline_log_after_gap_is_pruned() {
     let mut following = Following::new();
@@ -495,7 +496,8 @@ fn base_is_read_from_any_epoch_with_its_records() {
     }
 }
 
-/// Regression test: a restore point that was restorable in the source was missing from its copies.
+/// A restore point that is restorable in the source is also restorable in a copy, even if a merged
+/// segment is corrupt.
 #[test]
 fn copy_includes_inputs_of_corrupt_merged_segment() {
     let (_directory, place, saving) = a_place();

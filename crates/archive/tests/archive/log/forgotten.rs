@@ -40,8 +40,7 @@ fn prune(archive: &Archive) {
     plan_prune(archive, &request).unwrap().execute(archive).unwrap();
 }
 
-/// Regression test: segments with erased records were dropped, which made all later revisions
-/// unrestorable.
+/// An erasure keeps the segments that had erased records, so that later revisions stay restorable.
 #[test]
 fn erasure_preserves_log_restore_points() {
     let mut following = Following::new();
@@ -142,8 +141,8 @@ fn check_deleted(archive: &Archive, end: i64) {
     assert_eq!(living.count(), 0);
 }
 
-/// Regression test: a restore read the put from the log before an erasure, and the emptied delete
-/// from the log after it. This happened in an updated copy, and during an erasure.
+/// A restore never combines a put from the log before an erasure with the emptied delete from the
+/// log after it. Both logs can exist in an updated copy, and during an erasure.
 #[test]
 fn erasure_does_not_revive_deleted_secret() {
     let (following, early) = deleted_secrets();
@@ -163,8 +162,8 @@ fn erasure_does_not_revive_deleted_secret() {
     }
 }
 
-/// Regression test: a repair replaced a lost segment with the copy's erased version, which lacked
-/// the secret's delete.
+/// A repair does not revive a deleted secret by replacing a lost segment with the copy's erased
+/// version, which lacks the secret's delete.
 #[test]
 fn repair_does_not_reintroduce_erased_records() {
     let (following, _) = deleted_secrets();
@@ -186,8 +185,8 @@ fn repair_does_not_reintroduce_erased_records() {
     check_deleted(archive, following.end);
 }
 
-/// Regression test: no base backup records an erasure in the log after the last one, so each
-/// nightly copy reintroduced the records.
+/// A copy does not reintroduce records that were erased from the log after the last base backup,
+/// even though no base backup records that erasure.
 #[test]
 fn copy_does_not_reintroduce_erased_log() {
     let (following, _) = deleted_secrets();
@@ -209,8 +208,8 @@ fn copy_does_not_reintroduce_erased_log() {
     check_deleted(&copy, following.end);
 }
 
-/// Regression test: a base backup of an older snapshot was published after its secret had been
-/// deleted and erased. A restore then revived the secret.
+/// A base backup of an older snapshot is withdrawn if its secret was deleted and erased in the
+/// meantime. Otherwise a restore would revive the secret.
 #[test]
 fn base_is_withdrawn_if_later_log_was_erased() {
     let mut following = Following::new();

@@ -37,9 +37,8 @@ fn identical_overlapping_segments_are_not_a_fork() {
     behind.plan_restore(read_base(archive, &entry).unwrap(), behind.last()).unwrap();
 }
 
-/// Regression test: the comparison with the snapshot assumed that the writers' segments did not
-/// overlap. Records that both had written seemed to be missing from the cluster, which started a
-/// new timeline.
+/// The comparison with a snapshot accepts overlapping segments of two writers. Records that both
+/// wrote do not count as missing from the cluster, and start no new timeline.
 #[test]
 fn base_after_segments_of_two_writers() {
     let (following, theirs, start) = written_twice(&[("/key/2", false)], 300);
@@ -51,7 +50,7 @@ fn base_after_segments_of_two_writers() {
     assert_eq!(verdict(archive, now_is()).unwrap().findings, []);
 }
 
-/// Regression test: readers used one writer's segments and ignored the other's.
+/// Readers report a fork, instead of using one writer's segments and ignoring the other's.
 #[test]
 fn fork_is_reported_and_not_restored() {
     let check = |what: &str, third: &[(&str, bool)], bytes: usize| {
@@ -97,8 +96,7 @@ fn key_history_reports_fork() {
     check(&[("/other", false)], 300, true);
 }
 
-/// Regression test: a base backup was read from the longest segment, even if a later writer had
-/// stored different data there.
+/// A base backup is not read from a longer segment in which a later writer stored different data.
 #[test]
 fn later_fork_does_not_invalidate_base() {
     let mut following = Following::new();

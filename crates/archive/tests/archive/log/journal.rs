@@ -100,7 +100,7 @@ fn entries_before_gap_wait_for_their_archive() {
             journal.link(archive, timeline).unwrap();
         }
         journal.limit_all_links().unwrap();
-        // Regression test: a second gap discarded the entries before the first.
+        // A second gap does not discard the entries before the first.
         journal.add(&cut(&keyspace, 24, 28)).unwrap();
         journal.limit_all_links().unwrap();
         journal.add(&cut(&keyspace, 32, 36)).unwrap();
@@ -175,7 +175,8 @@ fn stale_journal_is_cleared() {
     assert!(Journal::open(&path, 1 << 30, now_is()).unwrap().newest().is_none());
 }
 
-/// Regression test: the journal of a mostly idle cluster kept every change forever, in plaintext.
+/// The journal holds changes in plaintext, so it evicts old entries even if the cluster is mostly
+/// idle.
 #[test]
 fn journal_evicts_old_entries() {
     let mut following = Following::new();

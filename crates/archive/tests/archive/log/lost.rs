@@ -10,7 +10,7 @@ fn lost(archive: &Archive) -> Vec<String> {
     found.filter(|it| it.kind == FindingKind::Lost).map(|it| it.object).collect()
 }
 
-/// Regression test: verification passed although the newest restore points were missing.
+/// Verification fails if the newest restore points are missing.
 #[test]
 fn missing_segment_after_last_base_is_reported() {
     let mut following = Following::new();
@@ -47,7 +47,7 @@ fn a_heartbeat_shows_that_the_last_segment_is_gone() {
     assert_eq!(had, Some(revision(following.end)));
 }
 
-/// Regression test: `restore --latest` reported corruption if capture flushed between two listings.
+/// `restore --latest` reports no corruption if capture flushes between two listings.
 #[test]
 fn segments_flushed_after_planning_are_not_missing() {
     let mut following = Following::new();
@@ -61,8 +61,8 @@ fn segments_flushed_after_planning_are_not_missing() {
     assert_eq!(archive.lost_revision_after(&base, chosen).unwrap(), None);
 }
 
-/// Regression test: a corrupt deletion mark hid the whole log, or revived the records that it
-/// marked as erased.
+/// A corrupt deletion mark is reported. It neither hides the whole log nor revives the records that
+/// it marks as erased.
 #[test]
 fn corrupt_deletion_mark_is_reported() {
     let mut following = Following::new();

@@ -284,7 +284,8 @@ fn prune_keeps_inputs_of_corrupt_merge() {
     assert_eq!(of_level(&segments(&archive), 0), of_level(&before, 0));
 }
 
-/// Regression test: a segment split between two merged segments was never pruned.
+/// A merge never splits a segment between two merged segments, because such a segment would never
+/// be pruned.
 #[test]
 fn merge_never_splits_a_segment() {
     let (mut following, mut merging) = (Following::new(), MergeScheduler::default());
@@ -315,8 +316,8 @@ fn merge_never_splits_a_segment() {
     assert_eq!(archive.log_after(&entry).unwrap().last(), revision(following.end));
 }
 
-/// Regression test: a merged segment and its only input had the same revisions. A prune treated
-/// each as redundant because of the other, and deleted both.
+/// If a merged segment and its only input have the same revisions, a prune keeps one of them. It
+/// does not treat each as redundant because of the other.
 #[test]
 fn prune_never_deletes_both_merge_and_inputs() {
     let (mut following, mut merging) = (Following::new(), MergeScheduler::default());
@@ -358,7 +359,7 @@ fn prune_never_deletes_both_merge_and_inputs() {
     assert_eq!(of_level(&segments(&archive), 1), 0, "what was merged is gone");
 }
 
-/// Regression test: a future-dated log and its base backup were kept until that date.
+/// A future-dated log and its base backup are not kept until that date.
 #[test]
 fn future_dated_log_is_pruned_with_the_rest() {
     const DAY: i64 = 24 * 3_600_000;
@@ -381,8 +382,8 @@ fn future_dated_log_is_pruned_with_the_rest() {
     assert_eq!((segments(&archive).len(), archive.list().unwrap().bases.len()), (0, 1));
 }
 
-/// Regression test: a prune identified the log that a base backup needs only by segment names. It
-/// marked the merged segment, and the log appeared to be missing.
+/// A prune keeps the log that a base backup needs, even if a merge has given it another segment
+/// name since the plan.
 #[test]
 fn segment_merged_after_prune_plan_is_kept() {
     let mut following = Following::new();

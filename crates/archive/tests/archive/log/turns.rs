@@ -288,8 +288,8 @@ fn segment_written_to_other_storage_is_an_error() {
     assert_eq!(archive.log_end(CLUSTER).unwrap().unwrap().last.get(), 11);
 }
 
-/// Regression test: after an unmount, base backups went to the directory at the mount point and
-/// were reported as written.
+/// A base backup that goes to the directory under a mount point after an unmount is not reported as
+/// written.
 #[test]
 fn base_written_to_other_storage_is_an_error() {
     let (directory, place, saving) = a_place();
@@ -344,8 +344,8 @@ fn liveness_markers() {
     assert!(matches!(signs.write_marker(), Err(Error::WriterSuperseded { .. })));
 }
 
-/// Regression test: each start of capture left a claim forever, and each claim check listed them
-/// all.
+/// The claims of earlier starts of capture are deleted, so that a claim check does not list more
+/// and more of them.
 #[test]
 fn old_claims_are_deleted() {
     let mut following = Following::new();

@@ -1,4 +1,4 @@
-//! Regression tests for problems that were silently accepted or skipped.
+//! Problems that must be reported, and not silently accepted or skipped.
 
 use super::following::{Following, a_place, follow_and_merge, segments};
 use crate::keyspaces::{HOST, cut, now, now_is, read_back, read_up_to, revision, unwatched};
@@ -43,8 +43,8 @@ fn a_fork() -> (tempfile::TempDir, std::path::PathBuf, Following) {
     (directory, own, following)
 }
 
-/// Regression test: a read-level verification accepted a base backup whose own segment was corrupt
-/// or missing if a later fork had those revisions. Key lookups showed the fork's values.
+/// A read-level verification rejects a base backup whose own segment is corrupt or missing, even if
+/// a later fork has those revisions. Key lookups do not show the fork's values.
 #[test]
 fn forked_segment_is_not_a_substitute() {
     for is_gone in [false, true] {
@@ -123,8 +123,8 @@ fn copy_reports_skipped_base_with_missing_log() {
     assert!(!there.is_empty() && there.iter().all(|base| read_back(&copy, base).is_ok()));
 }
 
-/// Regression test: one corrupt segment header failed every prune that retains log, even if other
-/// segments had the same revisions.
+/// One corrupt segment header does not fail a prune that retains log, if other segments have the
+/// same revisions.
 #[test]
 fn corrupt_header_does_not_fail_prune() {
     let (_directory, place, saving) = a_place();

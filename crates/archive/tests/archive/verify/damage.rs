@@ -47,8 +47,8 @@ fn any_flipped_bit_is_detected() {
     assert_eq!(Outcome::of(fixture.verify(VerificationLevel::HashVerified)), Outcome::Good);
 }
 
-/// Regression test: the corrupt version was mistaken for a newer format, which blocked all saves
-/// and verifications.
+/// A corrupt version number is not mistaken for a newer format, which would block all saves and
+/// verifications.
 #[test]
 fn a_flipped_bit_of_one_version_does_not_stop_saves() {
     let fixture = Fixture::new();

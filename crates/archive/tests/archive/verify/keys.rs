@@ -88,7 +88,8 @@ impl Sealed {
     }
 }
 
-/// Regression test: verification gave no verdict at all, even for data that the newer keys decrypt.
+/// If an old key is lost, verification still gives a verdict on the data that the newer keys
+/// decrypt.
 #[test]
 fn lost_old_key_does_not_affect_newer_generations() {
     let sealed = Sealed::new();
@@ -108,7 +109,7 @@ fn lost_old_key_does_not_affect_newer_generations() {
     assert_eq!(Outcome::of(Ok(sealed.verify())), Outcome::Good);
 }
 
-/// Regression test: a new recipient was locked out, yet verification by another recipient passed.
+/// Verification by one recipient detects that a corrupt key file locks another recipient out.
 #[test]
 fn corrupt_key_of_another_recipient_is_found_and_repaired() {
     let (mut sealed, third) = (Sealed::new(), Identity::generate());
@@ -128,7 +129,7 @@ fn corrupt_key_of_another_recipient_is_found_and_repaired() {
     assert_eq!(Outcome::of(verify(&archive, request(None))), Outcome::Good);
 }
 
-/// Regression test: the archive could not be opened, so its repair could not start.
+/// A repair can start even if missing key files prevent opening the archive.
 #[test]
 fn archive_without_key_files_is_repaired() {
     let sealed = Sealed::new();
