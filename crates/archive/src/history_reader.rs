@@ -148,7 +148,7 @@ impl<'a> HistoryReader<'a> {
             return Ok(None);
         }
         let last = stretches.last().map_or(revision, |stretch| stretch.last);
-        let mut changes = Changes::behind(revision);
+        let mut changes = Changes::after(revision);
         let slices = stretches.into_iter().flat_map(|stretch| stretch.slices);
         self.archive.for_each_record_in(slices, |key, value| {
             let invalid = FormatError::Invalid { what: "a key version" };

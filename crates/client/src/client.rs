@@ -125,10 +125,10 @@ impl Client {
         P: Message + Default + 'static,
     {
         let call = async |member: &Member| match member.call(method, request.clone()).await {
-            Err(error) if may_be_over(&error) => member.call(method, request.clone()).await,
+            Err(error) if is_worth_one_retry(&error) => member.call(method, request.clone()).await,
             answer => answer,
         };
-        self.first(Error::is_this_members_alone, call).await
+        self.first(Error::may_succeed_on_another_member, call).await
     }
 
     /// Sends a request that changes the cluster, with the failover rule for writes.
@@ -138,14 +138,14 @@ impl Client {
         P: Message + Default + 'static,
     {
         let call = async |member: &Member| member.call(method, request.clone()).await;
-        self.first(Error::was_not_carried_out, call).await
+        self.first(Error::was_not_executed, call).await
     }
 
     /// Runs `call` on each member in turn, until it succeeds or fails with an error for which
     /// `should_fail_over` is false.
     pub(crate) async fn first<'a, T, F>(
         &'a self,
-        go_on: impl Fn(&Error) -> bool,
+        should_fail_over: impl Fn(&Error) -> bool,
         call: impl Fn(&'a Member) -> F,
     ) -> Result<T, Error>
     where
@@ -156,7 +156,7 @@ impl Client {
         for offset in 0..self.members.len() {
             let index = (first + offset) % self.members.len();
             match call(&self.members[index]).await {
-                Err(error) if go_on(&error) => {
+                Err(error) if should_fail_over(&error) => {
                     tracing::debug!(%error, "trying the next endpoint");
                     failures.push(error);
                 }
@@ -172,6 +172,6 @@ impl Client {
 
 /// Whether a failed read is likely to succeed at once on the same member. After a lost connection,
 /// the retry opens a new one. After a leader change, it reaches the new leader.
-fn may_be_over(error: &Error) -> bool {
+fn is_worth_one_retry(error: &Error) -> bool {
     matches!(error, Error::Lost { .. } | Error::Etcd { fault: EtcdFault::LeaderChanged, .. })
 }

@@ -110,12 +110,12 @@ impl Credentials {
     /// # Errors
     /// [`Error::NoPassword`] if neither has a password. etcdctl prompts for one in that case.
     pub fn from_flags(user: &str, password: Option<&str>) -> Result<Self, Error> {
-        let divided = match password {
+        let user_and_password = match password {
             Some(password) => Some((user, password)),
             None => user.split_once(':'),
         };
         let (user, password) =
-            divided.ok_or_else(|| Error::NoPassword { user: user.to_owned() })?;
+            user_and_password.ok_or_else(|| Error::NoPassword { user: user.to_owned() })?;
         Ok(Self::new(user, password))
     }
 
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_are_split_and_counted_once() {
+    fn endpoints_are_split_and_deduplicated() {
         let shown = |endpoints: &[&str]| {
             let parsed = Config::new(endpoints.iter().copied()).parsed_endpoints();
             parsed.map(|list| list.iter().map(ToString::to_string).collect::<Vec<_>>())

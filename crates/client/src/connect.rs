@@ -47,7 +47,7 @@ impl Connector {
         let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let fault = match (latest.trace.tls_error(), &latest.tls) {
             (Some(error), Some(tls)) => session_fault(error, tls),
-            _ if latest.trace.heard() => return None,
+            _ if latest.trace.has_received_data() => return None,
             (None, Some(tls)) => session_fault(&self.first_alert(tls).await?, tls),
             (_, None) if self.peer_speaks_tls().await => TlsFault::PeerIsTls,
             _ => return None,
@@ -59,17 +59,17 @@ impl Connector {
     /// The original alert may have been lost: if a peer closes while we write, the connection is
     /// reset.
     async fn first_alert(&self, tls: &Tls) -> Option<rustls::Error> {
-        let listened = async { probe::first_alert(self.handshake(tls).await.ok()?.0).await };
-        timeout(self.timeouts.dial, listened).await.ok().flatten()
+        let alert = async { probe::first_alert(self.handshake(tls).await.ok()?.0).await };
+        timeout(self.timeouts.dial, alert).await.ok().flatten()
     }
 
     async fn peer_speaks_tls(&self) -> bool {
-        let asked = async { probe::speaks_tls(self.dial().await.ok()?).await.ok() };
-        timeout(self.timeouts.dial, asked).await.is_ok_and(|answer| answer == Some(true))
+        let probing = async { probe::speaks_tls(self.dial().await.ok()?).await.ok() };
+        timeout(self.timeouts.dial, probing).await.is_ok_and(|answer| answer == Some(true))
     }
 
     /// Whether the endpoint accepts a connection within the dial timeout.
-    pub(crate) async fn is_heard(&self) -> bool {
+    pub(crate) async fn accepts_connections(&self) -> bool {
         timeout(self.timeouts.dial, self.dial()).await.is_ok_and(|dialled| dialled.is_ok())
     }
 
@@ -153,15 +153,16 @@ impl Connector {
     /// DER.
     pub(crate) async fn introduction(&self) -> Result<(Wire, Option<Vec<u8>>), Error> {
         let within = self.timeouts.dial;
-        let met = async {
+        let connecting = async {
             if !self.endpoint.is_tls() {
                 return Ok((self.dial().await?, None));
             }
             self.handshake(&Arc::unwrap_or_clone(self.load_tls().await?).for_http1()).await
         };
-        let met = timeout(within, met).await;
-        let (stream, shown) = met.map_err(|_| self.dial_failed(DialFault::TimedOut(within)))??;
-        Ok((Wire::new(stream, Arc::default()), shown))
+        let connecting = timeout(within, connecting).await;
+        let (stream, certificate) =
+            connecting.map_err(|_| self.dial_failed(DialFault::TimedOut(within)))??;
+        Ok((Wire::new(stream, Arc::default()), certificate))
     }
 
     /// Connects with TLS, and returns the stream and the server's certificate in DER.
@@ -173,9 +174,9 @@ impl Connector {
         let stream = self.dial().await?;
         let error = match TlsConnector::from(config).connect(server_name, stream).await {
             Ok(stream) => {
-                let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                let shown = shown.map(|certificate| certificate.as_ref().to_vec());
-                return Ok((Box::new(stream), shown));
+                let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+                let certificate = certificate.map(|certificate| certificate.as_ref().to_vec());
+                return Ok((Box::new(stream), certificate));
             }
             Err(error) => error,
         };

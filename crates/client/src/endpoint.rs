@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_endpoint() {
+    fn invalid_endpoints_are_rejected() {
         check_fault("", EndpointFault::NoHost);
         check_fault("https://", EndpointFault::NoHost);
         check_shown(":2379", "http://127.0.0.1:2379", "https://127.0.0.1:2379");
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_that_a_certificate_must_bear() {
+    fn server_name_is_the_host_or_socket_name() {
         for (text, want) in
             [("h:1", "h"), ("[::1]:1", "::1"), ("unix:///run/localhost:m0", "localhost")]
         {

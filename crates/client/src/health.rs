@@ -1,5 +1,4 @@
-//! Health probes of one member: a linearizable read, its member list, its certificate and its
-//! clock.
+//! Health probes of one member: a linearizable read, its certificate and its clock.
 
 use http::header;
 use tokio::time::timeout;
@@ -7,7 +6,6 @@ use tokio::time::timeout;
 use crate::error::{Error, EtcdFault};
 use crate::http_api::{VERSION_PATH, is_proxy_response};
 use crate::member::Member;
-use crate::membership::MemberList;
 use crate::proto::etcdserverpb as pb;
 
 /// The key that etcdctl's `endpoint health` reads. It does not have to exist.
@@ -44,12 +42,6 @@ impl Member {
             }) => Ok(()),
             answer => answer.map(|_| ()),
         }
-    }
-
-    /// This member's local member list. It needs no quorum, and may be out of date.
-    pub async fn members_known(&self) -> Result<MemberList, Error> {
-        let request = pb::MemberListRequest { linearizable: false };
-        Ok(self.call(&pb::MEMBER_LIST, request).await?.into())
     }
 
     /// Gets the member's certificate and clock over a separate connection. Takes at most the dial

@@ -16,7 +16,7 @@ const RANGE_BYTES_MAX: usize = i32::MAX as usize;
 const RANGE: Method<pb::RangeRequest, pb::RangeResponse> = pb::RANGE.up_to(RANGE_BYTES_MAX);
 
 /// A key that sorts after almost all real keys, so a range from it is cheap to read.
-const LAST: &[u8] = b"\xff";
+const HIGH_KEY: &[u8] = b"\xff";
 
 /// The header of every etcd response.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl Keys {
     }
 
     /// The part of this range after `key`, which must be in the range.
-    pub fn behind(&self, key: &[u8]) -> Self {
+    pub fn after(&self, key: &[u8]) -> Self {
         Self { key: [key, b"\0"].concat().into(), range_end: self.range_end.clone() }
     }
 
@@ -224,7 +224,7 @@ impl Client {
     pub async fn header(&self) -> Result<Header, Error> {
         // etcd counts every key in the range, whatever the limit, and blocks writes while it does
         // (`server/storage/mvcc/index.go`, `Revisions`). The range must therefore be nearly empty.
-        let few = Range::new(Keys::from(LAST)).keys_only().limit(1);
+        let few = Range::new(Keys::from(HIGH_KEY)).keys_only().limit(1);
         Ok(self.range(few).await?.header)
     }
 
@@ -234,7 +234,8 @@ impl Client {
     /// Those of [`Client::range`], except for
     /// [`EtcdFault::Compacted`](crate::EtcdFault::Compacted).
     pub async fn has_revision(&self, revision: i64) -> Result<bool, Error> {
-        match self.range(Range::new(Keys::from(LAST)).count_only().at_revision(revision)).await {
+        match self.range(Range::new(Keys::from(HIGH_KEY)).count_only().at_revision(revision)).await
+        {
             Err(error) if error.etcd_fault() == Some(crate::EtcdFault::Compacted) => Ok(false),
             answer => answer.map(|_| true),
         }
@@ -267,7 +268,7 @@ impl Client {
             let within = if physical { timeouts.scan } else { timeouts.command };
             member.call_within(within, &pb::COMPACT, request).await
         };
-        Ok(self.first(Error::was_not_carried_out, call).await?.header.into())
+        Ok(self.first(Error::was_not_executed, call).await?.header.into())
     }
 }
 
@@ -278,7 +279,8 @@ impl Member {
     /// # Errors
     /// Those of [`Member::range`], except for [`EtcdFault::Compacted`](crate::EtcdFault::Compacted).
     pub async fn read_at(&self, revision: i64) -> Result<Option<Header>, Error> {
-        let range = Range::new(Keys::from(LAST)).count_only().serializable().at_revision(revision);
+        let range =
+            Range::new(Keys::from(HIGH_KEY)).count_only().serializable().at_revision(revision);
         match self.range(range).await {
             Err(error) if error.etcd_fault() == Some(crate::EtcdFault::Compacted) => Ok(None),
             answer => answer.map(|answer| Some(answer.header)),

@@ -114,7 +114,7 @@ impl Member {
     {
         let token = self.0.session.token(self).await?;
         match self.call_once(within, method, request.clone(), token.as_ref()).await {
-            Err(error) if error.wants_new_token() => {
+            Err(error) if error.needs_new_token() => {
                 tracing::debug!(endpoint = %self.0.endpoint, %error, "renewing the authentication token");
                 let token = self.0.session.renewed(self, token).await?;
                 self.call_once(within, method, request, token.as_ref()).await
@@ -145,7 +145,7 @@ impl Member {
             grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
             grpc.unary(with_token(Request::new(request), token), method.path(), codec()).await
         };
-        self.settle(method, within, timeout(within, answer).await).await
+        self.interpret_answer(method, within, timeout(within, answer).await).await
     }
 
     /// Calls a server-streaming method. Like etcd's own client, it always gets a new token, because
@@ -168,7 +168,7 @@ impl Member {
             let request = with_token(Request::new(request), token.as_ref());
             grpc.server_streaming(request, method.path(), codec()).await
         };
-        self.settle(method, within, timeout(within, answer).await).await
+        self.interpret_answer(method, within, timeout(within, answer).await).await
     }
 
     /// Calls a bidirectional streaming method. The member ends the stream if it loses its leader.
@@ -194,18 +194,19 @@ impl Member {
             grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
             grpc.streaming(request, method.path(), codec()).await
         };
-        self.settle(method, within, timeout(within, answer).await).await
+        self.interpret_answer(method, within, timeout(within, answer).await).await
     }
 
     /// Converts the gRPC status of a failed call or stream into an [`Error`].
     pub(crate) async fn explain<Q, P>(&self, method: &Method<Q, P>, status: &Status) -> Error {
         let (endpoint, call) = (self.0.endpoint.clone(), method.name());
         // A status with a source is a transport failure. The source cannot be held across an await.
-        let said =
-            status.source().map(|source| ours(source).cloned().ok_or_else(|| causes(source)));
-        match said {
+        let transport_error = status
+            .source()
+            .map(|source| connector_error(source).cloned().ok_or_else(|| causes(source)));
+        match transport_error {
             None => {}
-            Some(Ok(ours)) => return ours,
+            Some(Ok(connector_error)) => return connector_error,
             Some(Err(cause)) => {
                 let explained = self.0.connector.explain_loss().await;
                 return explained.unwrap_or(Error::Lost { endpoint, call, cause });
@@ -222,7 +223,7 @@ impl Member {
         }
     }
 
-    async fn settle<Q, P, A>(
+    async fn interpret_answer<Q, P, A>(
         &self,
         method: &Method<Q, P>,
         within: Duration,
@@ -290,18 +291,18 @@ fn chain<'a>(
 }
 
 /// Finds the [`Connector`]'s error inside a tonic error.
-fn ours<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
+fn connector_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
     chain(error).find_map(|cause| cause.downcast_ref())
 }
 
 /// Joins the messages of an error and its sources, without repetitions.
 fn causes(error: &(dyn StdError + 'static)) -> String {
-    let mut said = String::new();
+    let mut description = String::new();
     for text in chain(error).map(ToString::to_string) {
-        if !said.contains(&text) {
-            let separator = if said.is_empty() { "" } else { ": " };
-            said = said + separator + &text;
+        if !description.contains(&text) {
+            let separator = if description.is_empty() { "" } else { ": " };
+            description = description + separator + &text;
         }
     }
-    said
+    description
 }

@@ -22,13 +22,13 @@ const MEMBERS: &str = "/members";
 const CLUSTER_ID: &str = "x-etcd-cluster-id";
 
 /// Maximum size of the member list, in bytes.
-const ANSWER_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// The result of probing a peer URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AtPeerUrl {
     /// Nothing accepts connections at the URL.
-    Nobody,
+    Unreachable,
     /// An etcd member answered.
     Cluster {
         /// The ID of the member's cluster.
@@ -56,11 +56,11 @@ pub async fn at_peer_url(
     let endpoint = Endpoint::parse(url, false)?;
     let files = TlsFiles { ca_cert: None, insecure_skip_verify: true, ..identity };
     let connector = Connector::new(endpoint.clone(), TlsSource::new(files), timeouts.clone());
-    if !connector.is_heard().await {
-        return Ok(AtPeerUrl::Nobody);
+    if !connector.accepts_connections().await {
+        return Ok(AtPeerUrl::Unreachable);
     }
-    let asked = async {
-        match ask(&endpoint, &connector).await {
+    let fetching = async {
+        match fetch_members(&endpoint, &connector).await {
             Err(why) => Err(match connector.explain_loss().await {
                 Some(better) => better.to_string(),
                 None => why,
@@ -69,7 +69,7 @@ pub async fn at_peer_url(
         }
     };
     let within = timeouts.command;
-    let answer = timeout(within, asked).await;
+    let answer = timeout(within, fetching).await;
     let answer = answer.unwrap_or_else(|_| Err(format!("the request timed out after {within:?}")));
     let cluster = |(id, list): (u64, Bytes)| AtPeerUrl::Cluster { id, started: started(&list) };
     Ok(answer.map_or_else(AtPeerUrl::Unknown, cluster))
@@ -86,7 +86,7 @@ pub async fn members_at_peer_url(
     let files = TlsFiles { ca_cert: None, insecure_skip_verify: true, ..identity };
     let connector = Connector::new(endpoint.clone(), TlsSource::new(files), timeouts.clone());
     let (cluster_id, list) =
-        timeout(timeouts.command, ask(&endpoint, &connector)).await.ok()?.ok()?;
+        timeout(timeouts.command, fetch_members(&endpoint, &connector)).await.ok()?.ok()?;
     let members: Vec<serde_json::Value> = serde_json::from_slice(&list).ok()?;
     let urls = |list: &serde_json::Value| serde_json::from_value(list.clone()).unwrap_or_default();
     let members = members.iter().map(|member| MemberInfo {
@@ -101,7 +101,7 @@ pub async fn members_at_peer_url(
 }
 
 /// Fetches the cluster ID and the JSON member list. The error is a message for the user.
-async fn ask(endpoint: &Endpoint, connector: &Connector) -> Result<(u64, Bytes), String> {
+async fn fetch_members(endpoint: &Endpoint, connector: &Connector) -> Result<(u64, Bytes), String> {
     let wire = connector.connect().await.map_err(|error| error.to_string())?;
     let failed = |error: hyper::Error| error.to_string();
     let (mut sender, connection) = http1::handshake(TokioIo::new(wire)).await.map_err(failed)?;
@@ -110,25 +110,25 @@ async fn ask(endpoint: &Endpoint, connector: &Connector) -> Result<(u64, Bytes),
         .body(String::new())
         .map_err(|error| error.to_string())?;
     // The connection makes progress only while it is polled, and ends when the sender is dropped.
-    let asked = async move {
+    let fetching = async move {
         let response = sender.send_request(request).await.map_err(failed)?;
         let id = response.headers().get(CLUSTER_ID).and_then(|value| value.to_str().ok());
         let id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
         let id = id.ok_or_else(|| {
             format!("the server returned HTTP {} without an etcd cluster ID", response.status())
         })?;
-        let body = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
         Ok((id, body.map_err(|error| error.to_string())?.to_bytes()))
     };
-    tokio::join!(asked, connection).0
+    tokio::join!(fetching, connection).0
 }
 
 /// Returns the IDs of the members that have client URLs in a JSON member list. The result is empty
 /// if the list is invalid.
 fn started(list: &[u8]) -> Vec<u64> {
     let members: Vec<serde_json::Value> = serde_json::from_slice(list).unwrap_or_default();
-    let serves = |member: &&serde_json::Value| {
+    let has_started = |member: &&serde_json::Value| {
         member["clientURLs"].as_array().is_some_and(|urls| !urls.is_empty())
     };
-    members.iter().filter(serves).filter_map(|member| member["id"].as_u64()).collect()
+    members.iter().filter(has_started).filter_map(|member| member["id"].as_u64()).collect()
 }

@@ -14,14 +14,15 @@ use crate::tls::TlsFiles;
 use crate::wire::{Stream, tls_error};
 
 /// The HTTP/2 client preface and an empty SETTINGS frame (RFC 9113, 3.4).
-const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00";
+const CLIENT_PREFACE: &[u8] =
+    b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00";
 
 /// The type of a SETTINGS frame, in the fourth byte of its header (RFC 9113, 6.5).
 const SETTINGS: u8 = 4;
 
 /// Whether the server answers a plain HTTP/2 preface with a SETTINGS frame.
 pub(crate) async fn speaks_plain_http2(mut stream: Box<dyn Stream>) -> io::Result<bool> {
-    stream.write_all(GREETING).await?;
+    stream.write_all(CLIENT_PREFACE).await?;
     let mut header = [0; 9];
     stream.read_exact(&mut header).await?;
     Ok(header[3] == SETTINGS)
@@ -29,8 +30,8 @@ pub(crate) async fn speaks_plain_http2(mut stream: Box<dyn Stream>) -> io::Resul
 
 /// Whether the server responds to a TLS handshake. Its certificate is not verified.
 pub(crate) async fn speaks_tls(stream: Box<dyn Stream>) -> io::Result<bool> {
-    let anyone = TlsFiles { insecure_skip_verify: true, ..TlsFiles::default() };
-    let tls = anyone.load().map_err(io::Error::other)?;
+    let unverified = TlsFiles { insecure_skip_verify: true, ..TlsFiles::default() };
+    let tls = unverified.load().map_err(io::Error::other)?;
     let (config, _) = tls.for_one_connection();
     let name = ServerName::try_from("localhost").map_err(io::Error::other)?;
     match TlsConnector::from(config).connect(name, stream).await {

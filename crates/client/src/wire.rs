@@ -19,14 +19,14 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// The diagnostic record of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
-    heard: AtomicBool,
+    has_received_data: AtomicBool,
     tls_error: OnceLock<rustls::Error>,
 }
 
 impl Trace {
     /// Whether the peer has sent any data, not counting the TLS handshake.
-    pub(crate) fn heard(&self) -> bool {
-        self.heard.load(Ordering::Relaxed)
+    pub(crate) fn has_received_data(&self) -> bool {
+        self.has_received_data.load(Ordering::Relaxed)
     }
 
     /// The first TLS error of the connection.
@@ -71,7 +71,7 @@ impl AsyncRead for Wire {
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
         let done = ready!(self.trace.note(polled));
         if buf.filled().len() > before {
-            self.trace.heard.store(true, Ordering::Relaxed);
+            self.trace.has_received_data.store(true, Ordering::Relaxed);
         }
         Poll::Ready(done)
     }

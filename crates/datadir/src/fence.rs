@@ -19,7 +19,7 @@ use rekindle_os::command::ShellCommand;
 use std::io;
 use std::path::{Path, PathBuf};
 
-const TEXT: &str =
+const BLOCKER_PREFIX: &str =
     "This file keeps etcd from starting: rekindle has fenced its data directory.\nFence: ";
 /// Maximum length of a fence ID, in bytes.
 const ID_MAX: usize = 64;
@@ -61,8 +61,8 @@ pub fn fence_at(disk: &dyn Disk, place: &Place) -> Result<Option<String>, Error>
 impl<'a> Fence<'a> {
     /// `id` is the ID of the operation that needs the fence: 1 to 64 letters, digits or hyphens.
     pub fn new(place: &Place, id: &'a str) -> Result<Self, Error> {
-        let is_good = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
-        match !id.is_empty() && id.len() <= ID_MAX && id.bytes().all(is_good) {
+        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+        match !id.is_empty() && id.len() <= ID_MAX && id.bytes().all(is_valid) {
             true => Ok(Self { place: place.clone(), id }),
             false => Err(Error::FenceId { id: id.to_owned() }),
         }
@@ -97,13 +97,13 @@ impl<'a> Fence<'a> {
     /// The path at which to build the new WAL directory, if the member has a separate one.
     #[must_use]
     pub fn staged_wal_dir(&self) -> Option<PathBuf> {
-        self.place.wal.as_ref().map(|wal| self.of_wal(wal, "staged"))
+        self.place.wal.as_ref().map(|wal| self.wal_path(wal, "staged"))
     }
 
     /// The path of the previous WAL, if the member has a separate WAL directory.
     #[must_use]
     pub fn set_aside_wal(&self) -> Option<PathBuf> {
-        self.place.wal.as_ref().map(|wal| self.of_wal(wal, "fenced"))
+        self.place.wal.as_ref().map(|wal| self.wal_path(wal, "fenced"))
     }
 
     /// Removes the staged data, unless it has been installed.
@@ -139,22 +139,22 @@ impl<'a> Fence<'a> {
         let recover =
             ShellCommand::rekindle("recover").location(&aside).arg("--allow-healthy-cluster");
         let text = format!(
-            "{TEXT}{}\n{why}\nThe previous data was moved to {aside}. To restore the entire \
+            "{BLOCKER_PREFIX}{}\n{why}\nThe previous data was moved to {aside}. To restore the entire \
              cluster from that data, run: {recover}\n",
             self.id
         );
         let path = self.place.swapped.clone();
-        let is_there = disk.stat(&path).at("inspecting", &path)?.is_some();
-        if is_there && self.state(disk)? == Fenced::Opened {
+        let exists = disk.stat(&path).at("inspecting", &path)?.is_some();
+        if exists && self.state(disk)? == Fenced::Opened {
             return Err(Error::NotFenced { path, id: self.id.to_owned() });
         }
         let _locks = self.locks(disk, &self.place.swapped)?;
         self.block(disk, &self.place.swapped, &self.set_aside(), &text)?;
         let Some(wal) = &self.place.wal else { return Ok(()) };
-        let aside = self.of_wal(wal, "fenced");
+        let aside = self.wal_path(wal, "fenced");
         match wal.is_mount_point {
             false => self.block(disk, &wal.wal_dir, &aside, &text),
-            true => move_log(disk, &wal.wal_dir, &aside),
+            true => move_wal_files(disk, &wal.wal_dir, &aside),
         }
     }
 
@@ -203,20 +203,20 @@ impl<'a> Fence<'a> {
         // The restore may run as root, while etcd runs as a different user.
         adopt_tree(disk, &staged, &self.set_aside())?;
         if let Some(wal) = &self.place.wal {
-            let from = self.of_wal(wal, "staged");
-            adopt_tree(disk, &from, &self.of_wal(wal, "fenced"))?;
+            let from = self.wal_path(wal, "staged");
+            adopt_tree(disk, &from, &self.wal_path(wal, "fenced"))?;
             match wal.is_mount_point {
                 false => exchange_in(disk, &wal.wal_dir, &from)?,
                 true => {
-                    move_log(disk, &from, &wal.wal_dir)?;
-                    remove_if_there(disk, &from)?;
+                    move_wal_files(disk, &from, &wal.wal_dir)?;
+                    remove_tree_if_exists(disk, &from)?;
                 }
             }
         }
         // The data directory comes last, because its fence is what keeps etcd from starting.
         exchange_in(disk, &self.place.swapped, &staged)?;
         if !self.place.below.is_empty() {
-            remove_if_there(disk, &self.staged_data_dir())?;
+            remove_tree_if_exists(disk, &self.staged_data_dir())?;
         }
         Ok(())
     }
@@ -230,7 +230,7 @@ impl<'a> Fence<'a> {
             return Ok(());
         }
         if let Some(wal) = self.place.wal.as_ref().filter(|wal| !wal.is_mount_point) {
-            self.empty(disk, &wal.wal_dir, &self.of_wal(wal, "fenced"))?;
+            self.empty(disk, &wal.wal_dir, &self.wal_path(wal, "fenced"))?;
         }
         match self.place.below {
             "" => self.empty(disk, &self.place.swapped, &self.set_aside()),
@@ -251,7 +251,7 @@ impl<'a> Fence<'a> {
         let (Some(found), true) = (found, blocked_by(disk, path)?.is_some()) else {
             return unblock(disk, path);
         };
-        remove_if_there(disk, &empty)?;
+        remove_tree_if_exists(disk, &empty)?;
         disk.create_directory(&empty, found.mode).at("creating", &empty)?;
         disk.adopt(&empty, aside).at("setting the owner of", &empty)?;
         exchange_in(disk, path, &empty)
@@ -272,7 +272,7 @@ impl<'a> Fence<'a> {
     }
 
     fn rollback_text(&self) -> String {
-        format!("{TEXT}{}\nThe operation is being rolled back.\n", self.id)
+        format!("{BLOCKER_PREFIX}{}\nThe operation is being rolled back.\n", self.id)
     }
 
     /// Rolls back: restores the previous data, and keeps the new data under an `undone` name.
@@ -289,9 +289,9 @@ impl<'a> Fence<'a> {
         match &self.place.wal {
             Some(wal) if wal.is_mount_point => self.undo_log_at_mount_point(disk, wal)?,
             Some(wal) => {
-                let (dir, fenced) = (&wal.wal_dir, self.of_wal(wal, "fenced"));
+                let (dir, fenced) = (&wal.wal_dir, self.wal_path(wal, "fenced"));
                 if blocked_by(disk, dir)?.is_none() && is_directory(disk, &fenced)? {
-                    self.block(disk, dir, &self.of_wal(wal, "undone"), &text)?;
+                    self.block(disk, dir, &self.wal_path(wal, "undone"), &text)?;
                 }
                 self.remove_staged(disk)?;
                 put_back(disk, dir, &fenced)?;
@@ -304,22 +304,22 @@ impl<'a> Fence<'a> {
     /// Rolls back a WAL directory that is a mount point. Its files are moved individually, and the
     /// sibling directories that exist show whether the current files are old or new.
     fn undo_log_at_mount_point(&self, disk: &dyn Disk, wal: &WalPlace) -> Result<(), Error> {
-        let (dir, fenced) = (&wal.wal_dir, self.of_wal(wal, "fenced"));
+        let (dir, fenced) = (&wal.wal_dir, self.wal_path(wal, "fenced"));
         if is_directory(disk, &self.staged_data_dir())? {
             // Opening the fence was interrupted, so the WAL files that are in place are new ones.
-            move_log(disk, dir, &self.of_wal(wal, "staged"))?;
+            move_wal_files(disk, dir, &self.wal_path(wal, "staged"))?;
         }
         self.remove_staged(disk)?;
-        let undone = self.of_wal(wal, "undone");
-        let came = is_directory(disk, &self.beside(&self.place.swapped, "undone"))?;
-        if came && !is_directory(disk, &undone)? {
-            let undoing = self.of_wal(wal, "undoing");
-            move_log(disk, dir, &undoing)?;
+        let undone = self.wal_path(wal, "undone");
+        let was_installed = is_directory(disk, &self.beside(&self.place.swapped, "undone"))?;
+        if was_installed && !is_directory(disk, &undone)? {
+            let undoing = self.wal_path(wal, "undoing");
+            move_wal_files(disk, dir, &undoing)?;
             disk.rename(&undoing, &undone).at("renaming", &undoing)?;
             disk.sync_directory(dir).at("syncing", dir)?;
         }
-        move_log(disk, &fenced, dir)?;
-        remove_if_there(disk, &fenced)
+        move_wal_files(disk, &fenced, dir)?;
+        remove_tree_if_exists(disk, &fenced)
     }
 
     /// Removes the staged directories. The data directory goes last, because its existence shows
@@ -327,9 +327,9 @@ impl<'a> Fence<'a> {
     fn remove_staged(&self, disk: &dyn Disk) -> Result<(), Error> {
         if let Some(log) = self.staged_wal_dir() {
             unblock(disk, &log)?;
-            remove_if_there(disk, &log)?;
+            remove_tree_if_exists(disk, &log)?;
         }
-        remove_if_there(disk, &self.staged_data_dir())
+        remove_tree_if_exists(disk, &self.staged_data_dir())
     }
 
     fn beside(&self, path: &Path, word: &str) -> PathBuf {
@@ -338,7 +338,7 @@ impl<'a> Fence<'a> {
         path.with_file_name(name)
     }
 
-    fn of_wal(&self, wal: &WalPlace, word: &str) -> PathBuf {
+    fn wal_path(&self, wal: &WalPlace, word: &str) -> PathBuf {
         match wal.is_mount_point {
             true => wal.wal_dir.join(format!("{word}-{}", self.id)),
             false => self.beside(&wal.wal_dir, word),
@@ -388,14 +388,14 @@ impl<'a> Fence<'a> {
         }
         if found.is_none() {
             // There was no directory, or a crash interrupted the fallback below after its rename.
-            return self.fill(disk, path, text);
+            return self.create_blocker(disk, path, text);
         }
         write_blocker(disk, aside, text)?;
         match disk.exchange(path, aside) {
             Err(error) if crate::restore::cannot_exchange(&error) => {
                 disk.remove_file(aside).at("removing", aside)?;
                 disk.rename(path, aside).at("renaming", path)?;
-                return self.fill(disk, path, text);
+                return self.create_blocker(disk, path, text);
             }
             exchanged => exchanged.at("exchanging", path)?,
         }
@@ -403,7 +403,7 @@ impl<'a> Fence<'a> {
     }
 
     /// Atomically creates a blocker file at `path`, which must not exist.
-    fn fill(&self, disk: &dyn Disk, path: &Path, text: &str) -> Result<(), Error> {
+    fn create_blocker(&self, disk: &dyn Disk, path: &Path, text: &str) -> Result<(), Error> {
         let part = self.beside(path, "part");
         write_blocker(disk, &part, text)?;
         disk.rename(&part, path).at("renaming", &part)?;
@@ -419,7 +419,7 @@ fn blocked_by(disk: &dyn Disk, path: &Path) -> Result<Option<String>, Error> {
     }
     let bytes = disk.read(path).at("reading", path)?.unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
-    Ok(text.strip_prefix(TEXT).and_then(|rest| rest.lines().next()).map(str::to_owned))
+    Ok(text.strip_prefix(BLOCKER_PREFIX).and_then(|rest| rest.lines().next()).map(str::to_owned))
 }
 
 fn is_directory(disk: &dyn Disk, path: &Path) -> Result<bool, Error> {
@@ -476,12 +476,12 @@ fn unblock(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-fn is_of_log(name: &str) -> bool {
+fn is_wal_file(name: &str) -> bool {
     [".wal", ".tmp", ".broken"].iter().any(|end| name.ends_with(end))
 }
 
 /// Moves the files of a WAL into another directory on the same file system.
-fn move_log(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
+fn move_wal_files(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
     if !is_directory(disk, from)? {
         return Ok(());
     }
@@ -492,7 +492,7 @@ fn move_log(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), Error> {
     // too.
     disk.sync_directory(&parent(to)).at("syncing", &parent(to))?;
     for name in disk.list(from).at("listing", from)? {
-        if is_of_log(&name) {
+        if is_wal_file(&name) {
             let path = from.join(&name);
             disk.rename(&path, &to.join(&name)).at("renaming", &path)?;
         }
@@ -515,7 +515,7 @@ fn adopt_tree(disk: &dyn Disk, path: &Path, like: &Path) -> Result<(), Error> {
     disk.adopt(path, like).at("setting the owner of", path)
 }
 
-fn remove_if_there(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
+fn remove_tree_if_exists(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
     if is_directory(disk, path)? {
         disk.remove_tree(path).at("removing", path)?;
         disk.sync_directory(&parent(path)).at("syncing", &parent(path))?;

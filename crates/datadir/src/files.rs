@@ -16,15 +16,15 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread::JoinHandle;
 
 /// The size of each buffer that is passed to the writer thread, in bytes.
-const BUFFER: usize = 2 << 20;
+const BUFFER_BYTES: usize = 2 << 20;
 /// The size of each write call, in bytes. Larger writes make the page cache use 2 MiB pages, which
 /// the host of a virtual machine may have reclaimed while they were free. That made writing a file
 /// five times slower.
-const WRITE: usize = 64 << 10;
+const WRITE_BYTES: usize = 64 << 10;
 /// Number of buffers: one is being filled, one is queued, and one is being written.
 const BUFFERS: usize = 3;
 /// Number of written bytes after which the sync thread is woken.
-const SYNC_EVERY: u64 = 16 << 20;
+const SYNC_INTERVAL_BYTES: u64 = 16 << 20;
 
 /// One or more files that receive the same content.
 pub(crate) struct Files {
@@ -34,7 +34,7 @@ pub(crate) struct Files {
     buffer: Vec<u8>,
     /// Number of bytes passed to the files or to the writer thread.
     written: u64,
-    called_at: u64,
+    sync_requested_at: u64,
     writer: Option<Writer>,
     syncer: Option<Syncer>,
     /// Whether background syncing of written data is disabled.
@@ -63,7 +63,7 @@ impl Files {
             files: Arc::new(files),
             buffer: Vec::new(),
             written: 0,
-            called_at: 0,
+            sync_requested_at: 0,
             writer: None,
             syncer: None,
             is_unsynced: false,
@@ -88,26 +88,26 @@ impl Files {
             None => return writer.end(),
         }
         self.writer = Some(writer);
-        self.call_syncer(length)
+        self.record_written(length)
     }
 
     /// Waits for the writer thread to end, and writes the rest of the buffer.
-    fn settle(&mut self) -> io::Result<()> {
+    fn write_pending(&mut self) -> io::Result<()> {
         self.writer.take().map_or(Ok(()), Writer::end)?;
         let rest = std::mem::take(&mut self.buffer);
         self.files.iter().try_for_each(|mut file| file.write_all(&rest))?;
-        self.call_syncer(rest.len())
+        self.record_written(rest.len())
     }
 
-    fn call_syncer(&mut self, written: usize) -> io::Result<()> {
+    fn record_written(&mut self, written: usize) -> io::Result<()> {
         self.written += written as u64;
-        if self.written - self.called_at >= SYNC_EVERY && !self.is_unsynced {
-            self.called_at = self.written;
+        if self.written - self.sync_requested_at >= SYNC_INTERVAL_BYTES && !self.is_unsynced {
+            self.sync_requested_at = self.written;
             let syncer = match self.syncer.take() {
                 Some(syncer) => syncer,
                 None => Syncer::start(&self.files)?,
             };
-            self.syncer.insert(syncer).call();
+            self.syncer.insert(syncer).request_sync();
         }
         Ok(())
     }
@@ -116,11 +116,11 @@ impl Files {
 impl Write for Files {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.buffer.capacity() == 0 {
-            self.buffer.reserve_exact(BUFFER);
+            self.buffer.reserve_exact(BUFFER_BYTES);
         }
-        let taken = bytes.len().min(BUFFER - self.buffer.len());
+        let taken = bytes.len().min(BUFFER_BYTES - self.buffer.len());
         self.buffer.extend_from_slice(&bytes[..taken]);
-        if self.buffer.len() == BUFFER {
+        if self.buffer.len() == BUFFER_BYTES {
             self.hand_over()?;
         }
         Ok(taken)
@@ -128,40 +128,40 @@ impl Write for Files {
 
     /// Writes all pieces directly, one write call each, bypassing the buffers.
     fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.settle()?;
+        self.write_pending()?;
         for piece in pieces {
             self.files.iter().try_for_each(|mut file| file.write_all(piece))?;
         }
         let written = pieces.iter().map(|piece| piece.len()).sum();
-        self.call_syncer(written)?;
+        self.record_written(written)?;
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.settle()
+        self.write_pending()
     }
 }
 
 impl NewFile for Files {
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.settle()?;
+        self.write_pending()?;
         self.files.iter().try_for_each(|file| file.write_all_at(bytes, offset))
     }
 
     fn reserve(&mut self, length: u64) -> io::Result<()> {
-        self.settle()?;
+        self.write_pending()?;
         self.files.iter().try_for_each(|file| reserve(file, length))
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.settle()?;
+        self.write_pending()?;
         // The kernel reports a write error only once, and the sync thread may have received it.
         self.syncer.take().map_or(Ok(()), Syncer::end)?;
         self.files.iter().try_for_each(File::sync_all)
     }
 
     fn close(mut self: Box<Self>) -> io::Result<()> {
-        if self.is_unsynced { self.settle() } else { self.sync() }?;
+        if self.is_unsynced { self.write_pending() } else { self.sync() }?;
         // Both threads have ended, so nothing else refers to the files.
         Arc::into_inner(self.files).into_iter().flatten().try_for_each(|file| {
             // A child process that is being started would keep the lock until it runs its program.
@@ -193,11 +193,11 @@ impl Writer {
         let (written, empty) = sync_channel(BUFFERS);
         for _ in 1..BUFFERS {
             // This cannot block or fail: the channel has room for all buffers.
-            let _ = written.send(Vec::with_capacity(BUFFER));
+            let _ = written.send(Vec::with_capacity(BUFFER_BYTES));
         }
         let write = move || {
             for mut buffer in to_write {
-                for part in buffer.chunks(WRITE) {
+                for part in buffer.chunks(WRITE_BYTES) {
                     files.iter().try_for_each(|mut file| file.write_all(part))?;
                 }
                 buffer.clear();
@@ -246,7 +246,7 @@ impl Syncer {
 
     /// Requests a sync. At most one request is queued, because it covers all data written before it
     /// runs.
-    fn call(&self) {
+    fn request_sync(&self) {
         match self.calls.try_send(()) {
             // If the thread has ended with an error, `end` returns that error.
             Ok(()) | Err(TrySendError::Full(()) | TrySendError::Disconnected(())) => {}
@@ -289,13 +289,15 @@ mod tests {
     #[test]
     fn files_hold_what_was_written() {
         let directory = tempfile::tempdir().unwrap();
-        for length in [0, 1, BUFFER, BUFFER + 1, 40 * BUFFER, 40 * BUFFER - 1] {
+        for length in
+            [0, 1, BUFFER_BYTES, BUFFER_BYTES + 1, 40 * BUFFER_BYTES, 40 * BUFFER_BYTES - 1]
+        {
             check(directory.path(), length);
         }
     }
 
     #[test]
-    fn a_reserved_file_is_zeros_behind_its_content() {
+    fn preallocated_space_is_zeroed() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("wal");
         let mut file = Files::create(&[&path], 0o600).unwrap();
@@ -310,17 +312,17 @@ mod tests {
     /// A staged snapshot is not flushed to disk, because that could delay the writes of an etcd on
     /// the same disk.
     #[test]
-    fn what_is_soon_removed_is_not_synced() {
+    fn temporary_file_is_not_synced() {
         let directory = tempfile::tempdir().unwrap();
-        let piece = vec![1; SYNC_EVERY as usize];
-        for spares in [false, true] {
-            let path = directory.path().join(spares.to_string());
+        let piece = vec![1; SYNC_INTERVAL_BYTES as usize];
+        for is_temporary in [false, true] {
+            let path = directory.path().join(is_temporary.to_string());
             let mut files = Files::create(&[&path], 0o600).unwrap();
-            if spares {
+            if is_temporary {
                 files = files.without_sync();
             }
             assert_eq!(files.write_vectored(&[IoSlice::new(&piece)]).unwrap(), piece.len());
-            assert_eq!(files.syncer.is_none(), spares);
+            assert_eq!(files.syncer.is_none(), is_temporary);
         }
     }
 
@@ -332,7 +334,7 @@ mod tests {
         files.write_all(b"x").unwrap();
         assert_eq!(files.sync().unwrap_err().kind(), io::ErrorKind::StorageFull);
         let mut files = Files::of(vec![full]);
-        let piece = vec![0; 2 * BUFFERS * BUFFER];
+        let piece = vec![0; 2 * BUFFERS * BUFFER_BYTES];
         assert_eq!(files.write_all(&piece).unwrap_err().kind(), io::ErrorKind::StorageFull);
     }
 }

@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_set_aside_is_told_by_its_time() {
+    fn only_timestamps_identify_previous_directories() {
         assert!(is_time("20261120T101112Z"));
         for other in ["upgrade-3.7.tgz", "", "20261120T101112Zx", "2026112xT101112Z"] {
             assert!(!is_time(other), "{other}");

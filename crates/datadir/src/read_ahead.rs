@@ -30,7 +30,7 @@ struct Shared {
     source: FileSource,
     queue: Mutex<Queue>,
     /// Signalled when a batch is requested, and at shutdown.
-    asked: Condvar,
+    requested: Condvar,
     /// Signalled when a batch has been read.
     read: Condvar,
     /// Number of batches that have been read.
@@ -70,7 +70,7 @@ impl ReadAhead {
         let shared = Arc::new(Shared {
             source,
             queue: Mutex::default(),
-            asked: Condvar::new(),
+            requested: Condvar::new(),
             read: Condvar::new(),
             count: AtomicUsize::new(0),
         });
@@ -82,7 +82,7 @@ impl ReadAhead {
     }
 
     /// Queues a batch for reading, unless it is too large.
-    pub(crate) fn ask(&self, pieces: &[Piece]) {
+    pub(crate) fn request(&self, pieces: &[Piece]) {
         if Piece::sum(pieces) > LEN_MAX {
             return;
         }
@@ -93,7 +93,7 @@ impl ReadAhead {
         if queue.batches.len() > BATCHES_MAX {
             queue.drop_first();
         }
-        self.shared.asked.notify_one();
+        self.shared.requested.notify_one();
     }
 
     /// Moves the content of a requested batch into `buf`, and drops all earlier batches. Returns
@@ -127,7 +127,7 @@ impl ReadAhead {
 impl Drop for ReadAhead {
     fn drop(&mut self) {
         self.shared.lock().ended = true;
-        self.shared.asked.notify_one();
+        self.shared.requested.notify_one();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
@@ -145,7 +145,7 @@ impl Shared {
         while !queue.ended {
             let waiting = |batch: &&mut Batch| matches!(batch.state, State::Waiting);
             let Some(next) = queue.batches.iter_mut().find(waiting) else {
-                queue = self.asked.wait(queue).unwrap_or_else(PoisonError::into_inner);
+                queue = self.requested.wait(queue).unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
             next.state = State::Reading;

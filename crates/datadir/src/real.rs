@@ -48,7 +48,7 @@ impl Disk for RealDisk {
     }
 
     fn stat(&self, path: &Path) -> io::Result<Option<Stat>> {
-        let Some(found) = if_there(std::fs::symlink_metadata(path))? else { return Ok(None) };
+        let Some(found) = if_exists(std::fs::symlink_metadata(path))? else { return Ok(None) };
         Ok(Some(Stat {
             identity: Identity { device: found.dev(), inode: found.ino() },
             is_directory: found.is_dir(),
@@ -57,7 +57,7 @@ impl Disk for RealDisk {
     }
 
     fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
-        if_there(std::fs::read(path))
+        if_exists(std::fs::read(path))
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
@@ -95,7 +95,7 @@ impl Disk for RealDisk {
 
     fn is_locked(&self, path: &Path) -> io::Result<bool> {
         // bbolt locks with flock(2), as the standard library does.
-        let Some(file) = if_there(File::open(path))? else { return Ok(false) };
+        let Some(file) = if_exists(File::open(path))? else { return Ok(false) };
         // NFS refuses an exclusive lock on a read-only descriptor.
         let locked = match file.try_lock() {
             Err(TryLockError::Error(error))
@@ -125,7 +125,7 @@ impl Disk for RealDisk {
 impl Lock for File {}
 
 /// Converts the errors for a missing path into `None`.
-fn if_there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Ok(found) => Ok(Some(found)),
         Err(error)

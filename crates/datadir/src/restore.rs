@@ -49,7 +49,7 @@ pub struct Restored {
     pub unknown_leases: u64,
     /// Corruption in the source that lost no keys or values. The restored database does not have
     /// it.
-    pub mended: Vec<Damage>,
+    pub repaired: Vec<Damage>,
     /// For each target, the path to which its old directory was moved, if it had one.
     pub set_aside: Vec<Option<PathBuf>>,
 }
@@ -60,7 +60,7 @@ pub enum Ended {
     /// The interrupted restore was completed: the new directory is in place.
     Completed,
     /// The interrupted restore was undone: the old directory is in place.
-    TakenBack,
+    Undone,
     /// A finished restore was undone: the previous directory is in place again.
     RolledBack {
         /// The path to which the restored directory was moved.
@@ -111,9 +111,9 @@ fn check_is_data_dir(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
 /// Fails if `swapped` holds a database without a WAL, and no WAL directory was given. A database
 /// and its WAL must be moved together. `swapped` is the current or a previous directory.
 fn check_log_is_known(disk: &dyn Disk, place: &Place, swapped: &Path) -> Result<(), Error> {
-    let is_there = |path: &Path| Ok::<_, Error>(disk.stat(path).at("inspecting", path)?.is_some());
+    let exists = |path: &Path| Ok::<_, Error>(disk.stat(path).at("inspecting", path)?.is_some());
     let log = swapped.join(place.strip("member/wal"));
-    if place.wal.is_none() && is_there(&place.database_in(swapped))? && !is_there(&log)? {
+    if place.wal.is_none() && exists(&place.database_in(swapped))? && !exists(&log)? {
         return Err(Error::LogElsewhere { path: swapped.to_owned() });
     }
     Ok(())
@@ -156,26 +156,26 @@ pub fn restore<S: ReadAt, E: From<Error>>(
     source: Source<'_, S>,
     job: &Job<'_>,
     progress: &Progress,
-    prove: impl FnOnce() -> Result<(), E>,
+    verify: impl FnOnce() -> Result<(), E>,
 ) -> Result<Restored, E> {
-    let mut sites = Vec::new();
-    let built = build(disk, source, job, progress, &mut sites);
-    let proven = built.map_err(E::from).and_then(|built| prove().map(|()| built));
+    let mut stagings = Vec::new();
+    let built = build(disk, source, job, progress, &mut stagings);
+    let verified = built.map_err(E::from).and_then(|built| verify().map(|()| built));
     let stopped = || progress.stop.load(Ordering::Relaxed).then(|| Error::Interrupted.into());
-    let mut restored = match proven.and_then(|built| stopped().map_or(Ok(built), Err)) {
+    let mut restored = match verified.and_then(|built| stopped().map_or(Ok(built), Err)) {
         Ok(restored) => restored,
         Err(error) => {
             // Report the original error. The next restore removes anything that is left.
-            sites.iter().for_each(|site| drop(site.abandon(disk)));
+            stagings.iter().for_each(|staging| drop(staging.abandon(disk)));
             return Err(error);
         }
     };
-    for (index, site) in sites.iter().enumerate() {
-        match site.swap(disk, job.time) {
+    for (index, staging) in stagings.iter().enumerate() {
+        match staging.swap(disk, job.time) {
             Ok(set_aside) => restored.set_aside.push(set_aside),
             Err(stuck @ Error::Stuck { .. }) => return Err(stuck.into()),
             Err(error) => {
-                sites.iter().skip(index).for_each(|site| drop(site.abandon(disk)));
+                stagings.iter().skip(index).for_each(|staging| drop(staging.abandon(disk)));
                 return Err(error.into());
             }
         }
@@ -199,12 +199,12 @@ fn interrupted(disk: &dyn Disk, place: &Place) -> Result<Journal, Error> {
 /// Those of [`resume`].
 pub fn check_resume(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
     match interrupted(disk, place)?.state {
-        State::Building => Err(not_whole(place)),
+        State::Building => Err(incomplete_build_error(place)),
         State::Swapping { .. } => Ok(()),
     }
 }
 
-fn not_whole(place: &Place) -> Error {
+fn incomplete_build_error(place: &Place) -> Error {
     let reason = "the restore was interrupted before the new data directory was complete. Run the restore \
          again";
     Error::NothingTo { verb: "resume", target: place.data_dir.clone(), reason }
@@ -219,11 +219,11 @@ pub fn resume(disk: &dyn Disk, place: &Place) -> Result<Ended, Error> {
     let journal = interrupted(disk, place)?;
     let State::Swapping { steps } = &journal.state else {
         journal.remove_made(disk)?;
-        remove_unnamed(disk, place)?;
+        remove_unlisted_files(disk, place)?;
         Journal::remove(disk, &path)?;
-        return Err(not_whole(place));
+        return Err(incomplete_build_error(place));
     };
-    swap::go_on(disk, steps)?;
+    swap::run_remaining(disk, steps)?;
     journal.remove_made(disk)?;
     Journal::remove(disk, &path)?;
     Ok(Ended::Completed)
@@ -282,7 +282,7 @@ fn is_finished(disk: &dyn Disk, journal: &Journal) -> Result<bool, Error> {
 
 /// Removes blocker files that a crash left before the journal listed them. Such a file would
 /// wrongly tell users that a restore is in progress.
-fn remove_unnamed(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
+fn remove_unlisted_files(disk: &dyn Disk, place: &Place) -> Result<(), Error> {
     let blocked = place.blocked();
     for path in [blocked.with_added_extension("part"), blocked] {
         let found = disk.read(&path).at("reading", &path)?;
@@ -306,13 +306,13 @@ pub fn roll_back(disk: &dyn Disk, place: &Place, time: &str) -> Result<Ended, Er
             swap::undo(disk, steps)?;
         }
         journal.remove_made(disk)?;
-        remove_unnamed(disk, place)?;
+        remove_unlisted_files(disk, place)?;
         Journal::remove(disk, &path)?;
     } else {
-        remove_unnamed(disk, place)?;
+        remove_unlisted_files(disk, place)?;
     }
     let Undo::Finished { before, time: then } = undo else {
-        return Ok(Ended::TakenBack);
+        return Ok(Ended::Undone);
     };
     let data = Move {
         target: place.swapped.clone(),
@@ -323,8 +323,8 @@ pub fn roll_back(disk: &dyn Disk, place: &Place, time: &str) -> Result<Ended, Er
         None => Vec::new(),
         Some(wal) => wal_moves(disk, wal, &wal.before(&then), &wal.undone(time))?,
     };
-    let site = Site { place, made: Vec::new(), lock: None };
-    site.exchange(disk, &data, &log)?;
+    let staging = Staging { place, made: Vec::new(), lock: None };
+    staging.exchange(disk, &data, &log)?;
     if let Some(emptied) = place.whole().map(|whole| whole.before(&then))
         && is_empty_directory(disk, &emptied)?
     {
@@ -337,7 +337,7 @@ pub fn roll_back(disk: &dyn Disk, place: &Place, time: &str) -> Result<Ended, Er
 const BLOCKER_TEXT: &str = "A restore is exchanging this data directory.";
 
 /// The new directories of one target while they are being built.
-struct Site<'a> {
+struct Staging<'a> {
     place: &'a Place,
     made: Vec<Made>,
     /// The lock on the new directory, which shows other restores that this one is running.
@@ -349,7 +349,7 @@ fn build<'a, S: ReadAt>(
     source: Source<'_, S>,
     job: &Job<'a>,
     progress: &Progress,
-    sites: &mut Vec<Site<'a>>,
+    stagings: &mut Vec<Staging<'a>>,
 ) -> Result<Restored, Error> {
     for target in job.targets {
         check_target(disk, &target.place)?;
@@ -359,17 +359,17 @@ fn build<'a, S: ReadAt>(
                 return Err(Error::InTheWay { path: aside });
             }
         }
-        sites.push(Site { place: &target.place, made: Vec::new(), lock: None });
-        if let Some(site) = sites.last_mut() {
-            site.begin(disk)?;
+        stagings.push(Staging { place: &target.place, made: Vec::new(), lock: None });
+        if let Some(staging) = stagings.last_mut() {
+            staging.begin(disk)?;
         }
     }
     let restored = write_databases(disk, source, job, progress)?;
-    for (target, site) in job.targets.iter().zip(sites.iter()) {
+    for (target, staging) in job.targets.iter().zip(stagings.iter()) {
         for file in directory(job.plan, &target.member).files {
-            site.write_file(disk, &file)?;
+            staging.write_file(disk, &file)?;
         }
-        site.make_durable(disk)?;
+        staging.make_durable(disk)?;
     }
     Ok(restored)
 }
@@ -389,7 +389,7 @@ fn write_databases<S: ReadAt>(
     for (place, path) in places().zip(&paths) {
         adopt(disk, path, &place.swapped)?;
     }
-    let rebuilt = rebuild(source, job.plan, job.layout, Watched { files, progress });
+    let rebuilt = rebuild(source, job.plan, job.layout, ProgressWriter { files, progress });
     if progress.stop.load(Ordering::Relaxed) {
         return Err(Error::Interrupted);
     }
@@ -404,18 +404,18 @@ fn write_databases<S: ReadAt>(
         size: rebuilt.file.size,
         records: rebuilt.records,
         unknown_leases: rebuilt.unknown_leases,
-        mended: rebuilt.mended,
+        repaired: rebuilt.repaired,
         set_aside: Vec::new(),
     })
 }
 
 /// A writer that counts the written bytes, and fails when the operation is cancelled.
-pub(crate) struct Watched<'f, 'p> {
+pub(crate) struct ProgressWriter<'f, 'p> {
     pub files: Box<dyn NewFile + 'f>,
     pub progress: &'p Progress,
 }
 
-impl Write for Watched<'_, '_> {
+impl Write for ProgressWriter<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.progress.stop.load(Ordering::Relaxed) {
             return Err(io::Error::other("interrupted"));
@@ -430,7 +430,7 @@ impl Write for Watched<'_, '_> {
     }
 }
 
-impl Site<'_> {
+impl Staging<'_> {
     /// Removes what an interrupted build has left, and creates the empty directories.
     fn begin(&mut self, disk: &dyn Disk) -> Result<(), Error> {
         let (part, path) = (self.place.part(), self.place.journal());
@@ -557,7 +557,7 @@ impl Site<'_> {
             None => None,
             Some(_) => self.make_blocker(disk, &path).inspect_err(|_| {
                 // If this cleanup fails too, the next run repeats it.
-                let _ = remove_unnamed(disk, self.place);
+                let _ = remove_unlisted_files(disk, self.place);
             })?,
         };
         let mut made = self.made.clone();
@@ -568,7 +568,7 @@ impl Site<'_> {
         );
         let steps = swap::steps(data, log, blocker.as_ref());
         let journal = Journal::swapping(steps.clone(), made);
-        let taken = journal.write(disk, &path).and_then(|()| swap::go_on(disk, &steps));
+        let taken = journal.write(disk, &path).and_then(|()| swap::run_remaining(disk, &steps));
         let Err(error) = taken else {
             journal.remove_made(disk)?;
             return Journal::remove(disk, &path);

@@ -9,7 +9,7 @@ use crate::error::{At, Error};
 use crate::files::Files;
 use crate::paths::{make_parents, parent};
 use crate::real::RealDisk;
-use crate::restore::{Progress, Watched};
+use crate::restore::{Progress, ProgressWriter};
 use crate::source::FileSource;
 use rekindle_bolt::{Layout, ReadAt};
 use rekindle_etcd::digest::{Sha256Digest, SnapshotDigest};
@@ -185,7 +185,7 @@ impl<'a> NewSnapshot<'a> {
         write: impl FnOnce(&mut dyn Write) -> Result<(Vec<u8>, T), E>,
     ) -> Result<Result<T, E>, Error> {
         let Some(files) = self.file.take() else { return Err(Error::Interrupted) };
-        let mut out = Watched { files, progress };
+        let mut out = ProgressWriter { files, progress };
         let written = write(&mut out);
         if progress.stop.load(Ordering::Relaxed) {
             return Err(Error::Interrupted);

@@ -73,7 +73,7 @@ impl ReadAt for FileSource {
 
     fn will_read(&self, pieces: &[Piece]) {
         if let Some(ahead) = &self.ahead {
-            ahead.ask(pieces);
+            ahead.request(pieces);
         }
     }
 }
@@ -92,21 +92,22 @@ mod tests {
     /// Mixes batches that are announced and read, announced but not read, and read but not
     /// announced.
     #[test]
-    fn what_was_read_ahead_is_what_stands_there() {
+    fn prefetched_bytes_match_the_file() {
         let bytes: Vec<u8> = (0..1_000_000_u32).map(|n| (n / 7) as u8).collect();
         let source = a_source(&bytes);
         let mut buffer = Vec::new();
-        let mut chance = 1_u64;
+        let mut random = 1_u64;
         let mut next = |below: u64| {
-            chance = chance.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-            (chance >> 33) % below
+            random = random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+            (random >> 33) % below
         };
         for _ in 0..2000 {
             let mut piece = || Piece { offset: next(900_000), len: next(9_000) as usize };
-            let mut told: Vec<Vec<_>> = (0..4).map(|_| vec![piece(), piece(), piece()]).collect();
-            told.iter().for_each(|pieces| source.will_read(pieces));
-            told.retain(|_| next(3) > 0);
-            for mut pieces in told {
+            let mut announced: Vec<Vec<_>> =
+                (0..4).map(|_| vec![piece(), piece(), piece()]).collect();
+            announced.iter().for_each(|pieces| source.will_read(pieces));
+            announced.retain(|_| next(3) > 0);
+            for mut pieces in announced {
                 pieces.truncate(2 + next(2) as usize);
                 source.read_pieces(&mut buffer, &pieces).unwrap();
                 let there = pieces.iter().map(|p| &bytes[p.offset as usize..][..p.len]);
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_ahead_fails_where_it_is_read() {
+    fn failed_prefetch_is_reported_by_the_read() {
         let source = a_source(&[1; 1000]);
         let pieces = |len| [Piece { offset: 0, len: 10 }, Piece { offset: 500, len }];
         source.will_read(&pieces(501));

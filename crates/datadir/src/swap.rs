@@ -113,9 +113,9 @@ fn sync_parents(disk: &dyn Disk, paths: &[&Path]) -> Result<(), Error> {
 fn done(disk: &dyn Disk, steps: &[Step]) -> Result<usize, Error> {
     for (index, step) in steps.iter().enumerate().rev() {
         // A missing file proves a removal only if the previous step has put the file there.
-        let can_be_told = !matches!(step, Step::Remove { .. })
+        let is_observable = !matches!(step, Step::Remove { .. })
             || index.checked_sub(1).map_or(Ok(true), |before| steps[before].is_done(disk))?;
-        if can_be_told && step.is_done(disk)? {
+        if is_observable && step.is_done(disk)? {
             return Ok(index + 1);
         }
     }
@@ -123,7 +123,7 @@ fn done(disk: &dyn Disk, steps: &[Step]) -> Result<usize, Error> {
 }
 
 /// Executes the steps that are not done yet.
-pub(crate) fn go_on(disk: &dyn Disk, steps: &[Step]) -> Result<(), Error> {
+pub(crate) fn run_remaining(disk: &dyn Disk, steps: &[Step]) -> Result<(), Error> {
     let done = done(disk, steps)?;
     steps.iter().skip(done).try_for_each(|step| step.take(disk))
 }
@@ -220,7 +220,7 @@ mod tests {
     /// If a user deletes `.part` during a swap, `--resume` must not mistake that for the completed
     /// last step. It would then delete the journal that a rollback needs.
     #[test]
-    fn a_file_that_is_not_there_yet_has_not_been_removed() {
+    fn missing_file_does_not_complete_the_swap() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         for name in ["data", "blocked", "new"] {
@@ -237,7 +237,7 @@ mod tests {
         steps[0].take(&RealDisk).unwrap();
         fs::remove_dir(path("new")).unwrap();
         assert!(!is_complete(&RealDisk, &steps).unwrap());
-        assert!(go_on(&RealDisk, &steps).is_err());
+        assert!(run_remaining(&RealDisk, &steps).is_err());
         undo(&RealDisk, &steps).unwrap();
         assert_eq!(done(&RealDisk, &steps).unwrap(), 0);
     }

@@ -39,21 +39,21 @@ struct ChangedKey {
 
 /// Collects changed keys from records in revision order. Each changed key is held in memory.
 pub struct Changes {
-    behind: Revision,
+    after: Revision,
     keys: BTreeMap<Vec<u8>, ChangedKey>,
 }
 
 impl Changes {
     /// Starts tracking the changes after `revision`.
     #[must_use]
-    pub fn behind(revision: Revision) -> Self {
-        Self { behind: revision, keys: BTreeMap::new() }
+    pub fn after(revision: Revision) -> Self {
+        Self { after: revision, keys: BTreeMap::new() }
     }
 
     /// Adds the next record. Records up to the start revision are ignored.
     pub fn add(&mut self, key: RecordKey, kv: &KeyValue<'_>) {
         // The record of a revision bump and an erased record have no key.
-        if key.revision <= self.behind || kv.key.is_empty() {
+        if key.revision <= self.after || kv.key.is_empty() {
             return;
         }
         let exists = !key.tombstone;
@@ -61,7 +61,7 @@ impl Changes {
             known.exists = exists;
             return;
         }
-        let existed = key.tombstone || kv.create_revision <= self.behind.get();
+        let existed = key.tombstone || kv.create_revision <= self.after.get();
         self.keys.insert(kv.key.to_vec(), ChangedKey { existed, exists });
     }
 
@@ -87,7 +87,7 @@ impl<S: ReadAt> Backend<S> {
     /// # Errors
     /// [`Error::Bolt`] or [`Error::Record`] if the database is corrupt.
     pub fn changed_after(&self, revision: Revision) -> Result<Changed, Error> {
-        let mut changes = Changes::behind(revision);
+        let mut changes = Changes::after(revision);
         let first = RecordKey::first_of(revision.later(1).unwrap_or(revision)).to_bytes();
         self.for_each_record(&first, |key, kv| {
             changes.add(key, &kv);
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn keys_are_classified_as_created_deleted_or_modified() {
-        let mut changes = Changes::behind(Revision::new(10).unwrap());
+        let mut changes = Changes::after(Revision::new(10).unwrap());
         let mut add = |revision, tombstone, name: &str, created| {
             let revision = Revision::new(revision).unwrap();
             let key = RecordKey { revision, sub: 0, tombstone };

@@ -31,7 +31,7 @@ impl LogAfterBase<'_> {
         let later =
             segments.iter().skip(1).map(|segment| segment.bytes).fold(0, u64::saturating_add);
         let Some(mut left) = max_bytes.checked_sub(later).map(Some) else { return Ok(None) };
-        let mut changes = Changes::behind(revision);
+        let mut changes = Changes::after(revision);
         for segment in segments {
             let opened = self.open(segment)?;
             if left

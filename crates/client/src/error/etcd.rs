@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn no_text_means_two_things() {
+    fn known_messages_are_unique() {
         for (index, (text, _)) in KNOWN.iter().enumerate() {
             assert!(KNOWN[..index].iter().all(|(other, _)| other != text), "{text}");
         }

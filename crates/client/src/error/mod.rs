@@ -285,7 +285,7 @@ pub enum DialFault {
 }
 
 /// The name of the method that obtains a token. It precedes the request that needs the token.
-const LOG_IN: &str = "Authenticate";
+const AUTHENTICATE_METHOD: &str = "Authenticate";
 
 /// Whether and how a failed request can be retried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -341,24 +341,26 @@ impl Error {
     }
 
     /// Whether the request was certainly not executed, so that even a write may fail over.
-    pub(crate) fn was_not_carried_out(&self) -> bool {
+    pub(crate) fn was_not_executed(&self) -> bool {
         match self {
             Self::Unreachable { .. } | Self::Tls { .. } => true,
             Self::Etcd { fault: EtcdFault::LearnerCannot, .. } => true,
             // The login failed, so the request itself was never sent.
-            Self::Lost { call, .. } | Self::Deadline { call, .. } => *call == LOG_IN,
-            Self::Etcd { call, fault, .. } => *call == LOG_IN && fault.retry() == Retry::Elsewhere,
+            Self::Lost { call, .. } | Self::Deadline { call, .. } => *call == AUTHENTICATE_METHOD,
+            Self::Etcd { call, fault, .. } => {
+                *call == AUTHENTICATE_METHOD && fault.retry() == Retry::Elsewhere
+            }
             _ => false,
         }
     }
 
     /// Whether a request that is safe to repeat should be tried on another member.
-    pub(crate) fn is_this_members_alone(&self) -> bool {
-        self.retry() == Retry::Elsewhere || self.was_not_carried_out()
+    pub(crate) fn may_succeed_on_another_member(&self) -> bool {
+        self.retry() == Retry::Elsewhere || self.was_not_executed()
     }
 
     /// Whether the request may succeed with a new authentication token.
-    pub(crate) fn wants_new_token(&self) -> bool {
+    pub(crate) fn needs_new_token(&self) -> bool {
         use EtcdFault::{AuthRevisionOld, InvalidAuthToken, UserEmpty};
         matches!(self.etcd_fault(), Some(InvalidAuthToken | AuthRevisionOld | UserEmpty))
     }
@@ -382,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn whether_trying_again_helps() {
+    fn errors_are_classified_for_retry() {
         let denied = refused(EtcdFault::PermissionDenied);
         for (error, want) in [
             (unreachable(), Retry::Elsewhere),
@@ -398,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_goes_elsewhere_only_if_it_was_not_carried_out() {
+    fn write_fails_over_only_if_it_was_not_executed() {
         let lost = |call| Error::Lost { endpoint: an_endpoint(), call, cause: String::new() };
         for (error, want) in [
             (unreachable(), true),
@@ -407,8 +409,8 @@ mod tests {
             (lost("Put"), false),
             (lost("Authenticate"), true),
         ] {
-            assert_eq!(error.was_not_carried_out(), want, "{error}");
-            assert!(error.is_this_members_alone(), "{error}");
+            assert_eq!(error.was_not_executed(), want, "{error}");
+            assert!(error.may_succeed_on_another_member(), "{error}");
         }
     }
 

@@ -105,20 +105,20 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_revision_waits_for_its_end() {
+    fn fragmented_revision_is_held_until_complete() {
         check(&[(&[2, 3, 3], true), (&[3], true), (&[3], false)], &[&[2], &[], &[3, 3, 3, 3]], 4);
         check(&[(&[2, 2], true), (&[2, 3], true), (&[4], false)], &[&[], &[2, 2, 2], &[3, 4]], 5);
     }
 
     #[test]
-    fn a_cut_between_revisions_holds_the_last_back() {
+    fn last_revision_of_a_fragment_is_held_back() {
         // Only the next message shows whether the revision continues.
         check(&[(&[2, 3], true), (&[4], false)], &[&[2], &[3, 4]], 5);
         check(&[(&[2], true), (&[], false)], &[&[], &[2]], 3);
     }
 
     #[test]
-    fn only_what_is_held_counts_against_the_limit() {
+    fn only_buffered_events_count_against_the_limit() {
         let mut assembly = Assembly::new(1, 25);
         assert_eq!(assembly.add(changes(&[2, 2, 2, 2]), false).map(|given| given.len()), Ok(4));
         assert_eq!(assembly.add(changes(&[3, 3, 3, 4, 4]), true).map(|given| given.len()), Ok(3));

@@ -35,7 +35,7 @@ const MESSAGE_BYTES_MAX: usize = 512 << 20;
 const REVISION_BYTES_MAX: usize = 256 << 20;
 
 /// Capacity of the request queue, which holds the creation, progress requests and the cancellation.
-const REQUESTS_WAITING: usize = 8;
+const REQUEST_QUEUE_CAPACITY: usize = 8;
 
 const WATCH: Method<pb::WatchRequest, pb::WatchResponse> = pb::WATCH.up_to(MESSAGE_BYTES_MAX);
 
@@ -130,7 +130,7 @@ impl Client {
     /// Those of [`Member::watch`].
     pub async fn watch(&self, request: WatchRequest) -> Result<Watch, Error> {
         let open = async |member: &Member| member.watch(request.clone()).await;
-        self.first(Error::is_this_members_alone, open).await
+        self.first(Error::may_succeed_on_another_member, open).await
     }
 }
 
@@ -143,7 +143,7 @@ impl Member {
     /// [`EtcdFault::PermissionDenied`] if the user may not read all watched keys;
     /// [`EtcdFault::NoLeader`].
     pub async fn watch(&self, request: WatchRequest) -> Result<Watch, Error> {
-        let (requests, queue) = mpsc::channel(REQUESTS_WAITING);
+        let (requests, queue) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let assembly = Assembly::new(request.start_revision, request.revision_bytes_max);
         let create = RequestUnion::CreateRequest(pb::WatchCreateRequest {
             key: request.keys.key,

@@ -63,7 +63,7 @@ async fn a_member_whose_peers_need_certificates() {
 async fn what_is_no_member_is_told_from_nobody() {
     let sites = Sites::new(Members(1));
     let silent = sites.iter().next().expect("one site").peer_url();
-    assert_eq!(ask(&silent, TlsFiles::default()).await, AtPeerUrl::Nobody);
+    assert_eq!(ask(&silent, TlsFiles::default()).await, AtPeerUrl::Unreachable);
 
     let mute = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}", mute.local_addr().expect("an address"));

@@ -93,7 +93,7 @@ pub struct Rebuilt<W> {
     /// [`UNKNOWN_LEASE_S`] instead.
     pub unknown_leases: u64,
     /// Corruption in the source that lost no keys or values. The rebuilt file does not have it.
-    pub mended: Vec<Damage>,
+    pub repaired: Vec<Damage>,
 }
 
 /// Maximum size of a bucket that is edited in memory before it is written, in bytes.
@@ -172,7 +172,7 @@ fn write<S: ReadAt, W: Write>(
     let (Writer::Between(writer), None) = (rebuild.writer, rebuild.external) else {
         return Err(Error::NotEtcd.into());
     };
-    Ok(Rebuilt { file: writer.finish()?, records, unknown_leases, mended: report.findings })
+    Ok(Rebuilt { file: writer.finish()?, records, unknown_leases, repaired: report.findings })
 }
 
 struct Rebuild<'a, 'r, W> {

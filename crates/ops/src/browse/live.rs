@@ -92,7 +92,7 @@ impl LiveCluster {
                 visit(RecordKey::first_of(revision), &kv)?;
             }
             let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
-            keys = keys.behind(&last.key);
+            keys = keys.after(&last.key);
             limit = (limit.saturating_mul(PAGE_BYTES) / bytes.max(1))
                 .clamp(MIN_PAGE_KEYS, MAX_PAGE_KEYS);
         }

@@ -86,7 +86,7 @@ fn describe_conflict(
     any_server_blocks: bool,
 ) -> Option<String> {
     match found {
-        AtPeerUrl::Nobody => None,
+        AtPeerUrl::Unreachable => None,
         AtPeerUrl::Cluster { id, .. } if ClusterId(*id) == cluster_id && !any_server_blocks => None,
         AtPeerUrl::Cluster { id, .. } => {
             Some(format!("a member of cluster {} is running there", ClusterId(*id)))
@@ -135,8 +135,8 @@ mod tests {
         let unknown = "a server of an unknown cluster is running there (silent)";
         let cluster = |id| AtPeerUrl::Cluster { id, started: Vec::new() };
         for (found, here, want) in [
-            (AtPeerUrl::Nobody, true, None),
-            (AtPeerUrl::Nobody, false, None),
+            (AtPeerUrl::Unreachable, true, None),
+            (AtPeerUrl::Unreachable, false, None),
             (cluster(1), false, None),
             (cluster(1), true, Some("a member of cluster 1 is running there")),
             (cluster(2), false, Some(other)),

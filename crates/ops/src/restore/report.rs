@@ -404,13 +404,13 @@ pub fn result_text(
             group_digits(restored.unknown_leases)
         ));
     }
-    if !restored.mended.is_empty() {
+    if !restored.repaired.is_empty() {
         lines.push(format!(
             "the source database had {} errors in its page metadata; the restored database does \
              not have them",
-            restored.mended.len()
+            restored.repaired.len()
         ));
-        lines.push(match restored.mended.iter().any(|damage| damage.page.0 < 2) {
+        lines.push(match restored.repaired.iter().any(|damage| damage.page.0 < 2) {
             true => "one error was in a database header (meta page), so the newest transaction \
                      may be missing"
                 .to_owned(),
@@ -476,7 +476,7 @@ pub(crate) fn completion_text(place: &Place, ended: &Ended) -> String {
     let data_dir = place.data_dir.display();
     match ended {
         Ended::Completed => format!("finished the restore of {data_dir}\n"),
-        Ended::TakenBack => {
+        Ended::Undone => {
             format!("rolled back {data_dir} to its state before the interrupted restore\n")
         }
         Ended::RolledBack { undone } => format!(

@@ -307,7 +307,7 @@ async fn list_or_remembered(
     let mut others = JoinSet::new();
     for member in remembered.iter().flat_map(|list| client.advertised(list)) {
         others.spawn(async move {
-            let list = with_timeout(within, member.members_known()).await.ok()?;
+            let list = with_timeout(within, member.known_members()).await.ok()?;
             member.verify(list.header.into()).ok().map(|()| list)
         });
     }
@@ -328,7 +328,7 @@ async fn fetch_member_list(client: &Client, within: Duration) -> Result<MemberLi
         let mut asked = JoinSet::new();
         for member in client.members() {
             let member = member.clone();
-            asked.spawn(async move { with_timeout(within, member.members_known()).await });
+            asked.spawn(async move { with_timeout(within, member.known_members()).await });
         }
         let all = asked.join_all().await;
         let why = all.iter().find_map(|known| known.as_ref().err().cloned());
@@ -432,7 +432,7 @@ async fn status_and_identity(
     let identity = match status.as_ref().ok().map(|it| it.header.into()).or(wrong_member) {
         Some(identity) => Some(identity),
         None => {
-            with_timeout(left(), member.members_known()).await.ok().map(|list| list.header.into())
+            with_timeout(left(), member.known_members()).await.ok().map(|list| list.header.into())
         }
     };
     (status, identity)

@@ -47,5 +47,5 @@ pub(super) async fn separated_peers(
 
 async fn list_with_quorum(member: &Member) -> Result<MemberList, rekindle_client::Error> {
     member.read_as_of_now().await?;
-    member.members_known().await
+    member.known_members().await
 }

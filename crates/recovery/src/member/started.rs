@@ -175,7 +175,7 @@ impl LocalMember {
         let request = at_peer_url(url, self.peer_identity(), &timeouts);
         match CallRunner::new(Arc::default())?.wait(async { Ok::<_, Failure>(request.await) })? {
             Ok(AtPeerUrl::Cluster { id, .. }) => Ok(Some(id)),
-            Ok(AtPeerUrl::Nobody | AtPeerUrl::Unknown(_)) | Err(_) => Ok(None),
+            Ok(AtPeerUrl::Unreachable | AtPeerUrl::Unknown(_)) | Err(_) => Ok(None),
         }
     }
 }
