@@ -1,9 +1,10 @@
 //! Archive keys on the command line: recipients from files, and private keys from the environment.
 
+use crate::harness::rekindle;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
-use std::process::{Command, Output};
+use std::process::Output;
 use tempfile::TempDir;
 
 /// Part of the warning about an archive with a single recipient.
@@ -22,16 +23,7 @@ impl Desk {
     }
 
     fn rekindle(&self, args: &[&str], env: &[(&str, &str)]) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-        let envs = env.iter().copied();
-        command
-            .current_dir(self.0.path())
-            .env_clear()
-            .env("REKINDLE_LOCAL_ETCD", "none")
-            .envs(envs)
-            .args(args)
-            .output()
-            .unwrap()
+        rekindle(args).current_dir(self.0.path()).envs(env.iter().copied()).output().unwrap()
     }
 
     /// Runs `rekindle`, asserts the exit code, and returns its stdout and stderr.

@@ -1,12 +1,13 @@
 //! Invalid backup files produce a precise error and leave the data directory unchanged.
 
+use crate::harness::bare;
 use rekindle_bolt::{BulkWriter, Layout};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use tempfile::TempDir;
 
 const PAGE: usize = 1024;
@@ -61,12 +62,8 @@ impl Scene {
 
     fn run(&self, args: &[&str], bytes: &[u8]) -> Output {
         fs::write(self.file(), bytes).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-        command
-            .env_clear()
-            .env("REKINDLE_LOCAL_ETCD", "none")
-            .current_dir(self.dir.path())
-            .stdin(Stdio::null());
+        let mut command = bare();
+        command.current_dir(self.dir.path());
         command.args(args).output().unwrap()
     }
 
@@ -331,9 +328,9 @@ fn rejects_invalid_capture_flags() {
         ("--journal", "5KiB", "got 5120 bytes, the minimum is 16MiB"),
         ("--hash-check-interval", "x", "invalid duration"),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
+        let mut command = bare();
         command.args(["capture", "--archive", &archive, flag, value]);
-        let output = command.env_clear().env("REKINDLE_LOCAL_ETCD", "none").output().unwrap();
+        let output = command.output().unwrap();
         let told = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{told}");
         assert!(told.contains(flag) && told.contains(want), "{told}");
@@ -346,9 +343,9 @@ fn rejects_invalid_capture_flags() {
 fn a_spool_within_the_archive_is_refused() {
     let archive = tempfile::tempdir().unwrap();
     fs::write(archive.path().join("archive.json"), "{}").unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
+    let mut command = bare();
     command.args(["capture", "--archive", ".", "--spool", "spool"]).current_dir(&archive);
-    let output = command.env_clear().env("REKINDLE_LOCAL_ETCD", "none").output().unwrap();
+    let output = command.output().unwrap();
     let told = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(2) && told.contains("unencrypted journal"), "{told}");
 }
@@ -361,9 +358,9 @@ fn rejects_spool_symlinked_into_archive() {
     fs::write(folder.path().join("archive/archive.json"), "{}").unwrap();
     std::os::unix::fs::symlink("archive", folder.path().join("link")).unwrap();
     for (archive, spool) in [("archive", "link/spool"), ("link", "archive/spool")] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
+        let mut command = bare();
         command.args(["capture", "--archive", archive, "--spool", spool]).current_dir(&folder);
-        let output = command.env_clear().env("REKINDLE_LOCAL_ETCD", "none").output().unwrap();
+        let output = command.output().unwrap();
         let told = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(2) && told.contains("unencrypted journal"), "{told}");
     }
@@ -375,12 +372,8 @@ fn rejects_spool_symlinked_into_archive() {
 fn invalid_archive_names_get_distinct_errors() {
     let directory = tempfile::tempdir().unwrap();
     let run = |args: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-        command
-            .env_clear()
-            .env("REKINDLE_LOCAL_ETCD", "none")
-            .current_dir(directory.path())
-            .stdin(Stdio::null());
+        let mut command = bare();
+        command.current_dir(directory.path());
         let output = command.args(args).output().unwrap();
         (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
     };
@@ -409,15 +402,8 @@ fn closed_output_pipe_does_not_abort_command() {
     drop(reader);
     let out = || Stdio::from(std::os::fd::OwnedFd::from(out.try_clone().unwrap()));
     for words in [&["status", "/nowhere"][..], &["no-such-command"], &["--help"]] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-        let status = command
-            .env_clear()
-            .env("REKINDLE_LOCAL_ETCD", "none")
-            .args(words)
-            .stdout(out())
-            .stderr(out())
-            .status()
-            .unwrap();
+        let mut command = bare();
+        let status = command.args(words).stdout(out()).stderr(out()).status().unwrap();
         assert_ne!(status.code(), Some(101), "{words:?} panics");
     }
 }

@@ -1,6 +1,7 @@
 //! Compares `status`, `hashkv` and `restore` with etcdutl on hundreds of etcd-shaped databases that
 //! the real bbolt wrote.
 
+use crate::harness;
 use rekindle_bolt::Scan;
 use rekindle_etcd::{Backend, KeyValue, RecordKey, schema};
 use rekindle_testkit::{Version, oracle};
@@ -93,7 +94,7 @@ fn on_all<'a>(cases: &'a [Case], check: impl Fn(&'a Case) + Sync) {
 }
 
 fn rekindle(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_rekindle")).args(args).output().unwrap()
+    harness::rekindle(args).output().unwrap()
 }
 
 /// Runs etcdutl 3.7. Version 3.6 panics in `hashkv` if a record has a lease.

@@ -8,6 +8,7 @@ mod bad_input;
 mod capture;
 mod compatibility;
 mod differential;
+mod harness;
 mod hostile;
 mod recovery;
 mod restore;

@@ -1,13 +1,13 @@
 //! Tests repeated restores. The revision must keep increasing, and the right cluster of an archive
 //! must be selected.
 
+use crate::harness::{exits, rekindle};
 use rekindle_bolt::{BulkWriter, Layout};
 use rekindle_etcd::digest::SnapshotDigest;
 use rekindle_etcd::{KeyValue, RecordKey, Revision, schema};
 use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 use tempfile::TempDir;
 
@@ -105,18 +105,7 @@ impl Host {
     /// Runs `rekindle`, asserts exit code `code`, and returns its standard output and error.
     #[track_caller]
     fn run(&self, code: i32, args: &[&str]) -> String {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-        command
-            .env_clear()
-            .env("REKINDLE_LOCAL_ETCD", "none")
-            .current_dir(self.0.path())
-            .stdin(Stdio::null())
-            .args(args);
-        let output = command.output().unwrap();
-        let told = [output.stdout, output.stderr].concat();
-        let told = String::from_utf8(told).unwrap();
-        assert_eq!(output.status.code(), Some(code), "{args:?}: {told}");
-        told
+        exits(code, rekindle(args).current_dir(self.0.path())).all()
     }
 
     #[track_caller]

@@ -1,7 +1,8 @@
 //! Alerts end soon after their cause, and count the work of other agents and of administrators.
 
-use crate::agent::harness::{DEADLINE, Guarding, Place, done, rekindle};
+use crate::agent::harness::{Guarding, Place};
 use crate::agent::told::listener;
+use crate::harness::{BINARY, DEADLINE, done, rekindle};
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::{Version, poll_again};
@@ -170,7 +171,7 @@ fn an_incident_is_resolved_after_the_host_is_renamed() {
         let script = "hostname \"$1\" && exec \"$0\" agent --config \"$2\"";
         let mut command = Command::new("unshare");
         command.args(["--map-root-user", "--uts", "sh", "-c", script]);
-        command.args([env!("CARGO_BIN_EXE_rekindle"), host]).arg(&config);
+        command.args([BINARY, host]).arg(&config);
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
         command.env("REKINDLE_LOCAL_ETCD", "none");
         let agent = Guarding::run(command);

@@ -1,6 +1,7 @@
 //! Archives that are temporarily unreachable or have been replaced.
 
-use crate::agent::harness::{Guarding, Place, done, rekindle, told};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{done, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::Value;

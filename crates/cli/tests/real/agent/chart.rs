@@ -1,5 +1,6 @@
 //! The Helm chart installs the same objects as `rekindle operator manifests`.
 
+use crate::harness::bare;
 use rekindle_operator::resources::{EtcdBackupConfiguration, default_configuration};
 use rekindle_testkit::tool;
 use serde_json::{Value, json};
@@ -48,7 +49,7 @@ fn template(namespace: &str, values: &str) -> Output {
 
 /// Returns the manifests without the Namespace, which a chart cannot create for its own release.
 fn manifests(flags: &str) -> Objects {
-    let mut rekindle = Command::new(env!("CARGO_BIN_EXE_rekindle"));
+    let mut rekindle = bare();
     rekindle.args(["operator", "manifests"]).args(flags.split_whitespace());
     let mut objects = objects(&rekindle.output().unwrap());
     objects.retain(|_, object| object["kind"] != "Namespace");

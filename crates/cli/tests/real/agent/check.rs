@@ -1,7 +1,7 @@
 //! `rekindle agent --check` finds each setting that would stop backups.
 
-use crate::agent::harness::{rekindle, told};
 use crate::agent::init::{Host, Servers};
+use crate::harness::{rekindle, told};
 use rekindle_testkit::certs::Ca;
 use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER};
 use rekindle_testkit::stores::Minio;

@@ -1,6 +1,7 @@
 //! The dashboard's commands run as printed, in the state for which they are shown.
 
-use crate::agent::harness::{DEADLINE, Guarding, Place, done, told};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{BINARY, DEADLINE, done, told};
 use rekindle_testkit::content::program;
 use rekindle_testkit::etcd::{Hosts, Members};
 use rekindle_testkit::{Version, poll_again};
@@ -27,7 +28,7 @@ fn install(place: &Place, hosts: &Hosts) {
         );
         fs::write(place.path(&format!("{}.yaml", host.name)), text).unwrap();
     }
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_rekindle"), place.path("rekindle")).unwrap();
+    std::os::unix::fs::symlink(BINARY, place.path("rekindle")).unwrap();
     // The arguments are `-o BatchMode=yes HOST COMMAND`.
     let ssh =
         format!("exec sh -c \"rekindle --config {}$3.yaml ${{4#*config.yaml }}\"", place.path(""));

@@ -1,6 +1,7 @@
 //! Members with mostly empty database files are defragmented one at a time.
 
-use crate::agent::harness::{DEADLINE, Guarding, Place, rekindle, told};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{DEADLINE, rekindle, told};
 use jiff::SignedDuration;
 use rekindle_agent::jobs::records;
 use rekindle_archive::Store;

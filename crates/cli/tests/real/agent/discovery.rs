@@ -1,6 +1,7 @@
 //! Advertised and remembered URLs are used only if the expected member answers there.
 
-use crate::agent::harness::{DEADLINE, Guarding, Place, done, rekindle, told};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{DEADLINE, done, rekindle, told};
 use rekindle_testkit::etcd::{Cluster, Member, Members, Site, Sites};
 use rekindle_testkit::{Version, poll_again};
 use serde_json::{Value, json};

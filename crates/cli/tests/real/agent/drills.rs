@@ -1,6 +1,7 @@
 //! Drills: the restored data must match the archive, and any mismatch must fail the drill.
 
-use crate::agent::harness::{Guarding, Place, done, rekindle, told};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{done, rekindle, told};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::format::witness::WitnessBody;
 use rekindle_archive::{Archive, MemberHash, Store};

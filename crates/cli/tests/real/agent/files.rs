@@ -1,6 +1,7 @@
 //! Host files: backup on change, listing, comparison, restore and certificate expiry alerts.
 
-use crate::agent::harness::{Guarding, Place, done, rekindle, told};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{done, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members};

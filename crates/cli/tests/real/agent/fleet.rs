@@ -3,7 +3,8 @@
 //! With `REKINDLE_FLEET=N` (set by `cargo xtask soak --agent`), the test uses N clusters and
 //! measures lag and memory.
 
-use crate::agent::harness::{DEADLINE, Guarding, Place};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{DEADLINE, done};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::poll_again;
@@ -57,7 +58,7 @@ fn begin(place: &Place, count: usize, flush: &str) -> (Vec<Cluster>, Guarding) {
         fs::create_dir(place.path(&home(number))).unwrap();
         if number != FULL {
             let archive = place.path(&format!("{}/archive", home(number)));
-            crate::agent::harness::done(["archive", "init", &archive, "--unencrypted"]);
+            done(["archive", "init", &archive, "--unencrypted"]);
         }
     }
     let config = configuration(place, &clusters, flush);

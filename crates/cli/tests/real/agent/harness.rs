@@ -1,39 +1,16 @@
 //! Helpers that run an agent and read its log, metrics and job history.
 
+use crate::harness::{BINARY, DEADLINE, Logged, done, rekindle};
 use rekindle_testkit::etcd::Cluster;
 use rekindle_testkit::poll_again;
 use serde_json::Value;
-use std::ffi::OsStr;
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::mpsc::{Receiver, channel};
+use std::process::Command;
 use std::time::{Duration, Instant};
-
-/// Timeout for every wait. Generous, so that tests pass on a busy machine.
-pub const DEADLINE: Duration = Duration::from_secs(90);
-
-/// Builds a `rekindle` command with an empty environment and no terminal.
-pub fn rekindle<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-    command.env_clear().env("REKINDLE_LOCAL_ETCD", "none").args(args).stdin(Stdio::null());
-    command.env("AWS_EC2_METADATA_DISABLED", "true");
-    command
-}
-
-/// Runs `rekindle`, asserts success and returns its standard output.
-pub fn done<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> String {
-    let output = rekindle(args).output().unwrap();
-    assert!(output.status.success(), "{}", told(&output));
-    String::from_utf8(output.stdout).unwrap()
-}
-
-pub fn told(output: &Output) -> String {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
-}
 
 /// A temporary directory with an archive and the agents' state directories.
 pub struct Place {
@@ -77,12 +54,20 @@ impl Place {
 }
 
 /// A running agent and its log.
-pub struct Guarding {
-    child: Child,
-    lines: Receiver<String>,
-    said: Vec<String>,
-    /// Number of log lines that previous waits have consumed.
-    heard: usize,
+pub struct Guarding(Logged);
+
+impl Deref for Guarding {
+    type Target = Logged;
+
+    fn deref(&self) -> &Logged {
+        &self.0
+    }
+}
+
+impl DerefMut for Guarding {
+    fn deref_mut(&mut self) -> &mut Logged {
+        &mut self.0
+    }
 }
 
 impl Guarding {
@@ -96,51 +81,12 @@ impl Guarding {
                       >/dev/null && exec \"$0\" agent --config \"$3\"";
         let mut command = Command::new("unshare");
         command.args(["--map-root-user", "--mount", "sh", "-c", script]);
-        command.args([env!("CARGO_BIN_EXE_rekindle"), place, archive]).arg(config);
+        command.args([BINARY, place, archive]).arg(config);
         Self::run(command)
     }
 
-    pub fn run(mut command: Command) -> Self {
-        let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-        let stderr = BufReader::new(child.stderr.take().unwrap());
-        let (line, lines) = channel();
-        std::thread::spawn(move || {
-            stderr.lines().map_while(Result::ok).try_for_each(|it| line.send(it))
-        });
-        Self { child, lines, said: Vec::new(), heard: 0 }
-    }
-
-    /// Waits for the next log line that contains `text`, and returns it.
-    pub fn wait_for(&mut self, text: &str) -> String {
-        self.wait_for_any(&[text])
-    }
-
-    /// Waits for the next log line that contains any of `texts`, and returns it.
-    pub fn wait_for_any(&mut self, texts: &[&str]) -> String {
-        let deadline = Instant::now() + DEADLINE;
-        loop {
-            while let Some(line) = self.said.get(self.heard) {
-                self.heard += 1;
-                if texts.iter().any(|text| line.contains(text)) {
-                    return line.clone();
-                }
-            }
-            let left = deadline.saturating_duration_since(Instant::now());
-            match self.lines.recv_timeout(left) {
-                Ok(line) => self.said.push(line),
-                Err(_) => panic!("the agent did not log {texts:?}: {:#?}", self.said),
-            }
-        }
-    }
-
-    /// Collects log lines for the given duration.
-    pub fn listen_for(&mut self, time: Duration) {
-        let until = Instant::now() + time;
-        while let Ok(line) =
-            self.lines.recv_timeout(until.saturating_duration_since(Instant::now()))
-        {
-            self.said.push(line);
-        }
+    pub fn run(command: Command) -> Self {
+        Self(Logged::start(command))
     }
 
     /// Fetches `/metrics` from the agent at `address`.
@@ -202,7 +148,7 @@ impl Guarding {
 
     /// Process IDs of the agent and all its descendants.
     fn processes(&self) -> Vec<String> {
-        let (mut found, mut next) = (Vec::new(), vec![self.child.id().to_string()]);
+        let (mut found, mut next) = (Vec::new(), vec![self.pid().to_string()]);
         while let Some(pid) = next.pop() {
             let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
             for task in tasks {
@@ -214,34 +160,13 @@ impl Guarding {
         found
     }
 
-    pub fn signal(&self, signal: &str) {
-        let pid = self.child.id().to_string();
-        assert!(Command::new("kill").args([signal, &pid]).status().unwrap().success());
-    }
-
     /// Kills the agent with SIGKILL.
-    pub fn kill(mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
+    pub fn kill(self) {
+        self.0.kill();
     }
 
     /// Stops the agent with SIGTERM, asserts a clean exit and returns its log.
-    pub fn stop(mut self) -> Vec<String> {
-        self.signal("-TERM");
-        let status = self.child.wait().unwrap();
-        self.said.extend(self.lines.iter());
-        assert_eq!(status.code(), Some(0), "{:#?}", self.said);
-        std::mem::take(&mut self.said)
-    }
-}
-
-impl Drop for Guarding {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            self.said.extend(self.lines.try_iter());
-            eprintln!("agent log: {:#?}", self.said);
-        }
+    pub fn stop(self) -> Vec<String> {
+        self.0.end("-TERM", 0)
     }
 }

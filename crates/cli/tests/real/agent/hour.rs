@@ -5,7 +5,8 @@
 //! twice. `REKINDLE_HOUR=N` (set by `cargo xtask soak --agent`) runs the test for N seconds, which
 //! gives at least 50 kills from N = 300.
 
-use crate::agent::harness::{DEADLINE, Guarding, Place, done, rekindle, told};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{DEADLINE, done, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::content::noise;

@@ -1,6 +1,7 @@
 //! `rekindle init` sets up a working agent, overwrites nothing, and can be repeated.
 
-use crate::agent::harness::{DEADLINE, Guarding, rekindle, told};
+use crate::agent::harness::Guarding;
+use crate::harness::{BINARY, DEADLINE, rekindle, told};
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER};
 use rekindle_testkit::stores::{Bucket, Minio, S3Server};
@@ -310,7 +311,7 @@ fn run_as_root(host: &Host, cluster: &Cluster, script: &str) -> String {
     let mut command = Command::new("unshare");
     command.args(["--map-root-user", "--mount", "sh", "-ec", &script]).current_dir(host.path(""));
     command.env_clear().env("PATH", "/usr/bin:/bin").env("REKINDLE_LOCAL_ETCD", "none");
-    command.env("rekindle", env!("CARGO_BIN_EXE_rekindle"));
+    command.env("rekindle", BINARY);
     let output = command.env("ETCDCTL_ENDPOINTS", cluster.member(0).client_url()).output().unwrap();
     assert!(output.status.success(), "{}", told(&output));
     told(&output)

@@ -1,6 +1,7 @@
 //! Browsing an archive through the agent's API, and `rekindle top`.
 
-use crate::agent::harness::{DEADLINE, Guarding, Place, done};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{DEADLINE, done};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::poll_again;

@@ -1,6 +1,7 @@
 //! Log levels, and failures that a command reports to its parent process.
 
-use crate::agent::harness::{Guarding, Place, rekindle, told};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::Value;

@@ -1,6 +1,7 @@
 //! Health checks, and automatic repair of the member on the agent's host.
 
-use crate::agent::harness::{DEADLINE, Guarding, Place, done};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{DEADLINE, done};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Hosts, Members};
 use rekindle_testkit::poll_again;

@@ -1,7 +1,8 @@
 //! Continuous backup keeps running when passwords, storage credentials and the archive's keys change.
 
-use crate::agent::harness::{DEADLINE, Guarding, told};
+use crate::agent::harness::Guarding;
 use crate::agent::init::{Host, Servers};
+use crate::harness::{DEADLINE, told};
 use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER};
 use rekindle_testkit::stores::Minio;
 use rekindle_testkit::{Version, poll_again};

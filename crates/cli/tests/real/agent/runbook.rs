@@ -1,6 +1,7 @@
 //! The commands in the printed runbook must recover the cluster.
 
-use crate::agent::harness::{Place, done, rekindle, told};
+use crate::agent::harness::Place;
+use crate::harness::{BINARY, done, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
 use std::fs;
@@ -66,7 +67,7 @@ fn runbook_commands_recover_the_cluster() {
         bash.args(["-c", &format!("{line} --yes")])
             .current_dir(place.path(""))
             .stdin(Stdio::null());
-        let path = Path::new(env!("CARGO_BIN_EXE_rekindle")).parent().unwrap();
+        let path = Path::new(BINARY).parent().unwrap();
         let restored =
             bash.env_clear().env("REKINDLE_LOCAL_ETCD", "none").env("PATH", path).output().unwrap();
         assert!(restored.status.success(), "{command}: {}", told(&restored));

@@ -1,6 +1,7 @@
 //! Runs the sample configurations in `dist/samples`, changing only addresses, paths and schedules.
 
-use crate::agent::harness::{Guarding, Place, done, rekindle, told};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{done, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER};

@@ -1,6 +1,7 @@
 //! Scheduled jobs, pauses and the job history.
 
-use crate::agent::harness::{DEADLINE, Guarding, Place, done, rekindle, told};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{DEADLINE, done, rekindle, told};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_agent::jobs::records;

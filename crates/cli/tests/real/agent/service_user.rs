@@ -1,7 +1,8 @@
 //! Root and the agent's user share an archive and a state directory. Only root can act as two users,
 //! so these tests are skipped for others.
 
-use crate::agent::harness::{Guarding, done, rekindle, told};
+use crate::agent::harness::Guarding;
+use crate::harness::{BINARY, done, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::Value;
@@ -35,7 +36,7 @@ impl Host {
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let this = Self { directory, cluster: Cluster::start(Version::LATEST, Members(1)) };
         // The build directory may be closed to other users.
-        let program = env!("CARGO_BIN_EXE_rekindle");
+        let program = BINARY;
         assert!(
             Command::new("cp").args([program, &this.path("rekindle")]).status().unwrap().success()
         );

@@ -1,6 +1,7 @@
 //! Two agents that share an archive, as on two hosts.
 
-use crate::agent::harness::{DEADLINE, Guarding, Place};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::DEADLINE;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::poll_again;

@@ -1,6 +1,7 @@
 //! Scheduled snapshots: encryption, a cluster that is rolled back, and configuration warnings.
 
-use crate::agent::harness::{DEADLINE, Guarding, Place, done, rekindle, told};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{DEADLINE, done, rekindle, told};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::Minio;
 use rekindle_testkit::{Version, poll_again};

@@ -1,11 +1,10 @@
 //! Alerts for a gap in the change log and for a failing state disk, and the commands they suggest.
 
-use crate::agent::harness::{Guarding, Place, done, told};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{BINARY, done, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use std::process::Command;
-
-const BINARY: &str = env!("CARGO_BIN_EXE_rekindle");
 
 /// Runs the first command of a logged alert in a shell.
 fn follow_advice(line: &str) {

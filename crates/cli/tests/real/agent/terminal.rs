@@ -1,12 +1,12 @@
 //! Colour and key presses on a terminal.
 
-use crate::agent::harness::{Guarding, Place, done};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{BINARY, done};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
 
-const REKINDLE: &str = env!("CARGO_BIN_EXE_rekindle");
 const GREEN: &str = "\x1b[1m\x1b[32m";
 const RED: &str = "\x1b[1m\x1b[31m";
 
@@ -41,14 +41,14 @@ fn colour_is_used_only_for_people_at_a_terminal() {
         (format!("check {endpoints}"), format!("{GREEN}healthy")),
         (format!("status {file}.missing"), format!("{RED}error:")),
     ] {
-        let screen = screen_of(&format!("{REKINDLE} {words}"));
+        let screen = screen_of(&format!("{BINARY} {words}"));
         assert!(screen.contains(&want), "{screen:?}");
         for plain in [
-            format!("NO_COLOR=1 {REKINDLE} {words}"),
-            format!("TERM=dumb {REKINDLE} {words}"),
-            format!("{REKINDLE} {words} 2>&1 | cat"),
-            format!("{REKINDLE} {words} -w simple 2>/dev/null"),
-            format!("{REKINDLE} {words} -w fields 2>/dev/null"),
+            format!("NO_COLOR=1 {BINARY} {words}"),
+            format!("TERM=dumb {BINARY} {words}"),
+            format!("{BINARY} {words} 2>&1 | cat"),
+            format!("{BINARY} {words} -w simple 2>/dev/null"),
+            format!("{BINARY} {words} -w fields 2>/dev/null"),
         ] {
             let screen = screen_of(&plain);
             assert!(!screen.contains("\x1b[1m"), "{plain}: {screen:?}");
@@ -63,7 +63,7 @@ fn top_restores_the_terminal_however_it_is_quit() {
     let fields = "  archives: [{url: HERE/archive}]\n";
     let mut agent = Guarding::start(&place.configure("agent", &cluster, "", fields));
     let (address, pid) = (agent.address(), place.path("pid"));
-    let top = format!("echo $$ >{pid}; exec {REKINDLE} top --url http://{address} --interval 1h");
+    let top = format!("echo $$ >{pid}; exec {BINARY} top --url http://{address} --interval 1h");
     for key in [Some(b"q"), Some(b"\x03"), None] {
         let mut script = on_terminal(&format!("stty -g; sh -c '{top}'; echo exit=$?; stty -g"));
         let mut screen = BufReader::new(script.stdout.take().unwrap());

@@ -1,6 +1,7 @@
 //! Alert notifications, configuration reloads and `agent --check`.
 
-use crate::agent::harness::{DEADLINE, Guarding, Place, done, rekindle, told as said};
+use crate::agent::harness::{Guarding, Place};
+use crate::harness::{DEADLINE, done, rekindle, told as said};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members};

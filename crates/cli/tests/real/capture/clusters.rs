@@ -1,9 +1,8 @@
 //! Cluster events during continuous backup. The change log either continues or reports what is
 //! missing.
 
-use crate::capture::harness::{
-    Capturing, DEADLINE, Place, archived_hash, done, hash, put, put_at, rekindle,
-};
+use crate::capture::harness::{Capturing, Place, archived_hash, hash, put, put_at};
+use crate::harness::{DEADLINE, done, rekindle};
 use rekindle_client::{Client, Config, Put};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};

@@ -1,6 +1,7 @@
 //! A restore from the change log keeps the history that the cluster had, and fits the cluster's quota.
 
-use crate::capture::harness::{DEADLINE, Place, done, hash, put, rekindle, revision_of};
+use crate::capture::harness::{Place, hash, put, revision_of};
+use crate::harness::{DEADLINE, done, rekindle};
 use rekindle_archive::{Archive, Store};
 use rekindle_client::{Client, Compaction, Config, Put};
 use rekindle_etcd::Revision;

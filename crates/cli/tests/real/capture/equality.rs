@@ -4,8 +4,9 @@
 //! `REKINDLE_REVISIONS=N` (set by `cargo xtask soak --capture N`) compares N revisions for each
 //! etcd version. The default is 100.
 
-use crate::capture::harness::{KvHash, Place, done, hash, put};
+use crate::capture::harness::{KvHash, Place, hash, put};
 use crate::capture::workload::{Done, Keyspace, Workload};
+use crate::harness::done;
 use rekindle_bolt::Scan;
 use rekindle_browse::KeyFilter;
 use rekindle_datadir::FileSource;

@@ -1,8 +1,7 @@
 //! Failures during capture, and how it recovers from them.
 
-use crate::capture::harness::{
-    Capturing, Place, archived_hash, done, hash, opened_hash, put, put_at, rekindle,
-};
+use crate::capture::harness::{Capturing, Place, archived_hash, hash, opened_hash, put, put_at};
+use crate::harness::{BINARY, done, rekindle};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Member, Members, Sites};
 use serde_json::Value;
@@ -509,7 +508,7 @@ fn full_spool_does_not_stop_capture() {
     let script = "mount -t tmpfs -o size=70m none \"$1\" && shift && exec \"$@\"";
     let mut command = Command::new("unshare");
     command.args(["--map-root-user", "--mount", "sh", "-c", script, "sh"]).arg(&spool);
-    command.arg(env!("CARGO_BIN_EXE_rekindle"));
+    command.arg(BINARY);
     command.args(["capture", "--flush-interval=1s", "--archive"]).arg(place.archive());
     command.arg(format!("--endpoints={}", cluster.client_urls().join(",")));
     command.arg("--spool").arg(&spool);
@@ -568,7 +567,7 @@ fn spool_without_any_space_does_not_stop_capture() {
                   (read _ <\"$2\"; cat /dev/zero >\"$1/other\"; echo >\"$3\") 2>/dev/null & shift 3 && exec \"$@\"";
     let mut command = Command::new("unshare");
     command.args(["--map-root-user", "--mount", "sh", "-c", script, "sh"]);
-    command.args([&spool, &fill, &filled]).arg(env!("CARGO_BIN_EXE_rekindle"));
+    command.args([&spool, &fill, &filled]).arg(BINARY);
     command.args(["capture", "--flush-interval=1s", "--archive"]).arg(place.archive());
     command.arg(format!("--endpoints={}", cluster.client_urls().join(",")));
     command.arg("--spool").arg(&spool);

@@ -1,8 +1,9 @@
 //! A restore reproduces the captured changes.
 
 use crate::capture::harness::{
-    DEADLINE, KvHash, Place, Terminal, archived_hash, done, hash, put, revision_of, transaction,
+    KvHash, Place, Terminal, archived_hash, hash, put, revision_of, transaction,
 };
+use crate::harness::{DEADLINE, done};
 use rekindle_archive::{Archive, Store};
 use rekindle_etcd::ClusterId;
 use rekindle_testkit::etcd::{Cluster, Members};

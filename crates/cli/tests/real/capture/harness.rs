@@ -1,36 +1,14 @@
 //! Helpers that run capture and query member hashes.
 
+use crate::harness::{BINARY, DEADLINE, Logged, done, rekindle, told};
 use rekindle_testkit::etcd::Cluster;
 use rekindle_testkit::poll_again;
 use serde_json::Value;
-use std::ffi::OsStr;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Output, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::time::{Duration, Instant};
-
-/// Timeout for every wait. Generous, so that tests pass on a busy machine.
-pub const DEADLINE: Duration = Duration::from_secs(90);
-
-/// Builds a `rekindle` command with an empty environment and no terminal.
-pub fn rekindle<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-    command.env_clear().env("REKINDLE_LOCAL_ETCD", "none").args(args).stdin(Stdio::null());
-    command
-}
-
-/// Runs `rekindle`, asserts success and returns its standard output.
-pub fn done<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> String {
-    let output = rekindle(args).output().unwrap();
-    assert!(output.status.success(), "{}", told(&output));
-    String::from_utf8(output.stdout).unwrap()
-}
-
-fn told(output: &Output) -> String {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
-}
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::time::Instant;
 
 /// A directory with an archive, and spools of hosts.
 pub struct Place {
@@ -162,58 +140,35 @@ impl Place {
 }
 
 /// A running capture and its log.
-pub struct Capturing {
-    child: Child,
-    lines: Receiver<String>,
-    said: Vec<String>,
-    /// Number of log lines that previous waits have consumed.
-    heard: usize,
+pub struct Capturing(Logged);
+
+impl Deref for Capturing {
+    type Target = Logged;
+
+    fn deref(&self) -> &Logged {
+        &self.0
+    }
+}
+
+impl DerefMut for Capturing {
+    fn deref_mut(&mut self) -> &mut Logged {
+        &mut self.0
+    }
 }
 
 impl Capturing {
-    pub fn start(mut command: Command) -> Self {
-        let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-        let stderr = BufReader::new(child.stderr.take().unwrap());
-        let (line, lines) = channel();
-        std::thread::spawn(move || {
-            stderr.lines().map_while(Result::ok).try_for_each(|it| line.send(it))
-        });
-        Self { child, lines, said: Vec::new(), heard: 0 }
-    }
-
-    /// Waits for the next log line that contains `text`, and returns it.
-    pub fn wait_for(&mut self, text: &str) -> String {
-        self.wait_for_all(&[text])
-    }
-
-    /// Waits for all of `texts` in any order, and returns the last matching line.
-    pub fn wait_for_all(&mut self, texts: &[&str]) -> String {
-        let deadline = Instant::now() + DEADLINE;
-        let mut texts = texts.to_vec();
-        loop {
-            while let Some(line) = self.said.get(self.heard) {
-                self.heard += 1;
-                texts.retain(|text| !line.contains(text));
-                if texts.is_empty() {
-                    return line.clone();
-                }
-            }
-            let left = deadline.saturating_duration_since(Instant::now());
-            match self.lines.recv_timeout(left) {
-                Ok(line) => self.said.push(line),
-                Err(_) => panic!("it did not say {texts:?}: {:#?}", self.said),
-            }
-        }
+    pub fn start(command: Command) -> Self {
+        Self(Logged::start(command))
     }
 
     /// The environment of the running process, as NUL-separated assignments.
     pub fn environment(&self) -> String {
-        std::fs::read_to_string(format!("/proc/{}/environ", self.child.id())).unwrap()
+        std::fs::read_to_string(format!("/proc/{}/environ", self.pid())).unwrap()
     }
 
     /// Requests an immediate base backup.
     pub fn make_base(&self) {
-        signal("-USR1", self.child.id());
+        self.signal("-USR1");
     }
 
     /// Requests a base backup and asserts that it matches the change log in every key version.
@@ -228,18 +183,17 @@ impl Capturing {
 
     /// Suspends the process until [`Self::thaw`].
     pub fn freeze(&self) {
-        signal("-STOP", self.child.id());
+        self.signal("-STOP");
     }
 
     /// Resumes the process.
     pub fn thaw(&self) {
-        signal("-CONT", self.child.id());
+        self.signal("-CONT");
     }
 
     /// Kills the process with SIGKILL.
-    pub fn kill(mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
+    pub fn kill(self) {
+        self.0.kill();
     }
 
     /// Interrupts capture, asserts a clean exit and returns its log.
@@ -248,29 +202,9 @@ impl Capturing {
     }
 
     /// Like [`Self::stop`], but expects this exit code.
-    pub fn stop_with(mut self, code: i32) -> Vec<String> {
-        signal("-INT", self.child.id());
-        let status = self.child.wait().unwrap();
-        self.said.extend(self.lines.iter());
-        assert_eq!(status.code(), Some(code), "{:#?}", self.said);
-        std::mem::take(&mut self.said)
+    pub fn stop_with(self, code: i32) -> Vec<String> {
+        self.0.end("-INT", code)
     }
-}
-
-impl Drop for Capturing {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            self.said.extend(self.lines.try_iter());
-            eprintln!("capture said: {:#?}", self.said);
-        }
-    }
-}
-
-pub fn signal(signal: &str, pid: u32) {
-    let done = Command::new("kill").args([signal, &pid.to_string()]).status().unwrap();
-    assert!(done.success());
 }
 
 /// An interactive session on a pseudo-terminal.
@@ -285,7 +219,7 @@ impl Terminal {
     /// Runs `rekindle` on a pseudo-terminal.
     pub fn run(words: &[&str]) -> Self {
         let quoted = words.iter().map(|word| format!(" '{word}'")).collect::<String>();
-        let line = format!("exec '{}'{quoted}", env!("CARGO_BIN_EXE_rekindle"));
+        let line = format!("exec '{BINARY}'{quoted}");
         let mut script = Command::new("script");
         script.env("TERM", "xterm");
         script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);

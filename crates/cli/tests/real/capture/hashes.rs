@@ -1,6 +1,7 @@
 //! Capture records member hashes without making etcd scan a large database.
 
-use crate::capture::harness::{DEADLINE, Place, done, put, revision_of, transaction};
+use crate::capture::harness::{Place, put, revision_of, transaction};
+use crate::harness::{DEADLINE, done};
 use rekindle_archive::{Archive, Store};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::{Version, poll_again};

@@ -1,7 +1,8 @@
 //! For arbitrary bytes in etcd, the inspection commands terminate, give the same output for every
 //! source, and emit no terminal control sequences.
 
-use crate::capture::harness::{Place, Terminal, done, rekindle};
+use crate::capture::harness::{Place, Terminal};
+use crate::harness::{done, rekindle};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use std::ffi::{OsStr, OsString};

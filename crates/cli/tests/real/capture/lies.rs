@@ -1,7 +1,8 @@
 //! Capture with a faulty watch: omitted events are detected, and no event is stored twice.
 
 use crate::capture::following::work;
-use crate::capture::harness::{Place, archived_hash, done, hash, transaction};
+use crate::capture::harness::{Place, archived_hash, hash, transaction};
+use crate::harness::{DEADLINE, done};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, BaseComparison, Store};
 use rekindle_capture::{
@@ -17,8 +18,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-const DEADLINE: Duration = Duration::from_secs(90);
 
 /// An in-process capture of a single-member cluster, through a proxy that injects watch faults.
 struct Scene {

@@ -1,7 +1,8 @@
 //! Inspecting a running cluster, a snapshot, a stopped member or an archive gives the same results
 //! as etcd.
 
-use crate::capture::harness::{Place, done, put, rekindle, revision_of, transaction};
+use crate::capture::harness::{Place, put, revision_of, transaction};
+use crate::harness::{done, rekindle};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::{Value, json};

@@ -1,7 +1,8 @@
 //! A save or another host's capture writes to the same archive. The changes pending on this host
 //! must not be lost.
 
-use crate::capture::harness::{Capturing, DEADLINE, Place, archived_hash, hash, put, rekindle};
+use crate::capture::harness::{Capturing, Place, archived_hash, hash, put};
+use crate::harness::{DEADLINE, rekindle};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Hosts, Members};
 use rekindle_testkit::poll_again;

@@ -2,7 +2,8 @@
 //! are restored, and all others are unchanged.
 
 use crate::capture::api_server;
-use crate::capture::harness::{Place, Terminal, done, put, rekindle, signal, transaction};
+use crate::capture::harness::{Place, Terminal, put, transaction};
+use crate::harness::{done, rekindle, signal};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::Value;

@@ -1,6 +1,7 @@
 //! Restarts of `capture` with an empty spool, as in a container without a volume.
 
-use crate::capture::harness::{Place, hash, put, rekindle, revision_of};
+use crate::capture::harness::{Place, hash, put, revision_of};
+use crate::harness::rekindle;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::{Value, json};

@@ -1,6 +1,7 @@
 //! `save` beside `capture` in an encrypted archive, with and without a rollback of etcd's disk.
 
-use crate::capture::harness::{Place, hash, opened_hash, put, rekindle};
+use crate::capture::harness::{Place, hash, opened_hash, put};
+use crate::harness::rekindle;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::Value;

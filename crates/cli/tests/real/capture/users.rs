@@ -1,6 +1,7 @@
 //! Authentication changes during capture that no base backup records.
 
-use crate::capture::harness::{DEADLINE, Place, put, rekindle};
+use crate::capture::harness::{Place, put};
+use crate::harness::{DEADLINE, rekindle};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER};
 use rekindle_testkit::poll_again;

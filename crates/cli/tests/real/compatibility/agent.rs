@@ -1,7 +1,8 @@
 //! The agent's HTTP routes, metrics, alert names and state.
 
-use crate::compatibility::golden::{self, DEADLINE, Release, Running, Scratch, for_each_release};
+use crate::compatibility::golden::{self, Release, Scratch, for_each_release};
 use crate::compatibility::schema::{add_schema, elements, fields};
+use crate::harness::{Background, DEADLINE};
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::Cluster;
 use rekindle_testkit::{HeldPort, Version, poll_again};
@@ -18,7 +19,7 @@ pub const RECORDED_WEBHOOKS: &str = "http://127.0.0.1:18080";
 const AUTHORIZATION: &str = "Authorization: Bearer token-of-the-compatibility-test\r\n";
 
 struct Agent<'a> {
-    _process: Running,
+    _process: Background,
     scratch: &'a Scratch,
     address: String,
     headers: &'static str,
@@ -33,7 +34,8 @@ impl<'a> Agent<'a> {
         port.release();
         let mut command = scratch.rekindle(&["agent", "--config=test.yaml"]);
         command.stderr(File::create(scratch.path("agent.log")).unwrap());
-        let agent = Self { _process: Running(command.spawn().unwrap()), scratch, address, headers };
+        let agent =
+            Self { _process: Background(command.spawn().unwrap()), scratch, address, headers };
         agent.wait_until(|| TcpStream::connect(&agent.address).err().map(|it| it.to_string()));
         agent
     }

@@ -1,18 +1,15 @@
 //! Access to the golden files, and a scratch copy of the recorded data.
 
+use crate::harness::{exits, rekindle};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
 /// The directory in which the data was recorded.
 pub const RECORDED_IN: &str = "/srv/golden";
-/// Generous, for a busy machine.
-pub const DEADLINE: Duration = Duration::from_secs(120);
-
 /// The golden files of a released commit.
 #[derive(Clone, Copy)]
 pub struct Release {
@@ -111,31 +108,14 @@ impl Scratch {
 
     /// `rekindle` in this directory, with an empty environment.
     pub fn rekindle(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-        command
-            .env_clear()
-            .env("REKINDLE_LOCAL_ETCD", "none")
-            .current_dir(self.root())
-            .args(args)
-            .stdin(Stdio::null());
+        let mut command = rekindle(args);
+        command.current_dir(self.root());
         command
     }
 
     /// Runs `rekindle` and checks its exit code.
     #[track_caller]
     pub fn expect(&self, code: i32, args: &[&str]) {
-        let output = self.rekindle(args).output().unwrap();
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(code), "{args:?}: {stderr}");
-    }
-}
-
-/// A process that is killed when the test ends.
-pub struct Running(pub Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        exits(code, self.rekindle(args));
     }
 }

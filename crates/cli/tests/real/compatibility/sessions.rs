@@ -1,7 +1,8 @@
 //! Replays recorded command lines: exit codes, machine-readable output, environment variables and archives.
 
-use crate::compatibility::golden::{self, DEADLINE, Release, Running, Scratch, for_each_release};
+use crate::compatibility::golden::{self, Release, Scratch, for_each_release};
 use crate::compatibility::schema::{add_shape, elements, fields};
+use crate::harness::{BINARY, Background, DEADLINE};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::{HeldPort, Version};
 use serde_json::Value;
@@ -72,7 +73,7 @@ fn differences(step: &Value, mut command: Command) -> Vec<String> {
 /// Runs a command that has no end until it has printed all recorded fields.
 fn differences_of_stream(step: &Value, mut command: Command) -> Vec<String> {
     let mut running =
-        Running(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
+        Background(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
     let (stdout, (send, lines)) = (BufReader::new(running.0.stdout.take().unwrap()), channel());
     std::thread::spawn(move || {
         stdout.lines().map_while(Result::ok).try_for_each(|it| send.send(it))
@@ -140,7 +141,7 @@ fn the_jobs_of_an_etcd_restore_keep_their_messages() {
 /// Most of these need a cloud provider or a pod to show an effect, so this only checks that the binary still knows the names.
 fn released_environment_variables_are_known(release: Release) {
     let names = release.text("variables.txt");
-    let binary = std::fs::read(env!("CARGO_BIN_EXE_rekindle")).unwrap();
+    let binary = std::fs::read(BINARY).unwrap();
     let binary = String::from_utf8_lossy(&binary);
     let lost: Vec<_> = names.lines().filter(|name| !binary.contains(name)).collect();
     assert!(lost.is_empty(), "{lost:?}");

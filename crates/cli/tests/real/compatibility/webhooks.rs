@@ -1,8 +1,9 @@
 //! Webhook payloads in every format, and the open alerts that a released agent has saved.
 
 use crate::compatibility::agent::{RECORDED_WEBHOOKS, recorded_config};
-use crate::compatibility::golden::{self, DEADLINE, Release, Running, Scratch};
+use crate::compatibility::golden::{self, Release, Scratch};
 use crate::compatibility::schema::{add_shape, elements, fields};
+use crate::harness::{BINARY, Background, DEADLINE};
 use rekindle_testkit::HeldPort;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -100,15 +101,15 @@ impl Scene {
     }
 
     /// Starts the agent under the recorded host name, from which PagerDuty's key was derived.
-    fn start(&self) -> Running {
+    fn start(&self) -> Background {
         let script = "hostname node-1 && exec \"$0\" agent --config=test.yaml";
         let mut command = Command::new("unshare");
         command.args(["--map-root-user", "--uts", "sh", "-c", script]);
-        command.arg(env!("CARGO_BIN_EXE_rekindle")).current_dir(self.scratch.root());
+        command.arg(BINARY).current_dir(self.scratch.root());
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
         command.env("REKINDLE_LOCAL_ETCD", "none").stdin(Stdio::null());
         let log = fs::File::create(self.scratch.path("agent.log")).unwrap();
-        Running(command.stderr(log).spawn().unwrap())
+        Background(command.stderr(log).spawn().unwrap())
     }
 
     fn resume(&self) {

@@ -1,35 +1,16 @@
 //! Tests of `rekindle check` against real clusters with faults.
 
+use crate::harness::{DEADLINE, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members, Sites, etcdutl};
 use rekindle_testkit::poll_again;
 use serde_json::Value;
-use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
-
-/// A generous timeout, for a busy machine.
-const DEADLINE: Duration = Duration::from_secs(90);
-
-fn rekindle(args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-    command
-        .env_clear()
-        .env("REKINDLE_LOCAL_ETCD", "none")
-        .args(args)
-        .stdin(Stdio::null())
-        .output()
-        .unwrap()
-}
-
-fn told(output: &Output) -> String {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
-}
 
 fn check(endpoints: &str, more: &[&str]) -> (i32, Value) {
     let words = [&["check", "-w=json", "--endpoints", endpoints], more].concat();
-    let output = rekindle(&words);
+    let output = rekindle(words).output().unwrap();
     let json = serde_json::from_slice(&output.stdout);
     (output.status.code().unwrap(), json.unwrap_or_else(|_| panic!("{}", told(&output))))
 }
@@ -198,13 +179,13 @@ fn hanging_members_time_out_in_parallel() {
     cluster.members().iter().for_each(rekindle_testkit::etcd::Member::freeze);
     let words = ["check", "--endpoints", &endpoints, "--timeout=2s"];
     let began = Instant::now();
-    let output = rekindle(&words);
+    let output = rekindle(words).output().unwrap();
     let took = began.elapsed();
     cluster.members().iter().for_each(rekindle_testkit::etcd::Member::thaw);
     // Endpoints that have never answered may not be a cluster at all.
     assert_eq!(output.status.code(), Some(12), "{}", told(&output));
     assert!(told(&output).contains("no endpoint is reachable"), "{}", told(&output));
-    let mistyped = rekindle(&["check", "--endpoints=http://127.0.0.1:1"]);
+    let mistyped = rekindle(["check", "--endpoints=http://127.0.0.1:1"]).output().unwrap();
     assert_eq!(mistyped.status.code(), Some(12), "{}", told(&mistyped));
     // Three sequential timeouts would take at least six seconds.
     assert!(took < Duration::from_secs(6), "{took:?}");

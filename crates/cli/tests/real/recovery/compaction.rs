@@ -1,6 +1,6 @@
 //! `recover --compact` and the quota check.
 
-use crate::recovery::harness::told;
+use crate::harness::told;
 use crate::recovery::scene::Scene;
 
 #[test]

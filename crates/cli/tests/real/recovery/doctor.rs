@@ -1,7 +1,8 @@
 //! Tests of `rekindle doctor`. Each problem is created for real, and a healthy cluster with
 //! backups has no findings.
 
-use crate::recovery::harness::{done, pasted, rekindle, told};
+use crate::harness::{BINARY, done, rekindle, told};
+use crate::recovery::harness::pasted;
 use rekindle_archive::format::witness::WitnessBody;
 use rekindle_archive::{Archive, MemberHash, Store};
 use rekindle_etcd::MemberId;
@@ -480,7 +481,7 @@ fn reports_findings_on_host_without_etcd() {
         let script = "mount -t tmpfs -o \"$1\" none \"$2\"; shift 2; exec \"$@\"";
         let mut mounted = Command::new("unshare");
         mounted.args(["--map-root-user", "--mount", "sh", "-ec", script, "sh", options]);
-        mounted.arg(site.data_dir()).args([env!("CARGO_BIN_EXE_rekindle"), "doctor"]);
+        mounted.arg(site.data_dir()).args([BINARY, "doctor"]);
         let said = told(&mounted.args(&nowhere).output().unwrap());
         assert!(said.contains(name), "{name}: {said}");
     }

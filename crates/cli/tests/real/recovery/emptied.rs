@@ -1,6 +1,7 @@
 //! `check --state` with one endpoint, whose member loses its data or is changed on purpose.
 
-use crate::recovery::harness::{done, member, pasted, rekindle, told};
+use crate::harness::{done, rekindle, told};
+use crate::recovery::harness::{member, pasted};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Host, Hosts, Members, etcdutl};
 use serde_json::Value;

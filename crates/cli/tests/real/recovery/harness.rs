@@ -1,44 +1,23 @@
 //! Helpers for running the recovery commands.
 
+use crate::harness::{BINARY, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts};
 use rustix::process::{Pid, Signal};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
-
-pub fn rekindle<A: AsRef<std::ffi::OsStr>>(words: impl IntoIterator<Item = A>) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-    command
-        .env_clear()
-        .env("REKINDLE_LOCAL_ETCD", "none")
-        .env("PATH", std::env::var_os("PATH").unwrap_or_default());
-    command.args(words).stdin(Stdio::null());
-    command
-}
+use std::process::{Command, Stdio};
 
 /// A shell that runs a printed line in `directory`, with `rekindle` and etcdctl in its `PATH`.
 pub fn pasted(line: &str, directory: &Path) -> Command {
     let etcdctl = Version::LATEST.binary("etcdctl");
-    let [own, tools] = [Path::new(env!("CARGO_BIN_EXE_rekindle")), &etcdctl]
-        .map(|program| program.parent().unwrap().display());
+    let [own, tools] =
+        [Path::new(BINARY), &etcdctl].map(|program| program.parent().unwrap().display());
     let mut bash = Command::new("/bin/bash");
     bash.env_clear().env("REKINDLE_LOCAL_ETCD", "none");
     bash.env("PATH", format!("{own}:{tools}:{}", std::env::var("PATH").unwrap()));
     bash.args(["-c", line]).current_dir(directory).stdin(Stdio::null());
     bash
-}
-
-pub fn told(output: &Output) -> String {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
-}
-
-#[track_caller]
-pub fn done(mut command: Command) -> String {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", told(&output));
-    told(&output)
 }
 
 /// The flags that describe a host's member.

@@ -1,6 +1,7 @@
 //! Clusters grown through learners on etcd 3.5.16, whose database keeps promoted members as learners without names.
 
-use crate::recovery::harness::{done, member, rekindle, told};
+use crate::harness::{done, rekindle, told};
+use crate::recovery::harness::member;
 use crate::recovery::scene::Scene;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::Host;

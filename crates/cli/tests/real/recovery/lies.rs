@@ -1,6 +1,6 @@
 //! Tests of `rekindle recover` with hosts, supervisors and disks that misbehave.
 
-use crate::recovery::harness::{done, told};
+use crate::harness::{done, exits, told};
 use crate::recovery::scene::Scene;
 use rekindle_testkit::etcd::Host;
 use std::fs;
@@ -103,7 +103,7 @@ fn reports_member_whose_hash_cannot_be_verified() {
     let other = "s/\"hash\":[0-9]*/\"hash\":7/;s/\"compactRevision\":-1/\"compactRevision\":3/";
     scene.lie("", "stage", other);
     let words = ["--from=backup", "--allow-healthy-cluster", &scene.path("archive")];
-    let text = done(scene.recover(&words));
+    let text = exits(0, scene.recover(&words)).all();
     assert!(text.contains("0 of 1 members report this HashKV"), "{text}");
     assert!(text.contains("m0: the member was compacted to revision -1"), "{text}");
     scene.has(5);
@@ -146,7 +146,7 @@ fn never_recovers_from_corrupt_data() {
     for number in 2..file.metadata().unwrap().len() / page {
         file.write_all_at(&[0xff; 64], number * page).unwrap();
     }
-    let text = done(scene.recover(&[&scene.path("archive")]));
+    let text = exits(0, scene.recover(&[&scene.path("archive")])).all();
     assert!(text.contains("will be restored from the backup"), "{text}");
     scene.has(50);
 }

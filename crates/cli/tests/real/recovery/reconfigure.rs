@@ -1,6 +1,7 @@
 //! Tests of `rekindle reconfigure` before each start of real etcd members.
 
-use crate::recovery::harness::{done, member, rekindle, told};
+use crate::harness::{done, rekindle, told};
+use crate::recovery::harness::member;
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::etcd::{Certificates, Host, Hosts, Members};

@@ -1,8 +1,7 @@
 //! Tests of `rekindle recover` against real clusters, with a stand-in for ssh.
 
-use crate::recovery::harness::{
-    at_a_terminal, done, interrupted_after, killed_after, member, pasted, rekindle, told,
-};
+use crate::harness::{BINARY, done, exits, rekindle, told};
+use crate::recovery::harness::{at_a_terminal, interrupted_after, killed_after, member, pasted};
 use crate::recovery::scene::Scene;
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
@@ -38,7 +37,7 @@ fn restores_from_archive_after_losing_all_disks() {
     // Run the runbook's command, changing only how hosts are reached and adding `--yes`.
     let mut command = pasted(&format!("{typed} --yes \"$@\""), scene.path("").as_ref());
     command.arg("bash").args(scene.hosts_reached_by());
-    let text = done(command);
+    let text = exits(0, command).all();
     assert!(text.contains("3 of 3 members"), "{text}");
     assert!(text.contains("3 of 3 members report this HashKV"), "{text}");
     scene.has(10);
@@ -48,7 +47,7 @@ fn restores_from_archive_after_losing_all_disks() {
 #[track_caller]
 fn on_paper(scene: &Scene, name: &str, flags: &[&str], words: [&str; 2]) -> String {
     let config = format!("--config={}", scene.path(&format!("{name}.yaml")));
-    let paper = done(rekindle([&["runbook", &config], flags].concat()));
+    let paper = exits(0, rekindle([&["runbook", &config], flags].concat())).all();
     let is_it = |line: &&str| line.starts_with(words[0]) && line.contains(words[1]);
     let line = paper.lines().map(str::trim).find(is_it);
     line.unwrap_or_else(|| panic!("{words:?}: {paper}")).to_owned()
@@ -63,7 +62,7 @@ fn restarts_intact_quorum_without_data_loss() {
     scene.fill(5, 9);
     scene.hosts.iter().for_each(Host::end);
     scene.hosts.host(1).lose();
-    let text = done(scene.recover(&[&scene.path("archive")]));
+    let text = exits(0, scene.recover(&[&scene.path("archive")])).all();
     assert!(
         text.contains("no data will be lost")
             && text.contains("`rekindle replace` on the host of m1"),
@@ -100,17 +99,20 @@ fn prefers_surviving_disk_to_older_backup() {
     }
     // The member runs without a quorum. A real run stops it for inspection, and a dry run shows the
     // same plan.
-    let planned = done(scene.recover(&["--dry-run", &scene.path("archive")]));
+    let planned = exits(0, scene.recover(&["--dry-run", &scene.path("archive")])).all();
     assert!(planned.contains("It will be stopped first"), "{planned}");
     assert!(planned.contains("would lose 4 more revisions"), "{planned}");
     assert!(scene.hosts.host(1).runs());
-    let text = done(scene.recover(&[&scene.path("archive")]));
+    let text = exits(0, scene.recover(&[&scene.path("archive")])).all();
     assert!(text.contains("restored from the data of m1"), "{text}");
     assert!(text.contains("would lose 4 more revisions"), "{text}");
     scene.has(9);
     // `--from=backup` overrides that choice.
-    let text =
-        done(scene.recover(&["--from=backup", "--allow-healthy-cluster", &scene.path("archive")]));
+    let text = exits(
+        0,
+        scene.recover(&["--from=backup", "--allow-healthy-cluster", &scene.path("archive")]),
+    )
+    .all();
     // The number depends on whether the running members have flushed the writes of `has` yet.
     assert!(text.contains(" revisions on m"), "{text}");
     scene.has(5);
@@ -142,7 +144,7 @@ fn failed_resume_does_not_roll_back_serving_cluster() {
     scene.has(6);
     // The archive now holds two clusters, but resuming does not need to open it.
     scene.save();
-    let again = done(scene.recover(&words));
+    let again = exits(0, scene.recover(&words)).all();
     assert!(again.contains("already in place on every host"), "{again}");
     scene.has(6);
 }
@@ -187,7 +189,7 @@ fn replays_unapplied_wal_on_a_copy() {
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
     assert!(told(&refused).contains("--allow-wal-loss"), "{}", told(&refused));
     let etcd = format!("--etcd={}", Version::LATEST.binary("etcd").display());
-    let text = done(scene.recover(&[&etcd]));
+    let text = exits(0, scene.recover(&[&etcd])).all();
     assert!(text.contains("will apply them to a copy"), "{text}");
     scene.hosts.wait_until_they_serve();
     let found = scene.hosts.etcdctl_json(&["get", "--prefix", "/"]);
@@ -237,7 +239,9 @@ fn never_recovers_from_cluster_started_empty() {
     let mut by_time = rekindle(["restore", &archive, "--to-time=1ms", "--dry-run", "--data-dir"]);
     let warned = told(&by_time.arg(scene.path("data")).output().unwrap());
     assert!(warned.contains("warning: the cluster's newest timeline"), "{warned}");
-    let text = done(scene.recover(&[&format!("{archive}@{further}"), "--allow-healthy-cluster"]));
+    let text =
+        exits(0, scene.recover(&[&format!("{archive}@{further}"), "--allow-healthy-cluster"]))
+            .all();
     assert!(text.contains("will be restored from the backup"), "{text}");
     scene.has(10);
 }
@@ -255,7 +259,7 @@ fn restores_explicit_point() {
     let point = format!("{archive}@6");
     let plan = told(&scene.run(&[&point, "--allow-healthy-cluster", "--dry-run"]));
     assert!(plan.contains("will be restored from the backup"), "{plan}");
-    let text = done(scene.recover(&[&point, "--allow-healthy-cluster"]));
+    let text = exits(0, scene.recover(&[&point, "--allow-healthy-cluster"])).all();
     assert!(text.contains("1 of 1 members report this HashKV"), "{text}");
     scene.has(5);
 }
@@ -350,7 +354,7 @@ fn recovers_five_tls_members_from_two() {
     for number in [0, 2, 4] {
         scene.hosts.host(number).lose();
     }
-    let text = done(scene.recover(&[&scene.path("archive")]));
+    let text = exits(0, scene.recover(&[&scene.path("archive")])).all();
     assert!(text.contains("restored from the data of m"), "{text}");
     assert!(text.contains("5 of 5 members report this HashKV"), "{text}");
     scene.has(12);
@@ -502,7 +506,7 @@ fn emptied_members_form_no_quorum_with_intact_ones() {
     }
     scene.hosts.wait_until_serving(&["m0", "m2"]);
     scene.hosts.iter().for_each(Host::end);
-    let text = done(scene.recover(&[]));
+    let text = exits(0, scene.recover(&[])).all();
     assert!(text.contains("restored from the data of m1"), "{text}");
     scene.has(10);
     // If only one member restarted empty, the others are a quorum and start without it.
@@ -510,7 +514,7 @@ fn emptied_members_form_no_quorum_with_intact_ones() {
     fs::remove_dir_all(&scene.hosts.host(0).data_dir).unwrap();
     scene.hosts.host(0).begin_as(&all.join(","), "new");
     scene.hosts.host(0).wait_until_it_has_data();
-    let text = done(scene.recover(&[]));
+    let text = exits(0, scene.recover(&[])).all();
     assert!(text.contains("no data will be lost"), "{text}");
     assert!(text.contains("m0 will not be started"), "{text}");
     let host = scene.hosts.host(0);
@@ -562,8 +566,7 @@ fn declining_restarts_only_members_that_were_running() {
     let words: Vec<_> =
         scene.recover(&[]).get_args().map(|it| it.to_string_lossy().into_owned()).collect();
     let words = words.iter().filter(|word| *word != "--yes").map(|word| format!("'{word}'"));
-    let command =
-        format!("{} {}", env!("CARGO_BIN_EXE_rekindle"), words.collect::<Vec<_>>().join(" "));
+    let command = format!("{BINARY} {}", words.collect::<Vec<_>>().join(" "));
     let said = at_a_terminal(&command, "yes\nno\n");
     assert!(said.contains("no data will be lost") && said.contains("not confirmed"), "{said}");
     running.wait_until_it_has_data();
@@ -596,8 +599,11 @@ fn rollback_shows_a_plan_and_needs_a_started_recovery() {
     assert_eq!(unknown.status.code(), Some(6), "{}", told(&unknown));
     let refused = scene.run(&["--resume=r1", "--rollback"]);
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
-    let planned =
-        done(scene.recover(&["--resume=r1", "--rollback", "--allow-healthy-cluster", "--dry-run"]));
+    let planned = exits(
+        0,
+        scene.recover(&["--resume=r1", "--rollback", "--allow-healthy-cluster", "--dry-run"]),
+    )
+    .all();
     assert!(
         planned.contains("move the restored data aside, then will move the old data back"),
         "{planned}"

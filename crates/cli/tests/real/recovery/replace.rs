@@ -1,6 +1,7 @@
 //! Tests of `rekindle replace` against real clusters.
 
-use crate::recovery::harness::{done, interrupted_after, killed_after, member, rekindle, told};
+use crate::harness::{done, exits, rekindle, told};
+use crate::recovery::harness::{interrupted_after, killed_after, member};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Host, Hosts, Members};
 use rustix::process::Signal;
@@ -56,7 +57,7 @@ fn a_member_whose_disk_is_gone_is_replaced() {
     );
     assert!(!host.data_dir.exists());
     a_manifest_is_changed_as_the_plan_says(&hosts, host);
-    let text = done(replace(&hosts, host, &[]));
+    let text = exits(0, replace(&hosts, host, &[])).all();
     assert!(text.contains("Replaced m1"), "{text}");
     fill(&hosts, 5, 8);
     check_whole(&hosts, 8);
@@ -120,7 +121,8 @@ fn a_manifest_is_changed_as_the_plan_says(hosts: &Hosts, host: &Host) {
     std::fs::write(&manifest, &text).unwrap();
     let of_manifest = format!("--from-manifest={}", manifest.display());
     let endpoints = hosts.endpoints();
-    let planned = done(rekindle(["replace", "--dry-run", "--endpoints", &endpoints, &of_manifest]));
+    let planned =
+        exits(0, rekindle(["replace", "--dry-run", "--endpoints", &endpoints, &of_manifest])).all();
     for line in [
         &*format!("- - --initial-cluster={own}\n"),
         "+ - --initial-cluster=m",

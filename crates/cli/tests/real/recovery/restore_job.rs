@@ -1,6 +1,6 @@
 //! Tests the tasks of an EtcdRestore, in the order in which the operator runs them.
 
-use crate::recovery::harness::{done, rekindle};
+use crate::harness::{done, rekindle};
 use rekindle_protocol::restore_job::{Member, Outcome, REQUEST_VARIABLE, Request, Restored, Task};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{self, Cluster, Members};

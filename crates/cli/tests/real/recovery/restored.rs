@@ -1,6 +1,6 @@
 //! Tests that restore points and `doctor` follow a restored cluster.
 
-use crate::recovery::harness::{done, rekindle, told};
+use crate::harness::{done, rekindle, told};
 use crate::recovery::scene::Scene;
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! A real cluster with a stand-in for ssh.
 
-use crate::recovery::harness::{done, rekindle, told};
+use crate::harness::{BINARY, done, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::content::program;
 use rekindle_testkit::etcd::{Certificates, Host, Hosts, Members};
@@ -123,8 +123,7 @@ impl Scene {
 
     /// The `--ssh` and `--remote-command` flags.
     pub fn hosts_reached_by(&self) -> [String; 2] {
-        let (program, directory) =
-            (env!("CARGO_BIN_EXE_rekindle"), self.directory.path().display());
+        let (program, directory) = (BINARY, self.directory.path().display());
         let remote = format!("--remote-command={program} --config {directory}/$NAME.yaml");
         [format!("--ssh={}", self.path("ssh")), remote]
     }

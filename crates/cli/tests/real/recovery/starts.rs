@@ -1,6 +1,7 @@
 //! An etcd that cannot be given its settings, or that starts as another member than the expected one.
 
-use crate::recovery::harness::{done, member, rekindle, told};
+use crate::harness::{done, rekindle, told};
+use crate::recovery::harness::member;
 use crate::recovery::scene::Scene;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::Host;

@@ -1,7 +1,7 @@
 //! Endpoints that are not ordinary voters: learners, proxies and shared URLs. Also the warnings that
 //! need etcd's HTTP endpoints.
 
-use crate::recovery::harness::{done, rekindle, told};
+use crate::harness::{done, rekindle, told};
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
 use rekindle_testkit::{HeldPort, Version, poll_again};
 use serde_json::Value;

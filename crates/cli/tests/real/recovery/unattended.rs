@@ -1,6 +1,6 @@
 //! Tests of automatic recovery (`rekindle unattended`) against real clusters.
 
-use crate::recovery::harness::{done, rekindle, told};
+use crate::harness::{DEADLINE, done, rekindle, told};
 use crate::recovery::scene::Scene;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::Host;
@@ -10,8 +10,6 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
-
-const DEADLINE: Duration = Duration::from_secs(60);
 
 /// One `rekindle unattended` process for each host.
 struct Guards<'a> {

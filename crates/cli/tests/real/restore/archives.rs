@@ -1,7 +1,8 @@
 //! Restores base backups of every etcd version from an archive.
 
+use crate::harness::{done, failed, rekindle};
 use crate::restore::booted::{self, ask, ask_json};
-use crate::restore::command::{done, identity, only, refused, rekindle, restore, restore_alone};
+use crate::restore::command::{identity, only, restore, restore_alone};
 use crate::restore::sources::{Source, revision_of};
 use rekindle_testkit::Version;
 use rekindle_testkit::content::files;
@@ -47,7 +48,7 @@ fn a_base_of_every_version_is_exported_for_etcdutl() {
         let status = json(&["status", "--verify-hash"], &exported);
         assert_eq!([&status["sound"], &status["sha256"]], [&Value::from(true), &"good".into()]);
 
-        let told = refused(4, export);
+        let told = failed(4, export);
         assert!(told.contains("already exists"), "{told}");
         std::fs::write(&exported, "in the way").unwrap();
         done(export.into_iter().chain(["--force"]));
@@ -88,7 +89,7 @@ fn status_of_base_matches_its_snapshot() {
         let table = done(["status", from]);
         assert!(table.contains("OK: no corruption found in key versions"), "{table}");
     }
-    let none = refused(6, ["hashkv", "/nowhere@5"]);
+    let none = failed(6, ["hashkv", "/nowhere@5"]);
     assert!(none.contains("/nowhere@5"), "{none}");
 }
 
@@ -101,7 +102,7 @@ fn corrupt_base_is_not_exported() {
     let exported = directory.path().join("exported.db");
     let [from, to] = [&archive, &exported].map(|path| path.to_str().unwrap());
     for command in [&["archive", "export", from, to][..], &["hashkv", from], &["status", from]] {
-        let told = refused(3, command);
+        let told = failed(3, command);
         assert!(told.contains(".pack: checksum mismatch in the object body"), "{told}");
     }
     let mut names = std::fs::read_dir(directory.path()).unwrap();
@@ -134,7 +135,7 @@ fn restored_cluster_lacks_erased_keys() {
             let point = &plan["restorePoints"][0];
             let (lost, records) = (Value::from(1), Value::from(records));
             assert_eq!([&point["keys"], &point["records"]], [&lost, &records], "{plan}");
-            let asked = refused(4, &forget);
+            let asked = failed(4, &forget);
             assert!(asked.contains("--yes"), "{asked}");
             let done = told("--yes");
             assert_eq!(done["rewritten"], 1, "{done}");
@@ -229,7 +230,7 @@ fn corrupt_archive_is_detected_and_repaired() {
     assert!(done(["archive", "copy", from, to]).contains("is up to date"));
 
     let packs = damage_packs(&archive);
-    let told = refused(3, ["archive", "verify", from]);
+    let told = failed(3, ["archive", "verify", from]);
     assert!(told.contains("missing or corrupt"), "{told}");
     let table = rekindle(["archive", "verify", from, "--latest"]).output().unwrap().stdout;
     let table = String::from_utf8(table).unwrap();
@@ -239,7 +240,7 @@ fn corrupt_archive_is_detected_and_repaired() {
     let damaged = std::fs::read(&packs[0]).unwrap();
     let plan = done(["archive", "repair", from, "--from", to, "--dry-run"]);
     assert!(plan.contains("replace"), "{plan}");
-    let asked = refused(4, ["archive", "repair", from, "--from", to]);
+    let asked = failed(4, ["archive", "repair", from, "--from", to]);
     assert!(asked.contains("with --yes"), "{asked}");
     assert!(std::fs::read(&packs[0]).unwrap() == damaged, "a plan touches nothing");
     done(["archive", "repair", from, "--from", to, "--yes"]);
@@ -285,7 +286,7 @@ fn points_of_an_archive_are_found_or_refused() {
         args.extend([format!("--data-dir={}", site.data_dir().display()), "--dry-run".to_owned()]);
         match code {
             0 => done(args),
-            code => refused(code, args),
+            code => failed(code, args),
         }
     };
     for point in ["latest", &source.revision.to_string(), "1ms"] {
@@ -331,7 +332,7 @@ fn corrupt_archive_is_refused_without_leftovers() {
     let sites = Sites::new(Members(1));
     let archive = source.write_archive(sites.dir());
     let refuse = || {
-        let told = refused(3, restore_alone(&archive, &sites, &[]));
+        let told = failed(3, restore_alone(&archive, &sites, &[]));
         assert!(!only(&sites).data_dir().exists());
         told
     };

@@ -1,35 +1,7 @@
-//! The binary under test, and the flags that a restore always needs.
+//! The flags that a restore always needs.
 
 use rekindle_testkit::etcd::{Site, Sites};
-use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
-
-/// A `rekindle` command with an empty environment and no terminal.
-pub fn rekindle<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rekindle"));
-    command.env_clear().env("REKINDLE_LOCAL_ETCD", "none").args(args).stdin(Stdio::null());
-    command
-}
-
-/// Runs `rekindle`, asserts success, and returns its standard output.
-pub fn done<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> String {
-    let output = rekindle(args).output().unwrap();
-    assert!(output.status.success(), "{}", told(&output));
-    String::from_utf8(output.stdout).unwrap()
-}
-
-/// Runs `rekindle`, asserts exit code `code`, and returns its standard error.
-pub fn refused<A: AsRef<OsStr>>(code: i32, args: impl IntoIterator<Item = A>) -> String {
-    let output = rekindle(args).output().unwrap();
-    assert_eq!(output.status.code(), Some(code), "{}", told(&output));
-    String::from_utf8(output.stderr).unwrap()
-}
-
-fn told(output: &Output) -> String {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
-}
 
 /// The arguments of `restore SOURCE` for one member, using the flags that etcd starts it with.
 pub fn restore(source: &Path, sites: &Sites, site: &Site) -> Vec<String> {

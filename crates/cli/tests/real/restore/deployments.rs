@@ -1,6 +1,7 @@
 //! Tests restores into the data directories and from the settings that deployments have.
 
-use crate::restore::command::{done, only, restore_alone};
+use crate::harness::done;
+use crate::restore::command::{only, restore_alone};
 use crate::restore::directories::{snapshot, stopped};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};

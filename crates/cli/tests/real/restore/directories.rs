@@ -1,7 +1,8 @@
 //! Tests which directories a restore writes, which it leaves alone, and how it is rolled back.
 
+use crate::harness::{done, failed, rekindle};
 use crate::restore::booted::hashes;
-use crate::restore::command::{done, only, refused, rekindle, restore_alone};
+use crate::restore::command::{only, restore_alone};
 use crate::restore::listing::{aside, listing, names};
 use crate::restore::sources::Source;
 use rekindle_testkit::Version;
@@ -57,7 +58,7 @@ fn check_there_and_back(cluster: &Cluster, directories: &[&Path], flags: &[&str]
     let data_dir = cluster.member(0).data_dir();
     let before: Vec<_> = directories.iter().map(|directory| listing(directory)).collect();
     let args = restore_alone(&snapshot, cluster.sites(), &[&["--bump-revision=0"], flags].concat());
-    let unasked = refused(4, &args);
+    let unasked = failed(4, &args);
     assert!(unasked.contains("with --yes"), "{unasked}");
     let told = done(args.iter().map(String::as_str).chain(["--yes"]));
     for (directory, before) in directories.iter().zip(&before) {
@@ -96,7 +97,7 @@ fn each_member_directory_is_moved_aside() {
     done(args);
     let listings = || sites.iter().map(|site| listing(site.data_dir())).collect::<Vec<_>>();
     let before = listings();
-    let unasked = refused(4, args);
+    let unasked = failed(4, args);
     assert!(unasked.contains("with --yes"), "{unasked}");
     assert_eq!(listings(), before);
     done(args.into_iter().chain(["--yes"]));
@@ -125,7 +126,7 @@ fn a_running_etcd_is_left_alone() {
     let (_kept, snapshot) = snapshot();
     let data_dir = cluster.member(0).data_dir().to_str().unwrap();
     let there = names(cluster.sites().dir());
-    let told = refused(4, restore_alone(&snapshot, cluster.sites(), &["--yes"]));
+    let told = failed(4, restore_alone(&snapshot, cluster.sites(), &["--yes"]));
     assert!(told.contains(data_dir) && told.contains("stop etcd first"), "{told}");
     let dry_run =
         rekindle(restore_alone(&snapshot, cluster.sites(), &["--dry-run"])).output().unwrap();
@@ -135,11 +136,11 @@ fn a_running_etcd_is_left_alone() {
     );
     let data_dir_flag = format!("--data-dir={data_dir}");
     fs::create_dir(cluster.sites().dir().join("m0.before-20200101T000000Z")).unwrap();
-    let told = refused(4, ["restore", "--rollback", "--yes", &data_dir_flag]);
+    let told = failed(4, ["restore", "--rollback", "--yes", &data_dir_flag]);
     assert!(told.contains(data_dir) && told.contains("stop etcd first"), "{told}");
     fs::remove_dir(cluster.sites().dir().join("m0.before-20200101T000000Z")).unwrap();
     let elsewhere = Sites::new(Members(1));
-    let told = refused(4, restore_alone(Path::new(data_dir), &elsewhere, &[]));
+    let told = failed(4, restore_alone(Path::new(data_dir), &elsewhere, &[]));
     assert!(told.contains("etcd is running on this data directory"), "{told}");
     assert_eq!(names(cluster.sites().dir()), there);
     assert!(names(elsewhere.dir()).is_empty());
@@ -161,7 +162,7 @@ fn dry_run_prints_same_plan_and_changes_nothing() {
     assert!(told.starts_with(&plan), "planned\n{plan}and did\n{told}");
     let data_dir = format!("--data-dir={}", only(&sites).data_dir().display());
     let before = listing(sites.dir());
-    refused(6, ["restore", "--rollback", "--dry-run", &data_dir]);
+    failed(6, ["restore", "--rollback", "--dry-run", &data_dir]);
     assert_eq!(listing(sites.dir()), before);
     Cluster::with(Version::LATEST).on(sites).start();
 }
@@ -221,13 +222,13 @@ fn contradictions_are_refused_with_both_values() {
     let cluster = format!("--initial-cluster=m0={url}");
     let data_dir = format!("--data-dir={}", only(&sites).data_dir().display());
     let args = ["restore", snapshot, &cluster, &data_dir];
-    let told = refused(4, args.into_iter().chain(["--name=m7"]));
+    let told = failed(4, args.into_iter().chain(["--name=m7"]));
     assert!(
         told.contains(&format!("\"m7\", which is not in --initial-cluster \"m0={url}\"")),
         "{told}"
     );
     let other = "--initial-advertise-peer-urls=http://127.0.0.1:1";
-    let told = refused(4, args.into_iter().chain(["--name=m0", other]));
+    let told = failed(4, args.into_iter().chain(["--name=m0", other]));
     assert!(told.contains("http://127.0.0.1:1") && told.contains(&url), "{told}");
     assert!(names(sites.dir()).is_empty());
 }
@@ -282,7 +283,7 @@ fn manifest_supplies_member_and_directories() {
         ("data-dir", "/nowhere", data_dir.as_str()),
         ("initial-cluster", "m0=http://127.0.0.1:1", sites.initial_cluster().as_str()),
     ] {
-        let told = refused(4, args.into_iter().chain([format!("--{flag}={given}").as_str()]));
+        let told = failed(4, args.into_iter().chain([format!("--{flag}={given}").as_str()]));
         assert!(told.contains(&format!("--{flag} is \"{given}\", but manifest")), "{told}");
         assert!(told.contains(&format!("sets it to \"{listed}\"")), "{told}");
     }
@@ -301,11 +302,11 @@ fn unrelated_directory_is_not_moved_aside() {
     fs::create_dir(home).unwrap();
     fs::write(home.join("thesis.txt"), "all of it").unwrap();
     let before = listing(sites.dir());
-    let told = refused(4, restore_alone(&snapshot, &sites, &["--yes"]));
+    let told = failed(4, restore_alone(&snapshot, &sites, &["--yes"]));
     assert!(told.contains("not an etcd data directory") && told.contains("thesis.txt"), "{told}");
     assert_eq!(listing(sites.dir()), before);
     let args = ["restore", snapshot.to_str().unwrap(), "--yes", "--allow-live-peers"];
-    let told = refused(2, args.into_iter().chain(["--data-dir=/"]));
+    let told = failed(2, args.into_iter().chain(["--data-dir=/"]));
     assert!(told.contains("must not be the root directory"), "{told}");
 }
 
@@ -316,12 +317,12 @@ fn data_and_wal_directories_move_together() {
     let flag = format!("--wal-dir={}", logs.path().join("wal").display());
     let cluster = stopped(std::slice::from_ref(&flag));
     let (_kept, snapshot) = snapshot();
-    let told = refused(4, restore_alone(&snapshot, cluster.sites(), &["--yes"]));
+    let told = failed(4, restore_alone(&snapshot, cluster.sites(), &["--yes"]));
     assert!(told.contains("has a separate WAL directory"), "{told}");
     assert!(told.contains("--wal-dir"), "{told}");
     done(restore_alone(&snapshot, cluster.sites(), &["--yes", &flag]));
     let data_dir = format!("--data-dir={}", cluster.member(0).data_dir().display());
-    let told = refused(4, ["restore", "--rollback", "--yes", &data_dir]);
+    let told = failed(4, ["restore", "--rollback", "--yes", &data_dir]);
     assert!(told.contains("--wal-dir"), "{told}");
     done(["restore", "--rollback", "--yes", &data_dir, &flag]);
     check_is_the_old_one(&cluster);
@@ -333,7 +334,7 @@ fn rollback_prints_plan_first() {
     let data_dir = format!("--data-dir={}", cluster.member(0).data_dir().display());
     for more in [&["--dry-run"][..], &[]] {
         let args = [&["restore", "--rollback", &data_dir], more].concat();
-        let told = refused(6, args);
+        let told = failed(6, args);
         assert!(told.contains("no previous data directory"), "{told}");
     }
     let (_kept, snapshot) = snapshot();
@@ -342,7 +343,7 @@ fn rollback_prints_plan_first() {
     let before = listing(cluster.sites().dir());
     let told = done(["restore", "--rollback", "--dry-run", &data_dir]);
     assert!(told.contains(&format!("will put back {}", aside.display())), "{told}");
-    let told = refused(6, ["restore", "--resume", "--dry-run", &data_dir]);
+    let told = failed(6, ["restore", "--resume", "--dry-run", &data_dir]);
     assert!(told.contains("no interrupted restore was found"), "{told}");
     assert_eq!(listing(cluster.sites().dir()), before);
 }

@@ -1,8 +1,9 @@
 //! Tests restores that are killed partway. At every point, the old directory stays intact, etcd
 //! cannot start on a mix of old and new data, and the restore can be resumed or rolled back.
 
+use crate::harness::{BINARY, done, failed, rekindle};
 use crate::restore::booted::hashes;
-use crate::restore::command::{done, refused, rekindle, restore_alone};
+use crate::restore::command::restore_alone;
 use crate::restore::listing::{Entry, aside, listing, names};
 use crate::restore::sources::Source;
 use rekindle_testkit::Version;
@@ -156,7 +157,7 @@ fn restore_killed_while_building_can_be_repeated() {
         let die = || {
             let limited = format!("ulimit -c 0; ulimit -f {blocks}; exec \"$@\"");
             let mut command = Command::new("sh");
-            command.env_clear().args(["-c", &limited, "sh", env!("CARGO_BIN_EXE_rekindle")]);
+            command.env_clear().args(["-c", &limited, "sh", BINARY]);
             let output = command.args(&scene.args).output().unwrap();
             assert_eq!(output.status.signal(), Some(SIGXFSZ), "{blocks} blocks: {output:?}");
             assert!(scene.is_old_in_place());
@@ -167,7 +168,7 @@ fn restore_killed_while_building_can_be_repeated() {
         if blocks > 0 {
             // With a journal present, --resume and --rollback must also clean up.
             die();
-            let told = refused(6, ["restore", "--resume", &data_dir]);
+            let told = failed(6, ["restore", "--resume", &data_dir]);
             assert!(told.contains("Run the restore again"), "{told}");
             scene.check_nothing_is_left();
             die();

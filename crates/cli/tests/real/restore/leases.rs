@@ -1,7 +1,8 @@
 //! Tests the `--leases` options of a restore.
 
+use crate::harness::done;
 use crate::restore::booted::{ask, ask_json, first_message, hashes};
-use crate::restore::command::{done, restore_alone};
+use crate::restore::command::restore_alone;
 use crate::restore::sources::revision_of;
 use rekindle_client::{Event, EventType, Keys, WatchMessage, WatchRequest};
 use rekindle_testkit::Version;

@@ -1,7 +1,8 @@
 //! Clusters of one, three and five members, on every version.
 
+use crate::harness::done;
 use crate::restore::booted::{self, ask_json, wait_for};
-use crate::restore::command::{done, restore, restore_alone};
+use crate::restore::command::{restore, restore_alone};
 use crate::restore::sources::Source;
 use rekindle_client::{Alarm, AlarmKind, Client, Config};
 use rekindle_testkit::Version;

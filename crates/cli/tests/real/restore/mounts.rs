@@ -1,6 +1,7 @@
 //! Data directories that are mount points, and cannot be renamed.
 
-use crate::restore::command::{rekindle, restore_alone};
+use crate::harness::rekindle;
+use crate::restore::command::restore_alone;
 use crate::restore::directories::{check_is_restored, check_is_the_old_one, snapshot, stopped};
 use crate::restore::listing::{aside, names};
 use std::path::Path;

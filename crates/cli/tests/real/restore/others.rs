@@ -1,7 +1,8 @@
 //! Tests direct restores and imports of other tools' backups.
 
+use crate::harness::{done, failed, rekindle};
 use crate::restore::booted::{self, KvHash, hashes};
-use crate::restore::command::{done, refused, rekindle, restore_alone};
+use crate::restore::command::restore_alone;
 use crate::restore::sources::{revision_of, transaction};
 use flate2::Compression;
 use flate2::write::{GzEncoder, ZlibEncoder};
@@ -169,12 +170,12 @@ fn imports_etcdbrctl_backup_as_timeline() {
     let plan = rekindle(["archive", "import", from, archive, "--dry-run"]).output().unwrap();
     let plan = String::from_utf8(plan.stderr).unwrap();
     assert!(plan.contains(&format!("full snapshot at revision {}", druid.named)), "{plan}");
-    refused(6, ["hashkv", &format!("{archive}@latest")]);
+    failed(6, ["hashkv", &format!("{archive}@latest")]);
     // A later or repeated import resumes after what the archive already has.
     let (third, hidden) = (druid.object(2), druid.path().join("hidden"));
     fs::rename(&third, &hidden).unwrap();
     done(["archive", "import", from, archive]);
-    refused(6, ["hashkv", &format!("{archive}@{}", druid.last)]);
+    failed(6, ["hashkv", &format!("{archive}@{}", druid.last)]);
     fs::rename(&hidden, &third).unwrap();
     done(["archive", "import", from, archive]);
     for (revision, hash) in &druid.hashes {
@@ -200,7 +201,7 @@ fn detects_incomplete_etcdbrctl_backup() {
     let second = druid.object(1);
     let good = fs::read(&second).unwrap();
     fs::write(&second, &good[..good.len() / 2]).unwrap();
-    let told = refused(3, ["hashkv", from]);
+    let told = failed(3, ["hashkv", from]);
     assert!(told.contains(second.file_name().unwrap().to_str().unwrap()), "{told}");
     // Earlier revisions can still be imported. A point before the first snapshot is reported as
     // such.
@@ -208,14 +209,14 @@ fn detects_incomplete_etcdbrctl_backup() {
     let archive = archive.to_str().unwrap();
     done(["archive", "init", "--unencrypted", archive]);
     let until = druid.object(0).to_str().unwrap().split('-').nth(2).unwrap().to_owned();
-    refused(3, ["archive", "import", from, archive]);
+    failed(3, ["archive", "import", from, archive]);
     done(["archive", "import", from, archive, "--to-revision", &until]);
     let sites = Sites::new(Members(1));
     for (to, want) in [
         ("--to-revision=1", format!("the oldest is at revision {}", druid.named)),
         ("--to-time=2020-01-01T00:00:00Z", "the oldest full snapshot is from".to_owned()),
     ] {
-        let told = refused(6, restore_alone(druid.path(), &sites, &[to]));
+        let told = failed(6, restore_alone(druid.path(), &sites, &[to]));
         assert!(told.contains(&want), "{told}");
     }
     fs::remove_file(&second).unwrap();
@@ -225,7 +226,7 @@ fn detects_incomplete_etcdbrctl_backup() {
     assert!(output.status.success() && told.contains("cannot be restored"), "{told}");
     assert_eq!(fs::read_dir(spool).unwrap().count(), 0, "nothing is left there");
     let to = format!("--to-revision={}", druid.last);
-    let told = refused(6, restore_alone(druid.path(), &sites, &[&to]));
+    let told = failed(6, restore_alone(druid.path(), &sites, &[&to]));
     assert!(told.contains("cannot restore revision"), "{told}");
 }
 
@@ -239,7 +240,7 @@ fn restores_packed_snapshots_directly() {
     fs::write(&packed, gzip(&fs::read(&plain).unwrap())).unwrap();
     assert_eq!(hash_of(&[packed.to_str().unwrap()]), source.hash);
     fs::write(&packed, &gzip(&fs::read(&plain).unwrap())[..1000]).unwrap();
-    let told = refused(3, ["hashkv", packed.to_str().unwrap()]);
+    let told = failed(3, ["hashkv", packed.to_str().unwrap()]);
     assert!(told.contains("unpacking"), "{told}");
 }
 
@@ -334,7 +335,7 @@ fn decrypts_age_encrypted_snapshots() {
     let mut out = encryptor.wrap_output(fs::File::create(&sealed).unwrap()).unwrap();
     out.write_all(&gzip(&plain)).unwrap();
     out.finish().unwrap();
-    let told = refused(2, ["hashkv", &sealed]);
+    let told = failed(2, ["hashkv", &sealed]);
     assert!(told.contains("no private key was given"), "{told}");
     let write_key = |name: &str, key: &age::x25519::Identity| {
         use age::secrecy::ExposeSecret;
@@ -346,7 +347,7 @@ fn decrypts_age_encrypted_snapshots() {
     let (own, other) =
         (write_key("own", &key), write_key("other", &age::x25519::Identity::generate()));
     assert_eq!(hash_of(&[&sealed, &own]), source.hash);
-    let told = refused(3, ["hashkv", &sealed, &other]);
+    let told = failed(3, ["hashkv", &sealed, &other]);
     assert!(told.contains("none of the private keys"), "{told}");
     let archive = path("archive");
     done(["archive", "init", "--unencrypted", &archive]);

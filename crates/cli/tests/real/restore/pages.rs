@@ -1,5 +1,6 @@
 //! Runs the commands in the documentation as they are written.
 
+use crate::harness::{BINARY, done};
 use crate::restore::command::{self, only};
 use crate::restore::others::Druid;
 use crate::restore::sources::Source;
@@ -36,7 +37,7 @@ fn shell(line: &str, directory: &Path) -> Command {
         .iter()
         .any(|verb| line.starts_with(&format!("rekindle {verb} ")));
     let line = format!("exec {line}{}", if has_spool { " --spool spool" } else { "" });
-    let binary = Path::new(env!("CARGO_BIN_EXE_rekindle")).parent().unwrap();
+    let binary = Path::new(BINARY).parent().unwrap();
     let mut shell = Command::new("/bin/sh");
     shell
         .args(["-ec", &line])
@@ -106,7 +107,7 @@ impl Agent {
         let revision = cluster.etcdctl_json(["put", KEY, value])["header"]["revision"].as_i64();
         let deadline = Instant::now() + Duration::from_secs(120);
         loop {
-            let list = command::done(["archive", "list", "-w=json", archive.to_str().unwrap()]);
+            let list = done(["archive", "list", "-w=json", archive.to_str().unwrap()]);
             let list: Value = serde_json::from_str(&list).unwrap();
             let last = |name: &str, field: &str| {
                 list[name].as_array()?.iter().filter_map(|it| it[field].as_i64()).max()

@@ -1,6 +1,7 @@
 //! Tests restores while other servers are running at the new cluster's peer URLs.
 
-use crate::restore::command::{done, refused, restore, restore_alone};
+use crate::harness::{done, failed};
+use crate::restore::command::{restore, restore_alone};
 use crate::restore::sources::Source;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
@@ -19,7 +20,7 @@ fn a_cluster_that_still_runs_is_not_restored_over() {
     let status = old.etcdctl_json(["endpoint", "status"]);
     let old_id = status[0]["Status"]["header"]["cluster_id"].as_u64().unwrap();
     for dry_run in [Some("--dry-run"), None] {
-        let told = refused(4, args.iter().map(String::as_str).chain(dry_run));
+        let told = failed(4, args.iter().map(String::as_str).chain(dry_run));
         let url = old.member(0).peer_url();
         assert!(told.contains(&format!("peer URL {url} is in use: member m0 ")), "{told}");
         assert!(
@@ -48,13 +49,13 @@ fn members_of_the_same_restore_may_run_already() {
     let sites = cluster.sites();
     let third = sites.iter().nth(2).unwrap();
     let args = restore(&snapshot, sites, third);
-    let told = refused(4, args.iter().map(String::as_str).chain(["--yes"]));
+    let told = failed(4, args.iter().map(String::as_str).chain(["--yes"]));
     assert!(told.contains("which this restore would create"), "{told}");
 
     // The restore is also refused after a disk loss, because the other members know that it had
     // started.
     std::fs::rename(third.data_dir(), sites.dir().join("lost")).unwrap();
-    let told = refused(4, &args);
+    let told = failed(4, &args);
     assert!(told.contains("rekindle replace"), "{told}");
 }
 
@@ -76,7 +77,7 @@ fn a_member_that_never_started_is_restored_later() {
     done(&args);
     // With another token, the running members belong to a different cluster and block the restore.
     args.push("--initial-cluster-token=another".to_owned());
-    let told = refused(4, &args);
+    let told = failed(4, &args);
     let serves = |index: usize| {
         let url = cluster.member(index).peer_url();
         told.contains(&format!("peer URL {url} is in use: member m{index} "))
@@ -136,7 +137,7 @@ fn late_host_is_told_which_cluster_to_restore() {
     let third = sites.iter().nth(2).unwrap();
     std::fs::rename(third.data_dir(), sites.dir().join("lost")).unwrap();
     let point = format!("@{old_id:x}:latest");
-    let told = refused(4, restore(&archive, sites, third));
+    let told = failed(4, restore(&archive, sites, third));
     assert!(told.contains(&point), "{told}");
     let same = format!("{}{point}", archive.display());
     done(restore(Path::new(&same), sites, third));

@@ -1,7 +1,8 @@
 //! Tests restore points between the base backups of an archive.
 
+use crate::harness::{done, failed, rekindle};
 use crate::restore::booted::{self, KvHash, ask, hashes};
-use crate::restore::command::{done, only, refused, rekindle, restore, restore_alone};
+use crate::restore::command::{only, restore, restore_alone};
 use crate::restore::sources::{revision_of, transaction};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites, etcdutl};
@@ -94,7 +95,7 @@ fn each_revision_matches_member_hash() {
         }
         // Try a revision that was compacted before the first base backup, and one after the last.
         for beyond in [2, between.bases[1] + 1] {
-            let told = refused(6, ["hashkv", &between.at(beyond)]);
+            let told = failed(6, ["hashkv", &between.at(beyond)]);
             assert!(told.contains(&format!("revision {beyond} is not in the archive")), "{told}");
         }
     }
@@ -212,7 +213,7 @@ fn flags_select_restore_points() {
         let (got, told) = plan(path, flags);
         assert!(got == code && told.contains(want), "{got}: {told}");
     }
-    let told = refused(6, restore_alone(Path::new("/nowhere"), &sites, &["--to-revision=5"]));
+    let told = failed(6, restore_alone(Path::new("/nowhere"), &sites, &["--to-revision=5"]));
     assert!(told.contains("opening /nowhere"), "{told}");
     let skipped = restore_alone(&archive, &sites, &["--to-time=2026-03-29T02:30:00"]);
     let output = rekindle(skipped).env("TZ", "CET-1CEST,M3.5.0,M10.5.0/3").output().unwrap();
@@ -308,7 +309,7 @@ fn restores_revisions_found_only_in_later_base() {
             let [hash] = hashes(&cluster, revision)[..] else { panic!("it has one member") };
             assert_eq!(hash_of(&at(revision)), hash, "{version}, revision {revision}");
         }
-        let told = refused(6, ["hashkv", &at(lost)]);
+        let told = failed(6, ["hashkv", &at(lost)]);
         assert!(told.contains(&format!("revision {lost} is not in the archive")), "{told}");
         let exported = directory.path().join("exported.db");
         let told = done(["archive", "export", &at(found), exported.to_str().unwrap()]);

@@ -1,6 +1,7 @@
 //! Runs suggested commands as they are printed, and checks that names from etcd are escaped.
 
-use crate::restore::command::{done, only, refused, rekindle};
+use crate::harness::{BINARY, done, failed, rekindle};
+use crate::restore::command::only;
 use crate::restore::sources::Source;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
@@ -13,7 +14,7 @@ const NAME: &str = "it's a $(touch ran)";
 /// Runs a line in bash and expects success.
 #[track_caller]
 fn paste(line: &str, directory: &Path) {
-    let binary = Path::new(env!("CARGO_BIN_EXE_rekindle")).parent().unwrap();
+    let binary = Path::new(BINARY).parent().unwrap();
     let mut bash = Command::new("/bin/bash");
     bash.args(["-c", line]).current_dir(directory).env_clear().stdin(Stdio::null());
     bash.env("REKINDLE_LOCAL_ETCD", "none");
@@ -62,7 +63,7 @@ fn advice_about_an_archive_runs_as_printed() {
     paste(&format!("rekindle status '{candidate} --spool spool"), directory.path());
 
     let missing =
-        refused(6, ["status", &format!("{archive}@0123456789abcdef:latest"), "--spool", &spool]);
+        failed(6, ["status", &format!("{archive}@0123456789abcdef:latest"), "--spool", &spool]);
     paste(between(&missing, "run ", " to see"), directory.path());
 }
 

@@ -1,6 +1,7 @@
 //! Prune recognises a real restore in the backups of the restored cluster.
 
-use crate::restore::command::{done, restore_alone};
+use crate::harness::done;
+use crate::restore::command::restore_alone;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
 use serde_json::Value;

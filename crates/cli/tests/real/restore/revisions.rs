@@ -1,8 +1,9 @@
 //! Tests revision bumps, which keep clients of the lost cluster from treating restored data as
 //! current.
 
+use crate::harness::{done, failed};
 use crate::restore::booted::{self, ask, ask_json, first_message, hashes};
-use crate::restore::command::{done, identity, only, refused, restore_alone};
+use crate::restore::command::{identity, only, restore_alone};
 use crate::restore::sources::{Source, revision_of};
 use rekindle_client::{Error, WatchRequest};
 use rekindle_testkit::Version;
@@ -59,7 +60,7 @@ fn a_bumped_export_is_restored_by_the_tools_of_every_version() {
     let paths = [source.write_archive(directory.path()), directory.path().join("bumped.db")];
     let [archive, file] = paths.each_ref().map(|path| path.to_str().unwrap());
     let export = ["archive", "export", archive, file, "-w=json", "--bump-revision=1000"];
-    refused(2, export);
+    failed(2, export);
     let printed = done(export.into_iter().chain(["--mark-compacted"]));
     let printed: serde_json::Value = serde_json::from_str(&printed).unwrap();
     assert_eq!(printed["revision"], source.revision);
@@ -113,7 +114,7 @@ fn bump_requires_mark_compacted() {
         ("--bump-revision=1000", "error: --bump-revision requires --mark-compacted\n"),
         ("--mark-compacted", "error: --mark-compacted requires a --bump-revision greater than 0\n"),
     ] {
-        assert_eq!(refused(2, restore_alone(&snapshot, &sites, &[flag])), want);
+        assert_eq!(failed(2, restore_alone(&snapshot, &sites, &[flag])), want);
     }
     assert!(!sites.iter().any(|site| site.data_dir().exists()));
 }

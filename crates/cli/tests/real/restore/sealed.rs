@@ -1,8 +1,9 @@
 //! Tests that an encrypted archive of a real etcd can be restored only with a recipient's private
 //! key.
 
+use crate::harness::{done, failed, rekindle};
 use crate::restore::booted::{self, hashes};
-use crate::restore::command::{done, only, refused, rekindle, restore_alone};
+use crate::restore::command::{only, restore_alone};
 use rekindle_testkit::Version;
 use rekindle_testkit::content::files;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
@@ -140,7 +141,7 @@ fn decryption_errors_give_the_reason() {
     sealed.saved(&cluster);
     let sites = Sites::new(Members(1));
     let told = |code: i32, more: &[&str]| {
-        let told = refused(code, restore_alone(&sealed.path("archive"), &sites, more));
+        let told = failed(code, restore_alone(&sealed.path("archive"), &sites, more));
         sealed.check_silent(&told);
         assert!(told.contains("what to do: "), "{told}");
         told
@@ -177,19 +178,19 @@ fn decryption_errors_give_the_reason() {
 #[test]
 fn save_requires_pinned_keys() {
     let (cluster, sealed, other) = (given_cluster(), Sealed::init(), Sealed::init());
-    let refused = |code: i32, more: &[String], want: &str| {
+    let failed = |code: i32, more: &[String], want: &str| {
         let output = sealed.save(&cluster, more);
         let told = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(code), "{told}");
         assert!(told.contains(want) && told.contains("what to do: "), "{told}");
         sealed.check_silent(&told);
     };
-    refused(2, &[], "signing key required");
+    failed(2, &[], "signing key required");
     let foreign = format!("--signing-key={}", other.path("signing").display());
-    refused(4, &[foreign], "is not a signer of archive");
+    failed(4, &[foreign], "is not a signer of archive");
     let signing = sealed.flag("signing-key", "signing");
     let zeros = format!("--fingerprint={}", "0".repeat(64));
-    refused(4, &[signing.clone(), zeros], "expected 000");
+    failed(4, &[signing.clone(), zeros], "expected 000");
     sealed.saved(&cluster);
     sealed.saved(&cluster);
 
@@ -197,7 +198,7 @@ fn save_requires_pinned_keys() {
     let (place, aside) = (sealed.path("archive"), sealed.path("aside"));
     std::fs::rename(&place, &aside).unwrap();
     done(["archive", "init", "--unencrypted", &sealed.archive()]);
-    refused(4, std::slice::from_ref(&signing), "was not authorized");
+    failed(4, std::slice::from_ref(&signing), "was not authorized");
     std::fs::remove_dir_all(&place).unwrap();
     std::fs::rename(&aside, &place).unwrap();
     sealed.saved(&cluster);
@@ -220,9 +221,9 @@ fn removed_recipient_reads_only_older_backups() {
         assert!(plan.contains(said), "{plan}");
     }
     assert_eq!(sealed.fingerprint(), before, "a plan touches nothing");
-    let told = refused(4, rekey(&[&removed]));
+    let told = failed(4, rekey(&[&removed]));
     assert!(told.contains("--yes"), "{told}");
-    assert!(refused(2, rekey(&["--yes"])).contains("nothing to change"));
+    assert!(failed(2, rekey(&["--yes"])).contains("nothing to change"));
     let told = done(rekey(&[&removed, "--yes"]));
     let after = sealed.fingerprint();
     assert!(before != after && told.contains(&format!("--fingerprint {after}")), "{told}");
@@ -248,7 +249,7 @@ fn removed_recipient_reads_only_older_backups() {
     };
     done(of(object, "other"));
     done(of("latest", "one"));
-    let told = refused(4, of("latest", "other"));
+    let told = failed(4, of("latest", "other"));
     assert!(told.contains("(key generation 2)"), "{told}");
     assert!(told.contains("was removed before this backup was written"), "{told}");
 }

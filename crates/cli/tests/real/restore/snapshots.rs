@@ -1,7 +1,8 @@
 //! Restores snapshots of each etcd version on each later version, and checks a refused downgrade.
 
+use crate::harness::done;
 use crate::restore::booted;
-use crate::restore::command::{done, restore_alone};
+use crate::restore::command::restore_alone;
 use crate::restore::sources::Source;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};

@@ -1,7 +1,7 @@
 //! Snapshots to restore from, saved once per version from real servers by `rekindle save`.
 
+use crate::harness::{done, rekindle};
 use crate::restore::booted::{KvHash, hashes};
-use crate::restore::command::{done, rekindle};
 use rekindle_testkit::Version;
 use rekindle_testkit::content::files;
 use rekindle_testkit::etcd::{Cluster, ROOT_PASSWORD, ROOT_USER};

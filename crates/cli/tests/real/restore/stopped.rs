@@ -1,7 +1,8 @@
 //! A stopped member's data directory as a source, and a database copied out of one.
 
+use crate::harness::{done, failed};
 use crate::restore::booted::hashes;
-use crate::restore::command::{database, done, refused, restore_alone};
+use crate::restore::command::{database, restore_alone};
 use crate::restore::listing::listing;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, Sites};
@@ -58,7 +59,7 @@ fn a_bare_database_is_a_source_with_a_warning() {
     let copies = tempfile::tempdir().unwrap();
     let copy = copies.path().join("db");
     std::fs::copy(database(source.member(0).data_dir()), &copy).unwrap();
-    let told = refused(3, restore_alone(&copy, &Sites::new(Members(1)), &[]));
+    let told = failed(3, restore_alone(&copy, &Sites::new(Members(1)), &[]));
     assert!(told.contains("add --skip-hash-check"), "{told}");
     let (plan, cluster) = restored(&copy, &["--skip-hash-check"]);
     let warning = "integrity cannot be verified";

@@ -1,7 +1,8 @@
 //! Tests that restoring revoked access, or a state without authentication, requires an explicit
 //! choice.
 
-use crate::restore::command::{done, only, refused, rekindle, restore_alone};
+use crate::harness::{done, failed, rekindle};
+use crate::restore::command::{only, restore_alone};
 use rekindle_testkit::Version;
 use rekindle_testkit::content::files;
 use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER, Sites};
@@ -78,7 +79,7 @@ fn restore_needs_auth_choice_if_successor_enabled_auth() {
     let root = format!("--user={ROOT_USER}:{ROOT_PASSWORD}");
     after.enable_auth();
     save(&after, &[&root]);
-    let told = refused(4, restore(&[]));
+    let told = failed(4, restore(&[]));
     assert!(
         told.contains("authentication was disabled") && told.contains("in the later cluster"),
         "{told}"
@@ -100,10 +101,10 @@ fn restore_does_not_regrant_revoked_access() {
         restore_alone(&archive, sites, &more)
     };
     let sites = Sites::new(Members(1));
-    let told = refused(4, restore(&sites, open, &[]));
+    let told = failed(4, restore(&sites, open, &[]));
     assert!(told.contains("authentication was disabled"), "{told}");
     assert!(told.contains("--accept-auth-from latest"), "{told}");
-    let told = refused(4, restore(&sites, closed, &[]));
+    let told = failed(4, restore(&sites, closed, &[]));
     assert!(told.contains("user eve"), "{told}");
     assert!(!only(&sites).data_dir().exists());
     done(restore(&Sites::new(Members(1)), revoked, &[]));
@@ -173,7 +174,7 @@ fn users_of_later_source_base_count_as_newer() {
     let (sites, to) = (Sites::new(Members(1)), format!("--to-revision={open}"));
     let restore =
         |more: &[&str]| restore_alone(&archive, &sites, &[&[&*to, "--dry-run"], more].concat());
-    let told = refused(4, restore(&[]));
+    let told = failed(4, restore(&[]));
     assert!(told.contains("authentication was disabled"), "{told}");
     let plan = done(restore(&["--accept-auth-from=latest"]));
     assert!(plan.contains("authentication is enabled"), "{plan}");
@@ -187,7 +188,7 @@ fn users_of_later_source_base_count_as_newer() {
         let words = [&["recover", at][..], &members, &["m1=http://127.0.0.1:1", &to]];
         words.into_iter().chain([more]).flatten().map(ToString::to_string).collect::<Vec<_>>()
     };
-    let told = refused(4, recover(&[]));
+    let told = failed(4, recover(&[]));
     assert!(told.contains("--accept-auth-from latest"), "{told}");
     done(recover(&["--accept-auth-from", "latest"]));
     assert!(folder.join("m1/member/snap/db").exists());
@@ -208,10 +209,10 @@ fn unreadable_latest_base_has_no_auth_fallback() {
     std::fs::write(&newest, bytes).unwrap();
     let sites = Sites::new(Members(1));
     let to = format!("--to-revision={closed}");
-    refused(3, restore_alone(&archive, &sites, &[&to, "--accept-auth-from=latest"]));
+    failed(3, restore_alone(&archive, &sites, &[&to, "--accept-auth-from=latest"]));
     assert!(!only(&sites).data_dir().exists());
     // Without the newest base backup, revoked access cannot be ruled out.
-    let told = refused(4, restore_alone(&archive, &sites, &[&to]));
+    let told = failed(4, restore_alone(&archive, &sites, &[&to]));
     assert!(told.contains("--accept-auth-from point"), "{told}");
     assert!(!only(&sites).data_dir().exists());
     done(restore_alone(&archive, &sites, &[&to, "--accept-auth-from=point"]));
@@ -224,6 +225,6 @@ fn plain_snapshot_offers_no_auth_choice() {
     let snapshot = place.path().join("snapshot.db");
     done(["save", snapshot.to_str().unwrap(), "--endpoints", &cluster.client_urls().join(",")]);
     let sites = Sites::new(Members(1));
-    let told = refused(2, restore_alone(&snapshot, &sites, &["--accept-auth-from=latest"]));
+    let told = failed(2, restore_alone(&snapshot, &sites, &["--accept-auth-from=latest"]));
     assert!(told.contains("remove --accept-auth-from"), "{told}");
 }

@@ -1,6 +1,7 @@
 //! Saving base backups to an archive.
 
-use crate::save::command::{Target, done, endpoints, failed, rekindle};
+use crate::harness::{Printed, bare, done, endpoints, exits, failed};
+use crate::save::command::Target;
 use rekindle_testkit::Version;
 use rekindle_testkit::content::files;
 use rekindle_testkit::etcd::{Cluster, Members};
@@ -11,20 +12,20 @@ use std::path::Path;
 use std::process::Command;
 
 fn archive(words: &[&str], place: &Path) -> Command {
-    let mut command = rekindle();
+    let mut command = bare();
     command.arg("archive").args(words).arg(place);
     command
 }
 
 fn save(cluster: &Cluster, place: &Path, spool: &Path) -> Command {
-    let mut command = rekindle();
+    let mut command = bare();
     command.arg("save").arg(place).arg("--spool").arg(spool);
     command.arg(format!("--endpoints={}", endpoints(cluster)));
     command
 }
 
 fn listed(place: &Path) -> Vec<Value> {
-    let (json, _) = done(&mut archive(&["list", "-w=json"], place));
+    let json = done(&mut archive(&["list", "-w=json"], place));
     let json: Value = serde_json::from_str(&json).unwrap();
     json["restorePoints"].as_array().unwrap().clone()
 }
@@ -36,14 +37,14 @@ fn bases_are_listed_with_their_contents() {
     let (place, spool) = (target.dir().join("archive"), target.dir().join("spool"));
     done(&mut archive(&["init", "--unencrypted"], &place));
     assert_eq!(fs::metadata(&place).unwrap().permissions().mode() & 0o777, 0o700);
-    let (nothing, _) = done(&mut archive(&["list"], &place));
+    let nothing = done(&mut archive(&["list"], &place));
     assert_eq!(nothing, "The archive contains no backups.\n");
 
     cluster.etcdctl(["put", "a", "1"]);
     done(&mut save(&cluster, &place, &spool));
     cluster.etcdctl(["put", "b", "2"]);
     cluster.etcdctl(["del", "a"]);
-    let (told, _) = done(&mut save(&cluster, &place, &spool));
+    let told = done(&mut save(&cluster, &place, &spool));
     assert!(told.contains("base backup of revision 4 to"), "{told}");
     assert!(told.contains("consistent with the base backup of revision 2;"), "{told}");
     assert!(told.contains("; 1 key versions already stored, 2 new"), "{told}");
@@ -67,12 +68,12 @@ fn bases_are_listed_with_their_contents() {
     // etcdbrctl's flags also select the archive.
     let local = format!("--store-container={}", target.dir().display());
     for verb in ["list", "stats", "verify", "prune"] {
-        done(rekindle().args(["archive", verb, "archive", "--storage-provider=Local", &local]));
+        done(bare().args(["archive", verb, "archive", "--storage-provider=Local", &local]));
     }
-    let mut export = rekindle();
+    let mut export = bare();
     export.args(["archive", "export", "archive", "--storage-provider=Local", &local]);
     done(export.arg(target.dir().join("exported.db")));
-    let mut copy = rekindle();
+    let mut copy = bare();
     copy.args(["archive", "copy", "archive", "copied", "--storage-provider=Local", &local]);
     let told = failed(2, &mut copy);
     assert!(told.contains("--storage-provider cannot be used"), "{told}");
@@ -84,7 +85,7 @@ fn bases_are_listed_with_their_contents() {
     assert!(told.contains("this host has saved backups to an archive there"), "{told}");
     assert!(!place.exists());
     fs::rename(&gone, &place).unwrap();
-    let (told, _) = done(save(&cluster, &place, &spool).arg("--full"));
+    let told = done(save(&cluster, &place, &spool).arg("--full"));
     assert!(told.contains("written in full: a full backup was requested"), "{told}");
 }
 
@@ -116,7 +117,7 @@ fn non_archive_is_refused_with_both_remedies() {
     fs::write(place.join("archive.json"), "{\"format\": 9}").unwrap();
     let told = failed(4, &mut save(&cluster, &place, target.dir()));
     assert!(told.contains("format version 9") && told.contains("up to 1"), "{told}");
-    let told = failed(4, rekindle().arg("status").arg(&place));
+    let told = failed(4, bare().arg("status").arg(&place));
     assert!(told.contains("format version 9") && told.contains("up to 1"), "{told}");
 }
 
@@ -131,7 +132,7 @@ fn corrupt_archive_is_not_blamed_on_members() {
     done(&mut save(&cluster, &place, target.dir()));
     let base = listed(&place)[0]["object"].as_str().unwrap().to_owned();
     fs::write(place.join(&base), "rekindle").unwrap();
-    let (_, warned) = done(&mut save(&cluster, &place, target.dir()));
+    let warned = exits(0, &mut save(&cluster, &place, target.dir())).stderr;
     assert!(
         warned.contains("a restore point cannot be read") && warned.contains(&base),
         "{warned}"
@@ -150,7 +151,7 @@ fn leftover_spool_file_is_replaced() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let place = target.dir().join("archive");
-    let (told, _) = done(&mut archive(&["init", "--unencrypted"], &place));
+    let told = done(&mut archive(&["init", "--unencrypted"], &place));
     let id = told.lines().find_map(|line| line.strip_prefix("id")).unwrap().trim();
     let spool = target.dir().join("spool");
     fs::create_dir(&spool).unwrap();
@@ -193,7 +194,7 @@ fn corruption_error_names_intact_restore_point() {
         done(&mut save(&cluster, &place, target.dir()));
     }
     let restore = |point: &str| {
-        let mut command = rekindle();
+        let mut command = bare();
         let data_dir = target.dir().join("restored").display().to_string();
         command.args(["restore", point, "--name=a", "--initial-cluster=a=http://127.0.0.1:1"]);
         command.args(["--initial-advertise-peer-urls=http://127.0.0.1:1", "--data-dir", &data_dir]);
@@ -208,7 +209,7 @@ fn corruption_error_names_intact_restore_point() {
     };
     let latest = place.to_str().unwrap();
     damage("seg");
-    let mut export = rekindle();
+    let mut export = bare();
     export.args(["archive", "export", latest]).arg(target.dir().join("exported.db"));
     for command in [&mut restore(latest), &mut export] {
         let told = failed(3, command);
@@ -238,13 +239,13 @@ fn prune_deletes_old_points_after_confirmation() {
     }
     let before = files(&place);
     let rules = ["prune", "--keep-last=1"];
-    let (plan, _) = done(archive(&rules, &place).arg("--dry-run"));
+    let plan = done(archive(&rules, &place).arg("--dry-run"));
     assert!(plan.contains("newest backup") && plan.contains("matches no retention rule"), "{plan}");
     let told = failed(4, &mut archive(&rules, &place));
     assert!(told.contains("confirmation is required"), "{told}");
     assert_eq!(files(&place), before, "a plan touches nothing");
 
-    let (json, _) = done(archive(&rules, &place).args(["--yes", "-w=json"]));
+    let json = done(archive(&rules, &place).args(["--yes", "-w=json"]));
     let json: Value = serde_json::from_str(&json).unwrap();
     assert_eq!((&json["removed"], &json["collected"]), (&2.into(), &0.into()), "{json}");
     let points = listed(&place);
@@ -254,11 +255,12 @@ fn prune_deletes_old_points_after_confirmation() {
     // builds on it.
     done(&mut archive(&["verify", "--level=proven"], &place));
     cluster.etcdctl(["put", "a", "4"]);
-    let (told, _) = done(&mut save(&cluster, &place, &spool));
+    let told = done(&mut save(&cluster, &place, &spool));
     assert!(told.contains("consistent with the base backup of revision 4;"), "{told}");
     // Without a retention rule nothing is deleted. With the daily rule, one backup per day is kept.
     let prune = |words: &[&str]| {
-        let (json, warned) = done(archive(words, &place).args(["--yes", "-w=json"]));
+        let Printed { stdout: json, stderr: warned } =
+            exits(0, archive(words, &place).args(["--yes", "-w=json"]));
         (serde_json::from_str::<Value>(&json).unwrap()["removed"].clone(), warned)
     };
     let (removed, warned) = prune(&["prune"]);

@@ -1,6 +1,7 @@
 //! Snapshots of every version, and which member they come from.
 
-use crate::save::command::{Target, done, endpoints, failed};
+use crate::harness::{Printed, bare, done, endpoints, exits, failed};
+use crate::save::command::Target;
 use rekindle_client::{Alarm, AlarmKind, Client, Config, Member};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
@@ -41,7 +42,7 @@ fn etcd_tools_read_snapshots_of_every_version() {
         write_some_keys(&cluster);
         compact_and_write_more(&cluster);
         let target = Target::new();
-        let (stdout, _) = done(target.save(&endpoints(&cluster)).arg("-w=json"));
+        let stdout = done(target.save(&endpoints(&cluster)).arg("-w=json"));
         assert_eq!(target.names(), ["snap.db"]);
         let mode = fs::metadata(target.file()).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "it holds all the cluster's secrets");
@@ -69,7 +70,8 @@ fn with_client_certificates_and_a_password() {
     for version in Version::ALL {
         let cluster = Cluster::with(version).mutual_tls(&ca, &server).auth().start();
         let target = Target::new();
-        let (stdout, stderr) = done(
+        let Printed { stdout, stderr } = exits(
+            0,
             target
                 .save(&endpoints(&cluster))
                 .env("ETCDCTL_CACERT", ca.path())
@@ -89,7 +91,7 @@ fn prefers_followers_and_skips_dead_members() {
     write_some_keys(&cluster);
     let target = Target::new();
     let save = || {
-        let (stdout, _) = done(target.save(&endpoints(&cluster)).arg("-w=json"));
+        let stdout = done(target.save(&endpoints(&cluster)).arg("-w=json"));
         serde_json::from_str::<Value>(&stdout).unwrap()
     };
     let first = save();
@@ -106,7 +108,7 @@ fn prefers_followers_and_skips_dead_members() {
 
     // With `--cluster`, one endpoint is enough to find all running members.
     let alive = cluster.members().iter().find(|member| !served(member.client_url())).unwrap();
-    let (stdout, _) = done(target.save(alive.client_url()).args(["--cluster", "-w=json"]));
+    let stdout = done(target.save(alive.client_url()).args(["--cluster", "-w=json"]));
     let third: Value = serde_json::from_str(&stdout).unwrap();
     assert_eq!(third["role"], "follower");
 }
@@ -123,13 +125,13 @@ fn bit_flip_in_value_is_detected_only_by_digest() {
     bytes[at] ^= 1;
     fs::write(target.file(), bytes).unwrap();
     let status = |flags: &[&str]| {
-        let mut command = crate::save::command::rekindle();
+        let mut command = bare();
         command.arg("status").arg(target.file()).args(flags);
         command
     };
-    let (told, _) = done(&mut status(&[]));
+    let told = done(&mut status(&[]));
     assert!(told.contains("verified only with --verify-hash"), "{told}");
-    let (told, _) = done(&mut status(&["-w=json"]));
+    let told = done(&mut status(&["-w=json"]));
     let told: Value = serde_json::from_str(&told).unwrap();
     assert_eq!((&told["sound"], &told["sha256Compared"]), (&true.into(), &false.into()));
     let output = status(&["-w=json", "--verify-hash"]).output().unwrap();
@@ -155,7 +157,8 @@ fn skips_corrupt_follower() {
         write_some_keys(&cluster);
         let target = Target::new();
         let save = || {
-            let (stdout, stderr) = done(target.save(&endpoints(&cluster)).arg("-w=json"));
+            let Printed { stdout, stderr } =
+                exits(0, target.save(&endpoints(&cluster)).arg("-w=json"));
             (serde_json::from_str::<Value>(&stdout).unwrap(), stderr)
         };
         let (first, _) = save();
@@ -207,7 +210,8 @@ fn save_without_quorum_requires_flag() {
     assert!(stderr.contains("rekindle save --allow-no-quorum"), "{stderr}");
     assert!(target.names().is_empty());
     let command = &mut target.save(url);
-    let (stdout, stderr) = done(command.args(["--command-timeout=1s", "--allow-no-quorum"]));
+    let Printed { stdout, stderr } =
+        exits(0, command.args(["--command-timeout=1s", "--allow-no-quorum"]));
     assert!(stderr.contains("warning: the snapshot may be out of date"), "{stderr}");
     assert!(stdout.contains("revision"), "{stdout}");
 }
@@ -218,9 +222,9 @@ fn expands_date_pattern_and_creates_directories() {
     let target = Target::new();
     let daily = target.dir().join("etcd/daily");
     let save = || {
-        let mut command = crate::save::command::rekindle();
+        let mut command = bare();
         command.arg("save").arg(daily.join("etcd-%Y.db"));
-        done(command.arg(format!("--endpoints={}", endpoints(&cluster)))).1
+        exits(0, command.arg(format!("--endpoints={}", endpoints(&cluster)))).stderr
     };
     let told = save();
     let made: Vec<_> =
@@ -272,7 +276,7 @@ fn a_manifest_is_all_that_is_needed() {
     let pki = ca.path().parent().unwrap().to_owned();
     let manifest = manifest(&pki, &cluster, &ca, [&server.cert, &server.key]);
     let target = Target::new();
-    let mut command = crate::save::command::rekindle();
+    let mut command = bare();
     command.arg("save").arg(target.file()).arg(format!("--from-manifest={manifest}"));
     done(&mut command);
     assert_eq!(target.names(), ["snap.db"]);

@@ -1,7 +1,8 @@
 //! Common configuration mistakes. Each has its own error with the flag and the remedy, and leaves
 //! no files behind.
 
-use crate::save::command::{Target, endpoints, failed};
+use crate::harness::{bare, endpoints, failed};
+use crate::save::command::Target;
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf};
 use rekindle_testkit::etcd::{Cluster, Members, ROOT_PASSWORD, ROOT_USER, Sites};
@@ -114,7 +115,7 @@ fn rejects_invalid_file_names() {
     let sites = Sites::new(Members(1));
     let nobody = sites.iter().next().unwrap().client_url();
     let save = |name: &str| {
-        let mut command = crate::save::command::rekindle();
+        let mut command = bare();
         command.arg("save").arg(name).arg(format!("--endpoints={nobody}"));
         command
     };
@@ -130,7 +131,7 @@ fn does_not_replace_special_or_locked_file() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let refused = |path: &Path, reason: &str, remedy: &str| {
-        let mut command = crate::save::command::rekindle();
+        let mut command = bare();
         command.arg("save").arg(path).arg(format!("--endpoints={}", endpoints(&cluster)));
         let stderr = failed(4, &mut command);
         assert!(stderr.contains(reason), "{stderr}");

@@ -1,13 +1,14 @@
 //! etcdctl's commands give the output of the real etcdctl.
 
-use crate::save::command::{Target, done, endpoints, rekindle};
+use crate::harness::{bare, done, endpoints};
+use crate::save::command::Target;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members, etcdutl};
 use serde_json::Value;
 
 /// The output of a command, with the flags before the verb.
 fn ours(endpoints: &str, line: &str) -> String {
-    done(rekindle().args(["--endpoints", endpoints]).args(line.split(' '))).0
+    done(bare().args(["--endpoints", endpoints]).args(line.split(' ')))
 }
 
 /// The cells of a table or the lines of other output, without alignment and rules.
@@ -63,8 +64,7 @@ fn a_stopped_member_is_unhealthy_and_blocks_defragmentation() {
     assert_eq!(ours(first, "defrag --cluster").lines().count(), 3);
     cluster.member(2).stop();
     let run = |line: &str| {
-        let output =
-            rekindle().args(line.split(' ')).args(["--endpoints", first]).output().unwrap();
+        let output = bare().args(line.split(' ')).args(["--endpoints", first]).output().unwrap();
         (output.status.code(), output.stdout)
     };
     let (code, stdout) = run("endpoint health --cluster -w json");
@@ -85,8 +85,7 @@ fn an_alarm_is_listed_and_makes_the_endpoint_unhealthy() {
     for format in ["simple", "json", "fields"] {
         check_same(&cluster, &format!("alarm list -w {format}"));
     }
-    let health =
-        rekindle().args(["endpoint", "health", "--endpoints", &endpoints(&cluster)]).output();
+    let health = bare().args(["endpoint", "health", "--endpoints", &endpoints(&cluster)]).output();
     let health = health.unwrap();
     assert_eq!(health.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&health.stderr).contains("NOSPACE"));

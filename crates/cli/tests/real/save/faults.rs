@@ -1,7 +1,8 @@
 //! Interrupted saves. A file with the final name is always complete, and an earlier file is kept
 //! until it is replaced.
 
-use crate::save::command::{Target, done, endpoints, failed, rekindle};
+use crate::harness::{BINARY, bare, done, endpoints, exits, failed, signal};
+use crate::save::command::Target;
 use rekindle_client::{Client, Config, Put};
 use rekindle_testkit::Version;
 use rekindle_testkit::content::noise;
@@ -10,7 +11,7 @@ use rekindle_testkit::proxy::{Fault, Proxy};
 use std::fs;
 use std::io::Read;
 use std::os::unix::fs::FileExt;
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 /// Larger than the socket buffers along the connection.
@@ -68,14 +69,15 @@ fn the_next_member_is_tried_when_one_fails_midway() {
     let target = Target::new();
     // Both endpoints lead to one member, which is enough to test failover.
     let both = format!("{},{}", proxy.url(), endpoints(&cluster));
-    let (_, stderr) = done(&mut target.save(&both));
+    let stderr = exits(0, &mut target.save(&both)).stderr;
     assert!(stderr.contains("warning: "), "{stderr}");
     assert_eq!(target.names(), ["snap.db"]);
 }
 
 /// Starts a save that stalls in the middle of its stream.
 fn hanging_save(proxy: &Proxy, target: &Target) -> Child {
-    let mut child = target.save(&proxy.url()).spawn().unwrap();
+    let mut child =
+        target.save(&proxy.url()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let part = target.file().with_added_extension("part");
     let deadline = Instant::now() + Duration::from_secs(60);
     // The partial file is the only sign of progress.
@@ -87,11 +89,6 @@ fn hanging_save(proxy: &Proxy, target: &Target) -> Child {
     child
 }
 
-fn signal(child: &Child, name: &str) {
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
-}
-
 #[test]
 fn interrupted_save_exits_promptly_and_cleans_up() {
     let cluster = full_cluster();
@@ -99,7 +96,7 @@ fn interrupted_save_exits_promptly_and_cleans_up() {
     for name in ["-INT", "-TERM", "-HUP"] {
         let target = Target::new();
         let mut child = hanging_save(&proxy, &target);
-        signal(&child, name);
+        signal(name, child.id());
         let code = child.wait().unwrap().code();
         let mut stderr = String::new();
         child.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
@@ -118,7 +115,7 @@ fn next_run_replaces_partial_file_of_killed_save() {
     // A second save is refused, because it would write the same file.
     let stderr = failed(5, &mut target.save(&endpoints(&cluster)));
     assert!(stderr.contains("snap.db.part"), "{stderr}");
-    signal(&child, "-KILL");
+    signal("-KILL", child.id());
     child.wait().unwrap();
     assert_eq!(target.names(), ["snap.db.part"]);
     done(&mut target.save(&endpoints(&cluster)));
@@ -170,7 +167,7 @@ fn full_disk_leaves_no_partial_base() {
     );
     let mut command = Command::new("unshare");
     command.args(["--map-root-user", "--mount", "sh", "-c", &script]);
-    command.arg(env!("CARGO_BIN_EXE_rekindle")).args(["save", &place]);
+    command.arg(BINARY).args(["save", &place]);
     command.arg(format!("--endpoints={}", endpoints(&cluster)));
     let output = command.arg("--spool").arg(spool.path()).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
@@ -187,17 +184,17 @@ fn copy_to_full_disk_reports_no_space() {
     let cluster = noisy_cluster();
     let (target, whole) = (Target::new(), Target::new());
     let [from, to] = [&whole, &target].map(|it| it.dir().join("archive").display().to_string());
-    done(rekindle().args(["archive", "init", "--unencrypted", &from]));
+    done(bare().args(["archive", "init", "--unencrypted", &from]));
     let endpoints = format!("--endpoints={}", endpoints(&cluster));
-    done(rekindle().args(["save", &from, &endpoints, "--spool"]).arg(whole.dir()));
+    done(bare().args(["save", &from, &endpoints, "--spool"]).arg(whole.dir()));
     let script = "mount -t tmpfs -o size=8m none \"$1\" && shift && \"$@\"";
     let mut command = Command::new("unshare");
     command.args(["--map-root-user", "--mount", "sh", "-c", script, "sh"]).arg(target.dir());
-    command.arg(env!("CARGO_BIN_EXE_rekindle")).args(["archive", "copy", &from, &to]);
+    command.arg(BINARY).args(["archive", "copy", &from, &to]);
     let told = failed(1, &mut command);
     assert!(told.contains("No space left") && told.contains("free up"), "{told}");
-    done(rekindle().args(["archive", "copy", &from, &to]));
-    done(rekindle().args(["archive", "verify", &to]));
+    done(bare().args(["archive", "copy", &from, &to]));
+    done(bare().args(["archive", "verify", &to]));
 }
 
 /// Corrupts the type of the last leaf with overflow pages in a running member's database. Its

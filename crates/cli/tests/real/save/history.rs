@@ -1,7 +1,7 @@
 //! Single snapshots of a cluster that is rolled back: plain and encrypted, in a directory and in a
 //! bucket.
 
-use crate::save::command::{done, endpoints, failed, rekindle};
+use crate::harness::{bare, done, endpoints, failed};
 use age::secrecy::ExposeSecret;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
@@ -37,7 +37,7 @@ impl Scene {
     }
 
     fn command(&self, words: &[&str]) -> Command {
-        let mut command = rekindle();
+        let mut command = bare();
         command.args(words).env("NO_PROXY", "*").env("REKINDLE_IDENTITY", "/nonexistent");
         if let Some(bucket) = self.bucket.as_ref().filter(|_| words[1].contains("://")) {
             command.envs(bucket.variables.iter().map(|(name, value)| (name, value)));
@@ -47,7 +47,7 @@ impl Scene {
     }
 
     fn json(&self, words: &[&str], flags: &[String]) -> Value {
-        serde_json::from_str(&done(self.command(words).args(flags).arg("-w=json")).0).unwrap()
+        serde_json::from_str(&done(self.command(words).args(flags).arg("-w=json"))).unwrap()
     }
 
     fn save(&self, target: &str, flags: &[String]) -> Value {

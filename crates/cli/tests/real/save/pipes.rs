@@ -1,12 +1,14 @@
 //! Snapshots on standard output and standard input.
 
-use crate::save::command::{Target, done, endpoints, failed, rekindle};
+use crate::harness::{bare, done, endpoints, failed};
+use crate::save::command::Target;
 use age::secrecy::ExposeSecret;
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::Value;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
+use std::process::Stdio;
 
 #[test]
 fn a_snapshot_passes_through_a_pipe() {
@@ -14,7 +16,7 @@ fn a_snapshot_passes_through_a_pipe() {
     cluster.etcdctl(["put", "key", "value"]);
     let target = Target::new();
     let command = |arguments: &[&str]| {
-        let mut command = rekindle();
+        let mut command = bare();
         command.current_dir(target.dir()).args(arguments).arg("--spool=spool");
         command
     };
@@ -25,10 +27,11 @@ fn a_snapshot_passes_through_a_pipe() {
     let recipient = format!("--recipient={}", identity.to_public());
 
     for encryption in [None, Some(&recipient)] {
-        let mut saving = save().args(encryption).spawn().unwrap();
+        let mut saving =
+            save().args(encryption).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let mut status =
             command(&["status", "-", "--verify-hash", "--identity=key.txt", "-w=json"]);
-        let (report, _) = done(status.stdin(saving.stdout.take().unwrap()));
+        let report = done(status.stdin(saving.stdout.take().unwrap()));
         assert!(saving.wait_with_output().unwrap().status.success());
         let report: Value = serde_json::from_str(&report).unwrap();
         assert_eq!(report["revision"], 2);

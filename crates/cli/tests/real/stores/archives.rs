@@ -1,6 +1,7 @@
 //! Archives in object stores.
 
-use crate::stores::command::{done, endpoint, endpoints, failed, rekindle};
+use crate::harness::{done, failed};
+use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use crate::stores::standard_s3::{check_encrypted_archive, check_plain_snapshot};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
@@ -9,7 +10,7 @@ use serde_json::Value;
 use std::process::Command;
 
 fn archive(bucket: &Bucket, words: &[&str]) -> Command {
-    let mut command = rekindle(bucket);
+    let mut command = with_bucket(bucket);
     command.arg("archive").args(words).arg(endpoint(bucket));
     command
 }
@@ -31,9 +32,9 @@ fn check(bucket: &Bucket) {
 
     for value in ["1", "2"] {
         cluster.etcdctl(["put", "a", value]);
-        let mut save = rekindle(bucket);
+        let mut save = with_bucket(bucket);
         save.arg("save").arg(&url).arg("--spool").arg(scratch.path().join("spool"));
-        done(save.args([endpoint(bucket), endpoints(&cluster)]));
+        done(save.args([endpoint(bucket), endpoints_flag(&cluster)]));
     }
     let json = done(&mut archive(bucket, &["list", "-w=json", &url]));
     let json: Value = serde_json::from_str(&json).unwrap();
@@ -43,10 +44,10 @@ fn check(bucket: &Bucket) {
     assert_eq!(revisions, [2, 3]);
 
     let dir = scratch.path().join("restored");
-    let mut restore = rekindle(bucket);
+    let mut restore = with_bucket(bucket);
     restore.arg("restore").arg(format!("{url}@2")).arg("--data-dir").arg(&dir);
     done(restore.args(["--allow-live-peers", &endpoint(bucket)]));
-    let mut status = rekindle(bucket);
+    let mut status = with_bucket(bucket);
     let json = done(status.arg("status").arg(dir.join("member/snap/db")).arg("-w=json"));
     let json: Value = serde_json::from_str(&json).unwrap();
     assert_eq!((json["revision"].as_i64(), json["sound"].as_bool()), (Some(2), Some(true)));
@@ -60,7 +61,7 @@ fn check(bucket: &Bucket) {
     let get = |place: &str| {
         let export = ["export", "--force", &format!("{place}@3"), &exported];
         done(&mut archive(bucket, &export));
-        let mut get = rekindle(bucket);
+        let mut get = with_bucket(bucket);
         get.args(["get", &exported, "a"]);
         get
     };
@@ -118,9 +119,9 @@ fn copies_archive_to_another_server_and_back() {
     let scratch = tempfile::tempdir().unwrap();
     let (from, to) = (here.url("one"), there.url("two"));
     done(&mut archive(&here, &["init", "--unencrypted", &from]));
-    let mut save = rekindle(&here);
+    let mut save = with_bucket(&here);
     save.arg("save").arg(&from).arg("--spool").arg(scratch.path().join("spool"));
-    done(save.args([endpoint(&here), endpoints(&cluster)]));
+    done(save.args([endpoint(&here), endpoints_flag(&cluster)]));
     let two = |words: &[&str], secret: Option<&str>| {
         let mut command = archive(&here, words);
         command.arg(format!("--other-endpoint-url={}", there.endpoint_url));

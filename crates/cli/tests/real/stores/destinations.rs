@@ -1,6 +1,7 @@
 //! Data goes to the named location or nowhere, whatever is wrong with the URL or the endpoint.
 
-use crate::stores::command::{bare, done, endpoint, endpoints, failed, rekindle};
+use crate::harness::{done, failed};
+use crate::stores::command::{endpoint, endpoints_flag, verbose, with_bucket};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::Minio;
@@ -12,11 +13,11 @@ fn a_mistyped_url_is_never_a_local_path() {
     let (scratch, current) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let archive = scratch.path().join("archive").display().to_string();
     let run = |line: &str, url: &str| {
-        let mut command = bare();
+        let mut command = verbose();
         command.current_dir(current.path()).env("HOME", scratch.path());
         command.args(line.split(' ').map(|word| match word {
             "ARCHIVE" => archive.clone(),
-            "CLUSTER" => endpoints(&cluster),
+            "CLUSTER" => endpoints_flag(&cluster),
             "SPOOL" => format!("--spool={}", scratch.path().join("spool").display()),
             word => word.replace("URL", url),
         }));
@@ -60,8 +61,8 @@ fn an_endpoint_never_redirects_data_to_another_bucket() {
     let (bucket, _other) = (minio.bucket("named"), minio.bucket("other"));
     let scratch = tempfile::tempdir().unwrap();
     let save = |key: &str, variable: &str, value: &str| {
-        let mut command = rekindle(&bucket);
-        command.args(["save", &bucket.url(key), &endpoints(&cluster), "--spool"]);
+        let mut command = with_bucket(&bucket);
+        command.args(["save", &bucket.url(key), &endpoints_flag(&cluster), "--spool"]);
         command.arg(scratch.path()).env(variable, value);
         command
     };
@@ -81,7 +82,7 @@ fn the_endpoint_variable_of_a_copy_takes_precedence_over_the_flag_of_its_source(
     let (source_server, copy_server) = (Minio::start(), Minio::start());
     let (source, copy) = (source_server.bucket("bucket"), copy_server.bucket("bucket"));
     let archive = |words: &[&str]| {
-        let mut command = rekindle(&source);
+        let mut command = with_bucket(&source);
         command.arg("archive").args(words).arg(endpoint(&source));
         command
     };

@@ -1,7 +1,8 @@
 //! Common errors in reaching object storage. Each has its own message and remedy. Every run also
 //! checks that no secret is printed.
 
-use crate::stores::command::{bare, endpoint, failed, rekindle};
+use crate::harness::failed;
+use crate::stores::command::{endpoint, verbose, with_bucket};
 use rekindle_testkit::certs::{Ca, Leaf};
 use rekindle_testkit::stores::{Azurite, Bucket, Minio};
 use std::process::Command;
@@ -17,7 +18,7 @@ fn check(code: i32, command: &mut Command, wants: &[&str]) {
 }
 
 fn list(bucket: &Bucket) -> Command {
-    let mut command = rekindle(bucket);
+    let mut command = with_bucket(bucket);
     command.args(["archive", "list", &bucket.url("x"), &endpoint(bucket)]);
     command
 }
@@ -91,7 +92,7 @@ fn reports_azure_errors() {
 #[test]
 fn reports_location_errors() {
     let list = |place: &str| {
-        let mut command = bare();
+        let mut command = verbose();
         command.args(["archive", "list", place]);
         command
     };

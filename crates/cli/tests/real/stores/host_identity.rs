@@ -1,6 +1,7 @@
 //! The identity of the host or its container, from mocks of the clouds' credential endpoints.
 
-use crate::stores::command::{bare, failed};
+use crate::harness::failed;
+use crate::stores::command::verbose;
 use rekindle_testkit::http_mock::HttpMock;
 
 const AWS_KEYS: &str = r#"{"AccessKeyId": "canary-key", "SecretAccessKey": "canary-secret",
@@ -19,7 +20,7 @@ fn check(url: &str, variables: &[(&str, &str)], code: i32) -> String {
             (404, "<Error><Code>NoSuchKey</Code></Error>".to_owned())
         }
     });
-    let mut command = bare();
+    let mut command = verbose();
     command.args(["archive", "list", url, "--endpoint-url=http://store.invalid"]);
     command.env_remove("NO_PROXY").env("HTTP_PROXY", proxy.url()).envs(variables.iter().copied());
     let told = failed(code, &mut command);

@@ -2,7 +2,8 @@
 //! all disks are lost, and `recover` restores the cluster to a chosen second.
 //! `cargo xtask stores` runs these tests against SeaweedFS and Ceph.
 
-use crate::stores::command::{Background, done, endpoint, rekindle};
+use crate::harness::{BINARY, Background, done};
+use crate::stores::command::{endpoint, with_bucket};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::{Client, Compaction, Config, Keys, Put};
 use rekindle_testkit::content::{noise, program};
@@ -33,7 +34,7 @@ impl Deployment {
         let hosts = hosts.flag(format!("--quota-backend-bytes={QUOTA}")).start();
         let this = Self { hosts, bucket, directory: tempfile::tempdir().unwrap() };
         let (archive, identity) = (this.archive(), this.path("identity"));
-        let mut init = rekindle(&this.bucket);
+        let mut init = with_bucket(&this.bucket);
         init.args(["archive", "init", &archive, "--generate-keys", &identity]);
         done(init.arg(endpoint(&this.bucket)));
         for host in this.hosts.iter() {
@@ -69,7 +70,7 @@ impl Deployment {
 
     /// A command on the first host.
     fn command(&self, words: &[&str]) -> Command {
-        let mut command = rekindle(&self.bucket);
+        let mut command = with_bucket(&self.bucket);
         command.args(["--config", &self.config(&self.hosts.host(0).name)]).args(words);
         command
     }
@@ -130,8 +131,7 @@ fn check_recovery_to_a_second(prefix: &str) {
 
     let mut recover = deployment.command(&["recover", &deployment.archive(), "--yes"]);
     recover.arg(format!("--to-time={second}")).arg(format!("--ssh={}", deployment.path("ssh")));
-    let remote =
-        format!("{} --config {}", env!("CARGO_BIN_EXE_rekindle"), deployment.config("$NAME"));
+    let remote = format!("{BINARY} --config {}", deployment.config("$NAME"));
     recover.arg(format!("--remote-command={remote}"));
     done(recover.args(hosts.iter().map(|host| format!("--host={}", host.name))));
 

@@ -1,16 +1,15 @@
 //! Snapshots and archives in a directory. `cargo xtask stores mounts` runs these tests on FUSE mounts
 //! that lack links, locks, owners or file modes. Otherwise they use a local directory.
 
-use crate::stores::command::{Background, bare, done, endpoints, failed};
+use crate::harness::{Background, DEADLINE, done, failed};
+use crate::stores::command::{endpoints_flag, verbose};
 use rekindle_testkit::etcd::{Cluster, Members, etcdutl};
 use rekindle_testkit::{Version, poll_again};
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
-
-const DEADLINE: Duration = Duration::from_secs(90);
+use std::time::Instant;
 
 /// A file system, which is unmounted on drop.
 struct Mount {
@@ -71,7 +70,7 @@ impl Mount {
     }
 
     fn rekindle(&self, words: &[&str]) -> Command {
-        let mut command = bare();
+        let mut command = verbose();
         command.args(words).env_remove("RUST_LOG");
         command
     }
@@ -79,7 +78,7 @@ impl Mount {
     /// A command that reads from the cluster.
     fn backup(&self, cluster: &Cluster, words: &[&str]) -> Command {
         let mut command = self.rekindle(words);
-        command.args([&endpoints(cluster), "--spool", &self.local("spool")]);
+        command.args([&endpoints_flag(cluster), "--spool", &self.local("spool")]);
         command
     }
 }

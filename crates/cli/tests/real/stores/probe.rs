@@ -1,6 +1,7 @@
 //! `archive probe` and `archive init` on a store that rejects one kind of request.
 
-use crate::stores::command::{done, endpoint, failed, rekindle};
+use crate::harness::{done, failed};
+use crate::stores::command::{endpoint, with_bucket};
 use rekindle_testkit::stores::S3Server;
 use serde_json::Value;
 
@@ -12,7 +13,7 @@ fn every_kind_of_request_is_probed() {
     let server = S3Server::minio();
     let bucket = server.bucket("bucket");
     let archive = |name: &str, prefix: &str| {
-        let mut command = rekindle(&bucket);
+        let mut command = with_bucket(&bucket);
         command.args(["archive", name, &bucket.url(prefix), &endpoint(&bucket)]);
         command
     };

@@ -1,6 +1,7 @@
 //! Progress bars and the debug log during transfers.
 
-use crate::stores::command::{done, endpoint, endpoints, rekindle};
+use crate::harness::{BINARY, done};
+use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Bucket, Minio};
@@ -12,11 +13,11 @@ use std::process::{Command, Stdio};
 
 /// Runs `rekindle` on a pseudo-terminal at a limited rate, and returns the screen output.
 fn slowly(bucket: &Bucket, directory: &Path, words: &str) -> String {
-    let (program, endpoint) = (env!("CARGO_BIN_EXE_rekindle"), endpoint(bucket));
+    let (program, endpoint) = (BINARY, endpoint(bucket));
     let command = format!("stty cols 160 rows 40; {program} {words} {endpoint} --bandwidth 800000");
     let mut script = Command::new("script");
     script.args(["--quiet", "--return", "--command", &command, "/dev/null"]).env_clear();
-    script.envs(rekindle(bucket).get_envs().filter_map(|(name, value)| Some((name, value?))));
+    script.envs(with_bucket(bucket).get_envs().filter_map(|(name, value)| Some((name, value?))));
     script.env("PATH", std::env::var_os("PATH").unwrap()).env("TERM", "xterm");
     let output = script.current_dir(directory).stdin(Stdio::null()).output().unwrap();
     let screen = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -38,14 +39,14 @@ fn progress_moves_while_one_object_is_transferred() {
     put.args(["put", "key"]).stdin(fs::File::open(&value).unwrap());
     assert!(put.output().unwrap().status.success());
     let (archive, object) = (bucket.url("archive"), bucket.url("snapshot.db"));
-    done(rekindle(&bucket).args([
+    done(with_bucket(&bucket).args([
         "archive",
         "init",
         &archive,
         "--unencrypted",
         &endpoint(&bucket),
     ]));
-    let endpoints = endpoints(&cluster);
+    let endpoints = endpoints_flag(&cluster);
     for (words, verb) in [
         (format!("save {object} {endpoints} --spool spool"), " uploaded"),
         (format!("save {archive} {endpoints} --spool spool"), " uploaded"),
@@ -67,7 +68,7 @@ fn progress_moves_while_one_object_is_transferred() {
 fn the_debug_log_has_requests_but_no_credentials() {
     let minio = Minio::start();
     let bucket = minio.bucket("bucket");
-    let mut init = rekindle(&bucket);
+    let mut init = with_bucket(&bucket);
     init.args(["archive", "init", &bucket.url("archive"), "--unencrypted", &endpoint(&bucket)]);
     let output = init.arg("--log-level=trace").output().unwrap();
     let log = String::from_utf8(output.stderr).unwrap();

@@ -1,6 +1,7 @@
 //! Reaching object storage through a proxy, and with temporary cloud credentials.
 
-use crate::stores::command::{bare, done, endpoint, failed, rekindle};
+use crate::harness::{done, failed};
+use crate::stores::command::{endpoint, verbose, with_bucket};
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf, Openssl};
 use rekindle_testkit::stores::Minio;
 use std::io::{BufRead, BufReader, Read, Write, copy};
@@ -79,7 +80,7 @@ fn connects_with_virtual_hosted_addressing() {
     let host = format!("store.test:{}", at.rsplit(':').next().unwrap());
     let (url, asked) = proxy_before(at);
     let archive = |words: &[&str]| {
-        let mut command = rekindle(&bucket);
+        let mut command = with_bucket(&bucket);
         command.arg("archive").args(words).arg(bucket.url("x"));
         command.args([&format!("--endpoint-url=http://{host}"), "--virtual-host-style"]);
         command.env_remove("NO_PROXY").env("HTTP_PROXY", &url);
@@ -92,7 +93,7 @@ fn connects_with_virtual_hosted_addressing() {
     let created: Vec<_> = asked.iter().filter(|it| it.starts_with("PUT ")).collect();
     assert!(!created.is_empty());
     assert!(created.iter().all(|it| it.contains("\nx-amz-checksum-sha256: ")), "{created:?}");
-    done(rekindle(&bucket).args(["archive", "stats", &bucket.url("x"), &endpoint(&bucket)]));
+    done(with_bucket(&bucket).args(["archive", "stats", &bucket.url("x"), &endpoint(&bucket)]));
 }
 
 #[test]
@@ -103,7 +104,7 @@ fn connects_through_proxy() {
     let at = bucket.endpoint_url.strip_prefix("https://").unwrap();
     let (url, asked) = proxy();
     let archive = |words: &[&str]| {
-        let mut command = rekindle(&bucket);
+        let mut command = with_bucket(&bucket);
         command.arg("archive").args(words).args([&bucket.url("x"), &endpoint(&bucket)]);
         command.arg(format!("--store-ca={}", ca.path().display()));
         command.env_remove("NO_PROXY").env("HTTPS_PROXY", &url);
@@ -133,7 +134,7 @@ fn trusts_a_self_signed_server_certificate() {
     let minio = Minio::start_tls(&own);
     let bucket = minio.bucket("bucket");
     let init = |trusted: &CertFiles| {
-        let mut command = rekindle(&bucket);
+        let mut command = with_bucket(&bucket);
         command.args(["archive", "init", "--unencrypted", &bucket.url("x"), &endpoint(&bucket)]);
         command.arg("--store-cacert").arg(&trusted.cert);
         command
@@ -158,7 +159,7 @@ fn the_kubernetes_client_has_the_same_rules() {
             "clusters": [{"name": "a", "cluster": {"server": server, "certificate-authority": trusted.cert}}],
         });
         std::fs::write(pki.path("kubeconfig"), config.to_string()).unwrap();
-        let mut command = bare();
+        let mut command = verbose();
         command.args(["operator", "backup", "a", "--kubeconfig"]).arg(pki.path("kubeconfig"));
         command.env_remove("RUST_LOG").env("HTTPS_PROXY", &url).env("NO_PROXY", no_proxy);
         String::from_utf8(command.output().unwrap().stderr).unwrap()
@@ -227,7 +228,7 @@ fn authenticates_with_web_identity() {
     let (cloud, directory) = (cloud(), tempfile::tempdir().unwrap());
     let token = directory.path().join("token");
     let list = || {
-        let mut command = bare();
+        let mut command = verbose();
         command.args(["archive", "list", "s3://bucket/x", "--endpoint-url", &cloud]);
         command.env("AWS_WEB_IDENTITY_TOKEN_FILE", &token).env("AWS_ENDPOINT_URL_STS", &cloud);
         command.env("AWS_ROLE_ARN", "arn:aws:iam::1:role/backup").env("AWS_REGION", "eu-west-1");
@@ -244,7 +245,7 @@ fn authenticates_with_web_identity() {
 #[test]
 fn authenticates_with_instance_role() {
     let cloud = cloud();
-    let mut list = bare();
+    let mut list = verbose();
     list.args(["archive", "list", "s3://bucket/x", "--endpoint-url", &cloud]);
     list.env_remove("AWS_EC2_METADATA_DISABLED");
     let told = failed(6, list.env("AWS_METADATA_ENDPOINT", &cloud).env("AWS_REGION", "eu-west-1"));

@@ -1,6 +1,7 @@
 //! What the permissions in `docs/security.md` allow and deny, and what happens when they change.
 
-use crate::stores::command::{Background, done, endpoint, endpoints, failed, rekindle};
+use crate::harness::{Background, done, failed};
+use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Bucket, S3Server};
 use rekindle_testkit::{Version, poll_again};
@@ -65,7 +66,7 @@ impl Scene {
     }
 
     fn command(&self, host: &Bucket, words: &[&str]) -> Command {
-        let mut command = rekindle(host);
+        let mut command = with_bucket(host);
         command.args(words).arg(endpoint(host)).env_remove("RUST_LOG");
         command
     }
@@ -83,7 +84,7 @@ impl Scene {
 
     fn save(&self, host: &Bucket, target: &str) -> Command {
         let spool = self.path("spool");
-        self.command(host, &["save", target, "--spool", &spool, &endpoints(&self.cluster)])
+        self.command(host, &["save", target, "--spool", &spool, &endpoints_flag(&self.cluster)])
     }
 
     /// Writes a key, and returns the revision.
@@ -92,7 +93,7 @@ impl Scene {
     }
 
     fn capture(&self, host: &Bucket) -> Background {
-        let (spool, cluster) = (self.path("spool"), endpoints(&self.cluster));
+        let (spool, cluster) = (self.path("spool"), endpoints_flag(&self.cluster));
         let words = ["capture", "--archive", ARCHIVE, "--spool", &spool, &cluster];
         let mut command = self.command(host, &words);
         command.arg("--flush-interval=1s").stdout(Stdio::null());

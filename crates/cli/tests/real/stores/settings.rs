@@ -1,6 +1,7 @@
 //! Server-side encryption, storage classes, key names and folder markers on MinIO.
 
-use crate::stores::command::{done, endpoint, endpoints, failed, rekindle};
+use crate::harness::{done, failed};
+use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use rekindle_archive::{Location, ObjectSettings, Store, StoreOptions};
 use rekindle_testkit::Version;
 use rekindle_testkit::etcd::{Cluster, Members};
@@ -16,14 +17,14 @@ struct Setup {
 
 impl Setup {
     fn command(&self, words: &[&str]) -> Command {
-        let mut command = rekindle(&self.bucket);
+        let mut command = with_bucket(&self.bucket);
         command.args(words).arg(endpoint(&self.bucket));
         command.env("XDG_CACHE_HOME", self.scratch.path());
         command
     }
 
     fn save(&self, target: &str, flags: &[&str]) -> Command {
-        let mut command = self.command(&["save", target, &endpoints(&self.cluster)]);
+        let mut command = self.command(&["save", target, &endpoints_flag(&self.cluster)]);
         command.args(flags).arg("--spool").arg(self.scratch.path().join("spool"));
         command
     }

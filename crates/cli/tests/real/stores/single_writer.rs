@@ -1,6 +1,7 @@
 //! Storage without conditional writes. `cargo xtask stores` runs the first test against Garage.
 
-use crate::stores::command::{Background, done, endpoint, endpoints, failed, rekindle};
+use crate::harness::{Background, done, failed};
+use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Bucket, S3Server};
 use rekindle_testkit::{Version, poll_again};
@@ -10,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 fn command(bucket: &Bucket, words: &[&str]) -> Command {
-    let mut command = rekindle(bucket);
+    let mut command = with_bucket(bucket);
     command.args(words).arg(endpoint(bucket));
     command
 }
@@ -40,7 +41,7 @@ fn one_capture_writes_and_can_move_to_another_host() {
     let capture = |host: &str| {
         let mut capture =
             command(&bucket, &["capture", "--archive", &archive, "--flush-interval=1s"]);
-        capture.args(["--spool", &path(host), &endpoints(&cluster)]).env_remove("RUST_LOG");
+        capture.args(["--spool", &path(host), &endpoints_flag(&cluster)]).env_remove("RUST_LOG");
         Background(capture.stdout(Stdio::null()).spawn().unwrap())
     };
     let put = || cluster.etcdctl_json(["put", "key", "value"])["header"]["revision"].clone();

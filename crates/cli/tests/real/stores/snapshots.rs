@@ -1,6 +1,7 @@
 //! Plain snapshots as objects.
 
-use crate::stores::command::{bare, done, endpoint, endpoints, failed, rekindle};
+use crate::harness::{done, failed};
+use crate::stores::command::{endpoint, endpoints_flag, verbose, with_bucket};
 use rekindle_testkit::Version;
 use rekindle_testkit::doubles::{Ending, SnapshotDouble, SnapshotScript};
 use rekindle_testkit::etcd::{Cluster, Members};
@@ -11,13 +12,13 @@ use std::path::Path;
 use std::process::Command;
 
 fn save(bucket: &Bucket, target: &str, spool: &Path) -> Command {
-    let mut command = rekindle(bucket);
+    let mut command = with_bucket(bucket);
     command.arg("save").arg(target).arg("--spool").arg(spool).arg(endpoint(bucket));
     command
 }
 
 fn reading(bucket: &Bucket, words: &[&str], spool: &Path) -> Command {
-    let mut command = rekindle(bucket);
+    let mut command = with_bucket(bucket);
     command.args(words).arg("--spool").arg(spool).arg(endpoint(bucket));
     command
 }
@@ -38,7 +39,7 @@ fn a_snapshot_is_one_object_that_all_commands_read() {
         assert!(put.output().unwrap().status.success());
     }
     let url = bucket.url("one/exported/etcd-snapshots/%Y.db");
-    let told = done(save(&bucket, &url, &spool).arg("-w=json").arg(endpoints(&cluster)));
+    let told = done(save(&bucket, &url, &spool).arg("-w=json").arg(endpoints_flag(&cluster)));
     let told: Value = serde_json::from_str(&told).unwrap();
     let object = told["file"].as_str().unwrap();
     assert!(object.starts_with(&bucket.url("one/exported/etcd-snapshots/2")), "{object}");
@@ -62,7 +63,7 @@ fn a_snapshot_is_one_object_that_all_commands_read() {
 
     // A second save replaces the object.
     cluster.etcdctl(["put", "more", "1"]);
-    done(save(&bucket, object, &spool).arg(endpoints(&cluster)));
+    done(save(&bucket, object, &spool).arg(endpoints_flag(&cluster)));
     let json = done(&mut reading(&bucket, &["status", "-w=json", object], &spool));
     assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["revision"], 22);
 }
@@ -110,7 +111,7 @@ fn accepts_etcdbrctl_flags() {
         variables.find(|(known, _)| known == name).unwrap().1.clone()
     };
     let ecs = |words: &[&str]| {
-        let mut command = bare();
+        let mut command = verbose();
         command
             .args(words)
             .args(["--storage-provider=ECS", "--store-container=bucket", "--store-prefix=a/b"])
@@ -122,10 +123,10 @@ fn accepts_etcdbrctl_flags() {
         command
     };
     cluster.etcdctl(["put", "a", "1"]);
-    done(ecs(&["save", "snapshot.db"]).arg(endpoints(&cluster)));
+    done(ecs(&["save", "snapshot.db"]).arg(endpoints_flag(&cluster)));
     let url = bucket.url("a/b/snapshot.db");
     done(&mut reading(&bucket, &["status", &url], scratch.path()));
     done(&mut ecs(&["status", "snapshot.db"]));
-    let told = failed(2, ecs(&["save"]).arg(endpoints(&cluster)));
+    let told = failed(2, ecs(&["save"]).arg(endpoints_flag(&cluster)));
     assert!(told.contains("rekindle archive init"), "{told}");
 }

@@ -1,7 +1,8 @@
 //! Archives and snapshots on an S3 server without vendor headers. `cargo xtask stores` runs these tests against
 //! SeaweedFS and Ceph.
 
-use crate::stores::command::{Background, done, endpoint, endpoints, failed, rekindle};
+use crate::harness::{Background, done, failed};
+use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Bucket, S3Server};
 use rekindle_testkit::{Version, poll_again};
@@ -21,14 +22,14 @@ pub fn check_encrypted_archive(bucket: &Bucket, signed: bool) {
     let url = bucket.url(if signed { "signed" } else { "encrypted" });
     let (identity, signing_key, spool) = (path("identity"), path("signing-key"), path("spool"));
     let command = |words: &[&str]| {
-        let mut command = rekindle(bucket);
+        let mut command = with_bucket(bucket);
         command.args(words).arg(endpoint(bucket));
         command.envs(signed.then_some(("REKINDLE_SIGNING_KEY", &signing_key)));
         command
     };
     let writer = |words: &[&str]| {
         let mut command = command(words);
-        command.args(["--spool", &spool, &endpoints(&cluster)]);
+        command.args(["--spool", &spool, &endpoints_flag(&cluster)]);
         command
     };
     let reader = |words: &[&str]| {
@@ -96,14 +97,14 @@ pub fn check_plain_snapshot(bucket: &Bucket) {
     let scratch = tempfile::tempdir().unwrap();
     let url = bucket.url("snapshots/latest.db");
     let command = |name: &str| {
-        let mut command = rekindle(bucket);
+        let mut command = with_bucket(bucket);
         command.args([name, &url, &endpoint(bucket), "--spool"]).arg(scratch.path());
         command
     };
     failed(6, &mut command("status"));
     for revision in [2, 3] {
         cluster.etcdctl(["put", "a", "1"]);
-        done(command("save").arg(endpoints(&cluster)));
+        done(command("save").arg(endpoints_flag(&cluster)));
         assert_eq!(json(command("status").arg("--verify-hash"))["revision"], revision);
     }
 }

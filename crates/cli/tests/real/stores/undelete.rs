@@ -1,7 +1,8 @@
 //! An archive in a locked bucket survives the deletion and overwriting of all its objects.
 //! `cargo xtask stores` also runs this test against SeaweedFS and Ceph.
 
-use crate::stores::command::{Background, done, endpoint, endpoints, failed, rekindle};
+use crate::harness::{Background, done, failed};
+use crate::stores::command::{endpoint, endpoints_flag, with_bucket};
 use crate::stores::main_job::choose_a_second;
 use rekindle_testkit::etcd::{Cluster, Members};
 use rekindle_testkit::stores::{Bucket, S3Server};
@@ -33,7 +34,7 @@ impl Setup {
     }
 
     fn command(&self, words: &[&str]) -> Command {
-        let mut command = rekindle(&self.bucket);
+        let mut command = with_bucket(&self.bucket);
         command.args(words).arg(endpoint(&self.bucket));
         command
     }
@@ -46,7 +47,7 @@ impl Setup {
 
     fn writer(&self, words: &[&str]) -> Command {
         let mut command = self.command(words);
-        command.args([LOCK, "--spool", &self.path("spool"), &endpoints(&self.cluster)]);
+        command.args([LOCK, "--spool", &self.path("spool"), &endpoints_flag(&self.cluster)]);
         command
     }
 

@@ -3,7 +3,7 @@
 use super::host::{
     ADDRESS, ARCHIVE, Host, NAME, SNAPSHOT, api_server_manifest, etcd_flags, manifest,
 };
-use crate::recovery::harness::told;
+use crate::harness::told;
 use rekindle_testkit::Version;
 
 const LOCAL: &str = "127.0.0.1:2379";

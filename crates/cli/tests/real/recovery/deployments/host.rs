@@ -1,6 +1,6 @@
 //! A host with its own `/etc`, `/var/lib`, loopback network and process list.
 
-use crate::recovery::harness::told;
+use crate::harness::{BINARY, DEADLINE, told};
 use rekindle_testkit::certs::{Ca, CertFiles, Leaf};
 use rekindle_testkit::{Version, poll_again};
 use serde_json::Value;
@@ -9,7 +9,7 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// The host's name and address. Other hosts have the addresses that follow.
 pub const NAME: &str = "node1";
@@ -19,7 +19,6 @@ pub const ADDRESSES: [&str; 3] = [ADDRESS, "127.0.0.12", "127.0.0.13"];
 pub const SNAPSHOT: &str = "/var/lib/snapshot.db";
 pub const ARCHIVE: &str = "/var/lib/archive";
 
-const DEADLINE: Duration = Duration::from_secs(90);
 const BOOT: &str = r#"ip link set lo up; hostname "$2"
     mount --bind "$1/etc" /etc; mount --bind "$1/var/lib" /var/lib; mount -t tmpfs tmpfs /run
     echo ready; exec sleep infinity"#;
@@ -150,7 +149,7 @@ impl Host {
 
     #[track_caller]
     pub fn rekindle(&self, code: i32, args: &[&str]) -> Output {
-        let output = self.enter(true, env!("CARGO_BIN_EXE_rekindle")).args(args).output().unwrap();
+        let output = self.enter(true, BINARY).args(args).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{args:?}: {}", told(&output));
         output
     }

@@ -3,7 +3,7 @@
 use super::host::{
     ADDRESS, ADDRESSES, Host, NAME, SNAPSHOT, api_server_manifest, etcd_flags, manifest,
 };
-use crate::recovery::harness::told;
+use crate::harness::told;
 use rekindle_testkit::Version;
 use std::fs;
 

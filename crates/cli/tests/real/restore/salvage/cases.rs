@@ -3,8 +3,9 @@
 use super::database::read_buckets;
 use super::oracle::{Case, Form, Restorer};
 use super::workload::{Original, Writer, committing_every, has_etcd_layout, key};
+use crate::harness::done;
 use crate::restore::booted::ask;
-use crate::restore::command::{done, restore_alone};
+use crate::restore::command::restore_alone;
 use rekindle_etcd::{KeyValue, schema};
 use rekindle_testkit::Version;
 use rekindle_testkit::content::noise;

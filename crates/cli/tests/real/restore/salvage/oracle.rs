@@ -2,7 +2,8 @@
 
 use super::database::{Database, read_buckets};
 use super::workload::{Directory, Original};
-use crate::restore::command::{database, done, identity, only, rekindle, restore_alone};
+use crate::harness::{done, rekindle};
+use crate::restore::command::{database, identity, only, restore_alone};
 use crate::restore::listing::listing;
 use rekindle_etcd::{KeyValue, schema};
 use rekindle_testkit::etcd::{Cluster, Members, Sites, etcdutl};

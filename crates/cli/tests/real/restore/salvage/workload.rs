@@ -2,7 +2,8 @@
 
 use super::database::{Database, read_buckets};
 use super::layout::Layout;
-use crate::restore::command::{database, done, rekindle};
+use crate::harness::{done, rekindle};
+use crate::restore::command::database;
 use rekindle_client::{Client, Compaction, Compare, CompareIs, Config, Keys, Op, Put, Txn};
 use rekindle_etcd::Backend;
 use rekindle_testkit::content::{files, noise};

@@ -1,0 +1,236 @@
+//! Runs the binary under test, in the foreground or in the background.
+
+use rekindle_testkit::etcd::Cluster;
+use std::ffi::OsStr;
+use std::io::{BufRead, BufReader};
+use std::iter::{Chain, Skip};
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::{Duration, Instant};
+
+/// The path of the binary under test.
+pub const BINARY: &str = env!("CARGO_BIN_EXE_rekindle");
+
+/// Timeout for every wait. Generous, so that tests pass on a busy machine.
+pub const DEADLINE: Duration = Duration::from_secs(120);
+
+/// The prefix of every test secret, plain and in base64. It must never appear in output.
+const CANARIES: [&str; 2] = ["canary-", "Y2FuYXJ5"];
+
+/// A `rekindle` command without arguments or a terminal. It inherits no variables, and looks for
+/// neither a local etcd nor EC2's metadata service.
+pub fn bare() -> Command {
+    let mut command = Command::new(BINARY);
+    command.env_clear().stdin(Stdio::null());
+    command.env("REKINDLE_LOCAL_ETCD", "none").env("AWS_EC2_METADATA_DISABLED", "true");
+    command
+}
+
+/// Like [`bare`], with arguments.
+pub fn rekindle<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> Command {
+    let mut command = bare();
+    command.args(args);
+    command
+}
+
+/// A prepared command, or the arguments for [`rekindle`].
+pub trait Invocation {
+    /// Runs the command, and returns its description and its output.
+    fn execute(self) -> (String, Output);
+}
+
+impl Invocation for &mut Command {
+    fn execute(self) -> (String, Output) {
+        (format!("{self:?}"), self.output().unwrap())
+    }
+}
+
+impl Invocation for Command {
+    fn execute(mut self) -> (String, Output) {
+        (&mut self).execute()
+    }
+}
+
+// One implementation for every `IntoIterator` would conflict with those for `Command`.
+macro_rules! arguments_are_invocations {
+    ($([$($generics:tt)*] $arguments:ty),*) => {$(
+        impl<$($generics)*> Invocation for $arguments
+        where
+            Self: IntoIterator<Item: AsRef<OsStr>>,
+        {
+            fn execute(self) -> (String, Output) {
+                rekindle(self).execute()
+            }
+        }
+    )*};
+}
+
+arguments_are_invocations!(
+    [A] &[A],
+    [A] Vec<A>,
+    [A] &Vec<A>,
+    [A, const N: usize] [A; N],
+    [A, const N: usize] &[A; N],
+    [A, B] Chain<A, B>,
+    [A] Skip<A>
+);
+
+/// The output of a command that has ended.
+pub struct Printed {
+    pub stdout: String,
+    pub stderr: String,
+}
+
+impl Printed {
+    /// Standard output, followed by standard error.
+    pub fn all(self) -> String {
+        self.stdout + &self.stderr
+    }
+}
+
+/// Runs a command, and asserts that it exits with `code` and prints no secret.
+#[track_caller]
+pub fn exits(code: i32, invocation: impl Invocation) -> Printed {
+    let (command, output) = invocation.execute();
+    let told = told(&output);
+    assert_eq!(output.status.code(), Some(code), "{command}\n{told}");
+    assert!(!CANARIES.iter().any(|canary| told.contains(canary)), "a secret was shown:\n{told}");
+    Printed {
+        stdout: String::from_utf8(output.stdout).unwrap(),
+        stderr: String::from_utf8(output.stderr).unwrap(),
+    }
+}
+
+/// Runs a command that must succeed, and returns its standard output.
+#[track_caller]
+pub fn done(invocation: impl Invocation) -> String {
+    exits(0, invocation).stdout
+}
+
+/// Runs a command that must exit with `code`, and returns its standard error.
+#[track_caller]
+pub fn failed(code: i32, invocation: impl Invocation) -> String {
+    exits(code, invocation).stderr
+}
+
+/// A command's exit status and all its output.
+pub fn told(output: &Output) -> String {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr))
+}
+
+/// A cluster's client URLs, as the value of `--endpoints`.
+pub fn endpoints(cluster: &Cluster) -> String {
+    cluster.client_urls().join(",")
+}
+
+/// Sends a signal, named as for `kill`: `-HUP`.
+pub fn signal(name: &str, pid: u32) {
+    assert!(Command::new("kill").args([name, &pid.to_string()]).status().unwrap().success());
+}
+
+/// A process that is killed when the test ends, also if it fails.
+pub struct Background(pub Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A background process and its log. The log is printed if the test fails.
+pub struct Logged {
+    process: Background,
+    lines: Receiver<String>,
+    log: Vec<String>,
+    /// Number of log lines that previous waits have consumed.
+    consumed: usize,
+}
+
+impl Logged {
+    pub fn start(mut command: Command) -> Self {
+        let mut child = command.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+        let stderr = BufReader::new(child.stderr.take().unwrap());
+        let (sender, lines) = channel();
+        std::thread::spawn(move || {
+            stderr.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
+        Self { process: Background(child), lines, log: Vec::new(), consumed: 0 }
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.process.0.id()
+    }
+
+    pub fn signal(&self, name: &str) {
+        signal(name, self.pid());
+    }
+
+    /// Waits for the next log line that contains `text`, and returns it.
+    #[track_caller]
+    pub fn wait_for(&mut self, text: &str) -> String {
+        self.wait_for_any(&[text])
+    }
+
+    /// Waits for the next log line that contains any of `texts`, and returns it.
+    #[track_caller]
+    pub fn wait_for_any(&mut self, texts: &[&str]) -> String {
+        let deadline = Instant::now() + DEADLINE;
+        loop {
+            while let Some(line) = self.log.get(self.consumed) {
+                self.consumed += 1;
+                if texts.iter().any(|text| line.contains(text)) {
+                    return line.clone();
+                }
+            }
+            assert!(self.receive(deadline), "the process did not log {texts:?}");
+        }
+    }
+
+    /// Waits for all of `texts` in any order.
+    #[track_caller]
+    pub fn wait_for_all(&mut self, texts: &[&str]) {
+        let mut missing = texts.to_vec();
+        while !missing.is_empty() {
+            let line = self.wait_for_any(&missing);
+            missing.retain(|text| !line.contains(text));
+        }
+    }
+
+    /// Collects log lines for the given duration.
+    pub fn listen_for(&mut self, time: Duration) {
+        let deadline = Instant::now() + time;
+        while self.receive(deadline) {}
+    }
+
+    /// Appends the next line to the log. Returns `false` at the deadline or the end of the output.
+    fn receive(&mut self, deadline: Instant) -> bool {
+        let left = deadline.saturating_duration_since(Instant::now());
+        self.lines.recv_timeout(left).map(|line| self.log.push(line)).is_ok()
+    }
+
+    /// Sends a signal, asserts that the process exits with `code`, and returns its log.
+    #[track_caller]
+    pub fn end(mut self, signal: &str, code: i32) -> Vec<String> {
+        self.signal(signal);
+        let status = self.process.0.wait().unwrap();
+        self.log.extend(self.lines.iter());
+        assert_eq!(status.code(), Some(code));
+        std::mem::take(&mut self.log)
+    }
+
+    /// Kills the process with SIGKILL, and waits for it to exit.
+    pub fn kill(self) {
+        drop(self);
+    }
+}
+
+impl Drop for Logged {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.log.extend(self.lines.try_iter());
+            eprintln!("log of process {}: {:#?}", self.pid(), self.log);
+        }
+    }
+}
