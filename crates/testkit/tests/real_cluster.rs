@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
-use rekindle_testkit::etcd::{Cluster, Members, ROOT_USER, Sites, etcdutl};
+use rekindle_testkit::etcd::{Cluster, Member, Members, ROOT_USER, Sites, etcdutl};
 
 #[test]
 fn every_version_starts_stops_and_starts_again() {
@@ -18,12 +18,18 @@ fn every_version_starts_stops_and_starts_again() {
 }
 
 #[test]
-fn three_members_survive_the_loss_of_one() {
+fn a_write_succeeds_as_soon_as_the_leader_is_taken_down() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
-    cluster.member(2).kill();
-    let health = cluster.etcdctl_for(cluster.member(0)).args(["endpoint", "health"]).output();
-    assert!(health.expect("etcdctl runs").status.success());
-    cluster.member(2).start();
+    let statuses = cluster.etcdctl_json(["endpoint", "status"]);
+    let is_leader = |index: &usize| {
+        let status = &statuses[*index]["Status"];
+        status["leader"] == status["header"]["member_id"]
+    };
+    let leader = (0..3).find(is_leader).expect("a leader");
+    cluster.take_down(leader, Member::kill);
+    cluster.etcdctl(["put", "a", "1"]);
+    cluster.member(leader).start();
+    assert_eq!(cluster.etcdctl(["get", "a", "--print-value-only"]), "1\n");
 }
 
 #[test]

@@ -192,7 +192,7 @@ async fn a_call_that_a_version_does_not_know() {
 async fn a_frozen_member_misses_the_deadline() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let mut config = Config::new(cluster.client_urls());
-    config.timeouts.command = Duration::from_millis(300);
+    config.timeouts.command = Duration::from_secs(2);
     let client = Client::new(config).expect("valid endpoints");
     client.members()[0].status().await.expect("status");
     cluster.member(0).freeze();

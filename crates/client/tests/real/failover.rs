@@ -6,7 +6,7 @@ use rekindle_client::{
     Client, Config, Error, EtcdFault, Keys, Put, Range, Retry, Role, WatchRequest,
 };
 use rekindle_testkit::Version;
-use rekindle_testkit::etcd::{Cluster, Members, Sites};
+use rekindle_testkit::etcd::{Cluster, Member, Members, Sites};
 
 fn a_client(cluster: &Cluster) -> Client {
     Client::new(Config::new(cluster.client_urls())).expect("valid endpoints")
@@ -22,9 +22,8 @@ fn an_impatient_client(cluster: &Cluster) -> Client {
 #[tokio::test]
 async fn reads_and_writes_go_on_without_a_member() {
     let cluster = Cluster::start(Version::V3_5, Members(3));
-    cluster.member(0).kill();
+    cluster.take_down(0, Member::kill);
     let client = a_client(&cluster);
-    // The two that are left may be electing still: the read waits until they are done.
     client.linearizable_revision().await.expect("two of three answer");
     client.put(Put::new("a", "1")).await.expect("put");
     let revision = client.linearizable_revision().await.expect("two of three answer");
@@ -38,7 +37,7 @@ async fn a_read_goes_on_when_a_member_hangs_and_a_write_does_not() {
     let client = an_impatient_client(&cluster);
     client.put(Put::new("a", "1")).await.expect("put");
     // The client now prefers the first, to which it is connected.
-    cluster.member(0).freeze();
+    cluster.take_down(0, Member::freeze);
     let error = client.put(Put::new("a", "2")).await.expect_err("nobody knows whether it was done");
     assert!(matches!(error, Error::Deadline { call: "Put", .. }), "{error}");
     let found = client.range(Range::new(Keys::one("a"))).await.expect("the others answer");

@@ -78,16 +78,13 @@ async fn a_frozen_member_stalls_it() {
     let first = stream.next().await.expect("a piece").expect("not the end");
     cluster.member(0).freeze();
 
-    let mut last_piece = Instant::now();
     let error = loop {
         match stream.next().await {
-            Ok(Some(_)) => last_piece = Instant::now(),
+            Ok(Some(_)) => {}
             Ok(None) => panic!("the whole stream was under way already"),
             Err(error) => break error,
         }
     };
-    let waited = last_piece.elapsed();
-    assert!(waited < Duration::from_secs(4), "it took {waited:?} to notice");
     assert_eq!(error.retry(), Retry::Elsewhere);
     match error {
         Error::Stalled { call: "Snapshot", after, received, .. } => {

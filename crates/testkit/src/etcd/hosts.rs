@@ -16,6 +16,7 @@ use super::{Members, START_DEADLINE, scratch};
 use crate::certs::CertFiles;
 use crate::content::program;
 use crate::network::Network;
+use crate::poll_again;
 use crate::ports::HeldPort;
 use crate::tools::Version;
 
@@ -325,6 +326,47 @@ impl Hosts {
         names
     }
 
+    /// A member's ID, in the hexadecimal form that etcdctl accepts.
+    ///
+    /// # Panics
+    ///
+    /// If the member is not in the member list.
+    #[track_caller]
+    pub fn member_id(&self, number: usize) -> String {
+        let list = self.etcdctl_json(&["member", "list"]);
+        let mut members = list["members"].as_array().unwrap().iter();
+        let member = members.find(|member| member["name"] == *self.host(number).name);
+        format!("{:x}", member.and_then(|member| member["ID"].as_u64()).expect("a listed member"))
+    }
+
+    /// Makes this host's member the leader, so that another member can fail without an election.
+    ///
+    /// # Panics
+    ///
+    /// If the transfer fails.
+    #[track_caller]
+    pub fn move_leader(&self, number: usize) {
+        self.etcdctl(&["move-leader", &self.member_id(number)]);
+        self.wait_until_they_serve();
+    }
+
+    /// Takes one member down with `stop`, such as [`Host::lose`], and waits until every other member
+    /// answers a linearizable read.
+    ///
+    /// The member may be the leader, and etcd drops the writes that arrive before the next one is
+    /// elected.
+    ///
+    /// # Panics
+    ///
+    /// On timeout.
+    #[track_caller]
+    pub fn take_down(&self, number: usize, stop: impl FnOnce(&Host)) {
+        let down = self.host(number);
+        stop(down);
+        let names = self.iter().map(|host| &*host.name);
+        self.wait_until_serving(&names.filter(|name| *name != down.name).collect::<Vec<_>>());
+    }
+
     /// Waits until every member answers a linearizable read.
     ///
     /// # Panics
@@ -347,6 +389,24 @@ impl Hosts {
         self.wait_until_healthy(&urls.join(","));
     }
 
+    /// Waits until a member has noticed that it has no leader, which takes an election timeout.
+    ///
+    /// # Panics
+    ///
+    /// On timeout.
+    #[track_caller]
+    pub fn wait_until_leaderless(&self, number: usize) {
+        let host = self.host(number);
+        let deadline = Instant::now() + START_DEADLINE;
+        loop {
+            let status = self.try_etcdctl_at(&host.client_url, &["endpoint", "status", "-w=json"]);
+            if status.as_ref().is_ok_and(|status| status.contains("etcdserver: no leader")) {
+                return;
+            }
+            assert!(poll_again(deadline), "{status:?}\n{}", host.log_tail());
+        }
+    }
+
     #[track_caller]
     fn wait_until_healthy(&self, endpoints: &str) {
         let deadline = Instant::now() + START_DEADLINE;
@@ -355,7 +415,7 @@ impl Hosts {
                 Ok(_) => return,
                 Err(said) => {
                     let logs: Vec<_> = self.hosts.iter().map(Host::log_tail).collect();
-                    assert!(Instant::now() < deadline, "{said}\n{}", logs.join("\n"));
+                    assert!(poll_again(deadline), "{said}\n{}", logs.join("\n"));
                 }
             }
         }

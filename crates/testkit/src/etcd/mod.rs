@@ -5,11 +5,11 @@
 //! test fails, the members' logs are printed.
 //!
 //! ```no_run
-//! use rekindle_testkit::{Version, etcd::{Cluster, Members}};
+//! use rekindle_testkit::{Version, etcd::{Cluster, Member, Members}};
 //!
 //! let cluster = Cluster::start(Version::V3_6, Members(3));
 //! cluster.etcdctl(["put", "a", "1"]);
-//! cluster.member(0).kill();
+//! cluster.take_down(0, Member::kill);
 //! ```
 
 mod ctl;
@@ -20,7 +20,7 @@ mod sites;
 
 use std::ffi::OsString;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -97,6 +97,28 @@ impl Cluster {
         &self.members
     }
 
+    /// Takes one member down with `stop`, such as [`Member::kill`], and waits until every other
+    /// member answers a linearizable read.
+    ///
+    /// The member may be the leader, and etcd drops the writes that arrive before the next one is
+    /// elected.
+    ///
+    /// # Panics
+    /// When another member does not answer in time.
+    pub fn take_down(&self, index: usize, stop: impl FnOnce(&Member)) {
+        let down = self.member(index);
+        stop(down);
+        wait_until_serving(self.members.iter().filter(|member| member.name() != down.name()));
+    }
+
+    /// Waits until every member answers a linearizable read, such as after [`Member::thaw`].
+    ///
+    /// # Panics
+    /// When a member does not answer in time.
+    pub fn wait_until_they_serve(&self) {
+        wait_until_serving(&self.members);
+    }
+
     /// Every member's client URL.
     pub fn client_urls(&self) -> Vec<String> {
         self.members.iter().map(|member| member.client_url().to_owned()).collect()
@@ -154,6 +176,13 @@ impl Cluster {
         self.etcdctl(["user", "grant-role", ROOT_USER, "root"]);
         self.etcdctl(["auth", "enable"]);
         self.auth = true;
+    }
+}
+
+fn wait_until_serving<'a>(members: impl IntoIterator<Item = &'a Member>) {
+    let deadline = Instant::now() + START_DEADLINE;
+    for member in members {
+        member.wait_ready(deadline).unwrap_or_else(|failure| panic!("{failure}"));
     }
 }
 
@@ -319,7 +348,7 @@ impl Setup {
             site.release_ports();
             members.push(Member::launch(site, launch, probe.clone()));
         }
-        let deadline = std::time::Instant::now() + START_DEADLINE;
+        let deadline = Instant::now() + START_DEADLINE;
         for member in &members {
             member.wait_ready(deadline)?;
         }
@@ -344,12 +373,14 @@ impl Setup {
             format!("--initial-advertise-peer-urls={}", site.peer_url()),
             format!("--initial-cluster={initial_cluster}"),
             "--initial-cluster-token=testkit".to_owned(),
-            // Elections take tenths of a second. Shorter timeouts cause constant elections on a
-            // busy machine.
-            "--heartbeat-interval=30".to_owned(),
-            "--election-timeout=300".to_owned(),
             "--log-level=warn".to_owned(),
         ];
+        // A single member cannot lose its leadership, and starts sooner with a short timeout. Larger
+        // clusters keep etcd's default, because a busy machine can delay several heartbeats.
+        if !initial_cluster.contains(',') {
+            args.push("--heartbeat-interval=30".to_owned());
+            args.push("--election-timeout=300".to_owned());
+        }
         if self.version == Version::V3_4 {
             args.push("--logger=zap".to_owned());
         } else if !self.durable {

@@ -5,7 +5,7 @@ use crate::harness::{DEADLINE, rekindle, told};
 use jiff::SignedDuration;
 use rekindle_agent::jobs::records;
 use rekindle_archive::Store;
-use rekindle_testkit::etcd::{Cluster, Members};
+use rekindle_testkit::etcd::{Cluster, Member, Members};
 use rekindle_testkit::{Version, poll_again};
 use serde_json::Value;
 use std::process::Output;
@@ -61,7 +61,7 @@ fn defragments_mostly_empty_members_leader_last() {
     let unasked = defragment(&cluster, &[]);
     assert_eq!(unasked.status.code(), Some(4), "{}", told(&unasked));
     // Defragmentation is refused while a member is down.
-    cluster.member(2).kill();
+    cluster.take_down(2, Member::kill);
     let refused = defragment(&cluster, &["--yes"]);
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
     assert!(told(&refused).contains("is unreachable"), "{}", told(&refused));

@@ -140,16 +140,13 @@ fn remembered_members_are_used_while_the_only_endpoint_is_down() {
     Guarding::wait_for_metric(&agent.address(), &serving(3));
     agent.stop();
 
-    cluster.member(0).stop();
-    let put = || cluster.etcdctl_for(cluster.member(1)).args(["put", "/owner", "wanted"]).output();
-    let deadline = Instant::now() + DEADLINE;
-    while !put().unwrap().status.success() {
-        assert!(poll_again(deadline), "no leader was elected");
-    }
+    cluster.take_down(0, Member::stop);
+    cluster.etcdctl(["put", "/owner", "wanted"]);
     let mut agent = Guarding::start(config.as_ref());
     Guarding::wait_for_metric(&agent.address(), &serving(2));
     agent.wait_for("MemberUnwell m0 Down");
     let archived = || rekindle(["get", &place.path("archive"), "/owner"]).output().unwrap();
+    let deadline = Instant::now() + DEADLINE;
     while !archived().status.success() {
         assert!(poll_again(deadline), "capture did not resume");
     }

@@ -29,6 +29,14 @@ fn configure(place: &Place, hosts: &Hosts, repair: bool) -> PathBuf {
     path
 }
 
+/// A cluster in which the agent's member is a follower. During an election, the agent would report
+/// a lost quorum instead of a lost member.
+fn three_hosts() -> Hosts {
+    let hosts = Hosts::start(Version::LATEST, Members(3), false);
+    hosts.move_leader(2);
+    hosts
+}
+
 fn is_set_aside(hosts: &Hosts) -> bool {
     let parent = hosts.host(0).data_dir.parent().unwrap();
     let mut entries = fs::read_dir(parent).unwrap().map(|it| it.unwrap().file_name());
@@ -37,7 +45,7 @@ fn is_set_aside(hosts: &Hosts) -> bool {
 
 #[test]
 fn a_crashed_member_is_started_again_and_a_lost_one_replaced() {
-    let hosts = Hosts::start(Version::LATEST, Members(3), false);
+    let hosts = three_hosts();
     hosts.etcdctl(&["put", "/a", "1"]);
     let place = Place::new();
     let mut agent = Guarding::start(&configure(&place, &hosts, true));
@@ -60,7 +68,7 @@ fn a_crashed_member_is_started_again_and_a_lost_one_replaced() {
 
 #[test]
 fn without_auto_repair_only_advice_is_given() {
-    let hosts = Hosts::start(Version::LATEST, Members(3), false);
+    let hosts = three_hosts();
     let place = Place::new();
     let mut agent = Guarding::start(&configure(&place, &hosts, false));
     agent.wait_for("agent started");
@@ -82,7 +90,7 @@ fn without_auto_repair_only_advice_is_given() {
 /// Agents coordinate replacements through an archive. If it is unreachable, no member is replaced.
 #[test]
 fn no_member_is_replaced_without_agent_agreement() {
-    let hosts = Hosts::start(Version::LATEST, Members(3), false);
+    let hosts = three_hosts();
     let place = Place::new();
     let mut agent = Guarding::start(&configure(&place, &hosts, true));
     agent.wait_for("agent started");
@@ -97,7 +105,7 @@ fn no_member_is_replaced_without_agent_agreement() {
 /// it.
 #[test]
 fn hung_member_is_not_replaced_automatically() {
-    let hosts = Hosts::start(Version::LATEST, Members(3), false);
+    let hosts = three_hosts();
     let place = Place::new();
     let mut agent = Guarding::start(&configure(&place, &hosts, true));
     agent.wait_for("agent started");

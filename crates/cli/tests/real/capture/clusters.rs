@@ -19,11 +19,11 @@ fn fails_over_from_silent_member() {
     capturing.wait_for("writing to archive");
     let before = put(&cluster, "a", "1");
     // Capture tries this member first.
-    let silent = cluster.member(0);
-    silent.freeze();
+    cluster.take_down(0, Member::freeze);
     put_at(&cluster, 1, "a", "2");
     place.wait_until_it_has(before + 1);
-    silent.thaw();
+    cluster.member(0).thaw();
+    cluster.wait_until_they_serve();
     let last = put(&cluster, "a", "3");
     capturing.prove();
     let said = capturing.stop();

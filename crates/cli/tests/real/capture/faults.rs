@@ -19,7 +19,7 @@ fn fails_over_from_dead_member() {
     capturing.wait_for("writing to archive");
     for member in 0..3 {
         put(&cluster, "before", &member.to_string());
-        cluster.member(member).kill();
+        cluster.take_down(member, Member::kill);
         for number in 0..5 {
             put_at(&cluster, (member + 1) % 3, &format!("key-{number}"), &member.to_string());
         }

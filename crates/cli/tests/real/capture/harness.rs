@@ -286,17 +286,9 @@ pub fn revision_of(response: &Value) -> i64 {
     response["header"]["revision"].as_i64().unwrap()
 }
 
-/// Puts a key through one member. Retries on failure, because a leader election may be in progress.
+/// Puts a key through one member.
 pub fn put_at(cluster: &Cluster, member: usize, key: &str, value: &str) {
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        let mut command = cluster.etcdctl_for(cluster.member(member));
-        let output = command.args(["put", "--", key, value]).output().unwrap();
-        if output.status.success() {
-            return;
-        }
-        assert!(poll_again(deadline), "{}", told(&output));
-    }
+    done(cluster.etcdctl_for(cluster.member(member)).args(["put", "--", key, value]));
 }
 
 /// Puts a key and returns the revision.

@@ -1,12 +1,13 @@
 //! Tests of `rekindle check` against real clusters with faults.
 
-use crate::harness::{DEADLINE, rekindle, told};
+use crate::harness::{DEADLINE, Logged, endpoints, exits, rekindle, told};
 use rekindle_testkit::Version;
 use rekindle_testkit::certs::{Ca, Leaf};
-use rekindle_testkit::etcd::{Cluster, Members, Sites, etcdutl};
+use rekindle_testkit::etcd::{Cluster, Member, Members, Sites, etcdutl};
 use rekindle_testkit::poll_again;
 use serde_json::Value;
-use std::time::{Duration, Instant};
+use std::net::TcpListener;
+use std::time::Instant;
 
 fn check(endpoints: &str, more: &[&str]) -> (i32, Value) {
     let words = [&["check", "-w=json", "--endpoints", endpoints], more].concat();
@@ -54,7 +55,7 @@ fn reports_members_failing_and_returning() {
             "{deep:#}"
         );
 
-        cluster.member(2).kill();
+        cluster.take_down(2, Member::kill);
         let checked = until(first, 10);
         assert!(names(&checked).contains(&"Down"), "{checked:#}");
         let down = checked["members"].as_array().unwrap().iter().find(|it| it["serves"] == false);
@@ -171,24 +172,36 @@ fn deep_check_scans_large_databases_only_if_forced() {
     }
 }
 
-/// The timeouts of hanging members run in parallel.
+/// Endpoints that have never answered may not be a cluster at all.
 #[test]
-fn hanging_members_time_out_in_parallel() {
+fn hanging_members_are_unreachable() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
-    let endpoints = cluster.client_urls().join(",");
-    cluster.members().iter().for_each(rekindle_testkit::etcd::Member::freeze);
-    let words = ["check", "--endpoints", &endpoints, "--timeout=2s"];
-    let began = Instant::now();
-    let output = rekindle(words).output().unwrap();
-    let took = began.elapsed();
-    cluster.members().iter().for_each(rekindle_testkit::etcd::Member::thaw);
-    // Endpoints that have never answered may not be a cluster at all.
-    assert_eq!(output.status.code(), Some(12), "{}", told(&output));
-    assert!(told(&output).contains("no endpoint is reachable"), "{}", told(&output));
-    let mistyped = rekindle(["check", "--endpoints=http://127.0.0.1:1"]).output().unwrap();
-    assert_eq!(mistyped.status.code(), Some(12), "{}", told(&mistyped));
-    // Three sequential timeouts would take at least six seconds.
-    assert!(took < Duration::from_secs(6), "{took:?}");
+    cluster.members().iter().for_each(Member::freeze);
+    let printed = exits(12, ["check", "--endpoints", &endpoints(&cluster), "--timeout=2s"]).all();
+    assert!(printed.contains("no endpoint is reachable"), "{printed}");
+    exits(12, ["check", "--endpoints=http://127.0.0.1:1"]);
+}
+
+/// Every endpoint is contacted while none has answered or timed out.
+#[test]
+fn hanging_members_are_asked_in_parallel() {
+    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let urls = listeners.each_ref().map(|listener| listener.local_addr().unwrap().to_string());
+    let mut command = rekindle(["check", "--endpoints", &urls.join(",")]);
+    let timeouts = ["timeout", "dial-timeout", "command-timeout", "keepalive-timeout"];
+    command.args(timeouts.map(|flag| format!("--{flag}=1h")));
+    let _check = Logged::start(command);
+    let deadline = Instant::now() + DEADLINE;
+    let mut connections = Vec::new();
+    for listener in &listeners {
+        listener.set_nonblocking(true).unwrap();
+        connections.push(loop {
+            if let Ok(connection) = listener.accept() {
+                break connection;
+            }
+            assert!(poll_again(deadline), "{} endpoints were contacted", connections.len());
+        });
+    }
 }
 
 /// A learner does not count as a voter, and a member that never started is reported.
@@ -213,7 +226,7 @@ fn state_file_applies_thresholds() {
     let look =
         || check(first, &["--state", &state, "--failure-threshold=2", "--success-threshold=2"]).0;
     assert_eq!(look(), 0);
-    cluster.member(2).kill();
+    cluster.take_down(2, Member::kill);
     until(first, 10);
     assert_eq!([look(), look()], [0, 10]);
     cluster.member(2).start();

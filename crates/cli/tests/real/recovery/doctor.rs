@@ -145,7 +145,7 @@ fn reports_each_host_problem() {
     finds(&other, "Flags");
     fs::set_permissions(&host.data_dir, fs::Permissions::from_mode(0o755)).unwrap();
     advice_clears(&own, "DataReadable", "");
-    host.end();
+    hosts.take_down(1, Host::end);
     finds(&own, "Down");
     // Corrupt the start of several B+tree pages.
     let database = host.data_dir.join("member/snap/db");
@@ -159,14 +159,7 @@ fn reports_each_host_problem() {
     let alone = [format!("--endpoints={}", host.client_url), own[2].clone()];
     assert!(damaged_remedy(&alone).starts_with("run `rekindle replace "));
     fs::write(&database, good).unwrap();
-    let list = hosts.etcdctl_json(&["member", "list"]);
-    let members = list["members"].as_array().unwrap().iter();
-    let id = members
-        .filter(|it| it["name"] == "m1")
-        .map(|it| it["ID"].as_u64().unwrap())
-        .next()
-        .unwrap();
-    hosts.etcdctl(&["member", "remove", &format!("{id:x}")]);
+    hosts.etcdctl(&["member", "remove", &hosts.member_id(1)]);
     finds(&own, "Removed");
     // The endpoint belongs to another cluster.
     let foreign = Hosts::start(Version::LATEST, Members(1), false);
@@ -402,6 +395,7 @@ fn reports_version_data_and_cluster_mismatches() {
     let deep = rekindle(["check", "--deep", "-w=json"]).args(&own).output().unwrap();
     assert!(told(&deep).contains("Hashes"), "{}", told(&deep));
     [hosts.host(0), later].into_iter().for_each(Host::end);
+    hosts.wait_until_leaderless(2);
     let (_, found) = doctor(&own);
     for name in ["NoLeader", "NotServing", "Complains"] {
         assert!(found.iter().any(|it| it == name), "{name} is not in {found:?}");

@@ -69,11 +69,8 @@ fn a_removed_member_is_no_split() {
     let hosts = Hosts::start(Version::LATEST, Members(3), false);
     let state = tempfile::tempdir().unwrap();
     assert_eq!(check(&hosts, &state), (0, vec![]));
-    let list = hosts.etcdctl(&["member", "list"]);
-    let id = list.lines().find(|line| line.contains(" m2,")).unwrap().split(',').next().unwrap();
-    hosts.host(2).end();
-    hosts.wait_until_serving(&["m0", "m1"]);
-    hosts.etcdctl(&["member", "remove", id]);
+    hosts.take_down(2, Host::end);
+    hosts.etcdctl(&["member", "remove", &hosts.member_id(2)]);
     assert_eq!(check(&hosts, &state), (0, vec![]));
 }
 

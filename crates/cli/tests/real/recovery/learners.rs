@@ -34,7 +34,7 @@ fn the_first_member_is_not_recovered_beside_the_promoted_ones() {
         let output = command.args(&member(&scene.hosts, first)[1..]).args(more).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{more:?}: {}", told(&output));
     };
-    first.end();
+    scene.hosts.take_down(0, Host::end);
     recover(4, &[]);
     first.lose();
     recover(4, &[&snapshot]);

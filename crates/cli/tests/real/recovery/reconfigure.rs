@@ -129,7 +129,7 @@ fn restarting_all_hosts_restores_the_cluster() {
     hosts.iter().for_each(|host| drop(scene.start(host, "restart")));
     hosts.wait_until_they_serve();
     // One member has lost its data while the others are available.
-    hosts.host(1).lose();
+    hosts.take_down(1, Host::lose);
     scene.is_refused(hosts.host(1), 4, "the member's data is lost");
     // No member is available, so it waits: the others' data may be intact.
     hosts.host(0).end();
@@ -161,15 +161,8 @@ fn only_new_members_bootstrap_or_join() {
     let scene = Scene::new();
     let hosts = &scene.hosts;
     let host = hosts.host(2);
-    let id = hosts.etcdctl_json(&["member", "list", "--hex"]);
-    let members = id["members"].as_array().unwrap();
-    let own = members.iter().find(|it| it["name"] == "m2").unwrap();
-    let id = match &own["ID"] {
-        serde_json::Value::String(text) => text.clone(),
-        number => format!("{:x}", number.as_u64().unwrap()),
-    };
-    host.lose();
-    hosts.etcdctl(&["member", "remove", &id]);
+    hosts.take_down(2, Host::lose);
+    hosts.etcdctl(&["member", "remove", &hosts.member_id(2)]);
     scene.is_refused(host, 4, "does not list this member");
     // etcd accepts a new member only after its members have been connected for a few seconds.
     let urls = format!("--peer-urls={}", host.peer_url);
@@ -209,7 +202,8 @@ fn the_last_good_copy_does_not_join_an_emptied_cluster() {
     for number in [1, 2] {
         scene.start(hosts.host(number), "fresh");
     }
-    until(|| hosts.try_etcdctl(&["put", "/other", "value"]).is_ok());
+    hosts.wait_until_serving(&["m1", "m2"]);
+    hosts.put("/other", "value");
     scene.is_refused(hosts.host(0), 4, "do not replace or start");
 }
 
@@ -218,8 +212,8 @@ fn the_last_good_copy_does_not_join_an_emptied_cluster() {
 fn asks_for_credentials_if_cluster_has_auth() {
     let scene = Scene::new();
     let hosts = &scene.hosts;
+    hosts.take_down(0, Host::lose);
     hosts.enable_users();
-    hosts.host(0).lose();
     scene.is_refused(hosts.host(0), 4, "--user");
     let wrong = scene.reconfigure(hosts.host(0), &["--user=root:wrong"]);
     assert_eq!(wrong.status.code(), Some(4), "{}", told(&wrong));
@@ -278,7 +272,7 @@ fn never_bootstraps_if_a_source_is_unreadable() {
     let own = ca.issue("member", &Leaf::server());
     let scene = Scene::with(Some(Certificates { ca: ca.path(), own: own.clone() }));
     let hosts = &scene.hosts;
-    hosts.host(0).lose();
+    hosts.take_down(0, Host::lose);
     // The other members are available, but the TLS handshake fails.
     let other = Ca::new("other");
     let refused =

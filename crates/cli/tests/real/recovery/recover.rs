@@ -81,7 +81,7 @@ fn restarts_intact_quorum_without_data_loss() {
     // The runbook is printed with only the endpoint of the member that is then lost.
     let endpoint = format!("--endpoints={}", lost.client_url);
     let replace = on_paper(&scene, "m1", &[&endpoint], ["rekindle replace", "touch"]);
-    lost.lose();
+    scene.hosts.take_down(1, Host::lose);
     done(pasted(&format!("{replace} --yes"), directory.as_ref()));
     assert!(!Path::new(&scene.path("ran")).exists());
     scene.has(9);
@@ -176,8 +176,7 @@ fn unreadable_archive_fails_before_etcd_is_stopped() {
 #[test]
 fn replays_unapplied_wal_on_a_copy() {
     let scene = Scene::new(3);
-    scene.hosts.host(0).lose();
-    scene.hosts.wait_until_serving(&["m1", "m2"]);
+    scene.hosts.take_down(0, Host::lose);
     // Each write is on both disks before it is acknowledged.
     scene.fill(0, 20);
     scene.hosts.host(1).signal(Signal::KILL);
@@ -670,7 +669,7 @@ fn restored_files_keep_their_owner() {
         }
     }
     let host = scene.hosts.host(1);
-    host.end();
+    scene.hosts.take_down(1, Host::end);
     let mut replace = rekindle(["replace", "--yes"]);
     replace.args(member(&scene.hosts, host));
     done(replace);

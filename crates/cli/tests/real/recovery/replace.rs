@@ -48,7 +48,7 @@ fn a_member_whose_disk_is_gone_is_replaced() {
     let refused = run(&hosts, host, &[]);
     assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
     assert!(told(&refused).contains("m1 is healthy"), "{}", told(&refused));
-    host.lose();
+    hosts.take_down(1, Host::lose);
     let planned = run(&hosts, host, &["--dry-run"]);
     assert!(
         planned.status.success() && told(&planned).contains("5. wait for the learner"),
@@ -69,8 +69,7 @@ fn the_other_members_are_found_and_the_leader_promotes() {
     let hosts = Hosts::start(Version::V3_5_16, Members(3), false);
     fill(&hosts, 0, 2);
     let host = hosts.host(0);
-    host.lose();
-    hosts.wait_until_serving(&["m1", "m2"]);
+    hosts.take_down(0, Host::lose);
     let is_follower = |other: &&Host| {
         let mut status = Command::new(Version::V3_5_16.binary("etcdctl"));
         status.env_clear().args([
@@ -148,7 +147,7 @@ fn stops_frozen_member_first_and_keeps_quorum() {
     other.begin();
     host.begin();
     hosts.wait_until_they_serve();
-    host.signal(Signal::STOP);
+    hosts.take_down(2, |host| host.signal(Signal::STOP));
     done(replace(&hosts, host, &[]));
     check_whole(&hosts, 5);
     let aside = std::fs::read_dir(host.data_dir.parent().unwrap()).unwrap();
@@ -163,7 +162,7 @@ fn killed_replacement_resumes() {
     fill(&hosts, 0, 5);
     let host = hosts.host(1);
     // An early interruption can be rolled back.
-    host.end();
+    hosts.take_down(1, Host::end);
     let (code, said) = interrupted_after(replace(&hosts, host, &[]), 1);
     assert_eq!(code, Some(130), "{said}");
     assert!(
@@ -176,7 +175,7 @@ fn killed_replacement_resumes() {
     check_whole(&hosts, 5);
     assert_eq!(run(&hosts, host, &["--rollback"]).status.code(), Some(6));
     for step in 1..=5 {
-        host.lose();
+        hosts.take_down(1, Host::lose);
         assert!(killed_after(replace(&hosts, host, &[]), step), "it has ended before step {step}");
         let again = run(&hosts, host, &[]);
         // The command may have been killed after its last step.

@@ -56,8 +56,7 @@ fn replace_leaves_no_empty_cluster_at_the_clients_address() {
     let scene = Scene::grown(Version::V3_5_16);
     scene.fill(0, 5);
     let first = scene.hosts.host(0);
-    first.lose();
-    scene.hosts.wait_until_serving(&["m1", "m2"]);
+    scene.hosts.take_down(0, Host::lose);
     units_that_cannot_join_are_refused(&scene, first);
     let manifest = scene.path("etcd.yaml");
     let yaml = "kind: Pod\nspec:\n  containers:\n  - command:\n    - etcd\n    - --config-file=/etcd.yml\n";

@@ -4,7 +4,7 @@ use crate::harness::{done, failed};
 use crate::restore::command::{restore, restore_alone};
 use crate::restore::sources::Source;
 use rekindle_testkit::Version;
-use rekindle_testkit::etcd::{Cluster, Members, Sites};
+use rekindle_testkit::etcd::{Cluster, Member, Members, Sites};
 use std::path::Path;
 
 #[test]
@@ -43,7 +43,7 @@ fn members_of_the_same_restore_may_run_already() {
         done(restore(&snapshot, &sites, site));
     }
     let cluster = Cluster::with(Version::LATEST).on(sites).auth_is_on().start();
-    cluster.member(2).stop();
+    cluster.take_down(2, Member::stop);
 
     // The member has already run, so restoring it again would lose acknowledged writes.
     let sites = cluster.sites();

@@ -3,7 +3,7 @@
 use crate::harness::{bare, done, endpoints};
 use crate::save::command::Target;
 use rekindle_testkit::Version;
-use rekindle_testkit::etcd::{Cluster, Members, etcdutl};
+use rekindle_testkit::etcd::{Cluster, Member, Members, etcdutl};
 use serde_json::Value;
 
 /// The output of a command, with the flags before the verb.
@@ -62,7 +62,7 @@ fn a_stopped_member_is_unhealthy_and_blocks_defragmentation() {
     let first = cluster.member(0).client_url();
     assert_eq!(ours(first, "endpoint health --cluster").lines().count(), 3);
     assert_eq!(ours(first, "defrag --cluster").lines().count(), 3);
-    cluster.member(2).stop();
+    cluster.take_down(2, Member::stop);
     let run = |line: &str| {
         let output = bare().args(line.split(' ')).args(["--endpoints", first]).output().unwrap();
         (output.status.code(), output.stdout)
