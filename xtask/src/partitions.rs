@@ -1,5 +1,6 @@
 //! Network partition tests on clusters whose members each run in their own network namespace.
 
+use std::ops::Range;
 use std::path::PathBuf;
 use std::process::{Child, Command as Process, ExitCode};
 
@@ -81,21 +82,28 @@ pub struct Nights {
 impl Nights {
     /// Runs the series with the release build, because it reports timings.
     pub fn run(&self) -> Result<ExitCode> {
-        self.are_good(&checkout::build_rekindle).map(code)
-    }
-
-    /// Returns whether every run passed with the binary that `build` produces.
-    pub fn are_good(&self, build: &dyn Fn() -> Result<PathBuf>) -> Result<bool> {
-        let example = Example::build(build)?;
         let share = self.runs.div_ceil(self.at_once).max(1);
-        let firsts = (0..self.runs).step_by(usize::try_from(share)?);
-        let started = firsts.map(|first| {
-            let runs = share.min(self.runs - first);
-            let numbers = [self.members, runs, self.seed + first].map(|number| number.to_string());
-            example.start(&["nights".to_owned()].into_iter().chain(numbers).collect::<Vec<_>>())
-        });
-        ended(started.collect::<Result<_>>()?)
+        let end = self.seed + self.runs;
+        let firsts = (self.seed..end).step_by(usize::try_from(share)?);
+        let series: Vec<_> = firsts.map(|first| first..end.min(first + share)).collect();
+        nights_pass(self.members, &series, &checkout::build_rekindle).map(code)
     }
+}
+
+/// Runs each range of seeds on a cluster of its own, all clusters in parallel. Returns whether every
+/// run passed with the binary that `build` produces.
+pub(crate) fn nights_pass(
+    members: u64,
+    series: &[Range<u64>],
+    build: &dyn Fn() -> Result<PathBuf>,
+) -> Result<bool> {
+    let example = Example::build(build)?;
+    let started = series.iter().map(|seeds| {
+        let mut words = vec!["nights".to_owned()];
+        words.extend([members, seeds.end - seeds.start, seeds.start].map(|n| n.to_string()));
+        example.start(&words)
+    });
+    ended(started.collect::<Result<_>>()?)
 }
 
 /// The `partitions` example, which runs the scenarios, and the binary under test.

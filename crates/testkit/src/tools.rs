@@ -29,6 +29,9 @@ impl Version {
     /// The newest patch release of every minor version, oldest first.
     pub const ALL: [Self; 4] = [Self::V3_4, Self::V3_5, Self::V3_6, Self::V3_7];
 
+    /// The oldest and the newest version: for tests of a call or format that all versions share.
+    pub const OLDEST_AND_LATEST: [Self; 2] = [Self::V3_4, Self::LATEST];
+
     /// The newest version: for tests that do not depend on one.
     pub const LATEST: Self = Self::V3_7;
 

@@ -30,10 +30,12 @@ Usage: cargo xtask soak
        cargo xtask soak --worlds N
        cargo xtask soak --capture N
        cargo xtask soak --salvage N
+       cargo xtask soak --oracles
        cargo xtask soak --agent
        cargo xtask soak --nights N
 
-Without options, runs --worlds 100000, --orders 1500, --capture 1000, --salvage 3 and --minutes 10 in that order.
+Without options, runs --worlds 100000, --orders 1500, --capture 1000, --salvage 3, --oracles and --minutes 10
+in that order.
 
 --minutes: writes random changes to an etcd 3.5, 3.6 or 3.7 cluster of 1 or 3 members. Kills `rekindle save` and
 `rekindle restore` at random times and checks that their output is absent or complete. Then restores 1, 3 or 5
@@ -57,6 +59,9 @@ an empty spool every 9 revisions. From N = 120, some captures are killed instead
 snapshot and its report with the original, then restores and starts it. A failed case is printed with its seed. If
 REKINDLE_KEEP names a directory, its files are copied there.
 
+--oracles: compares status, hashkv and restore with etcdutl on 300 generated databases, and the database checker with
+bbolt's on 10,000 corrupted files. `cargo xtask test` runs a sample of both.
+
 --agent: measures the resource use of an idle agent. Measures lag and memory with 20 clusters in one agent, of which
 one is frozen and one has a full disk. Runs two agents for five minutes with 50 kills, a full disk, certificate
 rotation, and object storage that is unreachable half of the time.
@@ -77,6 +82,7 @@ const INTERLEAVED: &[&str] = &["--test", "archive", "--", "interleaved::", "hist
 fn run(mut args: Parser) -> Result<ExitCode> {
     let (mut minutes, mut seed, mut orders, mut agent) = (None, None, None, false);
     let (mut worlds, mut revisions, mut nights, mut salvage) = (None, None, None, None);
+    let mut oracles = false;
     while let Some(arg) = args.next()? {
         match arg {
             Arg::Long("minutes") => minutes = Some(args.value()?.parse()?),
@@ -85,6 +91,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
             Arg::Long("worlds") => worlds = Some(args.value()?.parse()?),
             Arg::Long("capture") => revisions = Some(args.value()?.parse()?),
             Arg::Long("salvage") => salvage = Some(args.value()?.parse()?),
+            Arg::Long("oracles") => oracles = true,
             Arg::Long("agent") => agent = true,
             Arg::Long("nights") => nights = Some(args.value()?.parse()?),
             other => return Err(other.unexpected().into()),
@@ -102,6 +109,9 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     if let Some(seeds) = salvage {
         return salvages(seeds);
     }
+    if oracles {
+        return compare_with_oracles();
+    }
     if agent {
         return agents();
     }
@@ -112,7 +122,8 @@ fn run(mut args: Parser) -> Result<ExitCode> {
         && (tries(100_000, SIMULATED)? != ExitCode::SUCCESS
             || tries(1500, INTERLEAVED)? != ExitCode::SUCCESS
             || captures(1000)? != ExitCode::SUCCESS
-            || salvages(3)? != ExitCode::SUCCESS)
+            || salvages(3)? != ExitCode::SUCCESS
+            || compare_with_oracles()? != ExitCode::SUCCESS)
     {
         return Ok(ExitCode::FAILURE);
     }
@@ -177,6 +188,16 @@ fn captures(revisions: u64) -> Result<ExitCode> {
 fn salvages(seeds: u64) -> Result<ExitCode> {
     tools::folder("oracle")?;
     on_all_versions("restore::salvage::seeded::", "REKINDLE_SALVAGE_SEEDS", seeds)
+}
+
+/// Runs the comparisons with etcdutl and bbolt at their full size.
+fn compare_with_oracles() -> Result<ExitCode> {
+    tools::folder("oracle")?;
+    let code = on_all_versions("differential::", "REKINDLE_DATABASES", 300)?;
+    if code != ExitCode::SUCCESS {
+        return Ok(code);
+    }
+    on_all_versions("hostile::rejects_files_that_bbolt_rejects", "REKINDLE_MUTANTS", 10_000)
 }
 
 /// Runs the real tests that match `filter`, with `variable` set to `size`.

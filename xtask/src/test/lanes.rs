@@ -2,8 +2,10 @@
 
 use std::io::{BufRead, BufReader};
 use std::num::NonZero;
+use std::ops::Range;
 use std::panic::resume_unwind;
 use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::thread::{self, available_parallelism};
 use std::time::Duration;
 
@@ -11,18 +13,19 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use super::libtest::{self, Count};
-use crate::partitions::{self, Nights};
-use crate::{checkout, packages, tools};
+use crate::{checkout, packages, partitions, tools};
 
 /// One lane. `run` receives the test filters from the command line.
 pub struct Lane {
     pub name: &'static str,
     pub budget: Duration,
+    /// Fails with the reason if this machine cannot run the lane. The lane is then skipped.
+    pub requires: fn() -> Result<()>,
     pub run: fn(&[String]) -> Result<Count>,
 }
 
 const fn lane(name: &'static str, seconds: u64, run: fn(&[String]) -> Result<Count>) -> Lane {
-    Lane { name, budget: Duration::from_secs(seconds), run }
+    Lane { name, budget: Duration::from_secs(seconds), requires: || Ok(()), run }
 }
 
 /// All lanes, in execution order.
@@ -30,10 +33,10 @@ pub const LANES: &[Lane] = &[
     lane("setup", 1200, setup),
     lane("fmt", 20, fmt),
     lane("clippy", 240, clippy),
-    lane("unit", 300, unit),
+    lane("unit", 260, unit),
     lane("doc", 40, doc),
-    lane("real", 700, real),
-    lane("nights", 800, nights),
+    lane("real", 800, real),
+    Lane { requires: partitions::machine_is_fit, ..lane("nights", 120, nights) },
 ];
 
 fn setup(_: &[String]) -> Result<Count> {
@@ -69,20 +72,23 @@ fn clippy(_: &[String]) -> Result<Count> {
     must_succeed(vet)
 }
 
-/// Runs two halves in parallel, because cargo runs one test binary at a time and the last test of
-/// each leaves a core idle.
+/// Runs two test binaries at a time, because the last test of each leaves a core idle.
 fn unit(filters: &[String]) -> Result<Count> {
     let targets = integration_tests()?.into_iter().filter(|name| !runs_real_servers(name));
-    let mut halves = [cargo_test(&["--lib"]), cargo_test(&["--bins"])];
-    for (number, target) in targets.enumerate() {
-        halves[number % 2].args(["--test", &target]);
-    }
-    thread::scope(|threads| {
-        let running = halves.map(|mut cargo| {
+    let mut runs = vec![cargo_test(&["--lib"]), cargo_test(&["--bins"])];
+    runs.extend(targets.map(|target| cargo_test(&["--test", &target])));
+    let queue = Mutex::new(runs.into_iter());
+    let next = || queue.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let work = || -> Result<Count> {
+        let run = |mut cargo: Command| {
             cargo.arg("--").args(filters);
-            threads.spawn(|| count_tests(cargo, Shown::ByBinary))
-        });
-        running.into_iter().map(|half| half.join().unwrap_or_else(|it| resume_unwind(it))).sum()
+            count_tests(cargo, Shown::ByBinary)
+        };
+        std::iter::from_fn(&next).map(run).sum()
+    };
+    thread::scope(|threads| {
+        let other = threads.spawn(work);
+        [work(), other.join().unwrap_or_else(|panic| resume_unwind(panic))].into_iter().sum()
     })
 }
 
@@ -106,17 +112,27 @@ fn real(filters: &[String]) -> Result<Count> {
     count_tests(cargo, Shown::ByLine)
 }
 
-/// Tests automatic recovery with one network namespace per host. If the machine cannot create
-/// namespaces, the lane prints the reason and is skipped.
+/// The seeds of the nights lane. Each range runs on a cluster of its own. Together they have every
+/// kind of fault, and from none to all of the disks are lost.
+const NIGHTS: [Range<u64>; 5] = [
+    // An isolated host loses its disk while agents are killed. Then two hosts lose theirs.
+    5..7,
+    // Two disks are lost during a partition, while the storage is frozen.
+    15..16,
+    // All disks are lost, and two agents are killed.
+    19..20,
+    // A quorum of disks survives a partition that outlasts the agents' delay.
+    21..22,
+    // No disk is lost: an isolated member stops while the storage is frozen.
+    24..25,
+];
+
+/// Tests automatic recovery with one network namespace per host.
 fn nights(_: &[String]) -> Result<Count> {
-    if let Err(why) = partitions::machine_is_fit() {
-        eprintln!("skipping the nights lane: {why:#}");
-        return Ok(Count::default());
-    }
-    let nights = Nights { runs: 30, members: 3, seed: 1, at_once: 6 };
-    match nights.are_good(&|| checkout::build_workspace("rekindle"))? {
-        true => Ok(Count { passed: nights.runs, failed: 0 }),
-        false => Ok(Count { passed: 0, failed: 1 }),
+    if partitions::nights_pass(3, &NIGHTS, &|| checkout::build_workspace("rekindle"))? {
+        Ok(Count { passed: NIGHTS.iter().map(|seeds| seeds.end - seeds.start).sum(), failed: 0 })
+    } else {
+        Ok(Count { passed: 0, failed: 1 })
     }
 }
 

@@ -1,5 +1,7 @@
-//! Compares `status`, `hashkv` and `restore` with etcdutl on hundreds of etcd-shaped databases that
-//! the real bbolt wrote.
+//! Compares `status`, `hashkv` and `restore` with etcdutl on etcd-shaped databases that the real
+//! bbolt wrote.
+//!
+//! `REKINDLE_DATABASES` sets the number of databases. `cargo xtask soak --oracles` uses more.
 
 use crate::harness;
 use rekindle_bolt::Scan;
@@ -13,8 +15,8 @@ use std::process::{Command, Output};
 use std::sync::{Arc, Mutex, Weak};
 use tempfile::TempDir;
 
-/// Number of generated databases. Each has a different shape.
-const DATABASES: u64 = 300;
+/// Default number of generated databases. Each has a different shape.
+const DATABASES: u64 = 80;
 
 /// One generated database, and the directory for its test outputs.
 struct Case {
@@ -70,7 +72,8 @@ fn databases() -> Arc<Databases> {
 fn generate() -> Databases {
     let directory = TempDir::new().unwrap();
     let path = |seed: u64| directory.path().join(format!("{seed}.db"));
-    let paths: Vec<_> = (0..DATABASES).map(|seed| (path(seed), seed)).collect();
+    let count = std::env::var("REKINDLE_DATABASES").map_or(DATABASES, |text| text.parse().unwrap());
+    let paths: Vec<_> = (0..count).map(|seed| (path(seed), seed)).collect();
     let jobs = paths.iter().map(|(path, seed)| (path.as_path(), *seed));
     let facts = oracle::generate(jobs, &json!({}));
     let case = |((source, seed), facts)| Case {
@@ -81,16 +84,6 @@ fn generate() -> Databases {
     };
     let cases = paths.into_iter().zip(facts).map(case).collect();
     Databases { cases, _directory: directory }
-}
-
-/// Runs `check` on every case, on two threads.
-fn on_all<'a>(cases: &'a [Case], check: impl Fn(&'a Case) + Sync) {
-    let (one, other) = cases.split_at(cases.len() / 2);
-    std::thread::scope(|threads| {
-        let half = threads.spawn(|| one.iter().for_each(&check));
-        other.iter().for_each(&check);
-        half.join().unwrap();
-    });
 }
 
 fn rekindle(args: &[&str]) -> Output {
@@ -113,12 +106,12 @@ fn text(path: &Path) -> &str {
 #[test]
 fn status_matches_etcdutl() {
     let databases = databases();
-    on_all(&databases.cases, |case| {
+    for case in &databases.cases {
         let ours = rekindle(&["status", text(&case.source), "-w", "json"]);
         // A database without the `key` bucket is not an etcd database.
         if !case.has("key") {
             assert_eq!(ours.status.code(), Some(3), "seed {}", case.seed);
-            return;
+            continue;
         }
         let ours = json_of(&ours);
         assert_eq!(ours["sound"], true, "seed {}: {}", case.seed, ours["findings"]);
@@ -127,7 +120,7 @@ fn status_matches_etcdutl() {
         if !case.has("meta") {
             // etcdutl needs the `meta` bucket to read the version.
             assert!(!theirs.status.success(), "seed {}", case.seed);
-            return;
+            continue;
         }
         let theirs = json_of(&theirs);
         for field in ["hash", "revision", "totalKey", "totalSize"] {
@@ -135,15 +128,15 @@ fn status_matches_etcdutl() {
         }
         let version = theirs["version"].as_str().unwrap_or_default();
         assert_eq!(ours["version"], version, "seed {}", case.seed);
-    });
+    }
 }
 
 #[test]
 fn hashkv_matches_etcdutl() {
     let databases = databases();
-    on_all(&databases.cases, |case| {
+    for case in &databases.cases {
         if !case.has("key") {
-            return;
+            continue;
         }
         let (latest, compact) = (case.number("revision"), case.compact());
         let others = [(latest + compact) / 2, compact, compact - 1, latest + 1];
@@ -160,7 +153,7 @@ fn hashkv_matches_etcdutl() {
                 assert_eq!(json_of(&ours), json_of(&theirs), "{what}");
             }
         }
-    });
+    }
 }
 
 const MEMBERS: &[&str] = &[
@@ -200,20 +193,19 @@ fn restore(case: &Case) -> Option<(PathBuf, PathBuf)> {
 #[test]
 fn restored_content_matches_etcdutl() {
     let databases = databases();
-    let restored = Mutex::new(Vec::new());
-    on_all(&databases.cases, |case| {
+    let mut restored = Vec::new();
+    for case in &databases.cases {
         if let Some((ours, theirs)) = restore(case) {
             assert_eq!(listing(&ours), listing(&theirs), "seed {}", case.seed);
-            // Six hundred WALs with 64 MB preallocated each would fill many disks.
+            // Hundreds of WALs with 64 MB preallocated each would fill many disks.
             for data_dir in [&ours, &theirs] {
                 std::fs::remove_dir_all(data_dir.join("member/wal")).unwrap();
             }
-            restored.lock().unwrap().push((case, ours, theirs));
+            restored.push((case, ours, theirs));
         }
-    });
-    let restored = restored.into_inner().unwrap();
+    }
     // etcdutl cannot restore those that lack a bucket it needs; most must remain.
-    assert!(restored.len() > 200, "{} of {DATABASES}", restored.len());
+    assert!(restored.len() > databases.cases.len() / 2, "only {} were restored", restored.len());
     let db = |directory: &PathBuf| directory.join("member/snap/db");
     let ours: Vec<_> = restored.iter().map(|(_, ours, _)| db(ours)).collect();
     let theirs: Vec<_> = restored.iter().map(|(_, _, theirs)| db(theirs)).collect();

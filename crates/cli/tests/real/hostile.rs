@@ -1,4 +1,6 @@
 //! Corrupt databases: our checker rejects everything that bbolt's checker rejects.
+//!
+//! `REKINDLE_MUTANTS` sets the number of corrupted copies. `cargo xtask soak --oracles` uses more.
 
 use rekindle_bolt::{Db, check};
 use rekindle_testkit::oracle::{self, Patch};
@@ -6,8 +8,8 @@ use serde_json::json;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Total number of corrupted copies.
-const MUTANTS: u64 = 10_000;
+/// Default number of corrupted copies, of all databases together.
+const MUTANTS: u64 = 2000;
 /// Number of original databases.
 const BASES: u64 = 20;
 const PAGE: u64 = 4096;
@@ -91,7 +93,9 @@ fn is_sound(bytes: &Vec<u8>) -> bool {
 #[test]
 fn rejects_files_that_bbolt_rejects() {
     let directory = TempDir::new().unwrap();
-    let (mut rejected, mut ours_only) = (0, 0);
+    let total = std::env::var("REKINDLE_MUTANTS").map_or(MUTANTS, |text| text.parse().unwrap());
+    let mut rejected = 0;
+    let mut ours_only = 0;
     for seed in 0..BASES {
         let path = directory.path().join(format!("{seed}.db"));
         let more = json!({
@@ -102,7 +106,7 @@ fn rejects_files_that_bbolt_rejects() {
         let base = std::fs::read(&path).unwrap();
         assert!(is_sound(&base), "seed {seed}");
         let mut random = Random(seed);
-        let mutants: Vec<_> = (0..MUTANTS / BASES)
+        let mutants: Vec<_> = (0..total / BASES)
             .map(|number| {
                 let mut mutant = mutant(&mut random, &base);
                 if number % 2 == 0 && mutant.1.is_none() {
@@ -125,6 +129,6 @@ fn rejects_files_that_bbolt_rejects() {
         }
     }
     // The comparison is meaningful only if both verdicts occur often.
-    assert!(rejected > MUTANTS / 20, "bbolt rejected only {rejected}");
-    println!("of {MUTANTS} bbolt rejected {rejected}, and we {ours_only} more");
+    assert!(rejected > total / 20, "bbolt rejected only {rejected}");
+    println!("of {total} bbolt rejected {rejected}, and we {ours_only} more");
 }

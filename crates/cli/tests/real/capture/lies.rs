@@ -87,7 +87,7 @@ fn now() -> Moment {
 /// or fragmented responses are stored once.
 #[test]
 fn revisions_skipped_by_watch_are_requested_again() {
-    for version in [Version::V3_4, Version::LATEST] {
+    for version in Version::OLDEST_AND_LATEST {
         let settings = CaptureSettings {
             flush_interval: Duration::from_millis(200),
             ..CaptureSettings::default()

@@ -36,7 +36,7 @@ fn until(endpoints: &str, code: i32) -> Value {
 /// One endpoint is enough to find all members, which then fail one after another.
 #[test]
 fn reports_members_failing_and_returning() {
-    for version in [Version::V3_4, Version::LATEST] {
+    for version in Version::OLDEST_AND_LATEST {
         let cluster = Cluster::start(version, Members(3));
         let first = cluster.member(0).client_url();
         let checked = until(first, 0);

@@ -65,7 +65,7 @@ fn a_base_of_every_version_is_exported_for_etcdutl() {
 /// A base backup reports the same status and hashes as its snapshot, except for file-only fields.
 #[test]
 fn status_of_base_matches_its_snapshot() {
-    for version in Version::ALL {
+    for version in Version::OLDEST_AND_LATEST {
         let (source, directory) = (Source::of(version), tempfile::tempdir().unwrap());
         let snapshot = source.write(directory.path());
         let archive = source.write_archive(directory.path());

@@ -87,7 +87,7 @@ fn hash_of(path: &str) -> KvHash {
 
 #[test]
 fn each_revision_matches_member_hash() {
-    for version in Version::ALL {
+    for version in Version::OLDEST_AND_LATEST {
         let between = Between::of(version);
         assert!(between.hashes.len() >= 32);
         for (revision, hash) in &between.hashes {
@@ -103,7 +103,7 @@ fn each_revision_matches_member_hash() {
 
 #[test]
 fn restores_point_between_two_bases() {
-    for version in Version::ALL {
+    for version in Version::OLDEST_AND_LATEST {
         let between = Between::of(version);
         // Pick a revision that follows a transaction with several deletes and puts.
         let (revision, hash) = between.hashes.iter().nth(17).unwrap();

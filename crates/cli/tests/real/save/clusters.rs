@@ -152,7 +152,7 @@ fn call<T>(
 
 #[test]
 fn skips_corrupt_follower() {
-    for version in Version::ALL {
+    for version in Version::OLDEST_AND_LATEST {
         let cluster = Cluster::start(version, Members(3));
         write_some_keys(&cluster);
         let target = Target::new();
