@@ -110,8 +110,7 @@ fn identities_come_from_the_environment() {
     assert!(told.contains("one.txt"), "{told}");
 }
 
-/// Regression test: a flipped bit in the newest public keys made the whole archive unreadable and
-/// prevented its repair.
+/// A flipped bit in the newest public keys does not prevent the repair of the archive.
 #[test]
 fn public_keys_are_repaired_from_copy() {
     let desk = Desk::new();
@@ -137,8 +136,7 @@ fn public_keys_are_repaired_from_copy() {
     }
 }
 
-/// Regression test: without its encrypted keys the archive could not be opened, so the repair could
-/// not start.
+/// An archive without its encrypted keys can still be opened for a repair.
 #[test]
 fn missing_encrypted_keys_are_repaired_from_copy() {
     let desk = Desk::new();

@@ -350,7 +350,7 @@ fn a_spool_within_the_archive_is_refused() {
     assert!(output.status.code() == Some(2) && told.contains("unencrypted journal"), "{told}");
 }
 
-/// Regression test: paths were compared without resolving symlinks.
+/// Symlinks are resolved before the spool is compared with the archive.
 #[test]
 fn rejects_spool_symlinked_into_archive() {
     let folder = tempfile::tempdir().unwrap();
@@ -366,8 +366,8 @@ fn rejects_spool_symlinked_into_archive() {
     }
 }
 
-/// Regression test: each of these names wrote a plain file or produced advice that could not be
-/// followed.
+/// A name that cannot be an archive is refused with advice that can be followed, and no file is
+/// written.
 #[test]
 fn invalid_archive_names_get_distinct_errors() {
     let directory = tempfile::tempdir().unwrap();

@@ -130,7 +130,7 @@ const HOSTS: [&str; 2] = ["one", "two"];
 type Event = (Duration, fn(&Scene));
 
 #[test]
-fn two_agents_run_for_an_hour() {
+fn two_agents_lose_no_revision_under_faults() {
     let seconds =
         std::env::var("REKINDLE_HOUR").ok().and_then(|text| text.parse().ok()).unwrap_or(SECONDS);
     let scene = Scene::new();

@@ -265,8 +265,7 @@ fn pending_changes_survive_loss_of_cluster() {
     }
 }
 
-/// Regression test: after a restart, one lagging archive forced every other archive to wait for a
-/// new base backup.
+/// After a restart, an archive that lags does not make the others wait for a new base backup.
 #[test]
 fn up_to_date_archive_continues_while_another_is_unreachable() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);
@@ -306,8 +305,7 @@ fn up_to_date_archive_continues_while_another_is_unreachable() {
     assert_eq!(said.iter().find(is_needless), None, "{said:#?}");
 }
 
-/// Regression test: if the endpoints included one of another cluster, failover switched to that
-/// cluster and never returned.
+/// Failover never switches to an endpoint of another cluster.
 #[test]
 fn distinguishes_endpoints_of_two_clusters() {
     let (cluster, other) =
@@ -332,8 +330,8 @@ fn distinguishes_endpoints_of_two_clusters() {
     assert_eq!(archived_hash(&place.at(last)), hash(&cluster, last));
 }
 
-/// Regression test: an endpoint of another cluster was down when capture started. Capture switched
-/// to it permanently during a brief outage of the right cluster.
+/// An endpoint of another cluster is not used during an outage, even if it was down when capture
+/// started.
 #[test]
 fn another_cluster_does_not_take_over_from_one_that_is_down() {
     let [cluster, other] = [(); 2].map(|()| Cluster::start(Version::LATEST, Members(1)));

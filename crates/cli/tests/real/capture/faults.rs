@@ -174,8 +174,7 @@ fn archive_unreachable_at_startup_is_opened_later() {
     }
 }
 
-/// Regression test: after an outage, an archive caught up only through a base backup and lost the
-/// times of the revisions in between.
+/// After an outage, an archive catches up from the journal, which keeps the time of each revision.
 #[test]
 fn revision_times_survive_archive_outage() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -206,8 +205,8 @@ fn revision_times_survive_archive_outage() {
     }
 }
 
-/// Regression test: changes journaled during an archive outage were skipped if the cluster had been
-/// compacted in the meantime.
+/// Changes journaled during an archive outage are written even if the cluster has been compacted
+/// since.
 #[test]
 fn journal_is_written_before_a_gap() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -225,7 +224,7 @@ fn journal_is_written_before_a_gap() {
     }
 }
 
-/// Regression test: changes made while capture was down were dated to the time of its restart.
+/// Changes made while capture was down are not dated to the time of its restart.
 #[test]
 fn changes_during_downtime_have_no_observed_time() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -319,7 +318,7 @@ fn members_are_replaced() {
     assert_eq!(archived_hash(&place.at(last)), hash(&another, last), "{said:#?}");
 }
 
-/// Regression test: a changed byte on a follower's disk became the newest state of the archive.
+/// A changed byte on a follower's disk never becomes the newest state of the archive.
 #[test]
 fn snapshot_of_diverged_member_is_not_a_base() {
     let cluster = Cluster::start(Version::V3_6, Members(3));
@@ -648,8 +647,7 @@ fn goes_back(is_followed: bool) {
     assert!(String::from_utf8(output.stderr).unwrap().contains("--timeline"));
 }
 
-/// Regression test: a member that accepted requests but never answered made capture ignore the
-/// interrupt.
+/// An interrupt stops capture while a member accepts requests but never answers.
 #[test]
 fn interrupted_before_first_change() {
     let place = Place::new();
@@ -668,8 +666,8 @@ fn copy_directory(from: &std::path::Path, to: &std::path::Path) {
     assert!(done.success());
 }
 
-/// Regression test: if part of the change log or the newest base backup was missing, an older point
-/// was silently treated as the latest.
+/// If part of the change log or the newest base backup is missing, an older point is not silently
+/// treated as the latest.
 #[test]
 fn detects_missing_newest_restore_point() {
     let (place, cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));

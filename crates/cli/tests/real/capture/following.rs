@@ -53,7 +53,7 @@ fn killed_capture_resumes() {
     for (revision, hash) in &known {
         assert_eq!(archived_hash(&place.at(revision)), *hash, "{revision}");
     }
-    // Regression test: `--latest` copied only the base backup, which can be hours older than the
+    // `--latest` also copies the change log, because the base backup can be hours older than the
     // newest point.
     let (archive, copied) = (place.archive(), place.path().join("copied"));
     let [from, to] = [&archive, &copied].map(|it| it.to_str().unwrap());

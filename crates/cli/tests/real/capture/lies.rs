@@ -152,7 +152,7 @@ fn next_base_detects_incomplete_revision() {
         verdict.contains("OK") && verdict.contains("may be wrong from revision 2 "),
         "{verdict}"
     );
-    // Regression test: a restore to that time silently used the faulty watch data.
+    // A restore to that time is refused, because it would use the faulty watch data.
     let (code, told) = place.plan(then, &[]);
     assert!(code == Some(4) && told.contains("may be wrong"), "{told}");
     let dispute = &place.listed()["disputed"][0];

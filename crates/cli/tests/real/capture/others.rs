@@ -25,8 +25,8 @@ fn wait_until_it_keeps(spool: &Path) {
     }
 }
 
-/// Regression test: after an archive outage, a save ran before capture resumed writing. Capture
-/// continued from that base backup, and the earlier changes stayed in the journal.
+/// If a save runs after an archive outage and before capture resumes writing, the earlier changes
+/// still leave the journal for the archive.
 #[test]
 fn changes_before_a_save_are_not_skipped() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
@@ -47,8 +47,8 @@ fn changes_before_a_save_are_not_skipped() {
     }
 }
 
-/// Regression test: the cluster was restored while two captures were running. The one that later
-/// took over mistook the new timeline for the abandoned one, and started a third.
+/// If the cluster is restored while two captures run, the one that takes over continues the new
+/// timeline and starts no third.
 #[test]
 fn takeover_after_restore_continues_its_timeline() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);
@@ -129,8 +129,8 @@ fn standby_changes_survive_loss_of_cluster_and_writer() {
     assert!(!told.contains(&warning), "{told}");
 }
 
-/// Regression test: a restored cluster was saved before capture restarted, which discarded the
-/// journaled changes of the previous timeline.
+/// A save of a restored cluster before capture restarts keeps the journaled changes of the previous
+/// timeline.
 #[test]
 fn pending_changes_survive_save_of_restored_cluster() {
     let hosts = Hosts::start(Version::LATEST, Members(1), true);

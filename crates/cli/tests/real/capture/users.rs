@@ -20,8 +20,8 @@ fn plan_that_says(place: &Place, text: &str) -> Option<i32> {
     }
 }
 
-/// Regression test: capture kept logging writes but could not save users and passwords. A restore
-/// then silently disabled authentication.
+/// If capture logs writes but cannot save users and passwords, a restore does not silently disable
+/// authentication.
 #[test]
 fn restore_needs_auth_choice_after_capture_is_locked_out() {
     let (place, mut cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));
@@ -52,8 +52,8 @@ fn reports_password_change_missing_from_bases() {
     assert_eq!(plan_that_says(&place, warning), Some(0));
 }
 
-/// Regression test: an emptied etcd has the old IDs and no users. That counted as the newest auth
-/// state, so `latest` disabled authentication.
+/// An emptied etcd has the old IDs and no users. It does not count as the newest auth state, so
+/// `latest` keeps authentication enabled.
 #[test]
 fn emptied_etcd_is_ignored_in_auth_comparison() {
     let (place, mut cluster) = (Place::new(), Cluster::start(Version::LATEST, Members(1)));

@@ -121,8 +121,8 @@ fn non_archive_is_refused_with_both_remedies() {
     assert!(told.contains("format version 9") && told.contains("up to 1"), "{told}");
 }
 
-/// Regression test: a corrupt archive made `save` fetch a snapshot from every member in turn, and a
-/// corrupt restore point blocked all new backups.
+/// A corrupt archive does not make `save` try every member, and a corrupt restore point does not
+/// block new backups.
 #[test]
 fn corrupt_archive_is_not_blamed_on_members() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
@@ -145,7 +145,7 @@ fn corrupt_archive_is_not_blamed_on_members() {
     assert_eq!(told.matches("saving from").count(), 1, "{told}");
 }
 
-/// Regression test: a partial file left by a killed run counted as in use forever.
+/// A partial file that a killed run left behind does not count as in use.
 #[test]
 fn leftover_spool_file_is_replaced() {
     let cluster = Cluster::start(Version::LATEST, Members(1));

@@ -145,7 +145,7 @@ fn does_not_replace_special_or_locked_file() {
     let link = target.dir().join("link");
     std::os::unix::fs::symlink("nowhere", &link).unwrap();
     refused(&link, "symbolic link", "specify the link's target");
-    // Regression test: a save overwrote an archive's private key.
+    // A save never overwrites an archive's private key.
     let key = target.dir().join("key");
     fs::write(&key, "AGE-SECRET-KEY-1").unwrap();
     refused(&key, "not an etcd snapshot", "choose another file name");

@@ -178,7 +178,7 @@ fn full_disk_leaves_no_partial_base() {
     assert_eq!(fs::read_dir(spool.path()).unwrap().count(), 1, "only what init printed");
 }
 
-/// Regression test: a copy reported corrupt data when the disk was full.
+/// A copy to a full disk reports the lack of space, not corrupt data.
 #[test]
 fn copy_to_full_disk_reports_no_space() {
     let cluster = noisy_cluster();
