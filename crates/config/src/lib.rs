@@ -34,7 +34,7 @@ pub use keep::Keep;
 pub use name_pattern::{fill_pattern, parse_date_from_name};
 pub use reference::{reference, schema};
 pub use retention::EffectiveRetention;
-pub use store::{LockMode, Sse, Store, VariableKind, is_same_location};
+pub use store::{Sse, Store, VariableKind, is_same_location};
 pub use units::{Bytes, Period, Secret, parse_bytes, parse_duration};
 
 use schemars::JsonSchema;

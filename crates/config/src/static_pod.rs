@@ -3,6 +3,9 @@
 use crate::etcd_flags::StartSettings;
 use std::path::{Path, PathBuf};
 
+/// Path of kubeadm's etcd manifest.
+pub const KUBEADM_PATH: &str = "/etc/kubernetes/manifests/etcd.yaml";
+
 /// Name of the directory, next to the kubelet's, that holds the manifests of stopped pods.
 pub const HELD_DIR: &str = "rekindle-held";
 

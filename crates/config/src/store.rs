@@ -36,7 +36,7 @@ pub struct Store {
     pub object_lock: Option<Period>,
     /// Object Lock mode, which decides whether privileged users can remove a lock.
     #[serde(default)]
-    pub object_lock_mode: LockMode,
+    pub object_lock_mode: RetentionMode,
     /// Server-side encryption of new objects in S3. If omitted, the bucket's default applies.
     pub sse: Option<Sse>,
     /// ID, alias or ARN of the KMS key that encrypts new objects. Implies `sse: aws:kms`.
@@ -75,10 +75,7 @@ impl Store {
         environment
             .retain(|name, _| !own.contains(&provider_of(name)) && !own.contains(&group_of(name)));
         environment.append(&mut variables);
-        let mode = match self.object_lock_mode {
-            LockMode::Governance => RetentionMode::Governance,
-            LockMode::Compliance => RetentionMode::Compliance,
-        };
+        let mode = self.object_lock_mode;
         Ok(StoreOptions {
             endpoint_url: self.endpoint_url.clone(),
             region: self.region.clone(),
@@ -140,17 +137,6 @@ fn group_of(variable: &str) -> &str {
         "AWS_CA_BUNDLE" | "AWS_VIRTUAL_HOSTED_STYLE_REQUEST" => variable,
         _ => provider_of(variable),
     }
-}
-
-/// The S3 Object Lock mode.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub enum LockMode {
-    /// Users with the required permission can remove a lock.
-    Governance,
-    /// No user can remove a lock.
-    #[default]
-    Compliance,
 }
 
 /// The kind of server-side encryption in S3.

@@ -8,6 +8,7 @@ use crate::options::{ReadKeyOptions, StorageOptions};
 use crate::report::Output;
 use crate::text::{self, format_bytes, group_digits};
 use crate::time::{format_time, now};
+use clap::Args;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::undelete::{
     self, ChangeGroup, ChangeKind, ObjectChange, OmittedObject, UndeletePlan, UndeleteRequest,
@@ -22,17 +23,21 @@ use serde_json::json;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The options of `rekindle archive undelete`.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct UndeleteOptions {
-    /// URL of the archive or snapshot folder.
+    /// URL of the archive, or of a folder of snapshots.
     pub archive: String,
-    /// Whether to return the plan and change nothing.
+    /// Print the plan and change nothing.
+    #[arg(long)]
     pub dry_run: bool,
-    /// Whether to skip the confirmation.
+    /// Do not ask for confirmation.
+    #[arg(long)]
     pub yes: bool,
     /// Object storage settings. `versions_before` is the time at which the incident began.
+    #[command(flatten)]
     pub store: StorageOptions,
     /// Optional private keys, for checking an encrypted archive.
+    #[command(flatten)]
     pub keys: ReadKeyOptions,
 }
 

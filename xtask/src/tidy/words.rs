@@ -31,6 +31,10 @@ impl Line<'_> {
         !self.test && is_product && !self.path.starts_with("crates/cli/")
     }
 
+    fn is_workflow(&self) -> bool {
+        self.path.starts_with("crates/ops/") || self.path.starts_with("crates/recovery/")
+    }
+
     fn is_pure_product(&self) -> bool {
         !self.test && PURE.iter().any(|name| self.path.starts_with(&format!("crates/{name}/src/")))
     }
@@ -41,12 +45,17 @@ const fn only_in_cli(word: &'static str) -> Ban {
         rule: "layer",
         word,
         applies: |line| line.is_library(),
-        instead: "only crates/cli parses flags, prints or handles signals; use a Context",
+        instead: "only crates/cli prints or handles signals; use a Context",
     }
 }
 
 const BANS: &[Ban] = &[
-    only_in_cli("clap::"),
+    Ban {
+        rule: "layer",
+        word: "clap::",
+        applies: |line| line.is_library() && !line.is_workflow(),
+        instead: "only crates/cli and the options of workflows define flags",
+    },
     only_in_cli("signal_hook::"),
     only_in_cli("print!"),
     only_in_cli("println!"),
@@ -182,6 +191,8 @@ mod tests {
     fn libraries_do_not_use_the_terminal() {
         check_file("crates/ops/src/a.rs", "eprintln!(\"a\");", &["layer: `eprintln!`"]);
         check_file("crates/cli/src/a.rs", "use clap::Args;", &[]);
+        check_file("crates/ops/src/a.rs", "use clap::Args;", &[]);
+        check_file(EDGE, "use clap::Args;", &["layer: `clap::`"]);
     }
 
     #[test]

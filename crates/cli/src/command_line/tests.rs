@@ -68,7 +68,7 @@ fn switches_take_true_and_false() {
     assert!(check_syntax("rekindle restore f --yes=maybe").is_err());
     let parsed = check_syntax("rekindle save f --insecure-skip-tls-verify=false").unwrap();
     let Parsed::Save(save) = parsed.command else { unreachable!() };
-    assert_eq!(save.connect.insecure_skip_tls_verify, Some(false));
+    assert_eq!(save.options.connect.insecure_skip_tls_verify, Some(false));
 }
 
 #[test]

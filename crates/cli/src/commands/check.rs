@@ -1,11 +1,12 @@
 //! `rekindle check`: reports a cluster's health as a table and an exit code.
 
-use crate::args::{ConnectArgs, OutputArgs};
+use crate::args::OutputArgs;
 use crate::output;
 use clap::Args as ClapArgs;
 use rekindle_config::parse_duration;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::ConnectOptions;
 use rekindle_ops::report::Output;
 use rekindle_recovery::check::{self, CheckOptions};
 use rekindle_recovery::health::{ScanPolicy, Thresholds};
@@ -54,7 +55,7 @@ pub(crate) struct CheckArgs {
     #[arg(long = "success-threshold", alias = "well-after", value_name = "N", default_value_t = Thresholds::default().successes)]
     pub well_after: u32,
     #[command(flatten)]
-    pub connect: ConnectArgs,
+    pub connect: ConnectOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -81,7 +82,7 @@ impl From<&CheckArgs> for CheckOptions {
             timeout: *timeout,
             state: state.clone(),
             thresholds: Thresholds { failures: *fails_after, successes: *well_after },
-            connect: connect.into(),
+            connect: connect.clone(),
         }
     }
 }

@@ -1,8 +1,7 @@
 //! `rekindle doctor`: diagnoses the cluster, this host's member and the backups.
 
-use crate::args::keys::ReadKeyArgs;
+use crate::args::OutputArgs;
 use crate::args::member::MemberArgs;
-use crate::args::{ConnectArgs, OutputArgs};
 use crate::output;
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
@@ -11,6 +10,7 @@ use rekindle_archive::Store;
 use rekindle_config::parse_duration;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_protocol::jobs::JobOutput;
 use rekindle_recovery::diagnose::{DoctorOptions, diagnose};
 use std::time::Duration;
@@ -31,9 +31,9 @@ pub(crate) struct DoctorArgs {
     #[command(flatten)]
     pub member: MemberArgs,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
-    pub connect: ConnectArgs,
+    pub connect: ConnectOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -44,8 +44,8 @@ impl From<&DoctorArgs> for DoctorOptions {
         Self {
             timeout: *timeout,
             member: member.into(),
-            keys: keys.into(),
-            connect: connect.into(),
+            keys: keys.clone(),
+            connect: connect.clone(),
             last_snapshot: None,
         }
     }

@@ -1,13 +1,12 @@
 //! `rekindle hashkv`: computes etcd's HashKV from a backup.
 
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{OutputArgs, SpoolArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_etcd::{HashRequest, Revision, TombstonesAtCompaction};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::StorageOptions;
+use rekindle_ops::options::{ReadKeyOptions, SpoolOptions, StorageOptions};
 use rekindle_ops::report::Output;
 use rekindle_ops::source::{AuthPolicy, Source, SourceOptions};
 use rekindle_ops::text;
@@ -25,9 +24,9 @@ pub(crate) struct HashkvArgs {
     #[arg(required_unless_present = "storage_provider")]
     pub source: Option<PathBuf>,
     #[command(flatten)]
-    pub spool: SpoolArgs,
+    pub spool: SpoolOptions,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     /// Hash the keys up to this revision; 0 means the latest.
     #[arg(long, default_value_t = 0, value_name = "REVISION")]
     pub rev: i64,
@@ -39,7 +38,7 @@ pub(crate) struct HashkvArgs {
     #[arg(long)]
     pub old_tombstone_rule: bool,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -62,12 +61,12 @@ pub(crate) fn run(context: &Context, args: &HashkvArgs) -> Result<(), Failure> {
             false => TombstonesAtCompaction::Skipped,
         },
     };
-    let store = StorageOptions::from(&args.store);
+    let store = &args.store;
     let path = store.source_path(args.source.as_deref())?;
     let access = SourceOptions {
         store: &store,
         spool: args.spool.spool.as_deref(),
-        keys: &(&args.keys).into(),
+        keys: &args.keys,
         point: None,
         auth_policy: AuthPolicy::Unchecked,
     };

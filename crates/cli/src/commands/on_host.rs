@@ -1,12 +1,12 @@
 //! `rekindle on-host`: parses the step that a coordinating host sends, and runs it.
 
 use super::{Args, Command};
-use crate::args::ConnectArgs;
 use crate::args::member::MemberArgs;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use rekindle_config::parse_duration;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::ConnectOptions;
 use rekindle_ops::restore::RestoreOptions;
 use rekindle_recovery::member::{HostStep, StateAfterUndo, run_step};
 use rekindle_recovery::recover::transport::RECEIVED_SOURCE;
@@ -25,7 +25,7 @@ pub(crate) struct OnHostArgs {
     #[command(flatten)]
     pub member: MemberArgs,
     #[command(flatten)]
-    pub connect: ConnectArgs,
+    pub connect: ConnectOptions,
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -145,7 +145,7 @@ impl From<ThenArg> for StateAfterUndo {
 pub(crate) fn run(context: &Context, args: &OnHostArgs) -> Result<(), Failure> {
     let OnHostArgs { step, member, connect } = args;
     let step = parse_step(step.clone())?;
-    run_step(context, &member.into(), &connect.into(), &step, std::io::stdin(), std::io::stdout())
+    run_step(context, &member.into(), connect, &step, std::io::stdin(), std::io::stdout())
 }
 
 fn parse_step(step: StepCommand) -> Result<HostStep, Failure> {
@@ -183,7 +183,7 @@ fn parse_restore(arguments: Vec<OsString>) -> Result<Box<RestoreOptions>, Failur
     let line = ["rekindle", "restore"].map(OsString::from).into_iter().chain(arguments);
     let parsed = Args::try_parse_from(line).map_err(|error| Failure::usage(error.to_string()))?;
     match parsed.command {
-        Command::Restore(args) => Ok(Box::new(RestoreOptions::from(&*args))),
+        Command::Restore(args) => Ok(Box::new(args.options)),
         _ => Err(Failure::usage("internal error: the arguments are not a restore command")),
     }
 }
@@ -191,7 +191,6 @@ fn parse_restore(arguments: Vec<OsString>) -> Result<Box<RestoreOptions>, Failur
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rekindle_ops::options::ConnectOptions;
     use rekindle_recovery::member::MemberOptions;
     use rekindle_recovery::recover::transport::{local_member_args, step_args};
 
@@ -282,8 +281,7 @@ mod tests {
 
     fn assert_member_round_trip(flags: &str) {
         let args = parse(&split(&format!("{flags} finish --id r")));
-        let (member, connect) =
-            (MemberOptions::from(&args.member), ConnectOptions::from(&args.connect));
+        let (member, connect) = (MemberOptions::from(&args.member), args.connect.clone());
         assert_eq!(local_member_args(&member, &connect), split(flags));
         assert_released("on-host", &split(flags));
     }

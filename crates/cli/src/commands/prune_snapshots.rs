@@ -1,11 +1,12 @@
 //! `rekindle prune-snapshots`: deletes old plain snapshots that have a date in their names.
 
 use super::archive::RetentionArgs;
-use crate::args::{OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
 use rekindle_ops::prune_snapshots::{PruneSnapshotsOptions, prune_snapshots};
 
 /// Delete old snapshot files that rekindle save wrote with a date in the name
@@ -35,7 +36,7 @@ pub(crate) struct PruneSnapshotsArgs {
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -57,7 +58,7 @@ impl From<&PruneSnapshotsArgs> for PruneSnapshotsOptions {
             allow_history_loss: *allow_history_loss,
             dry_run: *dry_run,
             yes: *yes,
-            store: store.into(),
+            store: store.clone(),
         }
     }
 }

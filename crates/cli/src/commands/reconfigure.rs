@@ -1,12 +1,11 @@
 //! `rekindle reconfigure`.
 
-use crate::args::keys::ReadKeyArgs;
 use crate::args::member::MemberArgs;
-use crate::args::{ConnectArgs, StoreArgs};
 use clap::Args as ClapArgs;
 use rekindle_config::parse_duration;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
 use rekindle_recovery::reconfigure::{ReconfigureOptions, reconfigure};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -50,11 +49,11 @@ pub(crate) struct ReconfigureArgs {
     #[command(flatten)]
     pub member: MemberArgs,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
-    pub connect: ConnectArgs,
+    pub connect: ConnectOptions,
 }
 
 impl From<&ReconfigureArgs> for ReconfigureOptions {
@@ -81,9 +80,9 @@ impl From<&ReconfigureArgs> for ReconfigureOptions {
             quota_backend_bytes: *quota_backend_bytes,
             answer_within: *answer_within,
             member: member.into(),
-            store: store.into(),
-            keys: keys.into(),
-            connect: connect.into(),
+            store: store.clone(),
+            keys: keys.clone(),
+            connect: connect.clone(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! `rekindle records`: shows the agent's job runs and their results.
 
-use crate::args::{OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
@@ -43,7 +43,7 @@ pub(crate) struct RecordsArgs {
     #[arg(long)]
     pub failed: bool,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -85,7 +85,7 @@ fn open_history_store(
     location: &str,
     args: &RecordsArgs,
 ) -> Result<Store, Failure> {
-    let storage = StorageOptions::from(&args.store);
+    let storage = &args.store;
     let named = storage.location(Some(location))?;
     let archive = try_open_archive(context, &named, &storage)?;
     // An agent's state directory also holds job history.
@@ -117,7 +117,7 @@ fn configured_records(
     name: Option<&str>,
     since: Timestamp,
 ) -> Result<Vec<Record>, Failure> {
-    let storage = StorageOptions::from(&args.store);
+    let storage = &args.store;
     let Some(cluster) = context.cluster() else {
         return Err(Failure::usage(
             "no archive or configuration was specified to read the job history from",

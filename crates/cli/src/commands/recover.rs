@@ -1,12 +1,14 @@
 //! `rekindle recover`.
 
-use crate::args::keys::ReadKeyArgs;
 use crate::args::member::MemberArgs;
-use crate::args::{AuthFrom, ConnectArgs, PointArgs, SpoolArgs, StoreArgs};
 use clap::Args as ClapArgs;
+use rekindle_archive::UsersSource;
 use rekindle_config::parse_duration;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::{
+    ConnectOptions, PointOptions, ReadKeyOptions, SpoolOptions, StorageOptions, users_source_parser,
+};
 use rekindle_recovery::recover::{RecoverOptions, recover};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -126,20 +128,20 @@ pub(crate) struct RecoverArgs {
     #[command(flatten)]
     pub member: MemberArgs,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
-    pub point: PointArgs,
+    pub point: PointOptions,
     /// Which users, roles and passwords to restore: `point` (those at the restore point) or
     /// `latest` (those in the newest base backup). Required if the restore would give back access
     /// that was later revoked
-    #[arg(long, value_name = "WHICH", value_enum)]
-    pub accept_auth_from: Option<AuthFrom>,
+    #[arg(long, value_name = "WHICH", value_parser = users_source_parser())]
+    pub accept_auth_from: Option<UsersSource>,
     #[command(flatten)]
-    pub spool: SpoolArgs,
+    pub spool: SpoolOptions,
     #[command(flatten)]
-    pub connect: ConnectArgs,
+    pub connect: ConnectOptions,
 }
 
 impl From<&RecoverArgs> for RecoverOptions {
@@ -201,12 +203,12 @@ impl From<&RecoverArgs> for RecoverOptions {
             dry_run: *dry_run,
             yes: *yes,
             member: member.into(),
-            store: store.into(),
-            keys: keys.into(),
-            point: point.into(),
-            accept_auth_from: accept_auth_from.map(Into::into),
+            store: store.clone(),
+            keys: keys.clone(),
+            point: point.clone(),
+            accept_auth_from: *accept_auth_from,
             spool: spool.spool.clone(),
-            connect: connect.into(),
+            connect: connect.clone(),
         }
     }
 }

@@ -1,11 +1,11 @@
 //! `rekindle replace`.
 
-use crate::args::ConnectArgs;
 use crate::args::member::MemberArgs;
 use clap::Args as ClapArgs;
 use rekindle_config::parse_duration;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::ConnectOptions;
 use rekindle_recovery::replace::{ReplaceOptions, replace};
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub(crate) struct ReplaceArgs {
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
-    pub connect: ConnectArgs,
+    pub connect: ConnectOptions,
 }
 
 impl From<&ReplaceArgs> for ReplaceOptions {
@@ -51,7 +51,7 @@ impl From<&ReplaceArgs> for ReplaceOptions {
             undo: *undo,
             dry_run: *dry_run,
             yes: *yes,
-            connect: connect.into(),
+            connect: connect.clone(),
         }
     }
 }

@@ -1,13 +1,9 @@
 //! `rekindle restore`: restores a backup into new data directories.
 
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{AuthFrom, PointArgs, SpoolArgs, StoreArgs};
-use clap::{Args as ClapArgs, ValueEnum};
-use rekindle_etcd::restore::LeaseFate;
+use clap::Args as ClapArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::restore::{RestoreOptions, restore};
-use std::path::PathBuf;
 
 /// Restore a backup into new etcd data directories.
 ///
@@ -17,211 +13,13 @@ use std::path::PathBuf;
 /// This command does not stop or start etcd; `rekindle recover` does.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RestoreArgs {
-    /// Snapshot file (- for standard input), db file, backup folder, data directory of a stopped
-    /// member, or ARCHIVE[@POINT].
-    #[arg(required_unless_present_any = ["rollback", "resume", "storage_provider"])]
-    pub source: Option<PathBuf>,
     #[command(flatten)]
-    pub spool: SpoolArgs,
-    #[command(flatten)]
-    pub store: StoreArgs,
-    /// Name of this member [default: the --initial-cluster member at --initial-advertise-peer-urls,
-    /// else "default"]
-    #[arg(long)]
-    pub name: Option<String>,
-    /// All members as NAME=PEER-URL,... [default: <name>=<initial-advertise-peer-urls>]
-    #[arg(long, value_name = "MEMBERS")]
-    pub initial_cluster: Option<String>,
-    /// Cluster token, from which the member and cluster IDs are derived. Use the same token on
-    /// every host. When restoring from an archive, the restored revision is added to the token
-    /// [default: rekindle-<hash of source, revision and initial cluster>]
-    #[arg(long, value_name = "TOKEN")]
-    pub initial_cluster_token: Option<String>,
-    /// Peer URLs of this member [default: those in --initial-cluster, or http://localhost:2380]
-    #[arg(long, value_name = "URLS")]
-    pub initial_advertise_peer_urls: Option<String>,
-    /// Data directory to create [default: <name>.etcd]
-    #[arg(long, value_name = "DIR")]
-    pub data_dir: Option<PathBuf>,
-    /// WAL directory [default: <data-dir>/member/wal]
-    #[arg(long, value_name = "DIR")]
-    pub wal_dir: Option<PathBuf>,
-    /// Create the data directories of all members, as DIR/<name>, reading the source once.
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["name", "data_dir", "wal_dir", "initial_advertise_peer_urls"])]
-    pub members: Option<PathBuf>,
-    /// Read the member's name, URLs and directories from a static pod manifest.
-    #[arg(long, value_name = "FILE", num_args = 0..=1, require_equals = true,
-          default_missing_value = rekindle_ops::local_etcd::manifest::KUBEADM_PATH)]
-    pub from_manifest: Option<PathBuf>,
-    /// Read the member's name, URLs, directories and quota from the etcd on this host. WHICH is auto
-    /// (search), a unit name, a manifest, a configuration or environment file, a process ID, or none.
-    #[arg(long, value_name = "WHICH", num_args = 0..=1, require_equals = true,
-          default_missing_value = "auto", conflicts_with = "from_manifest")]
-    pub local_etcd: Option<String>,
-    /// Read these settings from a systemd unit; the same as --local-etcd=NAME.
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["from_manifest", "local_etcd"])]
-    pub unit: Option<String>,
-    /// Do not verify the SHA-256 checksum. Required for a db file copied from a data directory,
-    /// which has none.
-    #[arg(long)]
-    pub skip_hash_check: bool,
-    /// Increase the revision by this amount; use with --mark-compacted [default: 0; for Kubernetes
-    /// data, the smallest multiple of 1000000000 that is above all revisions in the archive and the
-    /// data directory]
-    #[arg(long, value_name = "AMOUNT")]
-    pub bump_revision: Option<u64>,
-    /// Mark all revisions before the bumped revision as compacted, so that watchers reload their
-    /// data.
-    #[arg(long)]
-    pub mark_compacted: bool,
-    /// Highest revision that the cluster is known to have reached [default: read from the archive
-    /// and the data directory]. `rekindle recover` passes the same value to every host.
-    #[arg(long, hide = true, value_name = "REVISION")]
-    pub highest_revision: Option<i64>,
-    /// Restore only the current version of each key, and mark all history as compacted. A restore that bumps the
-    /// revision always does this. Use it for a backup of a cluster that exceeded its quota (NOSPACE).
-    #[arg(long)]
-    pub compact: bool,
-    /// Compact the restored history at this revision instead of the compact revision recorded in
-    /// the change log; 0 keeps all history. `rekindle recover` passes the same value to every host.
-    #[arg(long, hide = true, value_name = "REVISION")]
-    pub compact_revision: Option<i64>,
-    /// Database size quota that etcd will run with, in bytes. The restore is refused if the
-    /// database is larger; otherwise any NOSPACE alarm is cleared [default: the local etcd's quota,
-    /// else etcd's default of 2 GiB unless the backup is larger]
-    #[arg(long, value_name = "BYTES")]
-    pub quota_backend_bytes: Option<u64>,
-    /// Restore even if a server is listening at the peer URLs.
-    #[arg(long)]
-    pub allow_live_peers: bool,
-    /// Skip the check for free disk space. If the disk fills up, the existing data directory is
-    /// unchanged.
-    #[arg(long = "skip-space-check", alias = "allow-little-space")]
-    pub skip_space_check: bool,
-    /// WAL directory of the source, if the source is a data directory with a separate WAL.
-    #[arg(long, value_name = "DIR")]
-    pub source_wal_dir: Option<PathBuf>,
-    /// Print the plan and change nothing.
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Do not ask for confirmation before moving an existing data directory aside.
-    #[arg(long)]
-    pub yes: bool,
-    /// Undo the last restore: move the previous data directory back into place.
-    #[arg(long, conflicts_with_all = ["source", "resume", "members"])]
-    pub rollback: bool,
-    /// Resume a restore that was interrupted while it was moving directories.
-    #[arg(long, conflicts_with_all = ["source", "members"])]
-    pub resume: bool,
-    #[command(flatten)]
-    pub point: PointArgs,
-    /// Which users, roles and passwords to restore if the restore point would grant access that has
-    /// since been revoked.
-    #[arg(long, value_name = "WHICH", value_enum)]
-    pub accept_auth_from: Option<AuthFrom>,
-    /// How to restore leases and the keys attached to them.
-    #[arg(long, value_name = "MODE", value_enum, default_value_t)]
-    pub leases: LeasesArg,
-    #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub options: RestoreOptions,
     /// Ignored; accepted for compatibility with etcdutl.
     #[arg(long, hide = true, value_name = "BYTES")]
     pub initial_memory_map_size: Option<u64>,
 }
 
-/// See [`RestoreArgs::leases`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum LeasesArg {
-    /// Keep the leases, and restart each one's TTL.
-    #[default]
-    Restore,
-    /// Expire the leases a few seconds after etcd starts, which deletes their keys.
-    Expire,
-    /// Remove the leases and keep their keys.
-    Detach,
-}
-
-impl From<LeasesArg> for LeaseFate {
-    fn from(leases: LeasesArg) -> Self {
-        match leases {
-            LeasesArg::Restore => Self::Restore,
-            LeasesArg::Expire => Self::Expire,
-            LeasesArg::Detach => Self::Detach,
-        }
-    }
-}
-
-impl From<&RestoreArgs> for RestoreOptions {
-    fn from(args: &RestoreArgs) -> Self {
-        let RestoreArgs {
-            source,
-            spool,
-            store,
-            name,
-            initial_cluster,
-            initial_cluster_token,
-            initial_advertise_peer_urls,
-            data_dir,
-            wal_dir,
-            members,
-            from_manifest,
-            local_etcd,
-            unit,
-            skip_hash_check,
-            bump_revision,
-            mark_compacted,
-            highest_revision,
-            compact,
-            compact_revision,
-            quota_backend_bytes,
-            allow_live_peers,
-            skip_space_check,
-            source_wal_dir,
-            dry_run,
-            yes,
-            rollback,
-            resume,
-            point,
-            accept_auth_from,
-            leases,
-            keys,
-            initial_memory_map_size: _,
-        } = args;
-        Self {
-            source: source.clone(),
-            spool: spool.spool.clone(),
-            store: store.into(),
-            name: name.clone(),
-            initial_cluster: initial_cluster.clone(),
-            initial_cluster_token: initial_cluster_token.clone(),
-            initial_advertise_peer_urls: initial_advertise_peer_urls.clone(),
-            data_dir: data_dir.clone(),
-            wal_dir: wal_dir.clone(),
-            members: members.clone(),
-            from_manifest: from_manifest.clone(),
-            local_etcd: local_etcd.clone().or_else(|| unit.clone()),
-            skip_hash_check: *skip_hash_check,
-            bump_revision: *bump_revision,
-            mark_compacted: *mark_compacted,
-            highest_revision: *highest_revision,
-            compact: *compact,
-            compact_revision: *compact_revision,
-            quota_backend_bytes: *quota_backend_bytes,
-            allow_live_peers: *allow_live_peers,
-            skip_space_check: *skip_space_check,
-            source_wal_dir: source_wal_dir.clone(),
-            dry_run: *dry_run,
-            yes: *yes,
-            rollback: *rollback,
-            resume: *resume,
-            point: point.into(),
-            accept_auth_from: accept_auth_from.map(Into::into),
-            leases: (*leases).into(),
-            keys: keys.into(),
-        }
-    }
-}
-
 pub(crate) fn run(context: &Context, args: &RestoreArgs) -> Result<(), Failure> {
-    restore(context, &args.into())
+    restore(context, &args.options)
 }

@@ -1,6 +1,5 @@
 //! `rekindle runbook`: prints recovery instructions for a cluster.
 
-use crate::args::ConnectArgs;
 use clap::Args as ClapArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -15,24 +14,10 @@ use rekindle_recovery::runbook::{RunbookOptions, runbook};
 /// after members, archives or keys change.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RunbookArgs {
-    /// Archive and restore point for the commands: ARCHIVE, ARCHIVE@POINT or @POINT [default: the
-    /// configured archives, and a placeholder for the point]
-    pub source: Option<String>,
-    /// Print the procedure of this distribution: k3s, rke2, k0s, openshift, kops or talos [default:
-    /// the one found on this host]
-    #[arg(long, value_name = "NAME")]
-    pub distribution: Option<String>,
     #[command(flatten)]
-    pub connect: ConnectArgs,
-}
-
-impl From<&RunbookArgs> for RunbookOptions {
-    fn from(args: &RunbookArgs) -> Self {
-        let RunbookArgs { source, distribution, connect } = args;
-        Self { source: source.clone(), distribution: distribution.clone(), connect: connect.into() }
-    }
+    pub options: RunbookOptions,
 }
 
 pub(crate) fn run(context: &Context, args: &RunbookArgs) -> Result<(), Failure> {
-    context.print(&runbook(context, &args.into())?)
+    context.print(&runbook(context, &args.options)?)
 }

@@ -1,11 +1,11 @@
 //! `rekindle status`: reports a source's contents and checks its integrity.
 
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{OutputArgs, SpoolArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::{ReadKeyOptions, SpoolOptions, StorageOptions};
 use rekindle_ops::status::{StatusOptions, status};
 use std::path::PathBuf;
 
@@ -20,9 +20,9 @@ pub(crate) struct StatusArgs {
     #[arg(required_unless_present = "storage_provider")]
     pub source: Option<PathBuf>,
     #[command(flatten)]
-    pub spool: SpoolArgs,
+    pub spool: SpoolOptions,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     /// Also verify the snapshot's SHA-256 checksum. This reads the file again, and is the only
     /// check that covers the bytes of values. Exit code 3 if the file has no checksum.
     #[arg(long)]
@@ -31,7 +31,7 @@ pub(crate) struct StatusArgs {
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -42,10 +42,10 @@ impl From<&StatusArgs> for StatusOptions {
         Self {
             source: source.clone(),
             spool: spool.spool.clone(),
-            store: store.into(),
+            store: store.clone(),
             verify_hash: *verify_hash,
             wal_dir: wal_dir.clone(),
-            keys: keys.into(),
+            keys: keys.clone(),
         }
     }
 }

@@ -1,10 +1,10 @@
 //! `rekindle unattended`: this host's part of automatic recovery.
 
-use crate::args::ConnectArgs;
 use clap::Args as ClapArgs;
 use rekindle_ops::access::key_files::create_signing_key;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::ConnectOptions;
 use rekindle_recovery::participant::{adopt, participate};
 use std::path::PathBuf;
 
@@ -30,14 +30,14 @@ pub(crate) struct UnattendedArgs {
     #[arg(long)]
     pub adopt: bool,
     #[command(flatten)]
-    pub connect: ConnectArgs,
+    pub connect: ConnectOptions,
 }
 
 pub(crate) fn run(context: &Context, args: &UnattendedArgs) -> Result<(), Failure> {
     let UnattendedArgs { make_key, adopt: should_adopt, connect } = args;
     match make_key {
         Some(path) => context.print(&format!("{}\n", create_signing_key(path)?)),
-        None if *should_adopt => adopt(context, &connect.into()),
-        None => participate(context, &connect.into()),
+        None if *should_adopt => adopt(context, connect),
+        None => participate(context, connect),
     }
 }

@@ -5,15 +5,13 @@ use super::cluster::EnvLookup;
 use super::credentials;
 use crate::context::Context;
 use crate::error::Failure;
-use crate::options::{LocationRole, LockMode, OtherStorageOptions, StorageOptions};
+use crate::options::{LocationRole, OtherStorageOptions, StorageOptions};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
-    CaBundle, Location, ObjectSettings, Provider, Retention, RetentionMode, Store, StoreOptions,
+    CaBundle, Location, ObjectSettings, Provider, Retention, Store, StoreOptions,
 };
-use rekindle_config::parse_duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 /// A storage provider as etcdbrctl's `--storage-provider` names it.
 struct BrctlProvider {
@@ -177,17 +175,23 @@ impl StorageOptions {
             skip_tls_verify: options.skip_tls_verify,
             bandwidth: self.bandwidth.or(options.bandwidth),
             retention: self.retention().or(options.retention),
-            new_objects: self.new_objects.clone().or(options.new_objects),
+            new_objects: self.new_objects().or(options.new_objects),
             variables: options.variables,
             ..StoreOptions::default()
         })
     }
 
+    /// The server-side encryption and storage class of new objects.
+    pub fn new_objects(&self) -> ObjectSettings {
+        ObjectSettings {
+            sse: self.sse,
+            sse_kms_key_id: self.sse_kms_key_id.clone(),
+            storage_class: self.storage_class.clone(),
+        }
+    }
+
     fn retention(&self) -> Option<Retention> {
-        let mode = match self.object_lock_mode {
-            LockMode::Governance => RetentionMode::Governance,
-            LockMode::Compliance => RetentionMode::Compliance,
-        };
+        let mode = self.object_lock_mode;
         self.object_lock.map(|period| Retention { mode, period })
     }
 
@@ -222,7 +226,7 @@ impl StorageOptions {
 
     /// The same settings without those for new objects, for a location that is only read.
     pub fn read_only(self) -> Self {
-        Self { object_lock: None, new_objects: ObjectSettings::default(), ..self }
+        Self { object_lock: None, sse: None, sse_kms_key_id: None, storage_class: None, ..self }
     }
 
     /// The same settings without `--old-versions`, for a location that is written to.
@@ -266,7 +270,7 @@ impl StorageOptions {
             skip_tls_verify: false,
             bandwidth: self.bandwidth,
             retention: self.retention(),
-            new_objects: self.new_objects.clone(),
+            new_objects: self.new_objects(),
             variables,
             ..StoreOptions::default()
         })
@@ -344,14 +348,6 @@ fn with_scheme(endpoint: &str, plain: bool) -> String {
         (true, _) => endpoint.to_owned(),
         (false, true) => format!("http://{endpoint}"),
         (false, false) => format!("https://{endpoint}"),
-    }
-}
-
-/// Parses an object lock duration, which must be greater than zero.
-pub fn parse_lock_duration(text: &str) -> Result<Duration, String> {
-    match parse_duration(text)? {
-        Duration::ZERO => Err("the object lock duration must be greater than zero".to_owned()),
-        period => Ok(period),
     }
 }
 
@@ -445,11 +441,5 @@ mod tests {
         let options = StorageOptions::default().options(variables).unwrap();
         assert_eq!((options.endpoint_url, options.region), (None, None));
         assert!(options.variables.contains_key("AWS_SESSION_TOKEN"));
-    }
-
-    #[test]
-    fn lock_duration_must_be_positive() {
-        assert_eq!(parse_lock_duration("30d"), Ok(Duration::from_secs(30 * 86_400)));
-        assert!(parse_lock_duration("0s").is_err() && parse_lock_duration("-1d").is_err());
     }
 }

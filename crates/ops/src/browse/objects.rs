@@ -3,6 +3,7 @@
 use super::halt::ignore_early_stop;
 use super::open::BrowseSource;
 use crate::error::Failure;
+use clap::Args;
 use rekindle_browse::{KeyFilter, Keyspace, Secrets, StoredValue, Target};
 use rekindle_k8s::{Decoder, Keys, Resource};
 use rekindle_protocol::exit::Code;
@@ -14,13 +15,18 @@ use std::path::PathBuf;
 const CRD_PREFIX: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
 
 /// Controls how Kubernetes objects are decoded.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Kubernetes")]
 pub struct KubernetesOptions {
-    /// Key prefix under which the API server stores objects.
+    /// Key prefix under which the API server stores objects (its --etcd-prefix flag).
+    #[arg(long, value_name = "PREFIX", default_value = "/registry")]
     pub etcd_prefix: String,
-    /// Whether the contents of Secrets may be printed.
+    /// Print the contents of Secrets.
+    #[arg(long)]
     pub show_secrets: bool,
-    /// The API server's EncryptionConfiguration file.
+    /// The API server's EncryptionConfiguration file, to decrypt objects that are encrypted at
+    /// rest.
+    #[arg(long, value_name = "FILE")]
     pub encryption_config: Option<PathBuf>,
 }
 

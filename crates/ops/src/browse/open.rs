@@ -4,16 +4,17 @@ use super::halt::Halt;
 use super::live::LiveCluster;
 use crate::context::Context;
 use crate::error::Failure;
-use crate::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
+use crate::options::{ConnectOptions, ReadKeyOptions, SpoolOptions, StorageOptions};
 use crate::snapshots::is_encrypted;
 use crate::source::point::parse_source;
 use crate::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
 use crate::ui::STANDARD_STREAM;
+use clap::Args;
 use rekindle_archive::FoundRecord;
 use rekindle_browse::KeyFilter;
 use rekindle_etcd::{Error, KeyValue, RecordKey, RecordsError, Revision, read_record};
 use std::os::unix::fs::FileTypeExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Source name for the running cluster that the connection flags select.
 pub const LIVE_SOURCE: &str = "live";
@@ -30,13 +31,16 @@ pub enum BrowseSource {
 }
 
 /// Settings for opening a source.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct BrowseOptions {
     /// Staging directory, if not the default.
-    pub spool: Option<PathBuf>,
+    #[command(flatten)]
+    pub spool: SpoolOptions,
     /// Private keys for an encrypted source.
+    #[command(flatten)]
     pub keys: ReadKeyOptions,
     /// Connection to the running cluster.
+    #[command(flatten)]
     pub connect: ConnectOptions,
 }
 
@@ -93,7 +97,7 @@ impl BrowseOptions {
         }
         let access = SourceOptions {
             store,
-            spool: self.spool.as_deref(),
+            spool: self.spool.directory(),
             keys,
             point: None,
             auth_policy: AuthPolicy::Unchecked,

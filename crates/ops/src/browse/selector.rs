@@ -2,19 +2,25 @@
 
 use super::objects::{self, ResourceArg};
 use crate::error::Failure;
+use clap::Args;
 use rekindle_browse::{LabelSelector, Namespaces, Selection, Target};
 use rekindle_k8s::Decoder;
 
 /// Criteria that select Kubernetes objects.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Args)]
+#[command(next_help_heading = "Kubernetes")]
 pub struct SelectorOptions {
-    /// Namespace of the objects, if not `default`.
+    /// Namespace of the objects [default: default]
+    #[arg(short, long, value_name = "NAME")]
     pub namespace: Option<String>,
-    /// Whether all namespaces are selected.
+    /// Select objects in all namespaces.
+    #[arg(short = 'A', long, conflicts_with = "namespace")]
     pub all_namespaces: bool,
-    /// Label selector in the syntax of kubectl. Empty selects all.
+    /// Select objects by label, such as app=web,tier!=cache.
+    #[arg(short = 'l', long, value_name = "LABELS", default_value = "")]
     pub selector: String,
-    /// Resource types whose objects are all selected.
+    /// Select all objects of this kind; can be repeated.
+    #[arg(long, value_name = "KIND")]
     pub kind: Vec<String>,
 }
 

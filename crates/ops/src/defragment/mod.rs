@@ -14,9 +14,11 @@ use crate::error::Failure;
 use crate::options::ConnectOptions;
 use crate::report::Output;
 use crate::text;
+use clap::Args;
 use plan::{DefragmentThresholds, ensure_healthy, plan, unused_bytes};
 use rekindle_capture::snapshot::{Candidate, query_statuses};
 use rekindle_client::{Client, Member, Status};
+use rekindle_config::parse_bytes;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{DefragmentOutput, MemberSpace};
@@ -29,17 +31,23 @@ const HEALTHY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The inputs of [`defragment`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Args)]
 pub struct DefragmentOptions {
-    /// Minimum free space in a member's database file, in bytes.
+    /// Minimum free space in a member's database file for the member to be defragmented
+    #[arg(long, value_name = "BYTES", value_parser = parse_bytes, default_value = "100MiB")]
     pub free_bytes: NonZeroU64,
-    /// Minimum free space, as a percentage of the database file. Both minimums must be reached.
+    /// Minimum free space as a percentage of the database file; a member is defragmented only if it
+    /// also meets --free-bytes
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(0..=100), default_value_t = 45)]
     pub free_percent: u64,
-    /// Reports the plan and changes nothing.
+    /// Print the plan without defragmenting
+    #[arg(long)]
     pub dry_run: bool,
-    /// Skips the confirmation.
+    /// Skip the confirmation prompt
+    #[arg(long)]
     pub yes: bool,
     /// The connection to the cluster.
+    #[command(flatten)]
     pub connect: ConnectOptions,
 }
 

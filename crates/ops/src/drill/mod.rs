@@ -13,16 +13,17 @@ use crate::access::spool::Spool;
 use crate::calls::CallRunner;
 use crate::context::Context;
 use crate::error::Failure;
-use crate::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
+use crate::options::{ConnectOptions, ReadKeyOptions, SpoolOptions, StorageOptions};
 use crate::outcome::Outcome;
 use crate::restore::{CompactedSource, restore_for_drill};
 use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 use crate::time::now;
+use clap::Args;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{ArchiveCheck, WitnessEntry};
 use rekindle_client::{EtcdFault, Keys, Put, Range};
-use rekindle_config::Drill;
 use rekindle_config::drill_probe::Probe;
+use rekindle_config::{Drill, parse_duration};
 use rekindle_etcd::{HashKv, Revision};
 use rekindle_os::exec::{find_in_path, is_executable};
 use rekindle_protocol::exit::Code;
@@ -37,33 +38,51 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const TEST_KEY: &str = "rekindle-drill";
 
 /// The inputs of [`drill`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Args)]
 pub struct DrillOptions {
-    /// A snapshot, a data directory or `ARCHIVE[@POINT]`. Without it, `store` names the source.
+    /// Backup to test: ARCHIVE[@POINT], a snapshot file or URL, or the data directory of a stopped
+    /// member
+    #[arg(required_unless_present = "storage_provider")]
     pub source: Option<PathBuf>,
-    /// Tests a random restore point other than the newest.
+    /// Test a random restore point of the archive, other than the newest
+    #[arg(long)]
     pub random: bool,
-    /// Accepts a file that has no SHA-256.
+    /// Accept a file that has no SHA-256, such as a db file copied from a data directory.
+    #[arg(long)]
     pub skip_hash_check: bool,
-    /// The etcd binary. The default is the configured one, else `etcd` in PATH.
+    /// Path of the etcd binary to start [default: drill.etcd in --config, else etcd in PATH if
+    /// present]
+    #[arg(long, value_name = "FILE")]
     pub etcd: Option<PathBuf>,
-    /// Key prefixes that must be present. If empty, the configured probes apply.
+    /// Require at least one key (PREFIX) or COUNT keys (PREFIX=COUNT) with this prefix; can be
+    /// repeated [default: drill.probes in --config]
+    #[arg(long = "probe", value_name = "PREFIX", value_parser = Probe::parse)]
     pub probes: Vec<Probe>,
-    /// The maximum duration of the drill.
+    /// Fail if the drill takes longer than this duration [default: drill.maxDuration in --config]
+    #[arg(long = "max-duration", alias = "within", value_name = "DURATION", value_parser = parse_duration)]
     pub within: Option<Duration>,
-    /// Restores only the current version of each key.
+    /// Restore only the current version of each key, as restore --compact does.
+    #[arg(long)]
     pub compact: bool,
-    /// The cluster's quota in bytes.
+    /// Database size limit of the cluster, in bytes. The drill fails if the database is larger
+    /// [default: the quota in the configured manifest, else no limit]
+    #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
-    /// The time that the temporary etcd may take to start.
+    /// Timeout for the temporary etcd to start
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
     pub start_timeout: Duration,
-    /// The etcd user as `USER[:PASSWORD]`, if authentication is enabled.
+    /// etcd user as USER[:PASSWORD], if authentication is enabled; the password can also be set in
+    /// ETCDCTL_PASSWORD
+    #[arg(long)]
     pub user: Option<String>,
     /// The staging directory, in which the backup is restored.
-    pub spool: Option<PathBuf>,
+    #[command(flatten)]
+    pub spool: SpoolOptions,
     /// Settings for a source in object storage.
+    #[command(flatten)]
     pub store: StorageOptions,
     /// Keys for an encrypted source.
+    #[command(flatten)]
     pub keys: ReadKeyOptions,
 }
 
@@ -97,7 +116,7 @@ fn restore_and_check(
     calls: &CallRunner,
     path: &Path,
 ) -> Result<Outcome, Failure> {
-    let spool = options.spool.as_deref();
+    let spool = options.spool.directory();
     let directory = DrillDirectory::new(&Spool::new(context, spool, "drill")?)?;
     let access = SourceOptions {
         store: &options.store,

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::fixtures::{corrupt_snapshot, snapshot};
+use crate::options::SpoolOptions;
 use crate::recording::{Answer, RecordingUi};
 
 /// Drills a snapshot, and asserts that no restored data stays behind.
@@ -20,7 +21,7 @@ fn drill_snapshot(bytes: &[u8], within: Option<Duration>) -> Result<Outcome, Fai
         quota_backend_bytes: None,
         start_timeout: Duration::ZERO,
         user: None,
-        spool: Some(spool.clone()),
+        spool: SpoolOptions::at(spool.clone()),
         store: StorageOptions::default(),
         keys: ReadKeyOptions::default(),
     };

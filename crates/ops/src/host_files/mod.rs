@@ -20,3 +20,11 @@ pub use save::{SaveFilesOptions, save};
 pub fn local_hostname() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
+
+/// Validates a `--host` value.
+fn parse_host(text: &str) -> Result<String, &'static str> {
+    if !rekindle_archive::format::files::is_valid_host(text) {
+        return Err("a host name can contain only letters, digits, dots, hyphens and underscores");
+    }
+    Ok(text.to_owned())
+}

@@ -2,10 +2,10 @@
 
 use super::certificates::certificates;
 use super::collect::collect;
-use super::local_hostname;
 use super::write::{
     Difference, FileRestoreError, FileRestoreOptions, RestoredFiles, differences, restore_files,
 };
+use super::{local_hostname, parse_host};
 use crate::access::archive::open_archive;
 use crate::access::key_files::unlock;
 use crate::context::Context;
@@ -15,6 +15,7 @@ use crate::outcome::Outcome;
 use crate::report::Output;
 use crate::text::{self, group_digits};
 use crate::time::{self, format_time};
+use clap::Args;
 use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, HostFilesEntry};
@@ -23,25 +24,34 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
 /// Settings of [`restore`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct RestoreFilesOptions {
-    /// Path or URL of the archive.
+    /// Path or URL of the archive
     pub archive: String,
-    /// The host whose files are used. Without it, the backups of all hosts are listed.
+    /// Name of the host whose files to use
+    #[arg(long, value_name = "NAME", value_parser = parse_host)]
     pub host: Option<String>,
-    /// Use the newest backup at or before this time.
+    /// Use the files as saved at this time (2026-11-20T10:00:00Z) or this long ago (10m) [default:
+    /// the newest]
+    #[arg(long = "to-time", alias = "at", value_name = "TIME")]
     pub at: Option<String>,
-    /// Write the files under this directory.
+    /// Write the files under this directory
+    #[arg(long, value_name = "DIR", requires = "host")]
     pub to: Option<PathBuf>,
-    /// Rename existing files that differ, instead of refusing.
+    /// Replace existing files that differ; each is first renamed to NAME.before-TIME
+    #[arg(long, requires = "to")]
     pub replace: bool,
-    /// List the saved files.
+    /// List the saved files
+    #[arg(long, requires = "host", conflicts_with_all = ["to", "diff"])]
     pub list: bool,
-    /// Compare the saved files with those under this directory.
+    /// Compare the saved files with those under this directory [default: /]
+    #[arg(long, value_name = "DIR", requires = "host", num_args = 0..=1, default_missing_value = "/", conflicts_with = "to")]
     pub diff: Option<PathBuf>,
     /// Object storage settings.
+    #[command(flatten)]
     pub store: StorageOptions,
     /// Private keys of the archive.
+    #[command(flatten)]
     pub keys: ReadKeyOptions,
 }
 

@@ -3,18 +3,19 @@
 use super::certificates::certificates;
 use super::collect::{CollectedFiles, collect_except};
 use super::defaults::{DefaultFiles, default_files};
-use super::local_hostname;
+use super::{local_hostname, parse_host};
 use crate::access::archive::open_archive;
 use crate::access::host_pins::HostPins;
 use crate::access::key_files::with_signing_key;
 use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
-use crate::options::{StorageOptions, WriteKeyOptions};
+use crate::options::{SpoolOptions, StorageOptions, WriteKeyOptions};
 use crate::outcome::Outcome;
 use crate::report::Output;
 use crate::text::{self, group_digits};
 use crate::time::{format_time, now};
+use clap::Args;
 use jiff::Timestamp;
 use rekindle_archive::Archive;
 use rekindle_archive::format::header::Moment;
@@ -28,28 +29,33 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
 /// Settings of [`save`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct SaveFilesOptions {
-    /// Path or URL of the archive.
+    /// Path or URL of the archive, which must be encrypted
     pub archive: String,
-    /// Files and directories to save. If empty, those of this host's etcd and its distribution.
+    /// Files and directories to save [default: those of etcd and its distribution]
     pub paths: Vec<PathBuf>,
-    /// Name to save the files under, if not this host's.
+    /// Host name to save the files under [default: this host's name]
+    #[arg(long, value_name = "NAME", value_parser = parse_host)]
     pub host: Option<String>,
-    /// Save even if no file has changed.
+    /// Save the files even if none has changed
+    #[arg(long)]
     pub force: bool,
     /// Staging directory, if not the default.
-    pub spool: Option<PathBuf>,
+    #[command(flatten)]
+    pub spool: SpoolOptions,
     /// Object storage settings.
+    #[command(flatten)]
     pub store: StorageOptions,
     /// The signing key and the expected fingerprint.
+    #[command(flatten)]
     pub keys: WriteKeyOptions,
 }
 
 /// Saves the files. The status is an error if a path was missing or unreadable.
 pub fn save(context: &Context, options: &SaveFilesOptions) -> Result<Outcome, Failure> {
     set_private_umask();
-    let spool = Spool::new(context, options.spool.as_deref(), "files")?;
+    let spool = Spool::new(context, options.spool.directory(), "files")?;
     let archive = open_archive(context, &options.archive, &options.store)?;
     let pin = HostPins::check(context, spool.directory(), &archive, options.keys.fingerprint)?;
     let archive = with_signing_key(context, archive, &options.keys)?;

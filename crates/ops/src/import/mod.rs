@@ -8,7 +8,7 @@ use crate::access::key_files::with_signing_key;
 use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
-use crate::options::{OtherStorageOptions, StorageOptions, WriteKeyOptions};
+use crate::options::{OtherStorageOptions, SpoolOptions, StorageOptions, WriteKeyOptions};
 use crate::outcome::Outcome;
 use crate::report::Output;
 use crate::source::foreign::ingest::{ImportedSet, Importer};
@@ -18,6 +18,7 @@ use crate::source::split_entry;
 use crate::text;
 use crate::text::group_digits;
 use crate::time::format_time;
+use clap::Args;
 use rekindle_archive::{Archive, Location};
 use rekindle_etcd::{ClusterId, Revision};
 use rekindle_import::{ChainError, SnapshotChain};
@@ -27,30 +28,52 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 
 /// Settings of [`run`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct ImportOptions {
-    /// Path or URL of the backups.
+    /// Backups to import: a snapshot, a directory or URL of snapshots, or the directory or URL that
+    /// contains etcdbrctl's `v2` directory
     pub from: String,
-    /// Path or URL of the archive.
+    /// Path or URL of the archive to import into
     pub archive: String,
-    /// Cluster ID, if it cannot be computed from the snapshot's members.
+    /// Cluster ID as shown by etcdctl endpoint status; needed if members were replaced after the
+    /// cluster was created [default: computed from the snapshot's members]
+    #[arg(long, value_name = "ID", value_parser = parse_cluster)]
     pub cluster_id: Option<ClusterId>,
-    /// Private key files for encrypted snapshots.
+    /// Private key file (age identity) for encrypted snapshots (*.age); can be repeated [default:
+    /// REKINDLE_IDENTITY]
+    #[arg(long = "identity", value_name = "FILE")]
     pub identities: Vec<PathBuf>,
-    /// Import only the etcdbrctl snapshots that end at or before this revision.
+    /// Import only the etcdbrctl snapshots that end at or before this revision
+    #[arg(long, value_name = "REVISION", value_parser = parse_revision)]
     pub to_revision: Option<Revision>,
-    /// Also import files that have no SHA-256.
+    /// Also import files that have no SHA-256, such as a db file copied from a data directory.
+    #[arg(long)]
     pub skip_hash_check: bool,
-    /// Show the plan and import nothing.
+    /// Open the archive and print the plan, without reading or importing the backups
+    #[arg(long)]
     pub dry_run: bool,
     /// Staging directory, if not the default.
-    pub spool: Option<PathBuf>,
+    #[command(flatten)]
+    pub spool: SpoolOptions,
     /// Object storage settings.
+    #[command(flatten)]
     pub store: StorageOptions,
     /// Object storage settings that differ for the backups.
+    #[command(flatten)]
     pub other: OtherStorageOptions,
     /// The signing key and the expected fingerprint.
+    #[command(flatten)]
     pub keys: WriteKeyOptions,
+}
+
+fn parse_cluster(text: &str) -> Result<ClusterId, String> {
+    let id = u64::from_str_radix(text.trim_start_matches("0x"), 16);
+    id.map(ClusterId).map_err(|_| "expected a cluster ID in hexadecimal".to_owned())
+}
+
+fn parse_revision(text: &str) -> Result<Revision, String> {
+    let revision = text.parse().ok().and_then(Revision::new);
+    revision.ok_or_else(|| "expected a revision number of 1 or more".to_owned())
 }
 
 /// Shows the plan and imports the backups. Returns `None` for a dry run. The status is an error if a
@@ -101,7 +124,7 @@ fn open_destination(
         &options.keys,
     )?;
     let spool =
-        Spool::new(context, options.spool.as_deref(), &format!("import-{}.db", archive.id()))?;
+        Spool::new(context, options.spool.directory(), &format!("import-{}.db", archive.id()))?;
     HostPins::check(context, spool.directory(), &archive, options.keys.fingerprint)?;
     Ok((archive, spool))
 }

@@ -193,7 +193,7 @@ impl PlainSnapshots {
         let keys = ReadKeyOptions { identities: options.identities.clone(), fingerprint: None };
         let mut imported = ImportedSnapshots::default();
         let mut before: Option<(ClusterId, BTreeSet<MemberId>)> = None;
-        let (spool, no_keys) = (options.spool.as_deref(), ReadKeyOptions::default());
+        let (spool, no_keys) = (options.spool.directory(), ReadKeyOptions::default());
         let plain = SourceOptions {
             store: &store,
             spool,

@@ -17,6 +17,7 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{ConnectOptions, StorageOptions};
 use crate::report::Output;
+use clap::Args;
 use plan::SetupPlan;
 use rekindle_archive::Recipient;
 use std::path::PathBuf;
@@ -25,33 +26,46 @@ use std::path::PathBuf;
 pub const DEFAULT_CONFIG_PATH: &str = "/etc/rekindle/config.yaml";
 
 /// Settings of [`run`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct SetupOptions {
-    /// Location of the archive, unless the storage options give it.
+    /// Location of the archive: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX
+    #[arg(required_unless_present = "storage_provider")]
     pub archive: Option<String>,
-    /// Configuration file to create, if not the default.
+    /// Configuration file to create [default: /etc/rekindle/config.yaml for root, otherwise ~/.config/rekindle/config.yaml]
+    #[arg(long, value_name = "FILE")]
     pub write_config: Option<PathBuf>,
-    /// Directory for secrets, if not that of the configuration file.
+    /// Directory for private keys and other secrets [default: the directory of the configuration file]
+    #[arg(long, value_name = "DIR")]
     pub keys_dir: Option<PathBuf>,
-    /// The agent's state directory, if not the default.
+    /// Directory for the agent's state [default: /var/lib/rekindle for root, otherwise ~/.local/state/rekindle]
+    #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
-    /// Name of the cluster, if not `main`.
+    /// Name of the cluster in metrics and alerts [default: main]
+    #[arg(long, value_name = "NAME")]
     pub cluster_name: Option<String>,
-    /// Address of the dashboard, or `off`.
+    /// Address of the agent's dashboard and metrics, or off
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8379")]
     pub listen: String,
-    /// Public keys that replace the generated recovery key.
+    /// Also encrypt to this age public key (age1...) instead of generating a recovery key; can be repeated
+    #[arg(long = "recipient", value_name = "PUBLIC-KEY")]
     pub recipients: Vec<Recipient>,
-    /// Create the archive in single-writer mode.
+    /// Declare that only this host writes to the archive, for storage without conditional writes
+    #[arg(long)]
     pub single_writer: bool,
-    /// Return the plan and change nothing.
+    /// Print the plan and exit without changing anything
+    #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation
+    #[arg(long)]
     pub yes: bool,
     /// Object storage settings.
+    #[command(flatten)]
     pub store: StorageOptions,
     /// Connection to etcd.
+    #[command(flatten)]
     pub connect: ConnectOptions,
     /// Keep the plan out of standard output, which a program reads.
+    #[arg(skip)]
     pub plan_to_stderr: bool,
 }
 

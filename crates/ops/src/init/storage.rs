@@ -5,8 +5,8 @@ use super::config_file::{YamlEntries, file_reference, quote, quote_path};
 use super::files::{PUBLIC_MODE, PlannedFile};
 use super::paths::{SetupPaths, absolute};
 use crate::error::Failure;
-use crate::options::{LockMode, StorageOptions};
-use rekindle_archive::{CaBundle, Location, Provider, StoreOptions};
+use crate::options::StorageOptions;
+use rekindle_archive::{CaBundle, Location, Provider, RetentionMode, StoreOptions};
 use rekindle_config::{Bytes, Period, VariableKind};
 use std::path::{Path, PathBuf};
 
@@ -59,12 +59,11 @@ pub(super) fn resolve(
     add("virtualHostStyle", resolved.virtual_host_style.then(|| "true".to_owned()));
     add("bandwidth", resolved.bandwidth.map(|limit| quote(&Bytes(limit).to_string())));
     add("objectLock", options.object_lock.map(|period| Period(period).to_string()));
-    let is_governance = options.object_lock_mode == LockMode::Governance;
+    let is_governance = options.object_lock_mode == RetentionMode::Governance;
     add("objectLockMode", is_governance.then(|| "governance".to_owned()));
-    let new_objects = &options.new_objects;
-    add("sse", new_objects.sse.map(|sse| quote(sse.as_str())));
-    add("sseKmsKeyId", new_objects.sse_kms_key_id.as_deref().map(quote));
-    add("storageClass", new_objects.storage_class.as_deref().map(quote));
+    add("sse", options.sse.map(|sse| quote(sse.as_str())));
+    add("sseKmsKeyId", options.sse_kms_key_id.as_deref().map(quote));
+    add("storageClass", options.storage_class.as_deref().map(quote));
     storage.add_ca(options, &resolved, paths)?;
     for (name, value) in &resolved.variables {
         if !value.is_empty() && provider.reads_variable(name) && !PROFILE_FILES.contains(&&**name) {

@@ -18,6 +18,7 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
 use api::{KubeClient, WriteOutcome};
+use clap::{Args, ValueEnum};
 use rekindle_browse::{
     KeyFilter, Keyspace, ObjectAction, ObjectRestore, ObjectStep, RestoreScope, Selection,
     SkipReason, field_managers, managers_patch, printable, printable_text,
@@ -31,39 +32,66 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// Settings of [`run`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Args)]
 pub struct PutBackOptions {
-    /// The backup to restore from.
+    /// Backup to restore from: a snapshot file or URL, a db file, a stopped member's data
+    /// directory, or ARCHIVE[@POINT]
     pub source: PathBuf,
-    /// Objects in the syntax of kubectl, or etcd keys.
+    /// Kubernetes objects as RESOURCE/NAME..., RESOURCE NAME... or RESOURCE[,RESOURCE...]; with
+    /// --as raw, etcd keys are also accepted
+    #[arg(value_name = "OBJECT")]
     pub what: Vec<OsString>,
-    /// How the objects are restored.
+    /// Method used to restore the objects.
+    #[arg(long = "as", value_enum, value_name = "METHOD", default_value = "api")]
     pub way: PutBackMethod,
-    /// Print the plan and change nothing.
+    /// Print the plan without changing anything.
+    #[arg(long)]
     pub dry_run: bool,
     /// Do not ask for confirmation.
+    #[arg(long)]
     pub yes: bool,
-    /// Kubeconfig file, if not the default.
+    /// Kubeconfig file for the Kubernetes API [default: KUBECONFIG, ~/.kube/config, or
+    /// /etc/kubernetes/admin.conf]
+    #[arg(long, value_name = "FILE", help_heading = "Kubernetes")]
     pub kubeconfig: Option<PathBuf>,
-    /// Kubeconfig context, if not the current one.
+    /// Kubeconfig context to use [default: the current context]
+    #[arg(long, value_name = "NAME", help_heading = "Kubernetes")]
     pub context: Option<String>,
-    /// Treat each key as a prefix.
+    /// With --as raw, treat each given key as a prefix.
+    #[arg(long)]
     pub prefix: bool,
-    /// Print the plan and the result as one JSON object.
-    pub json: bool,
+    /// Output format of the plan and the result.
+    #[arg(
+        short = 'w',
+        long = "write-out",
+        value_enum,
+        value_name = "FORMAT",
+        default_value = "table",
+        help_heading = "Output"
+    )]
+    pub format: PutBackFormat,
     /// Further criteria for the objects.
+    #[command(flatten)]
     pub filter: SelectorOptions,
     /// How objects are decoded.
+    #[command(flatten)]
     pub kubernetes: KubernetesOptions,
     /// Object storage settings.
+    #[command(flatten)]
     pub store: StorageOptions,
     /// How the backup and the cluster are opened.
+    #[command(flatten)]
     pub access: BrowseOptions,
     /// Escape control characters in printed manifests, as a terminal requires.
+    #[arg(skip)]
     pub escape_manifests: bool,
 }
 
 impl PutBackOptions {
+    fn prints_json(&self) -> bool {
+        self.format == PutBackFormat::Json
+    }
+
     /// Advice for objects or keys that the backup lacks.
     fn list_remedy(&self, context: &Context) -> String {
         let commands = SourceCommands {
@@ -78,14 +106,24 @@ impl PutBackOptions {
 }
 
 /// Method used to restore the objects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum PutBackMethod {
     /// Write the objects through the Kubernetes API.
+    #[value(alias = "apply")]
     Api,
     /// Print the objects as manifests to standard output.
     Manifest,
     /// Write directly to etcd, bypassing all Kubernetes validation.
     Raw,
+}
+
+/// Output format of `put-back`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum PutBackFormat {
+    /// Human-readable text.
+    Table,
+    /// One JSON object with names and field paths, but no values.
+    Json,
 }
 
 /// Restores the selected objects or keys. Prints the plan and the name of each restored object.
@@ -95,7 +133,7 @@ pub fn run(context: &Context, options: &PutBackOptions) -> Result<(), Failure> {
             "pass objects such as `deploy/web -n shop`, or only `-n shop` for a whole namespace",
         ));
     }
-    if options.json && options.way == PutBackMethod::Manifest {
+    if options.prints_json() && options.way == PutBackMethod::Manifest {
         return Err(Failure::usage("-w json cannot be combined with --as manifest")
             .remedy("remove -w json to print manifests, or use --dry-run -w json for the plan"));
     }

@@ -86,7 +86,7 @@ pub(super) struct Report<'a> {
 impl Report<'_> {
     /// Shows the plan, and what it does not restore.
     pub(super) fn show_plan(&self, plan: &str) -> Result<(), Failure> {
-        if self.options.dry_run && !self.options.json {
+        if self.options.dry_run && !self.options.prints_json() {
             self.context.print(plan)?;
         } else {
             self.context.show(plan);
@@ -126,7 +126,7 @@ impl Report<'_> {
     pub(super) fn record(&mut self, index: usize, outcome: Outcome) {
         let item = &mut self.items[index];
         item.outcome = Some(outcome);
-        if outcome == Outcome::Restored && !self.options.json {
+        if outcome == Outcome::Restored && !self.options.prints_json() {
             let _ = self.context.print(&format!("{}\n", item.name));
         }
     }
@@ -138,7 +138,7 @@ impl Report<'_> {
         if !lost.is_empty() {
             self.context.info(format!("restored without the original {}", lost.join(", ")));
         }
-        if !self.options.json {
+        if !self.options.prints_json() {
             return result;
         }
         let omission = |(Omission { id, name, effect }, names): (Omission, Vec<&str>)| {

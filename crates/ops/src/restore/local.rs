@@ -21,7 +21,8 @@ pub(super) fn select(
     options: &RestoreOptions,
 ) -> Result<Option<LocalEtcd>, Failure> {
     let from_manifest = options.from_manifest.as_deref();
-    let local_etcd = options.local_etcd.as_deref().filter(|which| *which != "none");
+    let local_etcd =
+        options.local_etcd.as_deref().or(options.unit.as_deref()).filter(|which| *which != "none");
     if from_manifest.is_none() && local_etcd.is_none() {
         return Ok(None);
     }

@@ -85,7 +85,7 @@ fn open_source(context: &Context, options: &RestoreOptions) -> Result<Source, Fa
     let path = options.store.source_path(options.source.as_deref())?;
     let access = SourceOptions {
         store: &options.store,
-        spool: options.spool.as_deref(),
+        spool: options.spool.directory(),
         keys: &options.keys,
         point: Some(&options.point),
         auth_policy: AuthPolicy::Enforce(options.accept_auth_from),
@@ -189,7 +189,7 @@ fn restore_from(
 /// unreachable when the cluster was lost. Returns whether the user must confirm leaving them out.
 fn warn_if_journal_is_newer(context: &Context, options: &RestoreOptions, source: &Source) -> bool {
     let (SourceKind::Base(base), Ok(spool)) =
-        (&source.kind, Spool::new(context, options.spool.as_deref(), "any"))
+        (&source.kind, Spool::new(context, options.spool.directory(), "any"))
     else {
         return false;
     };
@@ -203,7 +203,7 @@ fn warn_if_journal_is_newer(context: &Context, options: &RestoreOptions, source:
     if let Some(newest) = &unarchived {
         let capture = ShellCommand::rekindle("capture")
             .flag("--archive", base.archive.store().location())
-            .optional_flag("--spool", options.spool.as_ref().map(|path| path.display()));
+            .optional_flag("--spool", options.spool.directory().map(Path::display));
         context.warn(format!(
             "this host's journal has changes up to revision {} ({}) that were not yet \
              uploaded to the archive. To include them, run {} before \

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::fixtures::{corrupt_snapshot, snapshot};
+use crate::options::SpoolOptions;
 use crate::recording::{Answer, RecordingUi, UiEvent};
 use rekindle_etcd::{HashKv, HashRequest};
 use rekindle_protocol::exit::Code;
@@ -31,7 +32,7 @@ impl Host {
     fn options(&self) -> RestoreOptions {
         RestoreOptions {
             source: Some(self.path("backup.db")),
-            spool: Some(self.path("spool")),
+            spool: SpoolOptions::at(self.path("spool")),
             data_dir: Some(self.path("data")),
             // Skips the probe of the default peer URL.
             allow_live_peers: true,

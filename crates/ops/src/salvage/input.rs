@@ -32,7 +32,7 @@ impl Inputs {
     pub(super) fn open(context: &Context, options: &SalvageOptions) -> Result<Self, Failure> {
         let access = SourceOptions {
             store: &options.store,
-            spool: options.spool.as_deref(),
+            spool: options.spool.directory(),
             keys: &options.keys,
             point: None,
             auth_policy: AuthPolicy::Unchecked,

@@ -12,9 +12,10 @@ pub use summary::Summary;
 
 use crate::context::Context;
 use crate::error::Failure;
-use crate::options::{ReadKeyOptions, StorageOptions};
+use crate::options::{ReadKeyOptions, SpoolOptions, StorageOptions};
 use crate::restore::page_layout;
 use crate::source::{SourceKind, visit_wal};
+use clap::Args;
 use input::{Inputs, Reader};
 use output::Destination;
 use rekindle_datadir::Progress;
@@ -25,27 +26,35 @@ use rekindle_etcd::{RecordsError, RecordsFault};
 use rekindle_os::command::{ShellCommand, quote_for_display};
 use rekindle_protocol::exit::Code;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The options of [`salvage`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct SalvageOptions {
-    /// The data directory, db file or snapshot to salvage.
+    /// Data directory of a stopped member, db file or snapshot.
     pub source: PathBuf,
-    /// The snapshot file to create.
+    /// Snapshot file to write. It must not exist, and must be outside the data directory.
+    #[arg(long, value_name = "FILE")]
     pub output: PathBuf,
-    /// Other copies of the same history, from which gaps are filled.
+    /// Fill gaps from another copy of the same cluster's data: ARCHIVE[@POINT], a snapshot, or a
+    /// stopped member's data directory; can be repeated.
+    #[arg(long, value_name = "SOURCE")]
     pub fill_from: Vec<PathBuf>,
-    /// Whether the snapshot is written even if data is lost or uncertain.
+    /// Write the snapshot even if data is lost or uncertain.
+    #[arg(long)]
     pub accept_loss: bool,
-    /// The member's WAL directory, if it is not in the source.
+    /// WAL directory of the member, if it is outside the data directory or the source is a file.
+    #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
     /// The staging directory for downloaded or unpacked snapshots.
-    pub spool: Option<PathBuf>,
+    #[command(flatten)]
+    pub spool: SpoolOptions,
     /// Settings for object storage.
+    #[command(flatten)]
     pub store: StorageOptions,
     /// The keys for those sources that are encrypted.
+    #[command(flatten)]
     pub keys: ReadKeyOptions,
 }
 
@@ -239,7 +248,7 @@ fn loss_refusal(context: &Context, options: &SalvageOptions, summary: &Summary) 
     let command = (options.fill_from.iter())
         .fold(command, |command, fill| command.flag("--fill-from", fill.display()))
         .optional_flag("--wal-dir", options.wal_dir.as_ref().map(|path| path.display()))
-        .optional_flag("--spool", options.spool.as_ref().map(|path| path.display()))
+        .optional_flag("--spool", options.spool.directory().map(Path::display))
         .optional_flag("--fingerprint", options.keys.fingerprint);
     let restore = match summary.is_restore_equivalent() {
         true => "restore from the source as shown above, ",

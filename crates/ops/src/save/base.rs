@@ -48,7 +48,8 @@ impl ArchiveTarget {
         options: &SaveOptions,
     ) -> Result<Self, Failure> {
         // The file name is per archive, so a second concurrent save on this host is refused.
-        let spool = Spool::new(context, options.spool.as_deref(), &format!("{}.db", archive.id()))?;
+        let spool =
+            Spool::new(context, options.spool.directory(), &format!("{}.db", archive.id()))?;
         // The keys are checked before the first request to the cluster.
         let pin = HostPins::check(context, spool.directory(), &archive, options.keys.fingerprint)?;
         let archive = with_signing_key(context, archive, &options.keys)?;

@@ -22,11 +22,14 @@ use crate::access::topology::warn_of_v2_keys;
 use crate::calls::CallRunner;
 use crate::context::Context;
 use crate::error::Failure;
-use crate::options::{ConnectOptions, EncryptOptions, StorageOptions, WriteKeyOptions};
+use crate::options::{
+    ConnectOptions, EncryptOptions, SpoolOptions, StorageOptions, WriteKeyOptions,
+};
 use crate::outcome::Outcome;
 use crate::snapshots::Storage;
 use crate::time::now;
 use crate::ui::STANDARD_STREAM;
+use clap::Args;
 
 use jiff::Timestamp;
 use previous::PreviousSnapshot;
@@ -50,27 +53,41 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The inputs of [`save`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct SaveOptions {
-    /// A file, a URL or an archive; may contain date fields. Without it, `store` names the target.
+    /// File, URL or archive to write to. Date patterns such as %Y-%m-%d are expanded in UTC. An
+    /// existing file or object is replaced after the new one is complete. With -, the verified
+    /// snapshot goes to standard output and the report to standard error.
+    #[arg(required_unless_present = "storage_provider")]
     pub target: Option<String>,
     /// The staging directory for a snapshot that is encrypted, uploaded or added to an archive.
-    pub spool: Option<PathBuf>,
-    /// A directory through which consecutive saves to different targets share one snapshot.
+    #[command(flatten)]
+    pub spool: SpoolOptions,
+    /// Share one snapshot with the other saves that name this directory. Used by the agent.
+    #[arg(long, hide = true, value_name = "DIR")]
     pub shared_directory: Option<PathBuf>,
     /// Settings for a target in object storage.
+    #[command(flatten)]
     pub store: StorageOptions,
-    /// Writes a base backup that shares no data with older restore points.
+    /// For an archive: write a full backup that shares no data with older restore points. Use this
+    /// if older data may be corrupt.
+    #[arg(long)]
     pub full: bool,
-    /// Saves from a member even if the cluster has no quorum.
+    /// Save from a member even if the cluster has no quorum. The snapshot may be out of date.
+    #[arg(long = "allow-no-quorum", alias = "without-quorum")]
     pub without_quorum: bool,
-    /// Replaces the previous snapshot even if it has revisions that the cluster no longer has.
+    /// Overwrite the existing snapshot even if it contains revisions that the cluster no longer
+    /// has. By default, such a snapshot is kept as NAME.kept-TIME-rREVISION.
+    #[arg(long)]
     pub allow_history_loss: bool,
     /// The public keys to which a file or object is encrypted.
+    #[command(flatten)]
     pub encryption: EncryptOptions,
     /// Keys for writing to an archive.
+    #[command(flatten)]
     pub keys: WriteKeyOptions,
     /// The connection to the cluster.
+    #[command(flatten)]
     pub connect: ConnectOptions,
 }
 
@@ -193,7 +210,7 @@ impl SaveTarget {
             let store = options.store.open(context, &rekindle_archive::Location::parse(&text)?)?;
             crate::old_versions::ensure_no_deleted_archive(context, &store)?;
         }
-        let spool = Spool::new(context, options.spool.as_deref(), "any")?;
+        let spool = Spool::new(context, options.spool.directory(), "any")?;
         HostPins::ensure_none(context, spool.directory(), &text)?;
         refuse_archive_keys(&text, &options.keys)?;
         let spool = (!recipients.is_empty())
@@ -213,7 +230,7 @@ impl SaveTarget {
 
     fn for_stdout(context: &Context, options: &SaveOptions) -> Result<Self, Failure> {
         refuse_archive_keys("standard output", &options.keys)?;
-        options.store.new_objects.check(None).map_err(Failure::usage)?;
+        options.store.new_objects().check(None).map_err(Failure::usage)?;
         // Refuse a terminal before the cluster does any work.
         context.binary_output()?;
         rekindle_os::fs::set_private_umask();
@@ -227,9 +244,9 @@ impl SaveTarget {
         options: &SaveOptions,
         named_at: Timestamp,
     ) -> Result<Self, Failure> {
-        options.store.new_objects.check(None).map_err(Failure::usage)?;
+        options.store.new_objects().check(None).map_err(Failure::usage)?;
         let file = resolve_target_file(text, named_at)?;
-        let known = Spool::new(context, options.spool.as_deref(), "any")?.directory().to_owned();
+        let known = Spool::new(context, options.spool.directory(), "any")?.directory().to_owned();
         mounts::check(&known, &file)?;
         Ok(Self::File { path: file, known, spool })
     }

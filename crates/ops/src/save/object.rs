@@ -33,7 +33,7 @@ pub(super) fn spool_for(
 ) -> Result<Spool, Failure> {
     let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
     let spooled: String = pattern.chars().map(plain).take(MAX_SPOOL_NAME_LEN).collect();
-    Spool::new(context, options.spool.as_deref(), &format!("{spooled}.db"))
+    Spool::new(context, options.spool.directory(), &format!("{spooled}.db"))
 }
 
 impl ObjectTarget {

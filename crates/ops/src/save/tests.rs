@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::fixtures;
+use crate::options::SpoolOptions;
 use crate::recording::{Answer, RecordingUi, UiEvent};
 use rekindle_etcd::digest::Sha256Digest;
 use std::fs;
@@ -16,7 +17,7 @@ fn save_bytes(
     let pattern = directory.join("etcd.db").display().to_string();
     let options = SaveOptions {
         target: Some(pattern.clone()),
-        spool: Some(directory.join("spool")),
+        spool: SpoolOptions::at(directory.join("spool")),
         ..SaveOptions::default()
     };
     let target = SaveTarget::new(context, &options, pattern.clone(), &[], Timestamp::now())?;

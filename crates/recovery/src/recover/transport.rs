@@ -5,10 +5,10 @@
 
 use super::RecoverOptions;
 use crate::member::{HostStep, MemberOptions};
-use rekindle_archive::UsersSource;
+use rekindle_archive::{RetentionMode, UsersSource};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::{ConnectOptions, LockMode, ReadKeyOptions, StorageOptions};
+use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
 use rekindle_ops::restore::RestoreOptions;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::exec::shell_quote;
@@ -274,6 +274,7 @@ impl Arguments {
             members: _,
             from_manifest: _,
             local_etcd: _,
+            unit: _,
             bump_revision: _,
             mark_compacted: _,
             skip_space_check: _,
@@ -313,8 +314,8 @@ impl Arguments {
 
     fn storage(&mut self, store: &StorageOptions) -> &mut Self {
         let lock_mode = store.object_lock.map(|_| match store.object_lock_mode {
-            LockMode::Governance => "governance",
-            LockMode::Compliance => "compliance",
+            RetentionMode::Governance => "governance",
+            RetentionMode::Compliance => "compliance",
         });
         self.optional("--endpoint-url", store.endpoint_url.as_ref())
             .optional("--region", store.region.as_ref())
@@ -325,12 +326,9 @@ impl Arguments {
             .optional("--bandwidth", displayed(store.bandwidth))
             .optional("--object-lock", store.object_lock.map(milliseconds))
             .optional("--object-lock-mode", lock_mode)
-            .optional(
-                "--sse",
-                store.new_objects.sse.map(rekindle_archive::ServerSideEncryption::as_str),
-            )
-            .optional("--sse-kms-key-id", store.new_objects.sse_kms_key_id.as_ref())
-            .optional("--storage-class", store.new_objects.storage_class.as_ref())
+            .optional("--sse", store.sse.map(rekindle_archive::ServerSideEncryption::as_str))
+            .optional("--sse-kms-key-id", store.sse_kms_key_id.as_ref())
+            .optional("--storage-class", store.storage_class.as_ref())
     }
 }
 

@@ -12,6 +12,7 @@ use crate::advice::flags::{
     absolute, config_flags, endpoints_flag, etcdctl, flag, local_access, sole_member,
 };
 use crate::deployment::{named_endpoints, owner, related_etcd};
+use clap::Args;
 use jiff::Timestamp;
 use markdown::{code, plain};
 use rekindle_archive::Archive;
@@ -47,13 +48,17 @@ const IDENTITY_PLACEHOLDER: &str = "IDENTITY-FILE";
 const STOPPED_MANIFESTS_DIR: &str = "/etc/kubernetes/stopped";
 
 /// The options of [`runbook`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct RunbookOptions {
-    /// The archive, the restore point or both, for the commands: `[ARCHIVE][@POINT]`.
+    /// Archive and restore point for the commands: ARCHIVE, ARCHIVE@POINT or @POINT [default: the
+    /// configured archives, and a placeholder for the point]
     pub source: Option<String>,
-    /// Name of the distribution that owns etcd, if it cannot be discovered on this host.
+    /// Print the procedure of this distribution: k3s, rke2, k0s, openshift, kops or talos [default:
+    /// the one found on this host]
+    #[arg(long, value_name = "NAME")]
     pub distribution: Option<String>,
     /// The connection to the cluster.
+    #[command(flatten)]
     pub connect: ConnectOptions,
 }
 

@@ -13,7 +13,7 @@ use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::options::{ConnectOptions, SpoolOptions};
 use rekindle_ops::restore::RestoreOptions;
 use rekindle_protocol::restore_job::{Outcome, Request, Task};
 use std::path::Path;
@@ -81,7 +81,7 @@ fn restore_options(request: &Request, source: &str, bump: Option<u64>) -> Restor
     RestoreOptions {
         source: Some(source.into()),
         // The pod's root file system is read-only.
-        spool: Some(std::env::temp_dir()),
+        spool: SpoolOptions::at(std::env::temp_dir()),
         name: request.members.first().map(|member| member.name.clone()),
         initial_cluster: Some(peers.collect::<Vec<_>>().join(",")),
         initial_cluster_token: Some(request.id.clone()),

@@ -8,17 +8,21 @@ use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method};
 use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::fmt;
 use std::time::Duration;
 
-/// The S3 Object Lock retention mode. The stricter mode is the greater one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The S3 Object Lock mode.
+// The stricter mode is the greater one. The doc comments appear in the configuration's schema.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, JsonSchema)]
+#[serde(rename = "LockMode", rename_all = "camelCase")]
 pub enum RetentionMode {
-    /// Users with the bypass permission can remove the lock.
+    /// Users with the required permission can remove a lock.
     Governance,
-    /// No user can remove the lock, not even the account owner.
+    /// No user can remove a lock.
+    #[default]
     Compliance,
 }
 

@@ -2,8 +2,7 @@
 
 use super::init::create_store;
 use super::verify::{open_with_point, required_objects};
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{OtherStoreArgs, OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
@@ -14,7 +13,7 @@ use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::old_versions::ensure_no_deleted_archive;
-use rekindle_ops::options::StorageOptions;
+use rekindle_ops::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
 use rekindle_ops::report::Output;
 use rekindle_ops::source::point::PointSpec;
 use rekindle_ops::storage_check::check_for_copy;
@@ -50,26 +49,26 @@ pub(crate) struct CopyArgs {
     #[arg(long)]
     pub ignore_deleted_archive: bool,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub other: OtherStoreArgs,
+    pub other: OtherStorageOptions,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(super) fn run(context: &Context, args: &CopyArgs) -> Result<(), Failure> {
-    let storage = StorageOptions::from(&args.store);
+    let storage = &args.store;
     let (from, point) = open_with_point(context, &args.from, &storage.for_first().read_only())?;
-    let from = unlock(context, from, &(&args.keys).into())?;
+    let from = unlock(context, from, &args.keys)?;
     let point = if args.latest { Some(PointSpec::Latest) } else { point };
     let only = point.map(|point| required_objects(context, &from, &point)).transpose()?;
     set_private_umask();
     let store = create_store(
         context,
         &Location::parse(&args.to)?,
-        &storage.for_second(&(&args.other).into()).current_versions(),
+        &storage.for_second(&args.other).current_versions(),
     )?;
     let store = store.with_single_writer(args.single_writer);
     // Updating a copy needs no listing of versions.

@@ -2,11 +2,10 @@
 //!
 //! The file is written sequentially, then read back and verified before it gets its final name.
 
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{AuthFrom, OutputArgs, PointArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
-use rekindle_archive::Location;
+use rekindle_archive::{Location, UsersSource};
 use rekindle_datadir::{Database, FileSource, NewSnapshot, Progress, RealDisk, file_digest};
 use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::restore::{Bump, BumpRequest, UNKNOWN_LEASE_S, bump_above};
@@ -14,7 +13,7 @@ use rekindle_etcd::{Backend, HashKv, KeyCount, Revision};
 use rekindle_ops::access::spool::free_space;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::StorageOptions;
+use rekindle_ops::options::{PointOptions, ReadKeyOptions, StorageOptions, users_source_parser};
 use rekindle_ops::report::Output;
 use rekindle_ops::restore::{
     CompactedSource, KeepHistory, max_database_size, page_layout, parse_bump,
@@ -52,23 +51,22 @@ pub(crate) struct ExportArgs {
     #[arg(long)]
     pub mark_compacted: bool,
     #[command(flatten)]
-    pub point: PointArgs,
+    pub point: PointOptions,
     /// Which users, roles and passwords to export. The default is those of the restore point, with
     /// a warning if they grant access that has since been revoked.
-    #[arg(long, value_name = "WHICH", value_enum)]
-    pub accept_auth_from: Option<AuthFrom>,
+    #[arg(long, value_name = "WHICH", value_parser = users_source_parser())]
+    pub accept_auth_from: Option<UsersSource>,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(super) fn run(context: &Context, args: &ExportArgs) -> Result<(), Failure> {
     let request = parse_bump(args.bump_revision, args.mark_compacted)?;
-    let (store, keys, point) =
-        (&StorageOptions::from(&args.store), &(&args.keys).into(), &(&args.point).into());
+    let (store, keys, point) = (&args.store, &args.keys, &args.point);
     let accepted = args.accept_auth_from.map(|from| AuthPolicy::Enforce(Some(from.into())));
     let access = SourceOptions {
         store,

@@ -1,8 +1,7 @@
 //! `rekindle archive forget`: erases a key from every restore point.
 
 use super::prune::{undeleted_objects, undeleted_text};
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
@@ -14,7 +13,7 @@ use rekindle_ops::access::archive::open_archive;
 use rekindle_ops::access::key_files::{unlock, with_signing_key};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::WriteKeyOptions;
+use rekindle_ops::options::{ReadKeyOptions, StorageOptions, WriteKeyOptions};
 use rekindle_ops::report::Output;
 use rekindle_ops::text;
 use rekindle_ops::text::group_digits;
@@ -57,9 +56,9 @@ pub(crate) struct ForgetArgs {
     #[arg(long, value_name = "FILE", help_heading = "Keys")]
     pub signing_key: Option<PathBuf>,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -69,11 +68,7 @@ pub(super) fn run(context: &Context, args: &ForgetArgs) -> Result<(), Failure> {
         return Err(Failure::usage("the key must not be empty")
             .remedy("name a key or a prefix; to erase all data, delete the archive itself"));
     }
-    let archive = unlock(
-        context,
-        open_archive(context, &args.archive, &(&args.store).into())?,
-        &(&args.keys).into(),
-    )?;
+    let archive = unlock(context, open_archive(context, &args.archive, &args.store)?, &args.keys)?;
     let signing = WriteKeyOptions { signing_key: args.signing_key.clone(), fingerprint: None };
     let archive =
         if args.dry_run { archive } else { with_signing_key(context, archive, &signing)? };

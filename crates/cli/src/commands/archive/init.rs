@@ -1,7 +1,7 @@
 //! `rekindle archive init`: creates an archive in an empty location.
 
+use crate::args::OutputArgs;
 use crate::args::keys::ProtectionArgs;
-use crate::args::{OutputArgs, StoreArgs};
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
@@ -45,7 +45,7 @@ pub(crate) struct ArchiveInitArgs {
     #[arg(long)]
     pub ignore_deleted_archive: bool,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
     pub protect: ProtectionArgs,
     #[command(flatten)]
@@ -53,7 +53,7 @@ pub(crate) struct ArchiveInitArgs {
 }
 
 pub(super) fn run(context: &Context, args: &ArchiveInitArgs) -> Result<(), Failure> {
-    let storage = StorageOptions::from(&args.store);
+    let storage = &args.store;
     let location = Location::parse(&storage.location(args.place.as_deref())?)?;
     require_encryption_choice(&args.protect)?;
     let mut keys = NewKeys::generate(&args.protect)?;

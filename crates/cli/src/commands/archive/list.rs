@@ -1,8 +1,7 @@
 //! `rekindle archive list`: prints an archive's restore points.
 
 use super::verify::level_name;
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::format::header::Moment;
@@ -14,7 +13,7 @@ use rekindle_ops::access::archive::open_archive_at;
 use rekindle_ops::access::key_files::{check_fingerprint, unlock};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::StorageOptions;
+use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
 use rekindle_ops::report::Output;
 use rekindle_ops::text;
 use rekindle_ops::text::group_digits;
@@ -34,9 +33,9 @@ pub(crate) struct ListArgs {
     #[arg(required_unless_present = "storage_provider")]
     pub archive: Option<String>,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -45,7 +44,7 @@ pub(crate) struct ListArgs {
 type VerificationResults = BTreeMap<String, VerificationRecord>;
 
 pub(super) fn run(context: &Context, args: &ListArgs) -> Result<(), Failure> {
-    let storage = StorageOptions::from(&args.store);
+    let storage = &args.store;
     let location = storage.location(args.archive.as_deref())?;
     let archive = open_archive_at(context, &location, &storage)?;
     check_fingerprint(&archive, args.keys.fingerprint)?;
@@ -67,8 +66,8 @@ pub(super) fn run(context: &Context, args: &ListArgs) -> Result<(), Failure> {
     let first_timeline = listing.bases.first().map(|base| base.header.facts.timeline);
     let is_split = listing.bases.iter().any(|it| Some(it.header.facts.timeline) != first_timeline);
     // A missing or unusable private key must not prevent the listing.
-    let unlocked = (is_split && archive.is_encrypted())
-        .then(|| unlock(context, archive.clone(), &(&args.keys).into()));
+    let unlocked =
+        (is_split && archive.is_encrypted()).then(|| unlock(context, archive.clone(), &args.keys));
     let reader = unlocked.as_ref().and_then(|it| it.as_ref().ok()).unwrap_or(&archive);
     let history = HistoryReader::new(reader, &listing)?;
     let mut out = listing_output(&listing, &history, &verified);

@@ -1,7 +1,7 @@
 //! `rekindle archive probe`: tests whether a storage location supports the requests that Rekindle
 //! uses.
 
-use crate::args::{OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{Location, Probe, ProbeFinding, StorageMode, Store};
@@ -31,13 +31,13 @@ pub(crate) struct ProbeArgs {
     #[arg(required_unless_present = "storage_provider")]
     pub place: Option<String>,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(super) fn run(context: &Context, args: &ProbeArgs) -> Result<(), Failure> {
-    let storage = StorageOptions::from(&args.store);
+    let storage = &args.store;
     let location = Location::parse(&storage.location(args.place.as_deref())?)?;
     let store = storage.open(context, &location)?;
     let probe = probe_store(&store)?;

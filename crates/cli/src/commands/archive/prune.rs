@@ -1,8 +1,7 @@
 //! `rekindle archive prune`: deletes old base backups and, in a later run, the data that only they
 //! needed.
 
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
@@ -14,6 +13,7 @@ use rekindle_ops::access::archive::open_archive;
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
 use rekindle_ops::report::Output;
 use rekindle_ops::text::{self, group_digits};
 use rekindle_ops::time::{format_time, now};
@@ -49,9 +49,9 @@ pub(crate) struct PruneArgs {
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -114,11 +114,7 @@ impl RetentionArgs {
 }
 
 pub(super) fn run(context: &Context, args: &PruneArgs) -> Result<(), Failure> {
-    let archive = unlock(
-        context,
-        open_archive(context, &args.archive, &(&args.store).into())?,
-        &(&args.keys).into(),
-    )?;
+    let archive = unlock(context, open_archive(context, &args.archive, &args.store)?, &args.keys)?;
     set_private_umask();
     let (policy, bases_max) = (args.rules.policy(), args.max_removals);
     let request =

@@ -1,8 +1,7 @@
 //! `rekindle archive rekey`: changes the recipients and signers of future backups.
 
 use super::init::{SINGLE_RECIPIENT_WARNING, protection_text};
-use crate::args::keys::{ReadKeyArgs, parse_recipient, parse_signer};
-use crate::args::{OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::{Format, print_report};
 use clap::Args as ClapArgs;
 use rekindle_archive::{Archive, Recipient, RekeyPlan, RekeyRequest, Signer};
@@ -12,6 +11,7 @@ use rekindle_ops::access::host_pins::{HostPins, confirmation_advice};
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
 use rekindle_ops::report::Output;
 use rekindle_ops::text;
 use rekindle_ops::time::now;
@@ -27,17 +27,17 @@ pub(crate) struct RekeyArgs {
     /// Archive directory or URL.
     pub archive: String,
     /// Add a recipient (an age public key).
-    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_recipient)]
+    #[arg(long, value_name = "PUBLIC-KEY")]
     pub add: Vec<Recipient>,
     /// Remove a recipient (an age public key).
-    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_recipient)]
+    #[arg(long, value_name = "PUBLIC-KEY")]
     pub remove: Vec<Recipient>,
     /// Add an allowed signer (the public key of a signing key).
-    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_signer)]
+    #[arg(long, value_name = "PUBLIC-KEY")]
     pub add_signer: Vec<Signer>,
     /// Stop accepting new backups from this signer. If the signing key was stolen, create a new
     /// archive instead, because the thief can still sign backups with an earlier date.
-    #[arg(long, value_name = "PUBLIC-KEY", value_parser = parse_signer)]
+    #[arg(long, value_name = "PUBLIC-KEY")]
     pub remove_signer: Vec<Signer>,
     /// Print the plan and change nothing.
     #[arg(long)]
@@ -46,19 +46,15 @@ pub(crate) struct RekeyArgs {
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(super) fn run(context: &Context, args: &RekeyArgs) -> Result<(), Failure> {
-    let archive = unlock(
-        context,
-        open_archive(context, &args.archive, &(&args.store).into())?,
-        &(&args.keys).into(),
-    )?;
+    let archive = unlock(context, open_archive(context, &args.archive, &args.store)?, &args.keys)?;
     let plan = archive.plan_rekey(&RekeyRequest {
         add: args.add.clone(),
         remove: args.remove.clone(),

@@ -2,8 +2,7 @@
 
 use super::copy::{ensure_all_copied, run_transfer, skipped_json, skipped_table, transfer_output};
 use super::verify::{VerifyLevel, level_from_flag};
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{OtherStoreArgs, OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::{
@@ -14,7 +13,7 @@ use rekindle_ops::access::archive::open_archive;
 use rekindle_ops::access::key_files::unlock_with_copy;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::StorageOptions;
+use rekindle_ops::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
 use rekindle_ops::report::Output;
 use rekindle_ops::text::{self, group_digits};
 use rekindle_ops::time::now;
@@ -49,25 +48,24 @@ pub(crate) struct RepairArgs {
     #[arg(long)]
     pub yes: bool,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub other: OtherStoreArgs,
+    pub other: OtherStorageOptions,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(super) fn run(context: &Context, args: &RepairArgs) -> Result<(), Failure> {
-    let storage = StorageOptions::from(&args.store);
-    let other =
-        open_archive(context, &args.from, &storage.for_second(&(&args.other).into()).read_only())?;
+    let storage = &args.store;
+    let other = open_archive(context, &args.from, &storage.for_second(&args.other).read_only())?;
     let archive = open_and_repair_keys(context, &other, args)?;
     ensure_same_archive(&archive, &other)?;
     // The encrypted key files may be among the lost objects, so those of either side unlock both.
     let (here, there) = (archive.store().clone(), other.store().clone());
-    let archive = unlock_with_copy(context, archive, &(&args.keys).into(), &there)?;
-    let other = unlock_with_copy(context, other, &(&args.keys).into(), &here)?;
+    let archive = unlock_with_copy(context, archive, &args.keys, &there)?;
+    let other = unlock_with_copy(context, other, &args.keys, &here)?;
     set_private_umask();
     let request = VerifyRequest { level: level_from_flag(args.level), only: None, now: now() };
     let verification = Verification::begin(&archive, &request)?;
@@ -104,7 +102,7 @@ fn open_and_repair_keys(
     other: &Archive,
     args: &RepairArgs,
 ) -> Result<Archive, Failure> {
-    let storage = StorageOptions::from(&args.store).current_versions();
+    let storage = args.store.clone().current_versions();
     let message = match open_archive(context, &args.archive, &storage.for_first()) {
         Err(failure) if failure.code == Code::BadData && !args.dry_run => failure.message,
         Ok(archive) if archive.lacks_public_keys()? && !args.dry_run => {

@@ -1,7 +1,6 @@
 //! `rekindle archive stats`: reports an archive's contents and storage use.
 
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_archive::format::ObjectKind;
@@ -10,6 +9,7 @@ use rekindle_ops::access::archive::open_archive;
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
 use rekindle_ops::report::Output;
 use rekindle_ops::text;
 use rekindle_ops::text::group_digits;
@@ -26,20 +26,16 @@ pub(crate) struct StatsArgs {
     /// Archive directory or URL.
     pub archive: String,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(super) fn run(context: &Context, args: &StatsArgs) -> Result<(), Failure> {
     let stats = stats(
-        &unlock(
-            context,
-            open_archive(context, &args.archive, &(&args.store).into())?,
-            &(&args.keys).into(),
-        )?,
+        &unlock(context, open_archive(context, &args.archive, &args.store)?, &args.keys)?,
         now(),
     )?;
     print_report(&stats_output(&stats), args.output.format())?;

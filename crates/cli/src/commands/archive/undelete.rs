@@ -1,7 +1,6 @@
 //! `rekindle archive undelete`: recovers deleted and overwritten objects in a versioned bucket.
 
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_ops::context::Context;
@@ -16,30 +15,12 @@ use rekindle_ops::undelete::{self, UndeleteOptions};
 /// it, add --old-versions to list, verify, copy or restore instead.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct UndeleteArgs {
-    /// URL of the archive, or of a folder of snapshots.
-    pub archive: String,
-    /// Print the plan and change nothing.
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Do not ask for confirmation.
-    #[arg(long)]
-    pub yes: bool,
     #[command(flatten)]
-    pub store: StoreArgs,
-    #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub options: UndeleteOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(super) fn run(context: &Context, args: &UndeleteArgs) -> Result<(), Failure> {
-    let UndeleteArgs { archive, dry_run, yes, store, keys, output } = args;
-    let options = UndeleteOptions {
-        archive: archive.clone(),
-        dry_run: *dry_run,
-        yes: *yes,
-        store: store.into(),
-        keys: keys.into(),
-    };
-    print_report(&undelete::run(context, &options)?, output.format())
+    print_report(&undelete::run(context, &args.options)?, args.output.format())
 }

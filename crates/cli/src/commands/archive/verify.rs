@@ -1,8 +1,7 @@
 //! `rekindle archive verify`: reports which restore points are intact, and any problems.
 
 use super::list::{LogSummary, summarize_log};
-use crate::args::keys::ReadKeyArgs;
-use crate::args::{OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_archive::{
@@ -12,7 +11,7 @@ use rekindle_archive::{
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::StorageOptions;
+use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
 use rekindle_ops::report::{Output, Tone};
 use rekindle_ops::source::point::{PointSpec, ResolvedPoint, parse_source};
 use rekindle_ops::text::{self, group_digits};
@@ -39,9 +38,9 @@ pub(crate) struct VerifyArgs {
     #[arg(long)]
     pub latest: bool,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub keys: ReadKeyArgs,
+    pub keys: ReadKeyOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -58,8 +57,8 @@ pub(crate) enum VerifyLevel {
 }
 
 pub(super) fn run(context: &Context, args: &VerifyArgs) -> Result<(), Failure> {
-    let (archive, point) = open_with_point(context, &args.archive, &(&args.store).into())?;
-    let archive = unlock(context, archive, &(&args.keys).into())?;
+    let (archive, point) = open_with_point(context, &args.archive, &args.store)?;
+    let archive = unlock(context, archive, &args.keys)?;
     let point = match (point, args.latest) {
         (Some(_), true) => {
             return Err(Failure::usage(

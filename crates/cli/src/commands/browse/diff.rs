@@ -1,7 +1,6 @@
 //! `rekindle diff`: compares two keyspaces.
 
-use super::flags::{KubernetesArgs, SourceArgs};
-use crate::args::{OtherStoreArgs, OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::{Format, LineWriter};
 use clap::Args as ClapArgs;
 use rekindle_archive::HistoryReader;
@@ -18,7 +17,7 @@ use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
 use rekindle_ops::browse::render::{change_json, format_change, key_bytes};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::StorageOptions;
+use rekindle_ops::options::{OtherStorageOptions, StorageOptions};
 use rekindle_ops::text::{format_bytes, group_digits};
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
@@ -49,23 +48,23 @@ pub(crate) struct DiffArgs {
     #[arg(long, conflicts_with = "sums")]
     pub values: bool,
     #[command(flatten)]
-    pub kubernetes: KubernetesArgs,
+    pub kubernetes: KubernetesOptions,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub other: OtherStoreArgs,
+    pub other: OtherStorageOptions,
     #[command(flatten)]
-    pub access: SourceArgs,
+    pub access: BrowseOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(crate) fn run(context: &Context, args: &DiffArgs) -> Result<(), Failure> {
-    let access = BrowseOptions::from(&args.access);
+    let access = &args.access;
     access.check_connect_flags(&[&args.a, &args.b])?;
-    let store = StorageOptions::from(&args.store);
+    let store = &args.store;
     let a = access.open_one_of_two(context, &args.a, &store.for_first())?;
-    let b = access.open_one_of_two(context, &args.b, &store.for_second(&(&args.other).into()))?;
+    let b = access.open_one_of_two(context, &args.b, &store.for_second(&args.other))?;
     let key_filter = KeyFilter::prefix(key_bytes(&args.prefix));
     let differences = match diff_from_log(&a, &b, &key_filter)? {
         Some(differences) => differences,
@@ -77,7 +76,7 @@ pub(crate) fn run(context: &Context, args: &DiffArgs) -> Result<(), Failure> {
         }
         false => None,
     };
-    let kubernetes = KubernetesOptions::from(&args.kubernetes);
+    let kubernetes = &args.kubernetes;
     let report = DiffReport {
         args,
         decoder: kubernetes.decoder()?,

@@ -1,9 +1,8 @@
 //! `rekindle get`: prints values, raw or decoded as Kubernetes objects.
 
-use super::flags::{KubernetesArgs, SelectorArgs, SourceArgs};
 use super::history;
 use super::list::ListWriter;
-use crate::args::{OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::{Format, LineWriter};
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_browse::{
@@ -19,6 +18,7 @@ use rekindle_ops::browse::selector::SelectorOptions;
 use rekindle_ops::browse::suggest::SourceCommands;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
 use rekindle_ops::text::format_bytes;
 use rekindle_protocol::exit::Code;
 use serde_json::json;
@@ -45,13 +45,13 @@ pub(crate) struct GetArgs {
     #[arg(short = 'o', value_enum, value_name = "FORMAT", conflicts_with = "format")]
     pub form: Option<ValueFormat>,
     #[command(flatten)]
-    pub filter: SelectorArgs,
+    pub filter: SelectorOptions,
     #[command(flatten)]
-    pub kubernetes: KubernetesArgs,
+    pub kubernetes: KubernetesOptions,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub access: SourceArgs,
+    pub access: BrowseOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -70,25 +70,25 @@ pub(crate) enum ValueFormat {
 }
 
 pub(crate) fn run(context: &Context, args: &GetArgs) -> Result<(), Failure> {
-    let access = BrowseOptions::from(&args.access);
+    let access = &args.access;
     access.check_connect_flags(&[&args.source])?;
     let commands = SourceCommands {
         source: args.source.clone(),
-        store: (&args.store).into(),
+        store: args.store.clone(),
         access: access.clone(),
-        kubernetes: (&args.kubernetes).into(),
+        kubernetes: args.kubernetes.clone(),
         context: context.clone(),
     };
-    if args.what.is_empty() && !SelectorOptions::from(&args.filter).is_set() {
+    if args.what.is_empty() && !args.filter.is_set() {
         return Err(Failure::usage("no key or object was specified").remedy(format!(
             "pass a key, or objects such as `deploy/web -n shop`; `{}` lists the available keys",
             commands.list_keys()
         )));
     }
-    let kubernetes = KubernetesOptions::from(&args.kubernetes);
+    let kubernetes = &args.kubernetes;
     let get = GetCommand {
-        filter: (&args.filter).into(),
-        source: &access.open(context, &args.source, &(&args.store).into())?,
+        filter: args.filter.clone(),
+        source: &access.open(context, &args.source, &args.store)?,
         decoder: kubernetes.decoder()?,
         secrets: kubernetes.secrets(),
         args,

@@ -1,7 +1,6 @@
 //! `rekindle history`: prints the versions of a key.
 
-use super::flags::{KubernetesArgs, SourceArgs};
-use crate::args::{OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::{Format, LineWriter};
 use clap::Args as ClapArgs;
 use rekindle_archive::format::TimelineId;
@@ -19,6 +18,7 @@ use rekindle_ops::browse::render::{change_json, format_change, format_lease, key
 use rekindle_ops::browse::suggest::{SourceCommands, with_key};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
 use rekindle_ops::source::ArchivePoint;
 use rekindle_ops::text::format_bytes;
 use rekindle_ops::time::format_time;
@@ -54,11 +54,11 @@ pub(crate) struct HistoryArgs {
     #[arg(short, long, value_name = "NAME", help_heading = "Kubernetes")]
     pub namespace: Option<String>,
     #[command(flatten)]
-    pub kubernetes: KubernetesArgs,
+    pub kubernetes: KubernetesOptions,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub access: SourceArgs,
+    pub access: BrowseOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
@@ -68,9 +68,9 @@ impl HistoryArgs {
     pub(super) fn commands(&self, context: &Context) -> SourceCommands {
         SourceCommands {
             source: self.source.clone(),
-            store: (&self.store).into(),
-            access: (&self.access).into(),
-            kubernetes: (&self.kubernetes).into(),
+            store: self.store.clone(),
+            access: self.access.clone(),
+            kubernetes: self.kubernetes.clone(),
             context: context.clone(),
         }
     }
@@ -106,9 +106,9 @@ struct OtherHistory {
 }
 
 pub(crate) fn run(context: &Context, args: &HistoryArgs) -> Result<(), Failure> {
-    let access = BrowseOptions::from(&args.access);
+    let access = &args.access;
     access.check_connect_flags(&[])?;
-    let source = access.open(context, &args.source, &(&args.store).into())?;
+    let source = access.open(context, &args.source, &args.store)?;
     if source.is_live() {
         return Err(Failure::usage(
             "history cannot read earlier versions of a key from a running cluster",
@@ -119,7 +119,7 @@ pub(crate) fn run(context: &Context, args: &HistoryArgs) -> Result<(), Failure> 
         return super::prefix_history::run(context, args, &source);
     }
     let argument = key_bytes(&args.key);
-    let decoder = KubernetesOptions::from(&args.kubernetes).decoder()?;
+    let decoder = args.kubernetes.decoder()?;
     let object = object_key(&args.key, args.namespace.as_deref(), &source, &decoder)?;
     let (key, key_history) = match object
         .map(|key| read_history(&source, &key).map(|key_history| (key, key_history)))
@@ -381,7 +381,7 @@ fn field_changes(
     let (one, other) = (stored(before), stored(now));
     let one = StoredValue { key, value: &one, mod_revision: before.mod_revision };
     let other = StoredValue { key, value: &other, mod_revision: now.mod_revision };
-    one.changes(&other, decoder, KubernetesOptions::from(&args.kubernetes).secrets())
+    one.changes(&other, decoder, args.kubernetes.secrets())
 }
 
 fn print_history(

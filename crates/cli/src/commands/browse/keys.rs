@@ -1,8 +1,7 @@
 //! `rekindle keys`: lists keys, or their space usage.
 
-use super::flags::SourceArgs;
 use super::tree;
-use crate::args::{OutputArgs, StoreArgs};
+use crate::args::OutputArgs;
 use crate::output::{Format, LineWriter};
 use clap::Args as ClapArgs;
 use rekindle_browse::{Entry, KeyFilter, Keyspace, printable};
@@ -11,6 +10,7 @@ use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
 use rekindle_ops::browse::render::{KeyRow, base64, format_lease, key_bytes};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::StorageOptions;
 use rekindle_ops::text::format_bytes;
 use serde_json::json;
 use std::ffi::OsString;
@@ -38,17 +38,17 @@ pub(crate) struct KeysArgs {
     #[arg(long, value_name = "LEVELS", default_value_t = 2, requires = "tree")]
     pub depth: usize,
     #[command(flatten)]
-    pub store: StoreArgs,
+    pub store: StorageOptions,
     #[command(flatten)]
-    pub access: SourceArgs,
+    pub access: BrowseOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
 pub(crate) fn run(context: &Context, args: &KeysArgs) -> Result<(), Failure> {
-    let access = BrowseOptions::from(&args.access);
+    let access = &args.access;
     access.check_connect_flags(&[&args.source])?;
-    let source = access.open(context, &args.source, &(&args.store).into())?;
+    let source = access.open(context, &args.source, &args.store)?;
     let (prefix, format) = (key_bytes(&args.prefix), args.output.format());
     if args.tree {
         return tree::run(&source, prefix, args.depth, format);

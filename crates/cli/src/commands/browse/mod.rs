@@ -1,7 +1,6 @@
 //! Commands that inspect a keyspace (`keys`, `get`, `history`, `diff`).
 
 pub(crate) mod diff;
-pub(crate) mod flags;
 pub(crate) mod get;
 pub(crate) mod history;
 pub(crate) mod keys;

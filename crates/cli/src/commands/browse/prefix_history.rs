@@ -7,7 +7,7 @@ use rekindle_browse::{KeyFilter, Selection, printable, printable_json};
 use rekindle_etcd::Revision;
 use rekindle_ops::browse::activity::{Activity, Burst, ChangePoint};
 use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
-use rekindle_ops::browse::objects::{self, KubernetesOptions};
+use rekindle_ops::browse::objects;
 use rekindle_ops::browse::open::BrowseSource;
 use rekindle_ops::browse::render::key_bytes;
 use rekindle_ops::browse::selector::SelectorOptions;
@@ -75,7 +75,7 @@ fn select_objects(args: &HistoryArgs, source: &BrowseSource) -> Result<Option<Se
     if args.namespace.is_none() {
         return Ok(None);
     }
-    let decoder = KubernetesOptions::from(&args.kubernetes).decoder()?;
+    let decoder = args.kubernetes.decoder()?;
     let targets = match objects::parse_resource_args(std::slice::from_ref(&args.key)) {
         _ if args.key.is_empty() => Some(Vec::new()),
         Some(names) => objects::resolve_targets_with_crds(&names, source, &decoder)?,

@@ -3,8 +3,7 @@
 mod failures;
 mod output;
 
-use crate::args::keys::CaptureKeyArgs;
-use crate::args::{self, ConnectArgs, OutputArgs, SpoolArgs, StoreArgs};
+use crate::args::{self, OutputArgs};
 use crate::output::Format;
 use clap::Args as ClapArgs;
 use output::CaptureReporter;
@@ -18,7 +17,7 @@ use rekindle_ops::calls::CallRunner;
 use rekindle_ops::capture::{self, ArchiveConnector, OpenedArchives};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::{CaptureKeyOptions, StorageOptions};
+use rekindle_ops::options::{CaptureKeyOptions, ConnectOptions, SpoolOptions, StorageOptions};
 use rekindle_ops::time::now;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
@@ -80,13 +79,13 @@ pub(crate) struct CaptureArgs {
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes, default_value = "2GiB")]
     journal: NonZeroU64,
     #[command(flatten)]
-    spool: SpoolArgs,
+    spool: SpoolOptions,
     #[command(flatten)]
-    store: StoreArgs,
+    store: StorageOptions,
     #[command(flatten)]
-    keys: CaptureKeyArgs,
+    keys: CaptureKeyOptions,
     #[command(flatten)]
-    connect: ConnectArgs,
+    connect: ConnectOptions,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -102,7 +101,7 @@ pub(crate) fn run(context: &Context, args: &CaptureArgs) -> Result<(), Failure> 
     let credential_files = connector.credential_files();
     let archives = connector.openers(&locations)?;
     let stop = context.stop_flag()?;
-    let cluster = connect(context, &(&args.connect).into())?.client;
+    let cluster = connect(context, &args.connect)?.client;
     let cluster = CallRunner::new(Arc::clone(&stop))?.wait(async {
         let cluster = discovery::with_cached_members(context, cluster).await;
         let (members, ()) = tokio::join!(
@@ -157,8 +156,8 @@ fn archive_connector(
     args: &CaptureArgs,
     spool: &Spool,
 ) -> Result<(Vec<String>, ArchiveConnector), Failure> {
-    let storage = StorageOptions::from(&args.store);
-    let locations = capture::resolve_locations(&args.archives, &storage)?;
+    let storage = &args.store;
+    let locations = capture::resolve_locations(&args.archives, storage)?;
     if let Some(location) =
         locations.iter().find(|location| contains_directory(location, spool.directory()))
     {
@@ -169,12 +168,12 @@ fn archive_connector(
         return Err(Failure::usage(message)
             .remedy("use --spool to choose a local directory outside the archive"));
     }
-    let CaptureKeyOptions { signing_key, fingerprints } = (&args.keys).into();
-    let expected = capture::expected_fingerprints(&fingerprints, &locations, &storage)?;
+    let CaptureKeyOptions { signing_key, fingerprints } = args.keys.clone();
+    let expected = capture::expected_fingerprints(&fingerprints, &locations, storage)?;
 
     let connector = ArchiveConnector {
         context: context.clone(),
-        store: storage,
+        store: storage.clone(),
         signing_key,
         fingerprints: expected,
         spool: spool.directory().to_owned(),

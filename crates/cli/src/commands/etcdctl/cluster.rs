@@ -42,7 +42,7 @@ pub(crate) enum AlarmCommand {
 pub(crate) fn member(context: &Context, command: &MemberCommand) -> Result<(), Failure> {
     let MemberCommand::List { consistency, query } = command;
     let calls = context.calls()?;
-    let client = connect(context, &(&query.connect).into())?.client;
+    let client = connect(context, &query.connect)?.client;
     if *consistency == Consistency::S {
         return print_members(query, &calls.wait(client.known_members())?);
     }
@@ -94,7 +94,7 @@ pub(crate) fn alarm(
     AlarmCommand::List(args): &AlarmCommand,
 ) -> Result<(), Failure> {
     let calls = context.calls()?;
-    let client = connect(context, &(&args.connect).into())?.client;
+    let client = connect(context, &args.connect)?.client;
     let (header, active) = calls.wait(client.alarm_list())?;
     let mut report = EtcdctlReport::new(args, &["MEMBER ID", "ALARM"]);
     let (header, mut alarms, mut lines) = (report.add_header(header), Vec::new(), Vec::new());

@@ -1,7 +1,7 @@
 //! `defrag`: defragments the given endpoints, whatever their free space.
 
 use super::targets::{query_all, resolve_targets};
-use crate::args::{ConnectArgs, ENVIRONMENT_HELP};
+use crate::args::ENVIRONMENT_HELP;
 use crate::output::print;
 use clap::Args as ClapArgs;
 use rekindle_client::Identity;
@@ -9,6 +9,7 @@ use rekindle_ops::access::cluster::explain;
 use rekindle_ops::context::Context;
 use rekindle_ops::defragment::wait_for_permit;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::ConnectOptions;
 use rekindle_protocol::exit::Code;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -32,7 +33,7 @@ pub(crate) struct DefragArgs {
     #[arg(long, hide = true)]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
-    connect: ConnectArgs,
+    connect: ConnectOptions,
 }
 
 pub(crate) fn defrag(context: &Context, args: &DefragArgs) -> Result<(), Failure> {
@@ -41,7 +42,7 @@ pub(crate) fn defrag(context: &Context, args: &DefragArgs) -> Result<(), Failure
             .remedy("run etcdutl defrag --data-dir DIR to defragment a stopped member"));
     }
     let calls = context.calls()?;
-    let targets = resolve_targets(context, &(&args.connect).into(), &calls)?;
+    let targets = resolve_targets(context, &args.connect, &calls)?;
     let statuses = query_all(&calls, &targets, async |member| member.status().await)?;
     let mut plan = Vec::new();
     for (target, status) in targets.iter().zip(statuses) {

@@ -83,7 +83,7 @@ fn print_responses<T>(
     add: fn(&mut EtcdctlReport, &str, &T) -> Value,
 ) -> Result<(), Failure> {
     let calls = context.calls()?;
-    let targets = resolve_targets(context, &(&args.connect).into(), &calls)?;
+    let targets = resolve_targets(context, &args.connect, &calls)?;
     let (mut report, mut json, mut errors) =
         (EtcdctlReport::new(args, columns), Vec::new(), Vec::new());
     for (target, answer) in targets.iter().zip(query_all(&calls, &targets, query)?) {
@@ -191,7 +191,7 @@ async fn probe_health(member: &Member) -> (Duration, Result<Vec<String>, Error>)
 
 fn print_health(context: &Context, args: &QueryArgs) -> Result<(), Failure> {
     let calls = context.calls()?;
-    let targets = resolve_targets(context, &(&args.connect).into(), &calls)?;
+    let targets = resolve_targets(context, &args.connect, &calls)?;
     let answers = query_all(&calls, &targets, async |member| Ok(probe_health(member).await))?;
     let mut report = EtcdctlReport::new(args, &["ENDPOINT", "HEALTH", "TOOK", "ERROR"]);
     let (mut json, mut lines) = (Vec::new(), Vec::new());

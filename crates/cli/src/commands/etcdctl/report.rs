@@ -1,11 +1,12 @@
 //! Prints a result in etcdctl's four formats.
 
-use crate::args::{ConnectArgs, OutputArgs};
+use crate::args::OutputArgs;
 use crate::output;
 use crate::output::Format;
 use clap::Args as ClapArgs;
 use rekindle_client::Header;
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::ConnectOptions;
 use rekindle_ops::text;
 use rekindle_os::text::escape_controls;
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ pub(crate) struct QueryArgs {
     #[arg(long)]
     pub hex: bool,
     #[command(flatten)]
-    pub connect: ConnectArgs,
+    pub connect: ConnectOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }

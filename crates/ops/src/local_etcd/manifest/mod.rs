@@ -19,8 +19,8 @@ use rekindle_config::static_pod::{current_manifest_path, patch};
 use rekindle_protocol::exit::Code;
 use std::path::{Path, PathBuf};
 
-/// Path of kubeadm's etcd manifest.
-pub const KUBEADM_PATH: &str = "/etc/kubernetes/manifests/etcd.yaml";
+pub use rekindle_config::static_pod::KUBEADM_PATH;
+
 /// Maximum size of a manifest, in bytes.
 const MAX_MANIFEST_BYTES: u64 = 1 << 20;
 /// The remedy if Rekindle cannot add its startup flags, such as `--initial-cluster`, to etcd's
