@@ -8,7 +8,6 @@
 //! - [`BackupLayout`]: the backup folders of kOps, OpenShift, kubespray and k0s.
 //! - [`untar`]: the host files that OpenShift stores next to its snapshot.
 //! - [`convert`]: translates another tool's settings into a Rekindle configuration.
-//! - [`container_processes`]: the command lines that a Kubernetes container runs.
 //!
 //! All input comes through `Read`. This crate opens no files, reads no clock, and trusts no length
 //! in its input.
@@ -37,6 +36,4 @@ pub use packing::{
 };
 pub use resources::{TarContents, TarEntry, TarKind, untar};
 pub use set::{ChainError, SnapshotChain, SnapshotKind, SnapshotName};
-pub use settings::{
-    ConvertError, EnvValue, OutputForm, Process, UNRESOLVED, container_processes, convert,
-};
+pub use settings::{ConvertError, OutputForm, convert};

@@ -2,12 +2,12 @@
 
 use super::document::Document;
 use super::flags::Flags;
-use super::shell::{Command, Shell, UNRESOLVED};
 use super::{
     Bucket, Cluster, ConvertError, Job, Note, S3_CREDENTIAL_VARS, Settings, UNKNOWN_BUCKET,
     container, join_location,
 };
 use jiff::SignedDuration;
+use rekindle_launch::{Command, Shell, UNRESOLVED};
 
 /// The settings that the flags, the file and the resource have in common.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 
 use super::Settings;
 use super::document::Document;
-use super::shell::{Shell, SyntaxError, Word};
+use rekindle_launch::{Shell, SyntaxError, Word};
 
 /// Reads what the container at the pointer `container` runs.
 pub(super) fn read_command(document: &Document, container: &str) -> Result<Shell, SyntaxError> {

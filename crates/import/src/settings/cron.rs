@@ -2,8 +2,8 @@
 
 use super::document::Document;
 use super::flags::Flags;
-use super::shell::{Command, Shell, SyntaxError, Word, is_name};
 use super::{ConvertError, Job, Note, Settings, container, list_note, resources};
+use rekindle_launch::{Command, Shell, SyntaxError, Word, is_name};
 
 type Converted = Vec<Result<Settings, ConvertError>>;
 

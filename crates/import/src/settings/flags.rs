@@ -1,7 +1,7 @@
 //! Reads a program's flags and variables, and records which were used, so that the rest is reported.
 
-use super::shell::{Command, Piece, Shell, Word};
 use super::{Cluster, Note, list_note};
+use rekindle_launch::{Command, Piece, Shell, Word};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// etcdctl flags that take no value.
@@ -115,7 +115,7 @@ impl<'a> Flags<'a> {
 
     /// Resolves a path against the command's working directory.
     pub fn absolute(&mut self, path: String) -> String {
-        if path.starts_with('/') || path.starts_with(super::shell::UNRESOLVED) {
+        if path.starts_with('/') || path.starts_with(rekindle_launch::UNRESOLVED) {
             return path;
         }
         let directory = self.variable("PWD").unwrap_or_else(|| Word::unknown("PWD"));

@@ -9,17 +9,13 @@ mod cron;
 mod document;
 mod flags;
 mod normalize;
-mod process;
 mod rancher;
 mod render;
 mod resource;
 mod resources;
-mod shell;
 
 use document::Document;
-pub use process::{EnvValue, Process, container_processes};
 use serde_json::Value;
-pub use shell::UNRESOLVED;
 use std::collections::BTreeSet;
 
 /// The output format of a conversion.

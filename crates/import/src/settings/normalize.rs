@@ -1,7 +1,7 @@
 //! Rewrites what other tools accept, but Rekindle does not, in converted settings.
 
 use super::Settings;
-use super::shell::UNRESOLVED;
+use rekindle_launch::UNRESOLVED;
 
 /// Makes the settings valid, and pauses a job that still contains a placeholder.
 pub(super) fn normalize(settings: &mut Settings) {

@@ -3,7 +3,7 @@
 use super::EnvSources;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Container, EnvVar, PodTemplateSpec};
-use rekindle_import::{EnvValue, Process, UNRESOLVED, container_processes};
+use rekindle_launch::{EnvValue, Process, UNRESOLVED, container_processes};
 use std::collections::BTreeMap;
 
 /// Programs that run their arguments as a command.

@@ -8,7 +8,7 @@ mod word;
 use expand::{Input, ends_word};
 use std::collections::{BTreeMap, BTreeSet};
 pub use word::UNRESOLVED;
-pub(super) use word::{Piece, Word, is_name};
+pub use word::{Piece, Word, is_name};
 
 /// Maximum nesting of substitutions and `sh -c`.
 const DEPTH_MAX: usize = 32;
@@ -22,11 +22,12 @@ const INERT: [&str; 11] =
 
 /// The script has an unclosed quote or substitution, or exceeds a limit.
 #[derive(Debug)]
-pub(super) struct SyntaxError;
+pub struct SyntaxError;
 
 /// A simple command after expansion.
 #[derive(Debug, Default)]
-pub(super) struct Command {
+pub struct Command {
+    /// The program and its arguments.
     pub words: Vec<Word>,
     /// The exported variables, and `PWD` if the directory is known.
     pub environment: BTreeMap<String, Word>,
@@ -47,7 +48,7 @@ impl Command {
 
 /// The state of a script that is being read.
 #[derive(Debug, Default)]
-pub(super) struct Shell {
+pub struct Shell {
     /// The commands so far, those of nested scripts included.
     pub commands: Vec<Command>,
     /// The name of every variable that was assigned.

@@ -7,7 +7,8 @@ pub const UNRESOLVED: &str = "UNRESOLVED_";
 
 /// One element of a [`Word`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::settings) enum Piece {
+pub enum Piece {
+    /// A character whose value is known.
     Char(char),
     /// The output of `date`, as its format.
     Date(Rc<str>),
@@ -23,7 +24,7 @@ pub(in crate::settings) enum Piece {
 
 /// An argument, the value of a variable, or a script.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::settings) struct Word(pub Vec<Piece>);
+pub struct Word(pub Vec<Piece>);
 
 impl From<&str> for Word {
     fn from(text: &str) -> Self {
@@ -102,6 +103,6 @@ pub(super) fn is_name_char(c: char) -> bool {
 }
 
 /// Whether `text` is a valid variable name.
-pub(in crate::settings) fn is_name(text: &str) -> bool {
+pub fn is_name(text: &str) -> bool {
     text.starts_with(|c: char| !c.is_ascii_digit()) && text.chars().all(is_name_char)
 }
