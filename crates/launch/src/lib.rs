@@ -1,5 +1,8 @@
 //! Reads what a shell script or a Kubernetes container would run, without running it.
 //!
+//! - [`Container`] expands `$(NAME)` in a container's environment and command.
+//! - [`Shell`] reads a script. It records the commands, or passes them to a [`Runner`].
+//!
 //! This crate is pure. The caller supplies the text of every script.
 
 #![cfg_attr(
@@ -10,5 +13,7 @@
 mod container;
 mod shell;
 
-pub use container::{EnvValue, Process, container_processes};
-pub use shell::{Command, Piece, Shell, SyntaxError, UNRESOLVED, Word, is_name};
+pub use container::{Container, EnvValue};
+pub use shell::{
+    Command, Piece, Policy, Runner, Shell, Statement, SyntaxError, UNRESOLVED, Word, is_name,
+};

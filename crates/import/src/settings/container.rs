@@ -2,42 +2,36 @@
 
 use super::Settings;
 use super::document::Document;
-use rekindle_launch::{Shell, SyntaxError, Word};
+use rekindle_launch::{Container, EnvValue, Shell, SyntaxError, Word};
 
 /// Reads what the container at the pointer `container` runs.
 pub(super) fn read_command(document: &Document, container: &str) -> Result<Shell, SyntaxError> {
-    let mut shell = Shell::default();
     let peek = |pointer: String| match document.peek(&pointer) {
         serde_json::Value::Null => None,
         value => Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned)),
     };
+    let mut variables = Vec::new();
     for variable in document.elements(&format!("{container}/env")) {
         let Some(name) = peek(format!("{variable}/name")) else { continue };
         let value = match peek(format!("{variable}/valueFrom")) {
-            Some(_) => Word::unknown(&name),
-            None => {
-                shell.expand_references(&peek(format!("{variable}/value")).unwrap_or_default())?
-            }
+            Some(_) => EnvValue::Unknown,
+            None => EnvValue::Template(peek(format!("{variable}/value")).unwrap_or_default()),
         };
-        shell.export(&name, value);
+        variables.push((name, value));
     }
     if let Some(directory) = peek(format!("{container}/workingDir")) {
-        shell.export("PWD", directory.as_str().into());
+        variables.push(("PWD".to_owned(), EnvValue::Literal(directory)));
     }
-    let mut words = Vec::new();
-    for list in ["command", "args"] {
-        for word in document.elements(&format!("{container}/{list}")).into_iter().filter_map(peek) {
-            words.push(shell.expand_references(&word)?);
-        }
-    }
+    let lists = ["command", "args"].map(|list| document.elements(&format!("{container}/{list}")));
+    let mut expanded = Container::new(variables, lists.into_iter().flatten().filter_map(peek))?;
     // Without a command, arguments of this form can only be meant for a shell in the image.
-    let start = match words.as_slice() {
+    let start = match expanded.argv.as_slice() {
         [script] if script.text().contains(char::is_whitespace) => &["sh", "-c"][..],
         [first, ..] if first.text() == "-c" => &["sh"],
         _ => &[],
     };
-    shell.run(start.iter().map(|word| Word::from(*word)).chain(words).collect())?;
-    Ok(shell)
+    expanded.argv.splice(..0, start.iter().map(|word| Word::from(*word)));
+    expanded.record()
 }
 
 /// Counts what [`read_command`] reads as converted. The notes on the command report its unused parts.

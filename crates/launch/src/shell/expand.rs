@@ -1,7 +1,7 @@
 //! Reads the words of a script: quotes, escapes, variables and command substitutions.
 
 use super::word::is_name_char;
-use super::{Command, Piece, Shell, SyntaxError, Word};
+use super::{Command, Piece, Recorder, Shell, SyntaxError, Word, is_name};
 
 /// The unread part of a script.
 pub(super) struct Input<'a>(pub &'a [Piece]);
@@ -34,6 +34,11 @@ impl Input<'_> {
         text
     }
 
+    /// The part of this input that precedes `rest`.
+    pub fn before(&self, rest: &Input<'_>) -> &[Piece] {
+        self.0.get(..self.0.len().saturating_sub(rest.0.len())).unwrap_or_default()
+    }
+
     /// Consumes the input up to and including `end`. Returns what precedes `end`.
     fn take_until(&mut self, end: char, escapable: &str) -> Result<Vec<Piece>, SyntaxError> {
         let mut pieces = Vec::new();
@@ -54,6 +59,11 @@ pub(super) fn ends_word(c: char) -> bool {
     " \t\n;&|<>()".contains(c)
 }
 
+/// Whether a part of a script has no unknown value and none of the characters in `special`.
+pub(super) fn is_free_of(pieces: &[Piece], special: &str) -> bool {
+    pieces.iter().all(|piece| matches!(piece, Piece::Char(c) if !special.contains(*c)))
+}
+
 impl Shell {
     /// Reads up to the first unquoted character that `is_end` accepts. With `split`, white space in
     /// an unquoted expansion becomes [`Piece::Break`].
@@ -63,9 +73,16 @@ impl Shell {
         is_end: fn(char) -> bool,
         split: bool,
     ) -> Result<Word, SyntaxError> {
-        let (mut word, mut quoted) = (Vec::new(), false);
+        let mut word = Vec::new();
+        let mut quoted = false;
         while input.peek().is_some_and(|c| quoted || !is_end(c)) {
             match input.take().ok_or(SyntaxError)? {
+                // `"$@"` is no word if there are no arguments.
+                Piece::Char('"')
+                    if !quoted && split && (input.eat("$@\"") || input.eat("${@}\"")) =>
+                {
+                    word.extend(self.value("@")?.0);
+                }
                 Piece::Char('"') => {
                     quoted = !quoted;
                     word.push(Piece::Quote);
@@ -114,12 +131,17 @@ impl Shell {
             }
             Some(c) if is_name_char(c) => self.value(&input.take_while(is_name_char)),
             Some('\'') => Ok(Word::unknown("escapes")),
+            _ if self.policy.plain_expansions_only => Ok(Word::unknown("…")),
             _ => Ok(Word::from("$")),
         }
     }
 
     fn value(&mut self, name: &str) -> Result<Word, SyntaxError> {
-        let mut value = self.variables.get(name).cloned().unwrap_or_else(|| Word::unknown(name));
+        let mut value = match self.variables.get(name) {
+            Some(value) => value.clone(),
+            None if (self.policy.is_empty_if_unset)(name) => Word::default(),
+            None => Word::unknown(name),
+        };
         value.0.push(Piece::Source(name.into()));
         self.charge(value.0.len())?;
         Ok(value)
@@ -127,11 +149,19 @@ impl Shell {
 
     /// Expands `${…}`, after its opening brace.
     fn parameter(&mut self, input: &mut Input<'_>) -> Result<Word, SyntaxError> {
+        if input.eat("@}") {
+            return self.value("@");
+        }
         let name = input.take_while(is_name_char);
         let operators = [":-", ":=", ":?", ":+", "-", "=", "?", "+", "[@]", "%", "#"];
-        let operator = operators.into_iter().find(|it| input.eat(it)).unwrap_or_default();
+        let operator = operators.into_iter().find(|text| input.eat(text)).unwrap_or_default();
+        let start = Input(input.0);
         let operand = self.word(input, |c| c == '}', false)?;
+        let written = start.before(input);
         input.take().ok_or(SyntaxError)?;
+        if self.policy.plain_expansions_only {
+            return self.plain_parameter(&name, operator, written);
+        }
         let value = self.value(&name)?;
         let is_set = self.variables.contains_key(&name);
         let is_missing = !is_set || (operator.starts_with(':') && value.is_empty());
@@ -164,10 +194,40 @@ impl Shell {
         })
     }
 
+    /// Expands `${NAME}` and `${NAME:-literal}`. Any other form is unknown. `operand` is what
+    /// follows the operator, as it is written.
+    fn plain_parameter(
+        &mut self,
+        name: &str,
+        operator: &str,
+        operand: &[Piece],
+    ) -> Result<Word, SyntaxError> {
+        let value = self.value(name)?;
+        Ok(match operator {
+            "" if operand.is_empty() && is_name(name) => value,
+            ":-" if is_free_of(operand, "$\"'`") => {
+                if value.is_empty() {
+                    Word(operand.to_vec())
+                } else {
+                    value
+                }
+            }
+            "=" | ":=" if value.is_empty() => {
+                self.assign(name, Word::unknown(name));
+                Word::unknown(name)
+            }
+            _ => Word::unknown(name),
+        })
+    }
+
     /// Reads a command substitution. Only the output of `date` is known without running it.
-    fn substitute(&mut self, input: &mut Input<'_>, closed: bool) -> Result<Word, SyntaxError> {
+    pub(super) fn substitute(
+        &mut self,
+        input: &mut Input<'_>,
+        closed: bool,
+    ) -> Result<Word, SyntaxError> {
         let first = self.commands.len();
-        self.subshell(|shell| shell.list(input, closed))?;
+        self.subshell(|shell| shell.list(input, closed, Vec::new(), &mut Recorder))?;
         let commands = self.commands.get(first..).unwrap_or_default();
         if let [only] = commands
             && let Some(format) = date_format(only)

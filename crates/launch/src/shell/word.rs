@@ -48,6 +48,23 @@ impl Word {
         self.render(true)
     }
 
+    /// The text, with `$(NAME)` for an unknown variable and `$(…)` for the output of a command.
+    pub fn text_with_references(&self) -> String {
+        let mut text = String::new();
+        for piece in &self.0 {
+            match piece {
+                Piece::Char(c) => text.push(*c),
+                Piece::Unknown(name) if !name.starts_with("$(") => {
+                    text.extend(["$(", name.trim_start_matches('$'), ")"]);
+                }
+                Piece::Unknown(_) | Piece::Date(_) => text += "$(…)",
+                Piece::Break => text.push(' '),
+                Piece::Source(_) | Piece::Quote => {}
+            }
+        }
+        text
+    }
+
     fn render(&self, as_pattern: bool) -> String {
         let mut text = String::new();
         for piece in &self.0 {

@@ -5,6 +5,7 @@ use super::host::Host;
 use super::settings::{HostPath, SettingSource, Settings, Variables};
 use crate::error::Failure;
 use rekindle_config::etcd_flags::flags_from_args;
+use rekindle_launch::is_name;
 use std::iter::Peekable;
 use std::path::Path;
 use std::str::Chars;
@@ -43,12 +44,6 @@ pub(super) fn read(host: &Host, path: &Path) -> Result<Settings, Failure> {
         settings.apply_defaults(&map);
     }
     Ok(settings)
-}
-
-/// Whether a text is the name of a variable.
-pub(super) fn is_name(text: &str) -> bool {
-    text.starts_with(|c: char| !c.is_ascii_digit())
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 fn parse(text: &str) -> Vec<(String, String)> {

@@ -1,34 +1,40 @@
 //! Follows a command line through launchers, `sh -c` and wrapper scripts to etcd. Nothing is run.
 //!
-//! Only a straight sequence of simple commands is understood, and a file that is sourced if it
-//! exists. Anything else leaves a doubt, and the result is then a best effort.
+//! [`Shell`] reads the scripts, and this module judges their commands. Only a straight sequence of
+//! simple commands is trusted, and a file that is sourced if it exists. Anything else leaves a
+//! doubt, and the result is then a best effort.
 
-use super::env_file::{is_name, shell_variables};
+use super::env_file::shell_variables;
 use super::host::Host;
 use super::programs::{HARMLESS, LAUNCHERS, PROXY_COMMANDS, RUNTIMES, SHELLS, file_name};
 use super::settings::{PathMapper, SettingSource, Settings, Variables, is_unknown};
 use rekindle_config::etcd_flags::{flags_from_args, is_etcd};
+use rekindle_launch::{Policy, Runner, Shell, Statement, SyntaxError, Word, is_name};
 use rekindle_protocol::exit::Code;
-use std::collections::BTreeSet;
-use std::iter::Peekable;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::str::Chars;
 
 /// Variables that systemd or the shell sets, in addition to systemd's `*_DIRECTORY`.
 const PROVIDED: [&str; 7] = ["HOME", "HOSTNAME", "LOGNAME", "PATH", "PWD", "RANDOM", "USER"];
 /// Limit on the number of scripts that are read, which also ends a script that calls itself.
 const MAX_SCRIPTS: usize = 8;
-/// Size limit of a variable that is expanded, in bytes.
+/// Size limit of a variable that systemd expands, in bytes.
 const MAX_VALUE_BYTES: usize = 16 << 10;
+/// The environment is known, apart from [`PROVIDED`]. A condition leaves a doubt, so the value that
+/// a branch assigns can serve as the best effort.
+const POLICY: Policy =
+    Policy { is_empty_if_unset, keeps_conditional_values: true, plain_expansions_only: true };
 
 /// What a command line does up to the start of etcd.
 pub(super) struct Launch<'a> {
     host: &'a Host,
-    variables: Variables,
-    /// Variables that a script has set without exporting them.
-    unexported: BTreeSet<String>,
-    exports_all: bool,
+    /// The variables that etcd receives.
+    environment: Variables,
+    /// Where each variable was last assigned.
+    variable_sources: BTreeMap<String, SettingSource>,
     scripts_read: usize,
+    /// The number of open conditions, loops and functions in the current script.
+    depth: i32,
     /// The source of the command that is being followed.
     source: SettingSource,
     /// etcd's arguments, once its command is found.
@@ -60,37 +66,56 @@ pub(super) fn is_command_option(program: &str, word: &str) -> bool {
 pub(super) fn lookup(variables: &Variables, name: &str) -> String {
     match variables.get(name) {
         Some((value, _)) if value.len() <= MAX_VALUE_BYTES => value.clone(),
-        None if is_name(name) && !PROVIDED.contains(&name) && !name.ends_with("_DIRECTORY") => {
-            String::new()
-        }
+        None if is_empty_if_unset(name) => String::new(),
         _ => format!("$({name})"),
     }
 }
 
+fn is_empty_if_unset(name: &str) -> bool {
+    is_name(name) && !PROVIDED.contains(&name) && !name.ends_with("_DIRECTORY")
+}
+
 impl<'a> Launch<'a> {
-    pub(super) fn new(host: &'a Host, variables: Variables, source: SettingSource) -> Self {
-        Self {
+    /// Follows a command line, whose words are already expanded.
+    pub(super) fn follow(
+        host: &'a Host,
+        variables: Variables,
+        source: SettingSource,
+        working_dir: Option<PathBuf>,
+        words: &[String],
+    ) -> Self {
+        let mut shell = Shell::new(POLICY);
+        let mut variable_sources = BTreeMap::new();
+        for (name, (value, source)) in variables {
+            shell.export(&name, value.as_str().into());
+            variable_sources.insert(name, source);
+        }
+        shell.assigned.clear();
+        let mut launch = Self {
             host,
-            variables,
-            unexported: BTreeSet::new(),
-            exports_all: false,
+            environment: Variables::new(),
+            variable_sources,
             scripts_read: 0,
+            depth: 0,
             source,
             arguments: None,
             programs: Vec::new(),
-            working_dir: None,
+            working_dir,
             doubt: None,
             has_certain_flags: true,
             files: Vec::new(),
+        };
+        launch.run_command(&mut shell, words);
+        if launch.arguments.is_none() {
+            launch.copy_environment(&mut shell);
         }
+        launch
     }
 
     /// The settings that etcd receives.
     pub(super) fn settings(&self, map: PathMapper<'_>) -> Settings {
         let mut settings = Settings { files: self.files.clone(), ..Settings::default() };
-        let mut exported = self.variables.clone();
-        exported.retain(|name, _| !self.unexported.contains(name));
-        settings.add_variables(&exported, map);
+        settings.add_variables(&self.environment, map);
         let arguments = self.arguments.as_deref().unwrap_or_default();
         let mut flags = flags_from_args(arguments.iter().map(String::as_str));
         settings.add_flags(&flags, &self.source, map);
@@ -121,84 +146,82 @@ impl<'a> Launch<'a> {
         self.add_doubt(program);
     }
 
-    fn assign(&mut self, word: &str, is_exported: bool) {
-        let (name, value) = word.split_once('=').map_or((word, None), |it| (it.0, Some(it.1)));
-        if is_exported || self.exports_all {
-            self.unexported.remove(name);
-        } else if !self.variables.contains_key(name) {
-            self.unexported.insert(name.to_owned());
+    /// Records a command whose effect is unknown. It may start etcd if it names it.
+    fn add_unknown(&mut self, program: &str, arguments: &[String]) {
+        if arguments.iter().any(|word| is_etcd(word)) {
+            self.add_opaque(program);
+        } else {
+            self.add_doubt(program);
         }
-        if let Some(value) = value {
-            self.variables.insert(name.to_owned(), (value.to_owned(), self.source.clone()));
+    }
+
+    /// Attributes the assignments since the last call to the current source.
+    fn attribute_assignments(&mut self, shell: &mut Shell) {
+        for name in std::mem::take(&mut shell.assigned) {
+            self.variable_sources.insert(name, self.source.clone());
+        }
+    }
+
+    fn copy_environment(&mut self, shell: &mut Shell) {
+        self.attribute_assignments(shell);
+        for (name, value) in shell.environment() {
+            let source = self.variable_sources.get(&name).unwrap_or(&self.source).clone();
+            self.environment.insert(name, (value.text_with_references(), source));
         }
     }
 
     /// Follows one command, whose words are already expanded.
-    pub(super) fn run(&mut self, mut words: &[String]) {
-        let is_assignment = |word: &str| word.split_once('=').is_some_and(|it| is_name(it.0));
+    fn run_command(&mut self, shell: &mut Shell, mut words: &[String]) {
         let mut assignments = Vec::new();
-        let mut has_command = false;
         while let Some((word, rest)) = words.split_first() {
             let program = file_name(word);
-            words = match program {
-                _ if is_assignment(word) => {
-                    assignments.push(word);
+            words = match word.split_once('=') {
+                Some((name, value)) if is_name(name) => {
+                    assignments.push((name, value));
                     rest
                 }
-                "exec" | "env" => rest,
+                _ if ["exec", "env"].contains(&program) => rest,
                 _ if LAUNCHERS.contains(&program) => {
                     let is_next = |word: &String| word.starts_with('/') || is_etcd(word);
                     &rest[rest.iter().position(is_next).unwrap_or(rest.len())..]
                 }
-                _ => {
-                    has_command = true;
-                    break;
-                }
+                _ => break,
             };
         }
-        for word in assignments {
-            self.assign(word, has_command);
+        let Some((program, arguments)) = words.split_first() else { return };
+        for (name, value) in assignments {
+            shell.export(name, value.into());
         }
-        if let Some((program, arguments)) = words.split_first() {
-            self.run_program(program, arguments);
-        }
+        self.run_program(shell, program, arguments);
     }
 
-    fn run_program(&mut self, program: &str, arguments: &[String]) {
+    fn run_program(&mut self, shell: &mut Shell, program: &str, arguments: &[String]) {
         let name = file_name(program);
         self.programs.push(name.to_owned());
         let command = arguments.iter().position(|word| is_command_option(program, word));
         match (name, arguments) {
-            ("export", _) => arguments.iter().for_each(|word| self.assign(word, true)),
-            ("set", _) if arguments.iter().all(|word| word != "--") => {
-                for word in arguments.iter().filter(|word| word.starts_with(['-', '+'])) {
-                    if word.contains('a') {
-                        self.exports_all = word.starts_with('-');
-                    }
-                }
-                if arguments.iter().any(|word| word == "allexport") {
-                    self.exports_all = arguments.iter().any(|word| word == "-o");
-                }
-            }
+            ("export", _) => {}
+            ("set", _) if arguments.iter().all(|word| word != "--") => {}
             ("cd", [directory]) if directory.starts_with('/') && !is_unknown(directory) => {
                 self.working_dir = Some(directory.into());
+                shell.export("PWD", Word::unknown("PWD"));
             }
             ("." | "source", [path]) => match self.read_absolute(path) {
-                Some(text) => self.run_file(path, &text, &[]),
+                Some(text) => self.run_file(shell, path, &text, &[]),
                 None => self.add_opaque(program),
             },
             ("." | "source" | "eval", _) => self.add_opaque(program),
             _ if HARMLESS.contains(&name) => {}
-            _ if RUNTIMES.contains(&name) => self.run_container(program, arguments),
+            _ if RUNTIMES.contains(&name) => self.run_container(shell, program, arguments),
             _ if SHELLS.contains(&name) => {
                 let at = command.map(|at| at + 1);
                 let at = at.or_else(|| arguments.iter().position(|word| !word.starts_with('-')));
                 match at.and_then(|at| arguments.get(at..)?.split_first()) {
                     Some((text, rest)) if command.is_some() => {
-                        self.run_script(text, rest.get(1..).unwrap_or_default());
+                        self.run_script(shell, text, rest.get(1..).unwrap_or_default());
                     }
                     Some((path, rest)) => match self.read_absolute(path) {
-                        Some(text) => self.run_file(path, &text, rest),
+                        Some(text) => self.run_file(shell, path, &text, rest),
                         None => self.add_doubt(path),
                     },
                     None => self.add_doubt(program),
@@ -206,11 +229,13 @@ impl<'a> Launch<'a> {
             }
             _ => match self.host.read_script(program).filter(|_| program.starts_with('/')) {
                 Some(text) if self.scripts_read < MAX_SCRIPTS => {
-                    self.run_file(program, &text, arguments);
+                    self.run_file(shell, program, &text, arguments);
                 }
-                None if is_etcd(program) => self.arguments = Some(arguments.to_vec()),
-                _ if arguments.iter().any(|word| is_etcd(word)) => self.add_opaque(name),
-                _ => self.add_doubt(name),
+                None if is_etcd(program) => {
+                    self.copy_environment(shell);
+                    self.arguments = Some(arguments.to_vec());
+                }
+                _ => self.add_unknown(name, arguments),
             },
         }
     }
@@ -219,7 +244,7 @@ impl<'a> Launch<'a> {
         self.host.read(path).ok().filter(|_| path.starts_with('/'))
     }
 
-    fn run_container(&mut self, program: &str, arguments: &[String]) {
+    fn run_container(&mut self, shell: &mut Shell, program: &str, arguments: &[String]) {
         self.add_opaque(program);
         let is_image = |word: &str| file_name(word).split([':', '@']).next() == Some("etcd");
         let is_start = |word: &String| {
@@ -228,76 +253,86 @@ impl<'a> Launch<'a> {
         let Some(image) = arguments.iter().position(is_start) else { return };
         let (options, command) = arguments.split_at(image);
         let options = flags_from_args(options.iter().map(String::as_str));
+        self.copy_environment(shell);
         if let Some(path) = options.get("env-file").map(Path::new) {
-            self.variables.extend(shell_variables(self.host, path).unwrap_or_default());
+            self.environment.extend(shell_variables(self.host, path).unwrap_or_default());
             self.files.push(path.to_owned());
         }
         let command = command.iter().skip(1).skip_while(|word| is_etcd(word));
         self.arguments = Some(command.cloned().collect());
     }
 
-    fn run_file(&mut self, path: &str, text: &str, arguments: &[String]) {
+    fn run_file(&mut self, shell: &mut Shell, path: &str, text: &str, arguments: &[String]) {
         self.files.push(path.into());
+        self.attribute_assignments(shell);
         let caller = std::mem::replace(&mut self.source, SettingSource::File(path.into()));
-        self.run_script(text, arguments);
+        self.run_script(shell, text, arguments);
         if self.arguments.is_none() {
+            self.attribute_assignments(shell);
             self.source = caller;
         }
     }
 
-    fn run_script(&mut self, text: &str, arguments: &[String]) {
+    fn run_script(&mut self, shell: &mut Shell, text: &str, arguments: &[String]) {
         self.scripts_read += 1;
         if self.scripts_read > MAX_SCRIPTS {
             return self.add_opaque("sh");
         }
-        let mut chars = text.chars().peekable();
-        let (mut depth, mut is_chained) = (0, false);
         self.has_certain_flags &=
             !["CONFIG_FILE", "config-file", "<<"].iter().any(|word| text.contains(word));
-        while chars.peek().is_some() && self.arguments.is_none() {
-            if self.run_guarded_source(&mut chars, arguments, is_chained || depth > 0) {
-                continue;
-            }
-            let start = chars.clone();
-            let (mut words, end) = read_to_separator(&mut chars, &self.variables, arguments);
-            if words.first().is_some_and(|word| ["then", "else", "do"].contains(&word.as_str())) {
-                words.remove(0);
-            }
-            depth += nesting(&words);
-            self.run(&words);
-            if self.arguments.is_some() {
-                let length = start.clone().count() - chars.clone().count();
-                let is_literal = !start.take(length).any(|c| "$`".contains(c));
-                self.has_certain_flags &= is_literal && depth == 0 && !is_chained;
-            } else if words.len() > 1 && words.iter().any(|word| word == "exec") {
-                self.has_certain_flags = false;
-            }
-            is_chained = matches!(end, Some('&' | '|')) || is_chained && words.is_empty();
+        let arguments: Vec<_> = arguments.iter().map(|word| Word::from(word.as_str())).collect();
+        let outer_depth = std::mem::take(&mut self.depth);
+        // What follows etcd's command does not matter, even if it cannot be read.
+        if shell.read_with(text, &arguments, self).is_err() && self.arguments.is_none() {
+            self.add_opaque("sh");
         }
+        self.depth = outer_depth;
+    }
+}
+
+impl Runner for Launch<'_> {
+    fn run(&mut self, shell: &mut Shell, statement: Statement) -> Result<(), SyntaxError> {
+        if self.arguments.is_some() {
+            return Ok(());
+        }
+        let Statement { mut prefix, words, is_literal, is_chained, special_operator } = statement;
+        if prefix.first().is_some_and(|word| ["then", "else", "do"].contains(&&*word.text())) {
+            prefix.remove(0);
+        }
+        let words: Vec<_> = prefix.iter().chain(&words).map(Word::text_with_references).collect();
+        self.depth += nesting(&words);
+        match words.split_first() {
+            Some((first, rest)) if !prefix.is_empty() => self.add_unknown(first, rest),
+            _ => self.run_command(shell, &words),
+        }
+        if self.arguments.is_some() {
+            self.has_certain_flags &= is_literal && self.depth == 0 && !is_chained;
+            // A redirection of etcd's own command does not change its settings.
+            if let Some(operator) = special_operator.filter(|text| !text.starts_with(['<', '>'])) {
+                self.add_opaque(operator);
+            }
+            return Ok(());
+        }
+        if words.len() > 1 && words.iter().any(|word| word == "exec") {
+            self.has_certain_flags = false;
+        }
+        if let Some(operator) = special_operator {
+            self.add_doubt(operator);
+        }
+        Ok(())
     }
 
-    /// Follows `[ -f FILE ] && . FILE` or its `if` form. Returns false for any other command.
-    fn run_guarded_source(
-        &mut self,
-        chars: &mut Peekable<Chars<'_>>,
-        arguments: &[String],
-        is_conditional: bool,
-    ) -> bool {
-        let mut ahead = chars.clone();
-        let guarded = read_guarded_source(&mut ahead, &self.variables, arguments);
-        let Some((path, body)) = guarded.filter(|_| !is_conditional) else { return false };
-        if self.host.read(&path).is_err_and(|failure| failure.code == Code::NotFound) {
-            // A file in /run may be created only when the unit starts.
-            if path.starts_with("/run/") || path.starts_with("/var/run/") {
-                self.add_opaque(".");
-            }
-        } else {
-            for words in &body {
-                self.run(words);
-            }
+    fn tests_files(&self) -> bool {
+        self.arguments.is_none() && self.depth <= 0
+    }
+
+    fn file_exists(&mut self, path: &str) -> bool {
+        let is_missing = self.host.read(path).is_err_and(|failure| failure.code == Code::NotFound);
+        // A file in /run may be created only when the unit starts.
+        if is_missing && (path.starts_with("/run/") || path.starts_with("/var/run/")) {
+            self.add_opaque(".");
         }
-        *chars = ahead;
-        true
+        !is_missing
     }
 }
 
@@ -310,57 +345,6 @@ fn nesting(words: &[String]) -> i32 {
     }
 }
 
-/// Reads a test for a file and the commands that depend on it, if they only source that file.
-fn read_guarded_source(
-    chars: &mut Peekable<Chars<'_>>,
-    variables: &Variables,
-    arguments: &[String],
-) -> Option<(String, Vec<Vec<String>>)> {
-    let (test, end) = read_to_separator(chars, variables, arguments);
-    let test: Vec<_> = test.iter().map(String::as_str).collect();
-    let is_block = test.first() == Some(&"if");
-    let path = match test[usize::from(is_block)..] {
-        ["[" | "[[", "-e" | "-f" | "-r" | "-s", path, "]" | "]]"]
-        | ["test", "-e" | "-f" | "-r" | "-s", path] => path,
-        _ => return None,
-    };
-    let is_chained = |end: Option<char>| matches!(end, Some('&' | '|'));
-    let is_guard = match is_block {
-        true => !is_chained(end),
-        false => end == Some('&') && chars.next_if_eq(&'&').is_some(),
-    };
-    if !is_guard || !path.starts_with('/') || is_unknown(path) {
-        return None;
-    }
-    let mut body = Vec::new();
-    while chars.peek().is_some() {
-        let (mut words, end) = read_to_separator(chars, variables, arguments);
-        if words.first().is_some_and(|word| word == "then") {
-            words.remove(0);
-        }
-        // `|| true` keeps `set -e` from ending the script.
-        if is_chained(end) {
-            chars.next_if_eq(&'|')?;
-            let (fallback, end) = read_to_separator(chars, variables, arguments);
-            if is_chained(end) || fallback != ["true"] && fallback != [":"] {
-                return None;
-            }
-        }
-        match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-            [] => continue,
-            ["fi"] if is_block => return Some((path.to_owned(), body)),
-            ["." | "source", file] if file == path => {}
-            ["set", ..] if is_block => {}
-            _ => return None,
-        }
-        body.push(words);
-        if !is_block {
-            return Some((path.to_owned(), body));
-        }
-    }
-    None
-}
-
 /// Whether a word is neither a flag nor the value of one, or may expand to further flags.
 fn has_stray_word(arguments: &[String]) -> bool {
     let mut expects_value = false;
@@ -371,100 +355,60 @@ fn has_stray_word(arguments: &[String]) -> bool {
     })
 }
 
-/// Reads and expands the words of the next simple command, without its redirections.
-pub(super) fn read_command(
-    chars: &mut Peekable<Chars<'_>>,
-    variables: &Variables,
-    arguments: &[String],
-) -> Vec<String> {
-    read_to_separator(chars, variables, arguments).0
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::local_etcd::settings::HostPath;
 
-/// Like [`read_command`], but also returns the character that ended the command.
-fn read_to_separator(
-    chars: &mut Peekable<Chars<'_>>,
-    variables: &Variables,
-    arguments: &[String],
-) -> (Vec<String>, Option<char>) {
-    let (mut words, mut word) = (Vec::new(), None::<String>);
-    let (mut is_quoted, mut redirection, mut end) = (false, None, None);
-    while let Some(c) = chars.next() {
-        match c {
-            '"' => {
-                is_quoted = !is_quoted;
-                if is_quoted {
-                    word.get_or_insert_default();
-                }
-            }
-            '\\' => match chars.next_if(|next| !is_quoted || "\"\\`$\n".contains(*next)) {
-                Some('\n') => {}
-                escaped => word.get_or_insert_default().push(escaped.unwrap_or(c)),
-            },
-            '`' => {
-                chars.by_ref().find(|c| *c == '`');
-                word.get_or_insert_default().push_str("$(…)");
-            }
-            '$' => {
-                let is_assignment = word.as_deref().and_then(|word| word.split_once('='));
-                let is_whole = is_quoted || is_assignment.is_some_and(|it| is_name(it.0));
-                let fields = match read_expansion(chars, variables) {
-                    None => {
-                        // `"$@"` without arguments is no word.
-                        word.take_if(|word| word.is_empty());
-                        arguments.to_vec()
-                    }
-                    Some(value) if is_whole => vec![value],
-                    Some(value) => value.split_whitespace().map(str::to_owned).collect(),
-                };
-                for (index, field) in fields.iter().enumerate() {
-                    words.extend(word.take_if(|_| index > 0));
-                    word.get_or_insert_default().push_str(field);
-                }
-            }
-            _ if is_quoted => word.get_or_insert_default().push(c),
-            '\'' => word.get_or_insert_default().extend(chars.by_ref().take_while(|c| *c != '\'')),
-            '#' if word.is_none() => while chars.next_if(|c| *c != '\n').is_some() {},
-            '<' | '>' => {
-                words.extend(word.take().filter(|word| word.parse::<u8>().is_err()));
-                redirection.get_or_insert(words.len());
-                chars.next_if_eq(&'&');
-            }
-            '\n' | ';' | '&' | '|' => {
-                end = Some(c);
-                break;
-            }
-            _ if c.is_whitespace() => words.extend(word.take()),
-            _ => word.get_or_insert_default().push(c),
+    /// The name that a script gives to etcd, unless it is in doubt.
+    fn name(script: &str) -> Option<String> {
+        let host = Host { root: "/dev/null".into(), ..Host::local() };
+        let source = SettingSource::Unit("etcd.service".to_owned());
+        let variables = [("ETCD_NAME".to_owned(), ("env".to_owned(), source.clone()))];
+        let words = ["sh", "-c", script, "sh", "x", "y"].map(str::to_owned);
+        let launch = Launch::follow(&host, variables.into(), source, None, &words);
+        let settings = launch.settings(&|path| HostPath::resolve(path, None));
+        let name = settings.values.get("name")?;
+        name.doubt.is_none().then(|| name.value.clone())
+    }
+
+    #[test]
+    fn syntax_beyond_simple_commands_leaves_a_doubt() {
+        for script in [
+            "ETCD_NAME+=a; etcd",
+            "ETCD_NAME+=a etcd",
+            "ETCD_NAME=\"$@\" etcd",
+            "N=(a b); etcd --name $N",
+            "N=a/; etcd --name ${N%/}",
+            "etcd --name ${N-a}",
+            ": ${N:=a}; etcd --name ${N:-b}",
+            "etcd --name $1",
+            "etcd --name $(date +%F)",
+            "readonly N=a; etcd --name $N",
+            "unset ETCD_NAME; etcd",
+            "(export ETCD_NAME=a); etcd",
+            "{ N=a; }; etcd --name $N",
+            "f() { ETCD_NAME=a; }; etcd",
+            "for N in a; do :; done; etcd --name $N",
+            "case $X in a) exec etcd --name a;; esac",
+            "start() {\n etcd --name a\n}",
+            ": <<END\netcd --name a\nEND\netcd --name b",
+            "echo 'unclosed; etcd",
+        ] {
+            assert_eq!(name(script), None, "{script}");
         }
     }
-    words.extend(word);
-    words.truncate(redirection.unwrap_or(usize::MAX));
-    (words, end)
-}
 
-/// Reads what follows a `$`, and returns its value. `None` stands for the script's arguments.
-fn read_expansion(chars: &mut Peekable<Chars<'_>>, variables: &Variables) -> Option<String> {
-    let name: String = match chars.next_if(|c| "({@*".contains(*c)) {
-        Some('(') => {
-            let mut depth = 1;
-            chars.by_ref().find(|c| {
-                depth += i32::from(*c == '(') - i32::from(*c == ')');
-                depth == 0
-            });
-            return Some("$(…)".to_owned());
+    #[test]
+    fn syntax_that_cannot_change_a_setting_leaves_it_certain() {
+        for (script, want) in [
+            ("exec > >(tee /log) 2>&1; etcd", "env"),
+            ("etcd > >(tee /log | logger)", "env"),
+            ("etcd; echo 'unclosed", "env"),
+            ("case $X in\n a) prepare;;\nesac\netcd --name a", "a"),
+            ("while ready; do case $X in a) prepare;; esac; done; etcd --name a", "a"),
+        ] {
+            assert_eq!(name(script).as_deref(), Some(want), "{script}");
         }
-        Some('{') => chars.by_ref().take_while(|c| *c != '}').collect(),
-        Some(all) => all.to_string(),
-        None => std::iter::from_fn(|| chars.next_if(|c| c.is_ascii_alphanumeric() || *c == '_'))
-            .collect(),
-    };
-    match name.split_once(":-") {
-        _ if name == "@" || name == "*" => None,
-        Some((name, default)) if !default.contains(['$', '"', '\'', '`']) => {
-            let value = lookup(variables, name);
-            Some(if value.is_empty() { default.to_owned() } else { value })
-        }
-        _ if is_name(&name) => Some(lookup(variables, &name)),
-        _ => Some("$(…)".to_owned()),
     }
 }

@@ -31,8 +31,7 @@ pub(super) fn read(host: &Host, manifest: Manifest) -> LocalEtcd {
     } else if let Some(reason) = &container.opaque_reason {
         // Scripts in the container's image are not the host's, so none is read.
         let image = Host { root: "/dev/null".into(), ..Host::local() };
-        let mut launch = Launch::new(&image, variables, source.clone());
-        launch.run(&container.argv);
+        let launch = Launch::follow(&image, variables, source.clone(), None, &container.argv);
         if launch.arguments.is_some() {
             settings = launch.settings(&map);
         }

@@ -6,10 +6,11 @@ use super::model::{LocalEtcd, Supervisor};
 use super::mounts::Mounts;
 use super::properties::{ExecCommand, Properties};
 use super::settings::{HostPath, SettingSource, Variables};
-use super::shell::{Launch, is_command_option, is_proxy, lookup, read_command};
+use super::shell::{Launch, is_command_option, is_proxy, lookup};
 use super::{config_file, env_file};
 use crate::error::Failure;
 use rekindle_config::etcd_flags::{Flags, flags_from_args};
+use rekindle_launch::is_name;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -51,10 +52,9 @@ pub(super) fn list(host: &Host) -> Option<BTreeSet<String>> {
 }
 
 impl Properties {
-    /// The words of a list, which systemd quotes as for a shell.
+    /// The words of a list, such as `Environment`.
     fn words(&self, name: &'static str) -> Vec<String> {
-        let mut chars = self.get(name).unwrap_or_default().chars().peekable();
-        read_command(&mut chars, &Variables::new(), &[])
+        split_words(self.get(name).unwrap_or_default())
     }
 }
 
@@ -74,10 +74,9 @@ pub(super) fn read(host: &Host, name: &str) -> Result<Unit, Failure> {
     let source = SettingSource::Unit(name.clone());
     let (variables, files, unreadable) = environment(host, &shown, &source);
     let words = expand(&command, &variables);
-    let mut launch = Launch::new(host, variables, source.clone());
     let working_dir = shown.get("WorkingDirectory").unwrap_or("/").trim_start_matches(['!', '-']);
-    launch.working_dir = working_dir.starts_with('/').then(|| working_dir.into());
-    launch.run(&words);
+    let working_dir = working_dir.starts_with('/').then(|| working_dir.into());
+    let launch = Launch::follow(host, variables, source.clone(), working_dir, &words);
     let mounts = Mounts::new(host, |name| shown.all(name).collect::<Vec<_>>().join(" "));
     let map = |path: &Path| mounts.map(HostPath::resolve(path, launch.working_dir.as_deref()));
     let mut settings = launch.settings(&map);
@@ -150,11 +149,8 @@ fn environment(
 fn expand(command: &[&str], variables: &Variables) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for (index, word) in command.iter().enumerate() {
-        match word.strip_prefix('$').filter(|name| env_file::is_name(name)) {
-            Some(name) => {
-                let value = lookup(variables, name).replace('$', "\\$").replace('\n', " ");
-                words.extend(read_command(&mut value.chars().peekable(), variables, &[]));
-            }
+        match word.strip_prefix('$').filter(|name| is_name(name)) {
+            Some(name) => words.extend(split_words(&lookup(variables, name))),
             None => words.push(expand_word(word, variables)),
         }
         if command[..index].iter().any(|program| is_command_option(program, word)) {
@@ -165,12 +161,39 @@ fn expand(command: &[&str], variables: &Variables) -> Vec<String> {
     words
 }
 
+/// Splits a list at the white space that is neither quoted nor escaped. systemd gives no other
+/// character a meaning here, so this is not the syntax of a shell.
+fn split_words(text: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut open_quote = None;
+    let mut chars = text.chars().peekable();
+    while let Some(c) = chars.next() {
+        match c {
+            _ if open_quote == Some(c) => open_quote = None,
+            '"' | '\'' if open_quote.is_none() => {
+                open_quote = Some(c);
+                word.get_or_insert_default();
+            }
+            '\\' if open_quote != Some('\'') => {
+                let escaped =
+                    chars.next_if(|next| open_quote.is_none() || "\"\\`$".contains(*next));
+                word.get_or_insert_default().push(escaped.unwrap_or(c));
+            }
+            _ if c.is_whitespace() && open_quote.is_none() => words.extend(word.take()),
+            _ => word.get_or_insert_default().push(c),
+        }
+    }
+    words.extend(word);
+    words
+}
+
 fn expand_word(word: &str, variables: &Variables) -> String {
     let (mut expanded, mut rest) = (String::new(), word);
     while let Some((before, after)) = rest.split_once('$') {
         expanded += before;
         let reference = after.strip_prefix('{').and_then(|after| after.split_once('}'));
-        rest = match reference.filter(|(name, _)| env_file::is_name(name)) {
+        rest = match reference.filter(|(name, _)| is_name(name)) {
             Some((name, after)) => {
                 expanded += &lookup(variables, name);
                 after
@@ -182,4 +205,15 @@ fn expand_word(word: &str, variables: &Variables) -> String {
         };
     }
     expanded + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_is_split_only_at_unquoted_white_space() {
+        let words = split_words(r#"A=a&b;(c) "B=\$b \"c\"" 'd e'\ f "" g"#);
+        assert_eq!(words, ["A=a&b;(c)", "B=$b \"c\"", "d e f", "", "g"]);
+    }
 }

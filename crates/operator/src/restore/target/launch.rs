@@ -3,7 +3,7 @@
 use super::EnvSources;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Container, EnvVar, PodTemplateSpec};
-use rekindle_launch::{EnvValue, Process, UNRESOLVED, container_processes};
+use rekindle_launch::{Command, EnvValue, UNRESOLVED, Word};
 use std::collections::BTreeMap;
 
 /// Programs that run their arguments as a command.
@@ -88,6 +88,15 @@ impl Pod<'_> {
         let differs = spec.host_network == Some(true) || spec.set_hostname_as_fqdn == Some(true);
         (!differs).then(|| self.name())
     }
+
+    /// The commands that the container runs. Empty if its script cannot be read.
+    fn commands(&self, mut expanded: rekindle_launch::Container) -> Vec<Command> {
+        // The container runtime sets HOSTNAME after the kubelet has expanded the command.
+        let hostname =
+            self.hostname().as_deref().map_or_else(|| Word::unknown("HOSTNAME"), Word::from);
+        expanded.environment.entry("HOSTNAME".to_owned()).or_insert(hostname);
+        expanded.record().map(|shell| shell.commands).unwrap_or_default()
+    }
 }
 
 fn config_map<'a>(
@@ -114,8 +123,8 @@ pub(super) struct Launch {
     pub opaque: Option<String>,
     /// A Secret whose keys become variables, and so may hold the settings that seem to be unset.
     pub secret: Option<String>,
-    /// The container's variables.
-    environment: BTreeMap<String, String>,
+    /// The container's variables and command, as the kubelet expands them.
+    expanded: rekindle_launch::Container,
     /// For each command that starts etcd, its variables and its flags under their variables' names.
     commands: Vec<BTreeMap<String, String>>,
 }
@@ -123,11 +132,11 @@ pub(super) struct Launch {
 impl Launch {
     pub fn read(pod: &Pod<'_>, sources: &EnvSources) -> Result<Self, String> {
         let container = pod.container;
-        let (variables, hostname) = (pod.variables(sources)?, pod.hostname());
-        let run = |command: &[String]| {
-            container_processes(&variables, command, hostname.as_deref()).unwrap_or_default()
-        };
-        let environment = run(&[]).pop().unwrap_or_default().environment;
+        let expanded =
+            rekindle_launch::Container::new(pod.variables(sources)?, command_line(container));
+        let expanded = expanded.unwrap_or_default();
+        let environment = texts(&expanded.environment);
+        let commands = pod.commands(expanded.clone());
         let mut secrets = container.env_from.iter().flatten();
         let mut launch = Self {
             pod: pod.name(),
@@ -137,33 +146,36 @@ impl Launch {
                     .any(|key| environment.contains_key(*key)),
             opaque: None,
             secret: secrets.find_map(|source| Some(source.secret_ref.as_ref()?.name.clone())),
-            environment,
+            expanded,
             commands: Vec::new(),
         };
-        run(&command_line(container)).iter().for_each(|process| launch.add(process));
+        for command in &commands {
+            launch.add(command);
+        }
         if launch.commands.is_empty() {
             launch.opaque = Some("the container's command has no etcd command line".to_owned());
-            launch.commands.push(launch.environment.clone());
+            launch.commands.push(environment.clone());
         }
         let mut mounts = container.volume_mounts.iter().flatten();
         let has_bitnami_file = mounts.any(|mount| mount.mount_path.starts_with(BITNAMI_CONFIG_DIR))
-            || launch.environment.keys().any(|key| key.starts_with("ETCD_CFG_"));
+            || environment.keys().any(|key| key.starts_with("ETCD_CFG_"));
         if launch.declared("config-file") != Ok(None) || (launch.is_bitnami && has_bitnami_file) {
             launch.opaque = Some("etcd reads a configuration file (--config-file)".to_owned());
         }
         Ok(launch)
     }
 
-    /// Records a process if it is etcd.
-    fn add(&mut self, process: &Process) {
-        let Some((program, arguments)) = process.words.split_first() else { return };
+    /// Records a command if it starts etcd.
+    fn add(&mut self, command: &Command) {
+        let words: Vec<_> = command.words.iter().map(Word::text).collect();
+        let Some((program, arguments)) = words.split_first() else { return };
         if self.commands.is_empty() && [".", "source", "eval"].contains(&program.as_str()) {
             self.opaque = Some(format!("the container's script runs `{program}` before etcd"));
         }
         // Bitnami's start scripts take all settings from the environment.
         let script = (self.is_bitnami && program.ends_with(".sh")).then_some(arguments);
-        let Some(arguments) = etcd_arguments(&process.words).or(script) else { return };
-        let mut settings = process.environment.clone();
+        let Some(arguments) = etcd_arguments(&words).or(script) else { return };
+        let mut settings = texts(&command.environment);
         let mut arguments = arguments.iter().peekable();
         while let Some(argument) = arguments.next() {
             let flag = argument.trim_start_matches('-');
@@ -229,12 +241,13 @@ impl Launch {
 
     /// Expands a `subPathExpr`, or returns `None` if the result is known only at run time.
     pub fn expand(&self, text: &str) -> Option<String> {
-        let variables = self.environment.iter();
-        let text = variables.fold(text.to_owned(), |text, (name, value)| {
-            text.replace(&format!("$({name})"), value)
-        });
+        let text = self.expanded.expand(text).text();
         (!is_unresolved(&text)).then_some(text)
     }
+}
+
+fn texts(variables: &BTreeMap<String, Word>) -> BTreeMap<String, String> {
+    variables.iter().map(|(name, value)| (name.clone(), value.text())).collect()
 }
 
 /// Whether a text has a part that is known only at run time, or a reference that was not expanded.

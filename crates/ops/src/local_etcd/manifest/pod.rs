@@ -1,6 +1,7 @@
 //! The pod fields that determine how etcd starts, interpreted as the kubelet does.
 
 use rekindle_config::etcd_flags::{Flags, flags_from_args, flags_from_env, is_etcd};
+use rekindle_launch::{EnvValue, Word};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
@@ -99,21 +100,26 @@ pub(in crate::local_etcd) struct EtcdContainer {
 impl Pod {
     /// Resolves the etcd container. The error explains why the pod has no single etcd container.
     pub(super) fn resolve_etcd(&self) -> Result<EtcdContainer, &'static str> {
-        self.etcd_container().map(|container| self.resolve(container))
+        self.resolve(self.etcd_container()?)
     }
 
     /// Resolves the container with this name.
     pub(in crate::local_etcd) fn resolve_named(&self, name: &str) -> Option<EtcdContainer> {
         let container = self.spec.containers.iter().find(|container| container.name == name)?;
-        Some(self.resolve(container))
+        self.resolve(container).ok()
     }
 
-    fn resolve(&self, container: &Container) -> EtcdContainer {
-        let variables = container.variables();
-        let argv: Vec<_> = container.argv().map(|word| expand(word, &variables)).collect();
+    fn resolve(&self, container: &Container) -> Result<EtcdContainer, &'static str> {
+        let expanded = rekindle_launch::Container::new(container.variables(), container.argv())
+            .map_err(|_| "the container's variables and arguments are too large")?;
+        let argv: Vec<_> = expanded.argv.iter().map(Word::text_with_references).collect();
+        let mut variables = BTreeMap::new();
+        for (name, value) in &expanded.environment {
+            variables.insert(name.clone(), value.text_with_references());
+        }
         // etcd ignores an empty variable.
         let set = variables.iter().filter(|(_, value)| !value.is_empty());
-        let from_env = flags_from_env(set.map(|(name, value)| (*name, value.as_str())));
+        let from_env = flags_from_env(set.map(|(name, value)| (name.as_str(), value.as_str())));
         let mut flags = from_env.clone();
         flags.extend(flags_from_args(argv.iter().map(String::as_str)));
         let mut opaque = container.indirection_reason(&argv);
@@ -130,23 +136,22 @@ impl Pod {
             None
         };
         let mount =
-            |mount: &VolumeMount| (mount.mount_path.clone(), self.mount_source(mount, &variables));
+            |mount: &VolumeMount| (mount.mount_path.clone(), self.mount_source(mount, &expanded));
         let mut mounts: Vec<_> = container.volume_mounts.iter().map(mount).collect();
         mounts.sort_by_key(|(inside, _)| std::cmp::Reverse(inside.components().count()));
-        let (image, working_dir) = (container.image.clone(), container.working_dir.clone());
-        EtcdContainer {
+        Ok(EtcdContainer {
             has_init_containers: self.spec.init_containers.iter().flatten().next().is_some(),
-            image,
+            image: container.image.clone(),
             argv,
-            variables: variables.into_iter().map(|(name, it)| (name.to_owned(), it)).collect(),
+            variables,
             config_file,
             flags,
             from_env,
             opaque_reason: opaque,
             incomplete_reason: incomplete,
-            working_dir,
+            working_dir: container.working_dir.clone(),
             mounts,
-        }
+        })
     }
 
     fn etcd_container(&self) -> Result<&Container, &'static str> {
@@ -162,16 +167,21 @@ impl Pod {
 
     /// The host directory behind a mount; `None` unless the volume is a `hostPath` with a fixed
     /// path.
-    fn mount_source(&self, mount: &VolumeMount, variables: &Variables<'_>) -> Option<PathBuf> {
+    fn mount_source(
+        &self,
+        mount: &VolumeMount,
+        container: &rekindle_launch::Container,
+    ) -> Option<PathBuf> {
         let volume = self.spec.volumes.iter().find(|volume| volume.name == mount.name)?;
-        let expanded = mount.sub_path_expr.as_deref().map(|text| expand(text, variables));
+        let expanded = mount
+            .sub_path_expr
+            .as_deref()
+            .map(|text| container.expand(text).text_with_references());
         let below = expanded.or_else(|| mount.sub_path.clone()).unwrap_or_default();
         let root = &volume.host_path.as_ref()?.path;
         (root.is_absolute() && !has_reference(&below)).then(|| join(root, Path::new(&below)))
     }
 }
-
-type Variables<'a> = BTreeMap<&'a str, String>;
 
 impl Container {
     fn argv(&self) -> impl Iterator<Item = &str> {
@@ -184,17 +194,14 @@ impl Container {
             && argv.next().is_none_or(|word| word.starts_with(['-', '$']))
     }
 
-    /// Expands the container's environment. Each value can refer to the variables before it.
-    fn variables(&self) -> Variables<'_> {
-        let mut variables = Variables::new();
-        for EnvVar { name, value, value_from } in &self.env {
+    fn variables(&self) -> impl Iterator<Item = (String, EnvValue)> {
+        self.env.iter().map(|EnvVar { name, value, value_from }| {
             let value = match (value.as_deref().unwrap_or_default(), value_from) {
-                ("", Some(_)) => format!("$({name})"),
-                (value, _) => expand(value, &variables),
+                ("", Some(_)) => EnvValue::Unknown,
+                (text, _) => EnvValue::Template(text.to_owned()),
             };
-            variables.insert(name, value);
-        }
-        variables
+            (name.clone(), value)
+        })
     }
 
     /// The reason why the expanded `argv` is not simply etcd and its flags, if any.
@@ -269,29 +276,4 @@ fn join(root: &Path, below: &Path) -> PathBuf {
 /// Whether a value still has a `$(NAME)` after the expansion.
 pub(super) fn has_reference(value: &str) -> bool {
     value.contains("$(")
-}
-
-/// Size limit of an expanded value, in bytes: Linux rejects longer arguments. Later references
-/// remain unexpanded.
-const MAX_VALUE_BYTES: usize = 128 << 10;
-
-/// Expands `$(NAME)` as the kubelet does: `$$` is `$`, and an undefined reference remains.
-fn expand(text: &str, variables: &Variables<'_>) -> String {
-    let (mut expanded, mut rest) = (String::new(), text);
-    while let Some((before, after)) = rest.split_once('$') {
-        expanded += before;
-        let reference = after.strip_prefix('(').and_then(|after| after.split_once(')'));
-        let value = reference.and_then(|(name, after)| Some((variables.get(name)?, after)));
-        rest = match value.filter(|(value, _)| expanded.len() + value.len() <= MAX_VALUE_BYTES) {
-            Some((value, after)) => {
-                expanded += value;
-                after
-            }
-            None => {
-                expanded.push('$');
-                after.strip_prefix('$').unwrap_or(after)
-            }
-        };
-    }
-    expanded + rest
 }
