@@ -136,9 +136,11 @@ impl Context {
         {
             let command = ShellCommand::rekindle(subcommand);
             let placeholder = format!("{command} ARCHIVE");
-            if remedy.contains(&placeholder) {
+            if remedy.to_string().contains(&placeholder) {
                 let complete = self.suggest(command.location(location));
-                *remedy = remedy.replace(&placeholder, &complete.to_string());
+                *remedy = remedy
+                    .clone()
+                    .map_text(|text| text.replace(&placeholder, &complete.to_string()));
             }
         }
         failure

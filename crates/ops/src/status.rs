@@ -73,7 +73,7 @@ pub fn status(context: &Context, options: &StatusOptions) -> Result<Outcome, Fai
     let facts = backend.facts();
     let length_fault = unusable_length(&source, backend.db().page_size());
     if let Some(extra) = source.extra_bytes_error().filter(|_| length_fault.is_none()) {
-        context.warn(format!("{}; {}", extra.message, extra.remedy.unwrap_or_default()));
+        context.warn(format!("{}; {}", extra.message, extra.remedy_text()));
     }
     let report = StatusReport {
         source: &source,

@@ -143,7 +143,7 @@ fn next_steps(context: &Context, store: &Store, plan: &UndeletePlan) -> String {
 
 /// Removes the inherited flags that would make a suggested command read old versions.
 fn on_current_versions(command: &ShellCommand) -> ShellCommand {
-    let mut words = command.words().iter().map(String::as_str).filter(|word| {
+    let mut words = command.words().into_iter().filter(|word| {
         !matches!(word.split('=').next(), Some("--old-versions" | "--versions-before"))
     });
     ShellCommand::new(words.next().unwrap_or_default()).args(words)

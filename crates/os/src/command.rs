@@ -2,20 +2,65 @@
 
 use crate::exec::shell_quote;
 use crate::text::is_printable;
+use rekindle_protocol::suggestion::{Argument, Suggestion};
 use std::fmt::{self, Display, Write};
+
+/// A value in a suggested command that only the user knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Input {
+    /// The word that people see in place of the value.
+    pub name: &'static str,
+    /// What the user must supply.
+    pub description: &'static str,
+}
+
+impl Input {
+    /// An archive that the failing code cannot name. A command that opened only one archive
+    /// supplies it before the advice is printed.
+    pub const ARCHIVE: Self = Self::new("ARCHIVE", "the path or URL of the archive");
+    /// The source of a repair.
+    pub const COPY: Self = Self::new("COPY", "the path or URL of a copy of the archive");
+    /// A backup of any kind.
+    pub const BACKUP: Self = Self::new("BACKUP", "the path or URL of an archive or a snapshot");
+    /// A snapshot that the command reads or writes.
+    pub const FILE: Self = Self::new("FILE", "the path of a snapshot file");
+
+    /// Describes an input. `name` is in upper case.
+    #[must_use]
+    pub const fn new(name: &'static str, description: &'static str) -> Self {
+        Self { name, description }
+    }
+
+    /// An argument that contains this input, such as `--host=HOST` or `DATA_DIR/member`.
+    #[must_use]
+    pub fn between(self, prefix: &str, suffix: &str) -> Argument {
+        Argument::from(self).between(prefix, suffix)
+    }
+}
+
+impl From<Input> for Argument {
+    fn from(input: Input) -> Self {
+        Self::Input {
+            input: input.name.to_owned(),
+            description: input.description.to_owned(),
+            prefix: String::new(),
+            suffix: String::new(),
+        }
+    }
+}
 
 /// A suggested command. It is displayed on one line, and a POSIX shell reads that line as exactly
 /// the arguments that were added.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct ShellCommand {
-    words: Vec<String>,
+    argv: Vec<Argument>,
 }
 
 impl ShellCommand {
     /// Starts a command of any program.
     pub fn new(program: impl Display) -> Self {
-        Self { words: vec![program.to_string()] }
+        Self { argv: vec![Argument::Literal(program.to_string())] }
     }
 
     /// Starts a `rekindle` command. `subcommand` is fixed text such as `archive verify`.
@@ -25,7 +70,7 @@ impl ShellCommand {
 
     /// Adds one argument, such as a flag without a value or a subcommand.
     pub fn arg(mut self, argument: impl Display) -> Self {
-        self.words.push(argument.to_string());
+        self.argv.push(Argument::Literal(argument.to_string()));
         self
     }
 
@@ -59,16 +104,63 @@ impl ShellCommand {
         }
     }
 
-    /// The program and its arguments, unquoted.
+    /// Adds an argument that only the user knows.
+    pub fn input(mut self, input: impl Into<Argument>) -> Self {
+        self.argv.push(input.into());
+        self
+    }
+
+    /// Adds a flag whose value only the user knows.
+    pub fn input_flag(self, name: &'static str, input: impl Into<Argument>) -> Self {
+        self.arg(name).input(input)
+    }
+
+    /// Replaces an input with the path or URL that it stands for.
+    pub fn supply(self, input: Input, location: &str) -> Self {
+        let mut command = Self { argv: Vec::new() };
+        for argument in self.argv {
+            command = match argument {
+                Argument::Input { input: name, prefix, suffix, .. } if name == input.name => {
+                    if prefix.is_empty() {
+                        command.location(format!("{location}{suffix}"))
+                    } else {
+                        command.arg(format!("{prefix}{location}{suffix}"))
+                    }
+                }
+                other => command.input(other),
+            };
+        }
+        command
+    }
+
+    /// The program and its arguments, unquoted. An input appears as its name.
     #[must_use]
-    pub fn words(&self) -> &[String] {
-        &self.words
+    pub fn words(&self) -> Vec<String> {
+        self.argv.iter().map(Argument::text).collect()
+    }
+
+    /// The program and its arguments.
+    #[must_use]
+    pub fn into_argv(self) -> Vec<Argument> {
+        self.argv
+    }
+
+    /// Makes this command a suggestion for the present host. `purpose` starts with a verb.
+    #[must_use]
+    pub fn purpose(self, purpose: impl Into<String>) -> Suggestion {
+        Suggestion { argv: self.argv, host: None, purpose: purpose.into() }
+    }
+}
+
+impl From<&Suggestion> for ShellCommand {
+    fn from(suggestion: &Suggestion) -> Self {
+        Self { argv: suggestion.argv.clone() }
     }
 }
 
 impl Display for ShellCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let quoted: Vec<_> = self.words.iter().map(|word| quote_for_display(word)).collect();
+        let quoted: Vec<_> = self.argv.iter().map(|word| quote_for_display(&word.text())).collect();
         f.write_str(&quoted.join(" "))
     }
 }

@@ -2,6 +2,7 @@
 //! suggested commands, terminal escaping, PATH lookup, file creation and ownership, reloading of
 //! credential files, a host-wide lock, backoff and the parts of etcd's URLs.
 
+pub mod advice;
 pub mod backoff;
 pub mod child;
 pub mod command;

@@ -3,6 +3,8 @@
 //! Each is one line of JSON, so that the parent does not depend on the wording. A binary that
 //! predates this format prints text instead, and [`Decoder`] accepts both.
 
+use crate::failure_kind::FailureKind;
+use crate::suggestion::Suggestion;
 use serde::{Deserialize, Serialize};
 
 /// Environment variable with which a parent requests JSON lines. Its value is the parent's process
@@ -84,6 +86,13 @@ pub struct CommandFailure {
     pub remedy: Option<String>,
     /// Whether the command is known to have had no effect.
     pub unchanged: bool,
+    /// What kind of failure this is.
+    pub kind: FailureKind,
+    /// The file or directory that the failure concerns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
+    /// The commands that `remedy` suggests, best first.
+    pub suggestions: Vec<Suggestion>,
 }
 
 impl CommandFailure {
@@ -208,7 +217,7 @@ mod tests {
     #[test]
     fn a_structured_failure_does_not_depend_on_its_wording() {
         let stderr = r#"{"rekindle":"log","level":"debug","message":"error: not a failure"}
-{"rekindle":"failure","code":4,"message":"a\nwhat to do: b","remedy":"c\nd","future":1}
+{"rekindle":"failure","code":4,"message":"a\nwhat to do: b","remedy":"c\nd","kind":"Future","future":1}
 error: the same failure as text"#;
         let failure = CommandFailure {
             code: Some(4),

@@ -6,9 +6,11 @@
 pub mod capture;
 pub mod diagnostics;
 pub mod exit;
+pub mod failure_kind;
 pub mod health;
 pub mod host_files;
 pub mod jobs;
 pub mod pause;
 pub mod restore_job;
+pub mod suggestion;
 pub mod unattended;

@@ -29,7 +29,7 @@ const ACCESS_FLAGS: [&str; 17] = [
 /// Adds the access flags in `arguments` that a suggested command accepts and does not have yet.
 pub(super) fn add(mut root: Command, command: ShellCommand, arguments: &[String]) -> ShellCommand {
     root.build();
-    let words = command.words().to_vec();
+    let words = command.words();
     let (mut target, mut names) = (&root, Vec::new());
     for word in words.iter().skip(1) {
         let Some(subcommand) = target.find_subcommand(word) else { break };

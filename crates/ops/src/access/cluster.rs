@@ -373,6 +373,6 @@ spec:
             ConnectOptions { discovery_srv: Some("example.com".to_owned()), ..default_options() };
         let refused = resolve_with_env(&flag, &[], None).unwrap_err();
         assert_eq!(refused.code, Code::Usage);
-        assert!(refused.remedy.unwrap().contains("--endpoints"));
+        assert!(refused.remedy_text().contains("--endpoints"));
     }
 }

@@ -302,7 +302,7 @@ mod tests {
             mode(others).unwrap();
             let refused = read_identities(&file.path).unwrap_err();
             assert_eq!(refused.code, Code::Refused);
-            assert!(refused.remedy.unwrap().contains("chmod 600"));
+            assert!(refused.remedy_text().contains("chmod 600"));
         }
         mode(0o400).unwrap();
         assert_eq!(read_identities(&file.path).unwrap()[0].public(), identity.public());

@@ -258,7 +258,7 @@ mod tests {
         let refused = KeyPin::check(spool, archive, None).unwrap_err();
         assert_eq!(refused.code, Code::Refused);
         assert!(refused.message.contains(want), "{refused}");
-        let remedy = refused.remedy.unwrap();
+        let remedy = refused.remedy_text();
         assert!(remedy.contains(&format!("--fingerprint {}", archive.fingerprint())), "{remedy}");
     }
 

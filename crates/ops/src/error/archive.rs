@@ -412,7 +412,7 @@ mod tests {
         ] {
             let (object, cause) = (format!("{scheme}://bucket/a"), cause.to_owned());
             let failure = Failure::from(StoreError { doing: "reading", object, kind, cause });
-            let remedy = failure.remedy.unwrap();
+            let remedy = failure.remedy_text();
             assert!(remedy.contains(wanted) && !remedy.contains(unwanted), "{kind:?}: {remedy}");
         }
     }

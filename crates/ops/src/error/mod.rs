@@ -7,12 +7,16 @@ pub(crate) use archive::host_files_failure;
 pub use cluster::explain;
 
 use rekindle_etcd::restore::RebuildError;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::diagnostics::{
     CommandFailure, ERROR_PREFIX, REMEDY_PREFIX, TRANSIENT_LINE, UNCHANGED_SUFFIX,
 };
 use rekindle_protocol::exit::Code;
-use std::path::Path;
+pub use rekindle_protocol::failure_kind::FailureKind;
+use rekindle_protocol::suggestion::Suggestion;
+use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 /// The phrase that marks the remedy for a corrupt database, to which
@@ -24,10 +28,14 @@ pub(crate) const CORRUPT_REMEDY: &str = "use another backup";
 pub struct Failure {
     /// The exit code.
     pub code: Code,
+    /// What kind of failure this is. Other code reacts to the kind, never to the wording.
+    pub kind: FailureKind,
+    /// The file or directory that the failure concerns.
+    pub path: Option<PathBuf>,
     /// The operation that failed, and the cause.
     pub message: String,
     /// Advice for the administrator.
-    pub remedy: Option<String>,
+    pub remedy: Option<Advice>,
     /// Whether the message ends with the assurance that nothing was changed.
     pub unchanged: bool,
 }
@@ -35,7 +43,8 @@ pub struct Failure {
 impl Failure {
     /// A failure without a remedy.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), remedy: None, unchanged: false }
+        let message = message.into();
+        Self { code, kind: code.into(), path: None, message, remedy: None, unchanged: false }
     }
 
     /// The user interrupted the command before it changed anything.
@@ -45,7 +54,10 @@ impl Failure {
 
     /// The user declined the plan.
     pub fn not_confirmed() -> Self {
-        Self { unchanged: true, ..Self::refused("not confirmed") }
+        Self {
+            unchanged: true,
+            ..Self::refused("not confirmed").of_kind(FailureKind::NotConfirmed)
+        }
     }
 
     /// The options or the configuration are invalid.
@@ -58,20 +70,32 @@ impl Failure {
         Self::new(Code::Refused, message)
     }
 
+    /// Sets a kind that is more specific than the exit code.
+    pub fn of_kind(self, kind: FailureKind) -> Self {
+        Self { kind, ..self }
+    }
+
     /// Sets the advice for the administrator.
-    pub fn remedy(self, remedy: impl Into<String>) -> Self {
+    pub fn remedy(self, remedy: impl Into<Advice>) -> Self {
         Self { remedy: Some(remedy.into()), ..self }
     }
 
     /// The failure that a child process reported before it exited with `code`.
     pub fn of_child(code: Code, failure: CommandFailure) -> Self {
-        let CommandFailure { message, remedy, unchanged, .. } = failure;
-        Self { code, message, remedy, unchanged }
+        let CommandFailure { kind, path, message, remedy, suggestions, unchanged, .. } = failure;
+        let remedy = remedy.map(|text| Advice::from(text).describing(suggestions));
+        Self { code, kind, path: path.map(PathBuf::from), message, remedy, unchanged }
+    }
+
+    /// The remedy as people read it. Empty if there is none.
+    pub fn remedy_text(&self) -> String {
+        self.remedy.as_ref().map(Advice::to_string).unwrap_or_default()
     }
 
     /// Prefixes the message with a path.
     pub(crate) fn with_path(self, path: &Path) -> Self {
-        Self { message: format!("{}: {}", path.display(), self.message), ..self }
+        let message = format!("{}: {}", path.display(), self.message);
+        Self { message, path: Some(path.to_owned()), ..self }
     }
 
     /// Appends a line to the message.
@@ -88,10 +112,26 @@ impl Failure {
     /// A file system error. `action` is a verb in the -ing form.
     pub fn io(action: &str, path: &Path, error: &io::Error) -> Self {
         let message = format!("{action} {}: {error}", path.display());
-        let failure = Self::new(io_code(error.kind()), message);
-        match io_remedy(error.kind()) {
-            Some(remedy) => failure.remedy(remedy),
-            None => failure,
+        Self { path: Some(path.to_owned()), ..Self::of_io(error.kind(), message) }
+    }
+
+    fn of_io(cause: io::ErrorKind, message: String) -> Self {
+        let failure = Self::new(io_code(cause), message);
+        match cause {
+            io::ErrorKind::PermissionDenied => {
+                failure.of_kind(FailureKind::PermissionDenied).remedy(
+                    "run as a user with the required permissions; etcd data directories are often \
+                 owned by root",
+                )
+            }
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => failure
+                .of_kind(FailureKind::NoSpace)
+                .remedy("free up space on the file system; the partially written data was removed"),
+            io::ErrorKind::ReadOnlyFilesystem => {
+                failure.remedy("choose a path on a writable file system")
+            }
+            io::ErrorKind::NotFound => failure.remedy("check the path"),
+            _ => failure,
         }
     }
 }
@@ -101,21 +141,6 @@ fn io_code(kind: io::ErrorKind) -> Code {
         io::ErrorKind::NotFound => Code::NotFound,
         io::ErrorKind::Interrupted | io::ErrorKind::TimedOut => Code::Transient,
         _ => Code::Failed,
-    }
-}
-
-fn io_remedy(kind: io::ErrorKind) -> Option<&'static str> {
-    match kind {
-        io::ErrorKind::PermissionDenied => Some(
-            "run as a user with the required permissions; etcd data directories are often \
-                  owned by root",
-        ),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            Some("free up space on the file system; the partially written data was removed")
-        }
-        io::ErrorKind::ReadOnlyFilesystem => Some("choose a path on a writable file system"),
-        io::ErrorKind::NotFound => Some("check the path"),
-        _ => None,
     }
 }
 
@@ -136,16 +161,26 @@ impl fmt::Display for Failure {
 }
 
 /// The commands that finish and that undo an interrupted restore.
-fn resume_and_rollback(data_dir: &Path) -> [ShellCommand; 2] {
-    ["--resume", "--rollback"].map(|action| {
-        ShellCommand::rekindle("restore").arg(action).flag("--data-dir", data_dir.display())
+fn resume_and_rollback(data_dir: &Path) -> [Suggestion; 2] {
+    let actions = [("--resume", "finish the restore"), ("--rollback", "undo the restore")];
+    actions.map(|(action, purpose)| {
+        let restore = ShellCommand::rekindle("restore").arg(action);
+        restore.flag("--data-dir", data_dir.display()).purpose(purpose)
     })
 }
 
 impl From<&Failure> for CommandFailure {
     fn from(failure: &Failure) -> Self {
-        let Failure { code, message, remedy, unchanged } = failure.clone();
-        Self { code: Some(code as u8), message, remedy, unchanged }
+        let remedy = failure.remedy.as_ref();
+        Self {
+            code: Some(failure.code as u8),
+            message: failure.message.clone(),
+            remedy: remedy.map(Advice::to_string),
+            unchanged: failure.unchanged,
+            kind: failure.kind,
+            path: failure.path.as_ref().map(|path| path.display().to_string()),
+            suggestions: remedy.into_iter().flat_map(Advice::suggestions).cloned().collect(),
+        }
     }
 }
 
@@ -211,13 +246,7 @@ impl From<rekindle_datadir::Error> for Failure {
             }
             rekindle_datadir::Error::Rebuild(RebuildError::Write(
                 rekindle_bolt::BulkError::Write(error),
-            )) => {
-                let failure = Self::new(io_code(error.kind()), message);
-                match io_remedy(error.kind()) {
-                    Some(remedy) => failure.remedy(remedy),
-                    None => failure,
-                }
-            }
+            )) => Self::of_io(error.kind(), message),
             rekindle_datadir::Error::Rebuild(RebuildError::KubernetesAfterAll) => {
                 Self::refused(message).remedy(
                     "add --bump-revision 1000000000 --mark-compacted, or add --bump-revision 0 to \
@@ -233,8 +262,11 @@ impl From<rekindle_datadir::Error> for Failure {
             }
             rekindle_datadir::Error::Unfinished { data_dir, .. } => {
                 let [resume, rollback] = resume_and_rollback(&data_dir);
-                Self::refused(message).remedy(format!(
-                    "finish the restore with `{resume}`, or undo it with `{rollback}`"
+                Self::refused(message).of_kind(FailureKind::UnfinishedRestore).remedy(advice!(
+                    "finish the restore with ",
+                    resume,
+                    ", or undo it with ",
+                    rollback
                 ))
             }
             rekindle_datadir::Error::NothingTo { .. } => Self::new(Code::NotFound, message),
@@ -258,10 +290,15 @@ impl From<rekindle_datadir::Error> for Failure {
             ),
             rekindle_datadir::Error::Stuck { data_dir, .. } => {
                 let [resume, rollback] = resume_and_rollback(&data_dir);
-                Self::new(Code::Failed, message).remedy(format!(
-                    "fix the file system error, then run `{resume}` or `{rollback}`. The old data \
-                     directory is intact, and etcd cannot start until then"
-                ))
+                Self::new(Code::Failed, message).of_kind(FailureKind::UnfinishedRestore).remedy(
+                    advice!(
+                        "fix the file system error, then run ",
+                        resume,
+                        " or ",
+                        rollback,
+                        ". The old data directory is intact, and etcd cannot start until then"
+                    ),
+                )
             }
             rekindle_datadir::Error::Interrupted => Self::interrupted(),
             _ => Self::new(Code::Failed, message),
@@ -293,7 +330,12 @@ mod tests {
                 let mut decoder = Decoder::default();
                 stderr.lines().for_each(|line| _ = decoder.push(line));
                 let code = Code::from_exit_code(Some(i32::from(failure.code as u8)));
-                assert_eq!(Failure::of_child(code, decoder.finish().unwrap()), failure);
+                let decoded = Failure::of_child(code, decoder.finish().unwrap());
+                assert_eq!(decoded.to_string(), failure.to_string());
+                // The text form has no kind.
+                let kind =
+                    if stderr.starts_with('{') { failure.kind } else { FailureKind::Unknown };
+                assert_eq!(decoded.kind, kind);
             }
         }
         assert_eq!(

@@ -423,10 +423,7 @@ fn chosen(layout: &Layout, purpose: Purpose) -> String {
         Ok(found) => found.unwrap().chosen.selector_value().unwrap(),
         Err(failure) => {
             assert_eq!(failure.code, Code::Refused);
-            assert_eq!(
-                failure.remedy.unwrap().contains("--endpoints"),
-                purpose == Purpose::Connect
-            );
+            assert_eq!(failure.remedy_text().contains("--endpoints"), purpose == Purpose::Connect);
             String::new()
         }
     }

@@ -5,10 +5,11 @@
 
 use super::storage::fixed_prefix;
 use crate::access::agent::state_owner;
-use crate::error::Failure;
+use crate::error::{Failure, FailureKind};
 use crate::local_etcd::unit_properties;
 use rekindle_archive::{Location, is_archive_folder};
 use rekindle_config::{Config, fill_pattern};
+use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::directory::is_private_name;
 use rekindle_os::fs::is_partial;
@@ -102,12 +103,14 @@ pub struct UnusableFiles {
     /// A description, with examples.
     pub message: String,
     /// What to do, with the commands.
-    pub remedy: String,
+    pub remedy: Advice,
 }
 
 impl From<UnusableFiles> for Failure {
     fn from(files: UnusableFiles) -> Self {
-        Self::new(Code::Failed, files.message).remedy(files.remedy)
+        Self::new(Code::Failed, files.message)
+            .of_kind(FailureKind::PermissionDenied)
+            .remedy(files.remedy)
     }
 }
 
@@ -295,21 +298,24 @@ fn describe(user: &User, problems: &[Problem]) -> UnusableFiles {
     );
     let repairs: BTreeSet<_> = problems.iter().map(|problem| problem.repair).collect();
     let commands = repairs.iter().filter_map(|repair| command(user, *repair, problems));
-    let commands: Vec<_> = commands.map(|command| command.to_string()).collect();
+    let commands: Vec<_> = commands.collect();
+    let line = commands.iter().map(ShellCommand::to_string).collect::<Vec<_>>().join(" && ");
     let remedy = if commands.is_empty() {
         "check the mount's options and the log of SELinux or AppArmor. A FUSE mount requires \
          allow_other"
             .to_owned()
     } else if paths.iter().any(|path| may_lack_owners(path)) {
         format!(
-            "run `{}` as root. If the mount has no file owners, set its uid option to {} instead",
-            commands.join(" && "),
+            "run `{line}` as root. If the mount has no file owners, set its uid option to {} instead",
             user.id
         )
     } else {
-        format!("run `{}` as root", commands.join(" && "))
+        format!("run `{line}` as root")
     };
-    UnusableFiles { message, remedy }
+    let suggestions = commands
+        .into_iter()
+        .map(|command| command.purpose("give the agent's user access to its files"));
+    UnusableFiles { message, remedy: Advice::from(remedy).describing(suggestions) }
 }
 
 /// Whether a path is on a FUSE, SMB or FAT mount, which may ignore `chown`.

@@ -39,7 +39,7 @@ pub(super) fn instead_of_flags(text: &str) -> String {
 
 /// Replaces a remedy that names `--command-timeout`, for which the configuration has no key.
 pub(super) fn without_timeout_flag(failure: Failure) -> Failure {
-    if failure.remedy.as_ref().is_some_and(|remedy| remedy.contains("--command-timeout")) {
+    if failure.remedy_text().contains("--command-timeout") {
         return failure.remedy("check that the cluster has a leader, with etcdctl endpoint status");
     }
     failure

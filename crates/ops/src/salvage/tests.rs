@@ -144,7 +144,7 @@ fn a_data_directory_without_a_usable_wal_has_an_uncertain_end() {
     let check = |reason: &str| {
         let options = options(&path("data"), &path("out.db"));
         let (summary, status) = salvage(&test_context(), &options).unwrap();
-        assert!(status.unwrap_err().remedy.unwrap().contains("restore from the source"));
+        assert!(status.unwrap_err().remedy_text().contains("restore from the source"));
         assert!(summary.report.is_end_uncertain && !path("out.db").exists());
         let text = summary.to_output().text;
         for part in [reason, "rekindle restore ", "rekindle doctor --data-dir"] {
@@ -187,7 +187,7 @@ fn a_data_directory_is_protected_and_its_snap_db_is_named() {
     fs::write(path("data/member/snap/db"), "").unwrap();
     for (failure, code) in [(missing, Code::NotFound), (fail("out.db"), Code::BadData)] {
         assert_eq!(failure.code, code);
-        assert!(failure.remedy.unwrap().contains("0000000000000009.snap.db"));
+        assert!(failure.remedy_text().contains("0000000000000009.snap.db"));
     }
     assert_eq!(fail("link/out.db").code, Code::Refused);
 }

@@ -350,7 +350,7 @@ pub(super) fn list_candidates(
     listing: &Listing,
     point: &PointSpec,
 ) -> Failure {
-    if failure.remedy.as_deref() != Some(SELECT_REMEDY) {
+    if failure.remedy_text() != SELECT_REMEDY {
         return failure;
     }
     let explained = archive.histories(listing).and_then(|histories| {

@@ -30,10 +30,12 @@ pub fn suggest_salvage(context: &Context, mut failure: Failure) -> Failure {
     let source = sources.iter().rev().flatten().find(|path| is_meant(path));
     if let (Some(source), Some(remedy)) = (source, &mut failure.remedy)
         && failure.code == Code::BadData
-        && remedy.contains(CORRUPT_REMEDY)
+        && remedy.to_string().contains(CORRUPT_REMEDY)
     {
         let command = context.suggest(salvage_command(source));
-        *remedy += &format!(". Without an intact backup, recover the keys with `{command}`");
+        *remedy = remedy
+            .clone()
+            .then(format!(". Without an intact backup, recover the keys with `{command}`"));
     }
     failure
 }
@@ -59,7 +61,7 @@ impl Source {
             _ => None,
         };
         let failure = Failure::from(error).with_path(&self.path);
-        Failure { remedy: remedy.or(failure.remedy), ..failure }
+        Failure { remedy: remedy.map(Into::into).or(failure.remedy), ..failure }
     }
 }
 
@@ -86,7 +88,7 @@ mod tests {
             let (_, context) = RecordingUi::with_context(Answer::No);
             sources.iter().for_each(|path| context.record_source(path.map(Path::new)));
             let failure = Failure::new(Code::BadData, message).remedy(remedy);
-            let remedy = suggest_salvage(&context, failure).remedy.unwrap();
+            let remedy = suggest_salvage(&context, failure).remedy_text();
             assert_eq!(remedy.ends_with(hint), want, "{message}: {remedy}");
         }
     }

@@ -81,7 +81,7 @@ impl PointSpec {
         }
         let now = Timestamp::from_millisecond(now.0).unwrap_or_default();
         let time = parse_time(text, now).map_err(|failure| {
-            let remedy = failure.remedy.clone().unwrap_or_default();
+            let remedy = failure.remedy_text();
             failure.remedy(format!("{remedy}; after @ you can also give latest or a revision"))
         })?;
         Ok(Self::Time(Moment(time.as_millisecond())))

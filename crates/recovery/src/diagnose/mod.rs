@@ -255,7 +255,7 @@ impl Diagnosis {
             Ok(Some(UnusableFiles { message, remedy })) => {
                 let finding = Finding::new(FindingKind::AgentFiles, message, "");
                 let at = self.findings.partition_point(|other| other.severity == Severity::Urgent);
-                self.findings.insert(at, Finding { remedy, ..finding });
+                self.findings.insert(at, Finding { remedy: remedy.to_string(), ..finding });
             }
             Err(failure) => self.notes.push(failure.message),
         }

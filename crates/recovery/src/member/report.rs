@@ -127,7 +127,7 @@ pub(super) fn inspect_host(
         local.host.ensure_startable(&local.paths.data_dir).map_err(Failure::from).err();
     let unstartable = unstartable.map(|failure| Obstacle {
         message: format!("{}: {}", local.name, failure.message),
-        remedy: failure.remedy.unwrap_or_default(),
+        remedy: failure.remedy_text(),
         is_blocking: true,
     });
     Ok(HostReport {

@@ -77,7 +77,7 @@ impl StatusPublisher {
         self.publish(
             phase,
             &format!("the last step failed and will be retried: {}", failure.message),
-            failure.remedy.as_deref(),
+            failure.remedy.as_ref().map(ToString::to_string).as_deref(),
         );
     }
 

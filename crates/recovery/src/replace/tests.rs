@@ -20,7 +20,7 @@ fn refused(undo: bool) -> Failure {
 fn unreachable_cluster_stops_the_replacement_before_any_change() {
     let failure = refused(false);
     assert_eq!(failure.code, Code::Transient, "{failure:?}");
-    assert!(failure.remedy.unwrap().contains("quorum"));
+    assert!(failure.remedy_text().contains("quorum"));
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn the_data_directory_of_a_distribution_is_refused_before_connecting() {
         let options = ReplaceOptions { member, connect, ..ReplaceOptions::default() };
         let failure = replace(&context, &options).unwrap_err();
         assert_eq!(failure.code, Code::Refused, "{failure:?}");
-        assert!(failure.remedy.unwrap().contains("rekindle runbook"));
+        assert!(failure.remedy_text().contains("rekindle runbook"));
         assert!(host.is_untouched());
     }
 }
