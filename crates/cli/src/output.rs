@@ -5,10 +5,9 @@ use clap::ValueEnum;
 use rekindle_browse::printable_json;
 use rekindle_ops::browse::halt::Halt;
 use rekindle_ops::error::Failure;
-use rekindle_ops::report::Output;
+use rekindle_ops::report::Report;
 use rekindle_os::text::{escape_controls, escape_controls_in_lines};
 use rekindle_protocol::exit::Code;
-use serde_json::Value;
 use std::io::{BufWriter, IsTerminal, Write};
 
 /// How results are printed.
@@ -26,10 +25,11 @@ pub(crate) enum Format {
 }
 
 /// Prints a result to standard output.
-pub(crate) fn print_report(report: &Output, format: Format) -> Result<(), Failure> {
+pub(crate) fn print_report(report: &impl Report, format: Format) -> Result<(), Failure> {
     if format == Format::Table && color::is_enabled(&std::io::stdout()) {
-        let text = escape_controls_in_lines(&report.text);
-        return print_verbatim(&color::highlight(&text, &report.highlights));
+        let text = report.text();
+        let text = escape_controls_in_lines(&text);
+        return print_verbatim(&color::highlight(&text, &report.highlights()));
     }
     match format {
         Format::Json => print_json(&format_report(report, format)),
@@ -38,16 +38,16 @@ pub(crate) fn print_report(report: &Output, format: Format) -> Result<(), Failur
 }
 
 /// Formats a result without colours.
-pub(crate) fn format_report(report: &Output, format: Format) -> String {
+pub(crate) fn format_report(report: &impl Report, format: Format) -> String {
     match format {
-        Format::Table => report.text.clone(),
-        Format::Simple => format!("{}\n", report.simple),
-        Format::Json => format!("{}\n", Value::Object(report.json.clone())),
+        Format::Table => report.text(),
+        Format::Simple => format!("{}\n", report.simple()),
+        Format::Json => serde_json::to_string(&report.json()).unwrap_or_default() + "\n",
         Format::Fields => {
             let line = |(name, value): &(String, String)| {
                 format!("\"{name}\" : {}\n", escape_controls(value))
             };
-            report.fields.iter().map(line).collect()
+            report.fields().iter().map(line).collect()
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
 use crate::outcome::Outcome;
-use crate::report::Output;
+use crate::report::{Field, Output, Report};
 use crate::snapshots::{
     DatedSnapshot, ListingScope, MarkerChanges, Series, Storage, keep_abandoned_histories,
 };
@@ -16,6 +16,7 @@ use rekindle_config::{fill_pattern, parse_date_from_name};
 use rekindle_os::fs::remove_if_exists;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{PruneSnapshotsOutput, SnapshotDecision};
+use serde::Serialize;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -136,11 +137,11 @@ pub fn prune_snapshots(
         .collect();
     let mut plan = describe_plan(&found, &reasons, &partial_files);
     if options.dry_run {
-        return Ok(Outcome { report: output(&plan), status: Ok(()) });
+        return Ok(Outcome { report: Output::of(&plan), status: Ok(()) });
     }
     let count = to_delete.len() + partial_files.len();
     if count > 0 && !options.yes {
-        context.show(&output(&plan).text);
+        context.show(&plan.text());
         context.confirm(&format!("{} file(s) will be deleted.", group_digits(count)))?;
     }
     if let Storage::Objects(store) = &storage {
@@ -173,7 +174,7 @@ pub fn prune_snapshots(
             Err(Failure::new(Code::Failed, message))
         }
     };
-    Ok(Outcome { report: output(&plan), status })
+    Ok(Outcome { report: Output::of(&plan), status })
 }
 
 /// Deletes snapshots and their expired markers, and adds each failure to `undeleted`. Returns the
@@ -253,41 +254,46 @@ fn describe_plan(
     }
 }
 
-fn output(plan: &PruneSnapshotsOutput) -> Output {
-    let mut out =
-        Output { simple: format!("{}, {}", plan.removed, plan.kept), ..Output::default() };
-    out.set_json(plan);
-    out.add_field("Removed", plan.removed);
-    out.add_field("Removed bytes", plan.removed_bytes);
-    out.add_field("Kept", plan.kept);
-    out.add_field("Left files", plan.left_files);
-    out.add_field("Left bytes", plan.left_bytes);
-    if let Some(held) = plan.held {
-        out.add_field("Held", held);
+impl Report for PruneSnapshotsOutput {
+    const FIELDS: &'static [Field] = &[
+        ("removed", "Removed"),
+        ("removedBytes", "Removed bytes"),
+        ("kept", "Kept"),
+        ("leftFiles", "Left files"),
+        ("leftBytes", "Left bytes"),
+        ("held", "Held"),
+    ];
+    const COLUMNS: &'static [&'static str] = &["removed", "kept"];
+
+    fn json(&self) -> impl Serialize {
+        self
     }
-    let row = |snapshot: &SnapshotDecision| {
-        let action = if snapshot.stays { "keep" } else { "delete" };
-        vec![
-            snapshot.time.clone(),
-            snapshot.name.clone(),
-            action.to_owned(),
-            snapshot.reason.clone(),
-        ]
-    };
-    let rows: Vec<_> = plan.snapshots.iter().map(row).collect();
-    out.text = text::table(&["TIME", "SNAPSHOT", "ACTION", "REASON"], &rows);
-    let summary = |count: usize, noun: &str, bytes: u64| {
-        format!("{} {noun}, {}", group_digits(count), text::format_bytes(bytes))
-    };
-    out.text += &text::key_value_lines(&[(
-        "to delete",
-        summary(plan.removed, "snapshots", plan.removed_bytes),
-    )]);
-    if plan.left_files > 0 {
-        let files = summary(plan.left_files, "files", plan.left_bytes);
-        out.text += &text::key_value_lines(&[("partial files to delete", files)]);
+
+    fn text(&self) -> String {
+        let row = |snapshot: &SnapshotDecision| {
+            let action = if snapshot.stays { "keep" } else { "delete" };
+            vec![
+                snapshot.time.clone(),
+                snapshot.name.clone(),
+                action.to_owned(),
+                snapshot.reason.clone(),
+            ]
+        };
+        let rows: Vec<_> = self.snapshots.iter().map(row).collect();
+        let mut text = text::table(&["TIME", "SNAPSHOT", "ACTION", "REASON"], &rows);
+        let summary = |count: usize, noun: &str, bytes: u64| {
+            format!("{} {noun}, {}", group_digits(count), text::format_bytes(bytes))
+        };
+        text += &text::key_value_lines(&[(
+            "to delete",
+            summary(self.removed, "snapshots", self.removed_bytes),
+        )]);
+        if self.left_files > 0 {
+            let files = summary(self.left_files, "files", self.left_bytes);
+            text += &text::key_value_lines(&[("partial files to delete", files)]);
+        }
+        text
     }
-    out
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The result of a workflow, in the four formats of etcdutl.
 
+use serde::Serialize;
 use serde_json::{Map, Value};
 
 /// The meaning of a highlighted word.
@@ -15,7 +16,61 @@ pub enum Tone {
     Label,
 }
 
-/// A result that can be printed in every format.
+/// A key of a report's JSON, and its label in `-w fields`.
+pub type Field = (&'static str, &'static str);
+
+/// The result of a workflow. `-w fields` and `-w simple` are derived from its JSON.
+///
+/// Scripts read every format but the text, so keys, labels and their order must not change.
+pub trait Report {
+    /// The lines of `-w fields`. A key that is absent from the JSON has no line.
+    const FIELDS: &'static [Field] = &[];
+    /// The JSON keys of the columns of `-w simple`.
+    const COLUMNS: &'static [&'static str] = &[];
+
+    /// The object for `-w json`.
+    fn json(&self) -> impl Serialize;
+
+    /// Tables and lines for people.
+    fn text(&self) -> String;
+
+    /// The labels and values of `-w fields`.
+    fn fields(&self) -> Vec<(String, String)> {
+        let json = to_object(self.json());
+        let line = |(key, label): &Field| Some(((*label).to_owned(), unquoted(json.get(*key)?)));
+        Self::FIELDS.iter().filter_map(line).collect()
+    }
+
+    /// The output of `-w simple`, without the last line break.
+    fn simple(&self) -> String {
+        let json = to_object(self.json());
+        let column = |key: &&str| json.get(*key).map(unquoted).unwrap_or_default();
+        Self::COLUMNS.iter().map(column).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Status words that are coloured wherever they start a line, a column or a cell of the text.
+    fn highlights(&self) -> Vec<(String, Tone)> {
+        Vec::new()
+    }
+}
+
+fn to_object(json: impl Serialize) -> Map<String, Value> {
+    match serde_json::to_value(json) {
+        Ok(Value::Object(object)) => object,
+        _ => Map::new(),
+    }
+}
+
+/// A string without its quotes, or any other value as JSON.
+fn unquoted(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        value => value.to_string(),
+    }
+}
+
+/// A report that has been rendered in every format. A workflow returns it, because most reports
+/// borrow the source or the plan that they describe.
 #[derive(Debug, Default)]
 pub struct Output {
     /// The output of `-w simple`, as in etcdutl.
@@ -30,7 +85,40 @@ pub struct Output {
     pub highlights: Vec<(String, Tone)>,
 }
 
+impl Report for Output {
+    fn json(&self) -> impl Serialize {
+        &self.json
+    }
+
+    fn text(&self) -> String {
+        self.text.clone()
+    }
+
+    fn fields(&self) -> Vec<(String, String)> {
+        self.fields.clone()
+    }
+
+    fn simple(&self) -> String {
+        self.simple.clone()
+    }
+
+    fn highlights(&self) -> Vec<(String, Tone)> {
+        self.highlights.clone()
+    }
+}
+
 impl Output {
+    /// Renders a report.
+    pub fn of(report: &impl Report) -> Self {
+        Self {
+            simple: report.simple(),
+            fields: report.fields(),
+            json: to_object(report.json()),
+            text: report.text(),
+            highlights: report.highlights(),
+        }
+    }
+
     /// Adds a value to JSON and fields.
     pub fn add(&mut self, json: &str, field: &str, value: impl Into<Value>) {
         let value = value.into();
@@ -42,20 +130,47 @@ impl Output {
         self.json.insert(json.to_owned(), value);
     }
 
-    /// Replaces the JSON with a struct of [`rekindle_protocol`].
-    pub fn set_json(&mut self, value: &impl serde::Serialize) {
-        if let Ok(Value::Object(object)) = serde_json::to_value(value) {
-            self.json = object;
-        }
-    }
-
-    /// Adds a value to the fields only.
-    pub fn add_field(&mut self, field: &str, value: impl std::fmt::Display) {
-        self.fields.push((field.to_owned(), value.to_string()));
-    }
-
     /// Colours a status word wherever it starts a line, a column or a table cell of `text`.
     pub fn highlight(&mut self, word: &str, tone: Tone) {
         self.highlights.push((word.to_owned(), tone));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    struct Example;
+
+    impl Report for Example {
+        const FIELDS: &[Field] = &[
+            ("size", "Size"),
+            ("name", "Name"),
+            ("absent", "Absent"),
+            ("keys", "Keys"),
+            ("log", "Log"),
+        ];
+        const COLUMNS: &[&str] = &["name", "size"];
+
+        fn json(&self) -> impl Serialize {
+            json!({"name": "a \"b\"", "size": 2.0, "keys": null, "log": ["c"], "unlisted": 1})
+        }
+
+        fn text(&self) -> String {
+            String::new()
+        }
+    }
+
+    #[test]
+    fn fields_follow_the_table_and_keep_null_but_not_absent_keys() {
+        let expected = [("Size", "2.0"), ("Name", "a \"b\""), ("Keys", "null"), ("Log", "[\"c\"]")];
+        let expected = expected.map(|(label, value)| (label.to_owned(), value.to_owned()));
+        assert_eq!(Example.fields(), expected);
+    }
+
+    #[test]
+    fn simple_joins_the_columns() {
+        assert_eq!(Example.simple(), "a \"b\", 2.0");
     }
 }

@@ -4,7 +4,7 @@ use crate::context::Context;
 use crate::error::{CORRUPT_REMEDY, Failure};
 use crate::options::{ReadKeyOptions, StorageOptions};
 use crate::outcome::Outcome;
-use crate::report::{Output, Tone};
+use crate::report::{Field, Output, Report, Tone};
 use crate::source::{AuthPolicy, LengthFault, Source, SourceKind, SourceOptions, WalSummary};
 use crate::text::{self, group_digits};
 use crate::time::format_time;
@@ -13,7 +13,7 @@ use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::{AlarmKind, Boots, BucketUse, Error, Facts, KeyCount, Line, Member, Status};
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 
@@ -82,7 +82,7 @@ pub fn status(context: &Context, options: &StatusOptions) -> Result<Outcome, Fai
         digest: &digest,
         length_fault,
     };
-    Ok(Outcome { report: report.output(), status: report.ensure_intact() })
+    Ok(Outcome { report: Output::of(&report), status: report.ensure_intact() })
 }
 
 /// The fault of a file that does not consist of whole pages.
@@ -184,59 +184,6 @@ impl StatusReport<'_> {
         })
     }
 
-    fn output(&self) -> Output {
-        let status = self.status;
-        let version = self.version();
-        // A base backup has no file and no pages.
-        let usage = (!self.is_base()).then_some(&status.report.usage);
-        let size = usage.map_or_else(|| "-".to_owned(), |_| text::format_bytes(status.total_size));
-        let (hash, revision) = (status.hash, status.revision.get());
-        let mut out = Output {
-            simple: format!("{hash:08x}, {revision}, {}, {size}, {version}", self.live_keys()),
-            ..Output::default()
-        };
-        out.add("hash", "Hash", hash);
-        out.add("revision", "Revision", revision);
-        out.add("totalKey", "Keys", status.live_keys);
-        out.add("totalSize", "Size", usage.map(|_| status.total_size));
-        out.add("version", "Version", version.clone());
-        out.add("records", "Records", status.records);
-        if let SourceKind::Base(base) = &self.source.kind
-            && base.base.erased > 0
-        {
-            out.add("erasedRecords", "Erased records", base.base.erased);
-        }
-        out.add("tombstones", "Tombstones", status.tombstones);
-        out.add("pairs", "Pairs in all buckets", status.pairs());
-        out.add("pageSize", "Page size", usage.map(|usage| usage.page_size));
-        out.add("inUse", "Bytes in use", usage.map(Usage::in_use_bytes));
-        out.add("free", "Bytes free", usage.map(Usage::free_bytes));
-        out.add("kubernetesKeys", "Kubernetes keys", status.kubernetes.live_keys);
-        out.add("kubernetesBytes", "Kubernetes bytes", status.kubernetes.bytes);
-        out.add("source", "Source", self.source_field());
-        if let Some(entry) = &self.source.bundle_entry {
-            out.add("entry", "Entry", entry.clone());
-        }
-        if let Some(time) = self.source.taken_at {
-            out.json.insert("backupTime".to_owned(), format_time(time).into());
-        }
-        self.add_digest(&mut out);
-        if let Ok(facts) = self.facts {
-            add_facts(&mut out, facts);
-        }
-        if let SourceKind::DataDir(log) = &self.source.kind {
-            self.add_wal(&mut out, log);
-        }
-        let findings = self.findings();
-        out.add("sound", "Sound", findings.is_empty());
-        out.json.insert("findings".to_owned(), json!(findings));
-        out.json.insert("buckets".to_owned(), status.buckets.iter().map(bucket_json).collect());
-        out.text = self.text(&version, &size);
-        out.highlight("OK", Tone::Good);
-        out.highlight("CORRUPT", Tone::Bad);
-        out
-    }
-
     fn is_base(&self) -> bool {
         matches!(self.source.kind, SourceKind::Base(_))
     }
@@ -247,77 +194,33 @@ impl StatusReport<'_> {
         storage.map(|version| version.to_string()).unwrap_or_default()
     }
 
-    fn add_digest(&self, out: &mut Output) {
-        let state = match (&self.source.kind, self.digest) {
+    fn digest_state(&self) -> &'static str {
+        match (&self.source.kind, self.digest) {
             (SourceKind::Snapshot(_), None) => "not compared",
             (SourceKind::Snapshot(_), Some(Ok(_))) => "good",
             (SourceKind::Snapshot(_), Some(Err(_))) => "bad",
             _ => "none",
-        };
-        out.add("sha256", "SHA-256", state);
-        out.add("sha256Compared", "SHA-256 compared", matches!(state, "good" | "bad"));
+        }
     }
 
-    fn add_wal(&self, out: &mut Output, log: &WalSummary) {
-        let state = &log.state;
-        // The values are null if the WAL is in another directory.
-        let mut add = |json: &str, field: &str, number: u64| {
-            out.add(json, field, (log.segments > 0).then_some(number));
-        };
-        add("walSegments", "WAL segments", log.segments as u64);
-        add("walTerm", "WAL term", state.hard_state.term.0);
-        add("walCommit", "WAL commit", state.hard_state.commit.0);
-        add("walBeyond", "Entries not in the db", self.unapplied_entries(log));
+    /// The size of the file. A base backup has no file and no pages.
+    fn size(&self) -> String {
+        if self.is_base() { "-".to_owned() } else { text::format_bytes(self.status.total_size) }
+    }
+
+    fn wal_json(&self, log: &WalSummary) -> WalJson {
+        let if_found = |number: u64| (log.segments > 0).then_some(number);
+        WalJson {
+            wal_segments: if_found(log.segments as u64),
+            wal_term: if_found(log.state.hard_state.term.0),
+            wal_commit: if_found(log.state.hard_state.commit.0),
+            wal_beyond: if_found(self.unapplied_entries(log)),
+        }
     }
 
     fn unapplied_entries(&self, log: &WalSummary) -> u64 {
         let applied = self.facts.as_ref().ok().and_then(|facts| facts.consistent_index);
         log.state.beyond(applied.unwrap_or_default())
-    }
-
-    fn text(&self, version: &str, size: &str) -> String {
-        let status = self.status;
-        let header = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
-        let row = vec![
-            format!("{:08x}", status.hash),
-            status.revision.to_string(),
-            self.live_keys().to_string(),
-            size.to_owned(),
-            version.to_owned(),
-        ];
-        let mut rows = vec![
-            ("source", self.source_line()),
-            ("integrity", self.checker_lines()),
-            ("size", self.size_line(size)),
-            (
-                "key versions",
-                format!(
-                    "{} ({} deletions)",
-                    group_digits(status.records),
-                    group_digits(status.tombstones)
-                ),
-            ),
-        ];
-        if status.kubernetes.records > 0 {
-            rows.push(("kubernetes", self.kubernetes_line()));
-        }
-        if let Ok(facts) = self.facts {
-            rows.extend(fact_lines(facts));
-        }
-        if let SourceKind::DataDir(log) = &self.source.kind {
-            rows.push(("WAL", self.wal_line(log)));
-        }
-        let buckets: Vec<_> = status
-            .buckets
-            .iter()
-            .map(|bucket| {
-                let name = String::from_utf8_lossy(&bucket.name).into_owned();
-                vec![name, group_digits(bucket.pairs), text::format_bytes(bucket.bytes)]
-            })
-            .collect();
-        text::table(&header, &[row])
-            + &text::key_value_lines(&rows)
-            + &text::table(&["BUCKET", "ENTRIES", "SIZE"], &buckets)
     }
 
     fn size_line(&self, size: &str) -> String {
@@ -449,9 +352,226 @@ impl StatusReport<'_> {
     }
 }
 
-fn bucket_json(bucket: &BucketUse) -> Value {
-    let name = String::from_utf8_lossy(&bucket.name);
-    json!({ "name": name, "pairs": bucket.pairs, "bytes": bucket.bytes })
+impl Report for StatusReport<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("hash", "Hash"),
+        ("revision", "Revision"),
+        ("totalKey", "Keys"),
+        ("totalSize", "Size"),
+        ("version", "Version"),
+        ("records", "Records"),
+        ("erasedRecords", "Erased records"),
+        ("tombstones", "Tombstones"),
+        ("pairs", "Pairs in all buckets"),
+        ("pageSize", "Page size"),
+        ("inUse", "Bytes in use"),
+        ("free", "Bytes free"),
+        ("kubernetesKeys", "Kubernetes keys"),
+        ("kubernetesBytes", "Kubernetes bytes"),
+        ("source", "Source"),
+        ("entry", "Entry"),
+        ("sha256", "SHA-256"),
+        ("sha256Compared", "SHA-256 compared"),
+        ("compactRevision", "Compact revision"),
+        ("scheduledCompactRevision", "Scheduled compaction"),
+        ("finishedCompactRevision", "Finished compaction"),
+        ("consistentIndex", "Raft index"),
+        ("term", "Raft term"),
+        ("clusterVersion", "Cluster version"),
+        ("authEnabled", "Auth enabled"),
+        ("walSegments", "WAL segments"),
+        ("walTerm", "WAL term"),
+        ("walCommit", "WAL commit"),
+        ("walBeyond", "Entries not in the db"),
+        ("sound", "Sound"),
+    ];
+
+    fn json(&self) -> impl Serialize {
+        let status = self.status;
+        let usage = (!self.is_base()).then_some(&status.report.usage);
+        let findings = self.findings();
+        StatusJson {
+            hash: status.hash,
+            revision: status.revision.get(),
+            total_key: status.live_keys,
+            total_size: usage.map(|_| status.total_size),
+            version: self.version(),
+            records: status.records,
+            erased_records: match &self.source.kind {
+                SourceKind::Base(point) if point.base.erased > 0 => Some(point.base.erased),
+                _ => None,
+            },
+            tombstones: status.tombstones,
+            pairs: status.pairs(),
+            page_size: usage.map(|usage| usage.page_size),
+            in_use: usage.map(Usage::in_use_bytes),
+            free: usage.map(Usage::free_bytes),
+            kubernetes_keys: status.kubernetes.live_keys,
+            kubernetes_bytes: status.kubernetes.bytes,
+            source: self.source_field(),
+            entry: self.source.bundle_entry.clone(),
+            backup_time: self.source.taken_at.map(format_time),
+            sha256: self.digest_state(),
+            sha256_compared: matches!(self.digest_state(), "good" | "bad"),
+            facts: self.facts.as_ref().ok().map(facts_json),
+            wal: match &self.source.kind {
+                SourceKind::DataDir(log) => Some(self.wal_json(log)),
+                _ => None,
+            },
+            sound: findings.is_empty(),
+            findings,
+            buckets: status.buckets.iter().map(bucket_json).collect(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let size = self.size();
+        let status = self.status;
+        let header = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
+        let row = vec![
+            format!("{:08x}", status.hash),
+            status.revision.to_string(),
+            self.live_keys().to_string(),
+            size.clone(),
+            self.version(),
+        ];
+        let mut rows = vec![
+            ("source", self.source_line()),
+            ("integrity", self.checker_lines()),
+            ("size", self.size_line(&size)),
+            (
+                "key versions",
+                format!(
+                    "{} ({} deletions)",
+                    group_digits(status.records),
+                    group_digits(status.tombstones)
+                ),
+            ),
+        ];
+        if status.kubernetes.records > 0 {
+            rows.push(("kubernetes", self.kubernetes_line()));
+        }
+        if let Ok(facts) = self.facts {
+            rows.extend(fact_lines(facts));
+        }
+        if let SourceKind::DataDir(log) = &self.source.kind {
+            rows.push(("WAL", self.wal_line(log)));
+        }
+        let buckets: Vec<_> = status
+            .buckets
+            .iter()
+            .map(|bucket| {
+                let name = String::from_utf8_lossy(&bucket.name).into_owned();
+                vec![name, group_digits(bucket.pairs), text::format_bytes(bucket.bytes)]
+            })
+            .collect();
+        text::table(&header, &[row])
+            + &text::key_value_lines(&rows)
+            + &text::table(&["BUCKET", "ENTRIES", "SIZE"], &buckets)
+    }
+
+    fn simple(&self) -> String {
+        let Status { hash, revision, .. } = self.status;
+        format!("{hash:08x}, {revision}, {}, {}, {}", self.live_keys(), self.size(), self.version())
+    }
+
+    fn highlights(&self) -> Vec<(String, Tone)> {
+        vec![("OK".to_owned(), Tone::Good), ("CORRUPT".to_owned(), Tone::Bad)]
+    }
+}
+
+/// The first five keys are those of `etcdutl snapshot status`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StatusJson {
+    hash: u32,
+    revision: i64,
+    total_key: Option<u64>,
+    total_size: Option<u64>,
+    version: String,
+    records: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    erased_records: Option<u64>,
+    tombstones: u64,
+    pairs: u64,
+    page_size: Option<u64>,
+    in_use: Option<u64>,
+    free: Option<u64>,
+    kubernetes_keys: Option<u64>,
+    kubernetes_bytes: u64,
+    source: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    entry: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backup_time: Option<String>,
+    sha256: &'static str,
+    sha256_compared: bool,
+    /// Absent if the metadata buckets are unreadable.
+    #[serde(flatten)]
+    facts: Option<FactsJson>,
+    /// Present only for a data directory.
+    #[serde(flatten)]
+    wal: Option<WalJson>,
+    sound: bool,
+    findings: Vec<String>,
+    buckets: Vec<BucketJson>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct FactsJson {
+    compact_revision: i64,
+    scheduled_compact_revision: i64,
+    finished_compact_revision: i64,
+    consistent_index: Option<u64>,
+    term: Option<u64>,
+    cluster_version: Option<String>,
+    auth_enabled: bool,
+    boots_on: Vec<String>,
+    members: Vec<MemberJson>,
+    alarms: Vec<AlarmJson>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct MemberJson {
+    id: String,
+    name: String,
+    #[serde(rename = "peerURLs")]
+    peer_urls: Vec<String>,
+    #[serde(rename = "clientURLs")]
+    client_urls: Vec<String>,
+    is_learner: bool,
+}
+
+#[derive(Serialize)]
+struct AlarmJson {
+    #[serde(rename = "memberID")]
+    member_id: String,
+    alarm: String,
+}
+
+/// The values are null if the WAL is in another directory.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+#[allow(clippy::struct_field_names, reason = "the names are JSON keys")]
+struct WalJson {
+    wal_segments: Option<u64>,
+    wal_term: Option<u64>,
+    wal_commit: Option<u64>,
+    wal_beyond: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct BucketJson {
+    name: String,
+    pairs: u64,
+    bytes: u64,
+}
+
+fn bucket_json(bucket: &BucketUse) -> BucketJson {
+    let name = String::from_utf8_lossy(&bucket.name).into_owned();
+    BucketJson { name, pairs: bucket.pairs, bytes: bucket.bytes }
 }
 
 /// The revision, or -1 if there is none, as etcd reports it.
@@ -459,41 +579,31 @@ fn revision_or_minus_one(revision: Option<rekindle_etcd::Revision>) -> i64 {
     revision.map_or(-1, rekindle_etcd::Revision::get)
 }
 
-fn add_facts(out: &mut Output, facts: &Facts) {
-    let compaction = facts.compaction;
-    out.add("compactRevision", "Compact revision", revision_or_minus_one(compaction.revision()));
-    out.add(
-        "scheduledCompactRevision",
-        "Scheduled compaction",
-        revision_or_minus_one(compaction.scheduled),
-    );
-    out.add(
-        "finishedCompactRevision",
-        "Finished compaction",
-        revision_or_minus_one(compaction.finished),
-    );
-    out.add("consistentIndex", "Raft index", facts.consistent_index.map(|index| index.0));
-    out.add("term", "Raft term", facts.term.map(|term| term.0));
-    let cluster = facts.marks.cluster.map(|version| version.to_string());
-    out.add("clusterVersion", "Cluster version", cluster);
-    out.add("authEnabled", "Auth enabled", facts.auth.enabled);
-    let boots = RELEASE_LINES.iter().filter(|line| facts.marks.boots_on(**line) == Boots::Yes);
-    let boots = boots.map(|line| Value::from(line.to_string()));
-    out.json.insert("bootsOn".to_owned(), boots.collect());
-    let member = |member: &Member| {
-        json!({
-            "id": member.id.to_string(),
-            "name": member.name,
-            "peerURLs": member.peer_urls,
-            "clientURLs": member.client_urls,
-            "isLearner": member.is_learner,
-        })
-    };
-    out.json.insert("members".to_owned(), facts.members.iter().map(member).collect());
-    let alarms = facts.alarms.iter().map(
-        |alarm| json!({ "memberID": alarm.member.to_string(), "alarm": alarm_name(alarm.kind) }),
-    );
-    out.json.insert("alarms".to_owned(), alarms.collect());
+fn facts_json(facts: &Facts) -> FactsJson {
+    let boots_on = RELEASE_LINES.iter().filter(|line| facts.marks.boots_on(**line) == Boots::Yes);
+    let members = facts.members.iter().map(|member| MemberJson {
+        id: member.id.to_string(),
+        name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
+        client_urls: member.client_urls.clone(),
+        is_learner: member.is_learner,
+    });
+    let alarms = facts.alarms.iter().map(|alarm| AlarmJson {
+        member_id: alarm.member.to_string(),
+        alarm: alarm_name(alarm.kind),
+    });
+    FactsJson {
+        compact_revision: revision_or_minus_one(facts.compaction.revision()),
+        scheduled_compact_revision: revision_or_minus_one(facts.compaction.scheduled),
+        finished_compact_revision: revision_or_minus_one(facts.compaction.finished),
+        consistent_index: facts.consistent_index.map(|index| index.0),
+        term: facts.term.map(|term| term.0),
+        cluster_version: facts.marks.cluster.map(|version| version.to_string()),
+        auth_enabled: facts.auth.enabled,
+        boots_on: boots_on.map(ToString::to_string).collect(),
+        members: members.collect(),
+        alarms: alarms.collect(),
+    }
 }
 
 /// The name under which etcd reports an alarm.

@@ -5,7 +5,7 @@ use crate::access::key_files::{check_fingerprint, optional_identities};
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{ReadKeyOptions, StorageOptions};
-use crate::report::Output;
+use crate::report::{Field, Output, Report};
 use crate::text::{self, format_bytes, group_digits};
 use crate::time::{format_time, now};
 use clap::Args;
@@ -19,7 +19,7 @@ use rekindle_archive::{
 };
 use rekindle_os::command::{ShellCommand, quote_for_display};
 use rekindle_protocol::exit::Code;
-use serde_json::json;
+use serde::Serialize;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The options of `rekindle archive undelete`.
@@ -65,26 +65,30 @@ pub fn run(context: &Context, options: &UndeleteOptions) -> Result<Output, Failu
         let original = StorageOptions { old_versions: true, ..options.store.clone() };
         check_fingerprint(&Archive::open(original.open(context, &location)?)?, Some(expected))?;
     }
-    let mut out = plan_output(&store, &plan);
-    out.add("dryRun", "DryRun", options.dry_run);
+    let mut report = UndeleteReport {
+        location: store.location(),
+        plan: &plan,
+        is_dry_run: options.dry_run,
+        is_plan_shown: false,
+        next_steps: None,
+        base_backups: None,
+    };
     if options.dry_run || plan.is_empty() {
-        return Ok(out);
+        return Ok(Output::of(&report));
     }
     if !options.yes {
-        context.show(&out.text);
+        context.show(&report.text());
         context.confirm("These changes will be undone. No object version will be removed.")?;
-        out.text.clear();
+        report.is_plan_shown = true;
     }
     execute(context, &store, &plan)?;
-    out.text += &format!("Undid the changes to {} object(s).\n", group_digits(plan.changes.len()));
     if plan.is_archive {
         let bases = check(context, &store, &identities)
             .map_err(|failure| failure.with_progress("the undelete itself was completed"))?;
-        out.add("baseBackups", "BaseBackups", bases);
-        out.text += &format!("The archive has {} base backup(s).\n", group_digits(bases));
+        report.base_backups = Some(bases);
     }
-    out.text += &next_steps(context, &store, &plan);
-    Ok(out)
+    report.next_steps = Some(next_steps(context, &store, &plan));
+    Ok(Output::of(&report))
 }
 
 fn execute(context: &Context, store: &Store, plan: &UndeletePlan) -> Result<(), Failure> {
@@ -149,33 +153,112 @@ fn on_current_versions(command: &ShellCommand) -> ShellCommand {
     ShellCommand::new(words.next().unwrap_or_default()).args(words)
 }
 
-fn plan_output(store: &Store, plan: &UndeletePlan) -> Output {
-    let simple = format!("{}, {}, {}", plan.changes.len(), plan.bytes(), plan.omitted.len());
-    let mut out = Output { simple, ..Output::default() };
-    out.add("archive", "Archive", store.location());
-    out.add("objects", "Objects", plan.changes.len());
-    out.add("bytes", "Bytes", plan.bytes());
-    out.add("intact", "Intact", plan.intact);
-    let change = |change: &ObjectChange| {
-        let (kind, time) = (change_name(change.kind), format_time(change.at));
-        json!({ "object": change.name, "change": kind, "time": time, "bytes": change.bytes })
-    };
-    let omitted = |object: &OmittedObject| {
-        let (reason, time) = (omission(object.reason).0, format_time(object.at));
-        json!({ "object": object.name, "reason": reason, "time": time })
-    };
-    out.json.insert("plan".to_owned(), plan.changes.iter().map(change).collect());
-    out.json.insert("omitted".to_owned(), plan.omitted.iter().map(omitted).collect());
-    out.json.insert("overwrittenSnapshots".to_owned(), json!(plan.overwritten_snapshots));
-    out.json.insert("undoesForget".to_owned(), plan.undone_erasure.is_some().into());
-    out.json.insert("undoesRekey".to_owned(), plan.undone_rekey.is_some().into());
-    out.text = plan_text(store, plan) + &undone_text(plan);
-    out
+/// The plan of an undelete and, once it has been executed, its result.
+struct UndeleteReport<'a> {
+    location: &'a str,
+    plan: &'a UndeletePlan,
+    is_dry_run: bool,
+    /// Whether the user has already seen the plan, at the confirmation.
+    is_plan_shown: bool,
+    /// Advice for the user. Set once the plan has been executed.
+    next_steps: Option<String>,
+    /// Number of base backups in the recovered archive.
+    base_backups: Option<usize>,
 }
 
-fn plan_text(store: &Store, plan: &UndeletePlan) -> String {
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct UndeleteJson<'a> {
+    archive: &'a str,
+    objects: usize,
+    bytes: u64,
+    intact: usize,
+    plan: Vec<ChangeJson>,
+    omitted: Vec<OmittedJson>,
+    overwritten_snapshots: &'a [String],
+    undoes_forget: bool,
+    undoes_rekey: bool,
+    dry_run: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    base_backups: Option<usize>,
+}
+
+#[derive(Serialize)]
+struct ChangeJson {
+    object: String,
+    change: &'static str,
+    time: String,
+    bytes: u64,
+}
+
+#[derive(Serialize)]
+struct OmittedJson {
+    object: String,
+    reason: &'static str,
+    time: String,
+}
+
+impl Report for UndeleteReport<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("archive", "Archive"),
+        ("objects", "Objects"),
+        ("bytes", "Bytes"),
+        ("intact", "Intact"),
+        ("dryRun", "DryRun"),
+        ("baseBackups", "BaseBackups"),
+    ];
+
+    fn json(&self) -> impl Serialize {
+        let plan = self.plan;
+        let change = |change: &ObjectChange| ChangeJson {
+            object: change.name.clone(),
+            change: change_name(change.kind),
+            time: format_time(change.at),
+            bytes: change.bytes,
+        };
+        let omitted = |object: &OmittedObject| OmittedJson {
+            object: object.name.clone(),
+            reason: omission(object.reason).0,
+            time: format_time(object.at),
+        };
+        UndeleteJson {
+            archive: self.location,
+            objects: plan.changes.len(),
+            bytes: plan.bytes(),
+            intact: plan.intact,
+            plan: plan.changes.iter().map(change).collect(),
+            omitted: plan.omitted.iter().map(omitted).collect(),
+            overwritten_snapshots: &plan.overwritten_snapshots,
+            undoes_forget: plan.undone_erasure.is_some(),
+            undoes_rekey: plan.undone_rekey.is_some(),
+            dry_run: self.is_dry_run,
+            base_backups: self.base_backups,
+        }
+    }
+
+    fn text(&self) -> String {
+        let mut text = String::new();
+        if !self.is_plan_shown {
+            text += &plan_text(self.location, self.plan);
+            text += &undone_text(self.plan);
+        }
+        let Some(next_steps) = &self.next_steps else { return text };
+        let changes = group_digits(self.plan.changes.len());
+        text += &format!("Undid the changes to {changes} object(s).\n");
+        if let Some(bases) = self.base_backups {
+            text += &format!("The archive has {} base backup(s).\n", group_digits(bases));
+        }
+        text + next_steps
+    }
+
+    fn simple(&self) -> String {
+        format!("{}, {}, {}", self.plan.changes.len(), self.plan.bytes(), self.plan.omitted.len())
+    }
+}
+
+fn plan_text(location: &str, plan: &UndeletePlan) -> String {
     let mut text = text::key_value_lines(&[
-        ("location", store.location().to_owned()),
+        ("location", location.to_owned()),
         ("intact objects", group_digits(plan.intact)),
         ("changed objects", group_digits(plan.changes.len())),
         ("to write", format_bytes(plan.bytes())),

@@ -7,10 +7,11 @@ use rekindle_etcd::{HashRequest, Revision, TombstonesAtCompaction};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, SpoolOptions, StorageOptions};
-use rekindle_ops::report::Output;
+use rekindle_ops::report::{Field, Report};
 use rekindle_ops::source::{AuthPolicy, Source, SourceOptions};
 use rekindle_ops::text;
 use rekindle_protocol::exit::Code;
+use serde::Serialize;
 use std::path::PathBuf;
 
 /// Compute the HashKV of a backup or data directory.
@@ -78,14 +79,40 @@ pub(crate) fn run(context: &Context, args: &HashkvArgs) -> Result<(), Failure> {
         Code::NotFound => failure.remedy("run rekindle status to see the available revisions"),
         _ => failure,
     })?;
-    let compact = hash.compact_revision.map_or(-1, Revision::get);
-    let (number, revision) = (hash.hash, hash.revision.get());
-    let mut out =
-        Output { simple: format!("{number}, {revision}, {compact}"), ..Output::default() };
-    out.add("hash", "Hash", number);
-    out.add("hashRevision", "Hash revision", revision);
-    out.add("compactRevision", "Compact revision", compact);
-    let row = [number.to_string(), revision.to_string(), compact.to_string()];
-    out.text = text::table(&["HASH", "HASH REVISION", "COMPACT REVISION"], &[row.to_vec()]);
-    print_report(&out, args.output.format())
+    let report = HashReport {
+        hash: hash.hash,
+        hash_revision: hash.revision.get(),
+        compact_revision: hash.compact_revision.map_or(-1, Revision::get),
+    };
+    print_report(&report, args.output.format())
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct HashReport {
+    hash: u32,
+    hash_revision: i64,
+    compact_revision: i64,
+}
+
+impl Report for HashReport {
+    const FIELDS: &'static [Field] = &[
+        ("hash", "Hash"),
+        ("hashRevision", "Hash revision"),
+        ("compactRevision", "Compact revision"),
+    ];
+    const COLUMNS: &'static [&'static str] = &["hash", "hashRevision", "compactRevision"];
+
+    fn json(&self) -> impl Serialize {
+        self
+    }
+
+    fn text(&self) -> String {
+        let row = vec![
+            self.hash.to_string(),
+            self.hash_revision.to_string(),
+            self.compact_revision.to_string(),
+        ];
+        text::table(&["HASH", "HASH REVISION", "COMPACT REVISION"], &[row])
+    }
 }

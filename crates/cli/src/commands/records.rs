@@ -11,11 +11,11 @@ use rekindle_ops::access::archive::try_open_archive;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::StorageOptions;
-use rekindle_ops::report::Output;
+use rekindle_ops::report::{Field, Report};
 use rekindle_ops::text::{self, group_digits};
 use rekindle_ops::time::parse_time;
 use rekindle_protocol::exit::Code;
-use serde_json::Value;
+use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -76,7 +76,11 @@ pub(crate) fn run(context: &Context, args: &RecordsArgs) -> Result<(), Failure> 
         args.job.as_ref().is_none_or(|job| *job == record.job)
             && (!args.failed || record.outcome != Outcome::Done)
     });
-    print_report(&records_output(&found), args.output.format())
+    let not_done = found.iter().filter(|record| record.outcome != Outcome::Done).count();
+    print_report(
+        &RecordsReport { runs: found.len(), not_done, records: found },
+        args.output.format(),
+    )
 }
 
 /// Opens the storage that holds the job history at `location`.
@@ -162,35 +166,48 @@ fn truncate_reason(text: &str) -> String {
     }
 }
 
-fn records_output(found: &[Record]) -> Output {
-    let failed = found.iter().filter(|record| record.outcome != Outcome::Done).count();
-    let mut out = Output { simple: format!("{}, {failed}", found.len()), ..Output::default() };
-    out.add("runs", "Runs", found.len());
-    out.add("notDone", "Not done", failed);
-    let all: Vec<_> = found.iter().filter_map(|it| serde_json::to_value(it).ok()).collect();
-    out.json.insert("records".to_owned(), Value::Array(all));
-    let row = |record: &Record| {
-        let took = record.ended.duration_since(record.began);
-        let made = match &record.reason {
-            Some(reason) => truncate_reason(reason.lines().next().unwrap_or_default()),
-            None => record.summary().unwrap_or_default(),
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RecordsReport {
+    runs: usize,
+    not_done: usize,
+    records: Vec<Record>,
+}
+
+impl Report for RecordsReport {
+    const FIELDS: &'static [Field] = &[("runs", "Runs"), ("notDone", "Not done")];
+    const COLUMNS: &'static [&'static str] = &["runs", "notDone"];
+
+    fn json(&self) -> impl Serialize {
+        self
+    }
+
+    fn text(&self) -> String {
+        let row = |record: &Record| {
+            let took = record.ended.duration_since(record.began);
+            let made = match &record.reason {
+                Some(reason) => truncate_reason(reason.lines().next().unwrap_or_default()),
+                None => record.summary().unwrap_or_default(),
+            };
+            vec![
+                record.slot.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+                record.cluster.clone(),
+                record.job.clone(),
+                record.outcome.label().to_owned(),
+                format!("{:.1} s", took.as_secs_f64()),
+                record.bytes().map(text::format_bytes).unwrap_or_default(),
+                record.host.clone(),
+                made,
+            ]
         };
-        vec![
-            record.slot.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
-            record.cluster.clone(),
-            record.job.clone(),
-            record.outcome.label().to_owned(),
-            format!("{:.1} s", took.as_secs_f64()),
-            record.bytes().map(text::format_bytes).unwrap_or_default(),
-            record.host.clone(),
-            made,
-        ]
-    };
-    let rows: Vec<_> = found.iter().map(row).collect();
-    let header = ["SCHEDULED", "CLUSTER", "JOB", "RESULT", "DURATION", "SIZE", "HOST", "DETAILS"];
-    out.text = text::table(&header, &rows);
-    let count =
-        format!("{} in total, {} unsuccessful", group_digits(found.len()), group_digits(failed));
-    out.text += &text::key_value_lines(&[("runs", count)]);
-    out
+        let rows: Vec<_> = self.records.iter().map(row).collect();
+        let header =
+            ["SCHEDULED", "CLUSTER", "JOB", "RESULT", "DURATION", "SIZE", "HOST", "DETAILS"];
+        let count = format!(
+            "{} in total, {} unsuccessful",
+            group_digits(self.runs),
+            group_digits(self.not_done)
+        );
+        text::table(&header, &rows) + &text::key_value_lines(&[("runs", count)])
+    }
 }

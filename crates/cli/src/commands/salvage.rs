@@ -1,7 +1,7 @@
 //! `rekindle salvage`: writes what is readable of a corrupt database as a snapshot.
 
 use crate::args::OutputArgs;
-use crate::output::{Format, print_json, print_report};
+use crate::output::print_report;
 use clap::Args as ClapArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -25,9 +25,6 @@ pub(crate) struct SalvageArgs {
 
 pub(crate) fn run(context: &Context, args: &SalvageArgs) -> Result<(), Failure> {
     let (summary, status) = salvage(context, &args.options)?;
-    match args.report.format() {
-        Format::Json => print_json(&summary.to_json())?,
-        format => print_report(&summary.to_output(), format)?,
-    }
+    print_report(&summary, args.report.format())?;
     status
 }

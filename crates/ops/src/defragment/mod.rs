@@ -12,16 +12,17 @@ use crate::calls::CallRunner;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::ConnectOptions;
-use crate::report::Output;
+use crate::report::{Field, Output, Report};
 use crate::text;
 use clap::Args;
-use plan::{DefragmentThresholds, ensure_healthy, plan, unused_bytes};
+use plan::{DefragmentThresholds, ensure_healthy, plan};
 use rekindle_capture::snapshot::{Candidate, query_statuses};
 use rekindle_client::{Client, Member, Status};
 use rekindle_config::parse_bytes;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{DefragmentOutput, MemberSpace};
+use serde::Serialize;
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
@@ -195,33 +196,42 @@ fn result_output(
         .iter()
         .filter_map(|after| Some(before.get(after.number)?.db_size.saturating_sub(after.db_size)))
         .sum();
-    let mut out = Output { simple: format!("{}, {freed}", order.len()), ..Output::default() };
-    out.add_field("Defragmented", done.len());
-    out.add_field("Freed bytes", freed);
-    let (mut rows, mut members) = (Vec::new(), Vec::new());
-    for (number, (member, status)) in client.members().iter().zip(before).enumerate() {
-        let after = done.iter().find(|after| after.number == number).map(|after| after.db_size);
-        let fate = match (after, order.contains(&number)) {
-            (Some(after), _) => text::format_bytes(after),
-            (None, true) => "planned".to_owned(),
-            (None, false) => "not needed".to_owned(),
-        };
-        members.push(MemberSpace {
-            endpoint: member.endpoint().to_string(),
-            db_size: status.db_size,
-            db_size_in_use: status.db_size_in_use,
-            db_size_after: after,
-            chosen: order.contains(&number),
-        });
-        let size = text::format_bytes(status.db_size);
-        rows.push(vec![
-            member.endpoint().to_string(),
-            size,
-            text::format_bytes(unused_bytes(status)),
-            fate,
-        ]);
+    let members = client.members().iter().zip(before).enumerate();
+    let members = members.map(|(number, (member, status))| MemberSpace {
+        endpoint: member.endpoint().to_string(),
+        db_size: status.db_size,
+        db_size_in_use: status.db_size_in_use,
+        db_size_after: done.iter().find(|after| after.number == number).map(|after| after.db_size),
+        chosen: order.contains(&number),
+    });
+    let members = members.collect();
+    Output::of(&DefragmentOutput { defragmented: done.len(), freed_bytes: freed, members })
+}
+
+impl Report for DefragmentOutput {
+    const FIELDS: &'static [Field] =
+        &[("defragmented", "Defragmented"), ("freedBytes", "Freed bytes")];
+
+    fn json(&self) -> impl Serialize {
+        self
     }
-    out.set_json(&DefragmentOutput { defragmented: done.len(), freed_bytes: freed, members });
-    out.text = text::table(&["ENDPOINT", "DB SIZE", "FREE", "DEFRAGMENTED"], &rows);
-    out
+
+    fn text(&self) -> String {
+        let row = |member: &MemberSpace| {
+            let result = match member.db_size_after {
+                Some(after) => text::format_bytes(after),
+                None if member.chosen => "planned".to_owned(),
+                None => "not needed".to_owned(),
+            };
+            let free = text::format_bytes(member.db_size.saturating_sub(member.db_size_in_use));
+            vec![member.endpoint.clone(), text::format_bytes(member.db_size), free, result]
+        };
+        let rows: Vec<_> = self.members.iter().map(row).collect();
+        text::table(&["ENDPOINT", "DB SIZE", "FREE", "DEFRAGMENTED"], &rows)
+    }
+
+    fn simple(&self) -> String {
+        let chosen = self.members.iter().filter(|member| member.chosen).count();
+        format!("{chosen}, {}", self.freed_bytes)
+    }
 }

@@ -35,7 +35,7 @@ pub(super) struct DefragmentPlan {
 
 /// Returns the unused bytes in the member's database file.
 #[must_use]
-pub(super) fn unused_bytes(status: &Status) -> u64 {
+fn unused_bytes(status: &Status) -> u64 {
     status.db_size.saturating_sub(status.db_size_in_use)
 }
 

@@ -15,6 +15,7 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{ConnectOptions, ReadKeyOptions, SpoolOptions, StorageOptions};
 use crate::outcome::Outcome;
+use crate::report::Output;
 use crate::restore::{CompactedSource, restore_for_drill};
 use crate::source::{AuthPolicy, Source, SourceKind, SourceOptions};
 use crate::time::now;
@@ -166,9 +167,15 @@ fn restore_and_check(
     if status.is_ok() && !options.random {
         save_success(context, &source, &results, started_at);
     }
-    let report =
-        DrillReport { source: &source, expected_hash, restore_duration, results, total_duration };
-    Ok(Outcome { report: report.output(probes), status })
+    let report = DrillReport {
+        source: &source,
+        probes,
+        expected_hash,
+        restore_duration,
+        results,
+        total_duration,
+    };
+    Ok(Outcome { report: Output::of(&report), status })
 }
 
 /// Stores a passed drill in its archive, where agents find it.

@@ -1,14 +1,14 @@
 //! Formats the result of a drill.
 
 use super::DrillResults;
-use crate::report::Output;
+use crate::report::{Field, Report};
 use crate::source::{Source, SourceKind};
 use crate::text::{self, group_digits};
 use crate::time::format_time;
 use rekindle_config::drill_probe::Probe;
 use rekindle_etcd::HashKv;
 use rekindle_protocol::jobs::{DrillOutput, ProbeResult};
-use serde_json::Value;
+use serde::Serialize;
 use std::time::Duration;
 
 /// The note that marks a drill that ran without an etcd binary.
@@ -17,43 +17,32 @@ const NOT_STARTED_NOTE: &str = "etcd was not started";
 /// The outcome and timings of a drill.
 pub(super) struct DrillReport<'a> {
     pub source: &'a Source,
+    pub probes: &'a [Probe],
     pub expected_hash: HashKv,
     pub restore_duration: Duration,
     pub results: DrillResults,
     pub total_duration: Duration,
 }
 
-impl DrillReport<'_> {
-    pub(super) fn output(&self, probes: &[Probe]) -> Output {
-        let (results, revision) = (&self.results, self.expected_hash.revision.get());
-        let verdict = if results.hash_matches { "OK" } else { "CONTRADICTS" };
-        let mut out = Output { simple: format!("{verdict}, {revision}"), ..Output::default() };
-        let json = self.json(probes, verdict);
-        out.set_json(&json);
-        out.add_field("Verdict", json.verdict);
-        out.add_field("Level", json.level);
-        out.add_field("Booted", json.booted);
-        out.add_field("Source", json.source);
-        out.add_field("Revision", json.revision);
-        out.add_field("Hash", json.hash);
-        if let Some(revision) = json.witness_revision {
-            out.add_field("Witness revision", Value::from(revision));
-        }
-        let durations = [
-            ("Restore seconds", Some(json.restore_seconds)),
-            ("Start seconds", json.start_seconds),
-            ("Check seconds", json.check_seconds),
-            ("Seconds", Some(json.seconds)),
-        ];
-        for (name, seconds) in durations.into_iter().filter(|(_, seconds)| seconds.is_some()) {
-            out.add_field(name, Value::from(seconds));
-        }
-        out.text = text::key_value_lines(&self.rows(probes, verdict));
-        out
-    }
+impl Report for DrillReport<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("verdict", "Verdict"),
+        ("level", "Level"),
+        ("booted", "Booted"),
+        ("source", "Source"),
+        ("revision", "Revision"),
+        ("hash", "Hash"),
+        ("witnessRevision", "Witness revision"),
+        ("restoreSeconds", "Restore seconds"),
+        ("startSeconds", "Start seconds"),
+        ("checkSeconds", "Check seconds"),
+        ("seconds", "Seconds"),
+    ];
+    const COLUMNS: &'static [&'static str] = &["verdict", "revision"];
 
-    fn json(&self, probes: &[Probe], verdict: &str) -> DrillOutput {
-        let (results, booted) = (&self.results, self.results.has_started_etcd);
+    fn json(&self) -> impl Serialize {
+        let results = &self.results;
+        let booted = results.has_started_etcd;
         let seconds = |time: Duration| (time.as_secs_f64() * 1000.0).round() / 1000.0;
         let witness_revision = results.witness.as_ref().map(|entry| entry.facts.last.get());
         let probe_result = |(probe, keys): (&Probe, &i64)| ProbeResult {
@@ -62,7 +51,7 @@ impl DrillReport<'_> {
             keys: *keys,
         };
         DrillOutput {
-            verdict: verdict.to_owned(),
+            verdict: results.verdict().to_owned(),
             level: results.level().to_owned(),
             booted,
             source: self.source.path.display().to_string(),
@@ -74,28 +63,31 @@ impl DrillReport<'_> {
             check_seconds: (!booted).then(|| seconds(results.duration)),
             seconds: seconds(self.total_duration),
             writable: results.write_result.as_ref().map(Result::is_ok),
-            probes: probes.iter().zip(&results.probe_counts).map(probe_result).collect(),
+            probes: self.probes.iter().zip(&results.probe_counts).map(probe_result).collect(),
         }
     }
 
-    fn rows(&self, probes: &[Probe], verdict: &str) -> Vec<(&'static str, String)> {
-        let (results, hash) = (&self.results, self.expected_hash.hash);
+    fn text(&self) -> String {
+        let results = &self.results;
+        let verdict = results.verdict();
+        let hash = self.expected_hash.hash;
         let revision = group_digits(self.expected_hash.revision.get());
-        let (summary, check_label) = match results.has_started_etcd {
-            true => (
+        let (summary, check_label) = if results.has_started_etcd {
+            (
                 format!(
                     "{verdict}: etcd started; expected and actual HashKV were compared (backup: \
                      {hash} at revision {revision})"
                 ),
                 "to start etcd",
-            ),
-            false => (
+            )
+        } else {
+            (
                 format!(
                     "{verdict}: the restored files are valid; expected and actual HashKV were \
                          compared (backup: {hash} at revision {revision}); {NOT_STARTED_NOTE}"
                 ),
                 "to check the restored files",
-            ),
+            )
         };
         let took = format!(
             "{:.1} s in total ({:.1} s to restore, {:.1} s {check_label})",
@@ -118,14 +110,18 @@ impl DrillReport<'_> {
             ));
         }
         rows.push(("duration", took));
-        for (probe, found) in probes.iter().zip(&results.probe_counts) {
+        for (probe, found) in self.probes.iter().zip(&results.probe_counts) {
             rows.push(("probe", format!("{}: {} keys", probe.prefix, group_digits(found))));
         }
-        rows
+        text::key_value_lines(&rows)
     }
 }
 
 impl DrillResults {
+    fn verdict(&self) -> &'static str {
+        if self.hash_matches { "OK" } else { "CONTRADICTS" }
+    }
+
     /// The verification level that this drill established for the restore point.
     fn level(&self) -> &'static str {
         match (self.has_started_etcd, &self.witness) {

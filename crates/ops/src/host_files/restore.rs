@@ -12,7 +12,7 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{ReadKeyOptions, StorageOptions};
 use crate::outcome::Outcome;
-use crate::report::Output;
+use crate::report::{Field, Output, Report};
 use crate::text::{self, group_digits};
 use crate::time::{self, format_time};
 use clap::Args;
@@ -20,7 +20,7 @@ use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, HostFilesEntry};
 use rekindle_protocol::exit::Code;
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::path::{Path, PathBuf};
 
 /// Settings of [`restore`].
@@ -69,7 +69,7 @@ pub fn restore(context: &Context, options: &RestoreFilesOptions) -> Result<Outco
     }
     let Some(host) = &options.host else {
         return Ok(Outcome {
-            report: hosts_output(&found),
+            report: Output::of(&HostsReport { backups: &found }),
             status: ensure_all_readable(&unreadable),
         });
     };
@@ -98,7 +98,10 @@ pub fn restore(context: &Context, options: &RestoreFilesOptions) -> Result<Outco
     let out = match (&options.to, &options.diff) {
         (Some(to), _) => write_files(context, &files, entry, to, options.replace)?,
         (None, Some(root)) => diff_files(context, &files, entry, root)?,
-        (None, None) if options.list => list_files(context, &files, entry),
+        (None, None) if options.list => Output::of(&FileListReport {
+            backup: describe_backup(context, &files, entry),
+            files: &files,
+        }),
         (None, None) => {
             return Err(Failure::usage("no action was specified for the host's files")
                 .remedy("add --to DIR, --list or --diff"));
@@ -159,52 +162,94 @@ fn parse_moment(text: &str) -> Result<Moment, Failure> {
     Ok(Moment(time::parse_time(text, jiff::Timestamp::now())?.as_millisecond()))
 }
 
-fn hosts_output(found: &[HostFilesEntry]) -> Output {
-    let mut out = Output::default();
-    let to_json = |it: &HostFilesEntry| {
-        json!({
-            "host": it.host, "time": format_time(it.saved_at), "entries": it.count, "bytes": it.logical_bytes,
-            "file": it.name,
-        })
-    };
-    out.json.insert("files".to_owned(), found.iter().map(to_json).collect::<Vec<_>>().into());
-    let row = |it: &HostFilesEntry| {
-        out.simple += &format!("{}, {}, {}\n", it.host, format_time(it.saved_at), it.count);
-        vec![
-            it.host.clone(),
-            format_time(it.saved_at),
-            group_digits(it.count),
-            text::format_bytes(it.logical_bytes),
-        ]
-    };
-    let rows: Vec<_> = found.iter().map(row).collect();
-    out.text = text::table(&["HOST", "TIME", "ENTRIES", "SIZE"], &rows);
-    let this = local_hostname();
-    if !found.iter().any(|it| it.host == this) {
-        out.text +=
-            &text::key_value_lines(&[("this host", format!("{this} has no files in the archive"))]);
-    }
-    out
+/// The file backups of all hosts.
+struct HostsReport<'a> {
+    backups: &'a [HostFilesEntry],
 }
 
-/// Starts the output with the fields common to all actions, and warns about paths that the backup
-/// lacks.
-fn common_output(context: &Context, files: &HostFilesBackup, entry: &HostFilesEntry) -> Output {
-    let mut out = Output {
-        simple: format!("{}, {}", files.host, format_time(entry.saved_at)),
-        ..Output::default()
-    };
-    out.add("host", "Host", files.host.clone());
-    out.add("time", "Time", format_time(entry.saved_at));
-    out.add("entries", "Entries", files.entries.len());
-    out.json.insert("leftOut".to_owned(), files.skipped.clone().into());
+#[derive(Serialize)]
+struct HostsJson {
+    files: Vec<HostJson>,
+}
+
+#[derive(Serialize)]
+struct HostJson {
+    host: String,
+    time: String,
+    entries: u64,
+    bytes: u64,
+    file: String,
+}
+
+impl Report for HostsReport<'_> {
+    fn json(&self) -> impl Serialize {
+        let files = self.backups.iter().map(|backup| HostJson {
+            host: backup.host.clone(),
+            time: format_time(backup.saved_at),
+            entries: backup.count,
+            bytes: backup.logical_bytes,
+            file: backup.name.clone(),
+        });
+        HostsJson { files: files.collect() }
+    }
+
+    fn text(&self) -> String {
+        let row = |backup: &HostFilesEntry| {
+            vec![
+                backup.host.clone(),
+                format_time(backup.saved_at),
+                group_digits(backup.count),
+                text::format_bytes(backup.logical_bytes),
+            ]
+        };
+        let rows: Vec<_> = self.backups.iter().map(row).collect();
+        let mut text = text::table(&["HOST", "TIME", "ENTRIES", "SIZE"], &rows);
+        let this = local_hostname();
+        if !self.backups.iter().any(|backup| backup.host == this) {
+            text += &text::key_value_lines(&[(
+                "this host",
+                format!("{this} has no files in the archive"),
+            )]);
+        }
+        text
+    }
+
+    fn simple(&self) -> String {
+        let line = |backup: &HostFilesEntry| {
+            format!("{}, {}, {}\n", backup.host, format_time(backup.saved_at), backup.count)
+        };
+        self.backups.iter().map(line).collect()
+    }
+}
+
+/// The keys that the results of all actions start with.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct BackupJson {
+    host: String,
+    time: String,
+    entries: usize,
+    left_out: Vec<String>,
+}
+
+/// Describes a backup, and warns about the paths that it lacks.
+fn describe_backup(
+    context: &Context,
+    files: &HostFilesBackup,
+    entry: &HostFilesEntry,
+) -> BackupJson {
     for path in &files.skipped {
         context.warn(format!(
             "{path} is not in this backup: it was missing or unreadable when the \
                    files were saved"
         ));
     }
-    out
+    BackupJson {
+        host: files.host.clone(),
+        time: format_time(entry.saved_at),
+        entries: files.entries.len(),
+        left_out: files.skipped.clone(),
+    }
 }
 
 fn describe_kind(entry: &FileEntry) -> String {
@@ -215,29 +260,162 @@ fn describe_kind(entry: &FileEntry) -> String {
     }
 }
 
-fn list_files(context: &Context, files: &HostFilesBackup, entry: &HostFilesEntry) -> Output {
-    let mut out = common_output(context, files, entry);
-    let to_json = |it: &FileEntry| {
-        let mode = format!("{:04o}", it.mode);
-        json!({ "path": it.path, "mode": mode, "owner": it.uid, "group": it.gid, "what": describe_kind(it) })
-    };
-    let all: Vec<_> = files.entries.iter().map(to_json).collect();
-    out.json.insert("files".to_owned(), all.into());
-    let expiry = certificates(files);
-    let row = |it: &FileEntry| {
-        let of_file = expiry.iter().filter(|found| found.path == it.path);
-        let expires = of_file.map(|found| found.not_after).min();
-        vec![
-            format!("{:04o}", it.mode),
-            format!("{}:{}", it.uid, it.gid),
-            describe_kind(it),
-            it.path.clone(),
-            expires.map(|at| format!("expires {at}")).unwrap_or_default(),
-        ]
-    };
-    let rows: Vec<_> = files.entries.iter().map(row).collect();
-    out.text = text::table(&["MODE", "OWNER", "CONTENT", "PATH", "CERTIFICATE"], &rows);
-    out
+/// The result of `--list`.
+struct FileListReport<'a> {
+    backup: BackupJson,
+    files: &'a HostFilesBackup,
+}
+
+#[derive(Serialize)]
+struct FileListJson<'a> {
+    #[serde(flatten)]
+    backup: &'a BackupJson,
+    files: Vec<FileJson>,
+}
+
+#[derive(Serialize)]
+struct FileJson {
+    path: String,
+    mode: String,
+    owner: u32,
+    group: u32,
+    what: String,
+}
+
+impl Report for FileListReport<'_> {
+    const FIELDS: &'static [Field] = &[("host", "Host"), ("time", "Time"), ("entries", "Entries")];
+    const COLUMNS: &'static [&'static str] = &["host", "time"];
+
+    fn json(&self) -> impl Serialize {
+        let files = self.files.entries.iter().map(|file| FileJson {
+            path: file.path.clone(),
+            mode: format!("{:04o}", file.mode),
+            owner: file.uid,
+            group: file.gid,
+            what: describe_kind(file),
+        });
+        FileListJson { backup: &self.backup, files: files.collect() }
+    }
+
+    fn text(&self) -> String {
+        let certificates = certificates(self.files);
+        let row = |file: &FileEntry| {
+            let of_file = certificates.iter().filter(|found| found.path == file.path);
+            let expires = of_file.map(|found| found.not_after).min();
+            vec![
+                format!("{:04o}", file.mode),
+                format!("{}:{}", file.uid, file.gid),
+                describe_kind(file),
+                file.path.clone(),
+                expires.map(|at| format!("expires {at}")).unwrap_or_default(),
+            ]
+        };
+        let rows: Vec<_> = self.files.entries.iter().map(row).collect();
+        text::table(&["MODE", "OWNER", "CONTENT", "PATH", "CERTIFICATE"], &rows)
+    }
+}
+
+/// The result of `--diff`.
+struct FileDiffReport {
+    backup: BackupJson,
+    differences: Vec<(String, Difference)>,
+}
+
+#[derive(Serialize)]
+struct FileDiffJson<'a> {
+    #[serde(flatten)]
+    backup: &'a BackupJson,
+    different: usize,
+    differences: Vec<DifferenceJson>,
+}
+
+#[derive(Serialize)]
+struct DifferenceJson {
+    path: String,
+    difference: &'static str,
+}
+
+impl Report for FileDiffReport {
+    const FIELDS: &'static [Field] =
+        &[("host", "Host"), ("time", "Time"), ("entries", "Entries"), ("different", "Different")];
+    const COLUMNS: &'static [&'static str] = &["different"];
+
+    fn json(&self) -> impl Serialize {
+        let differences = self.differences.iter().map(|(path, difference)| DifferenceJson {
+            path: path.clone(),
+            difference: difference.as_str(),
+        });
+        FileDiffJson {
+            backup: &self.backup,
+            different: self.differences.len(),
+            differences: differences.collect(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let rows = self
+            .differences
+            .iter()
+            .map(|(path, difference)| vec![difference.label().to_owned(), path.clone()]);
+        let count = format!(
+            "{} of {} files and directories differ",
+            group_digits(self.differences.len()),
+            group_digits(self.backup.entries)
+        );
+        text::table(&["DIFFERENCE", "PATH"], &rows.collect::<Vec<_>>())
+            + &text::key_value_lines(&[("compared", count)])
+    }
+}
+
+/// The result of `--to`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct RestoredFilesReport {
+    #[serde(flatten)]
+    backup: BackupJson,
+    written: usize,
+    same: usize,
+    moved_aside: Vec<String>,
+    #[serde(skip)]
+    root: PathBuf,
+    #[serde(skip)]
+    chown_failures: usize,
+}
+
+impl Report for RestoredFilesReport {
+    const FIELDS: &'static [Field] = &[
+        ("host", "Host"),
+        ("time", "Time"),
+        ("entries", "Entries"),
+        ("written", "Written"),
+        ("same", "Same"),
+    ];
+    const COLUMNS: &'static [&'static str] = &["host", "time"];
+
+    fn json(&self) -> impl Serialize {
+        self
+    }
+
+    fn text(&self) -> String {
+        let restored = format!(
+            "{} files and directories of host {} (saved {}) under {}; {} were already identical",
+            group_digits(self.written),
+            self.backup.host,
+            self.backup.time,
+            self.root.display(),
+            group_digits(self.same)
+        );
+        let mut rows = vec![("restored", restored)];
+        rows.extend(self.moved_aside.iter().map(|path| ("old file", path.clone())));
+        if self.chown_failures > 0 {
+            let message = format!(
+                "cannot set the owner of {} file(s): only root can change owners",
+                group_digits(self.chown_failures)
+            );
+            rows.push(("owners", message));
+        }
+        text::key_value_lines(&rows)
+    }
 }
 
 fn diff_files(
@@ -250,23 +428,8 @@ fn diff_files(
     let mut found = differences(files, root).map_err(failure)?;
     found.extend(added_files(files, root));
     found.sort_by(|a, b| a.0.cmp(&b.0));
-    let mut out = common_output(context, files, entry);
-    out.simple = found.len().to_string();
-    out.add("different", "Different", found.len());
-    let to_json =
-        |(path, is): &(String, Difference)| json!({ "path": path, "difference": is.as_str() });
-    let all: Vec<Value> = found.iter().map(to_json).collect();
-    out.json.insert("differences".to_owned(), all.into());
-    let rows: Vec<_> =
-        found.iter().map(|(path, is)| vec![is.label().to_owned(), path.clone()]).collect();
-    out.text = text::table(&["DIFFERENCE", "PATH"], &rows);
-    let count = format!(
-        "{} of {} files and directories differ",
-        group_digits(found.len()),
-        group_digits(files.entries.len())
-    );
-    out.text += &text::key_value_lines(&[("compared", count)]);
-    Ok(out)
+    let backup = describe_backup(context, files, entry);
+    Ok(Output::of(&FileDiffReport { backup, differences: found }))
 }
 
 /// Files under the saved paths that exist on this host but not in the backup. Empty unless `root`
@@ -297,32 +460,14 @@ fn write_files(
     let options = FileRestoreOptions { root: &to, replace, backup_suffix: &suffix };
     let RestoredFiles { written, unchanged, renamed, chown_failures } =
         restore_files(files, options).map_err(restore_failure)?;
-    let mut out = common_output(context, files, entry);
-    out.add("written", "Written", written.len());
-    out.add("same", "Same", unchanged);
-    let moved: Vec<_> = renamed.iter().map(|path| path.display().to_string()).collect();
-    out.json.insert("movedAside".to_owned(), moved.clone().into());
-    let mut rows = vec![(
-        "restored",
-        format!(
-            "{} files and directories of host {} (saved {}) under {}; {} were already identical",
-            group_digits(written.len()),
-            files.host,
-            format_time(entry.saved_at),
-            to.display(),
-            group_digits(unchanged)
-        ),
-    )];
-    rows.extend(moved.into_iter().map(|path| ("old file", path)));
-    if chown_failures > 0 {
-        let message = format!(
-            "cannot set the owner of {} file(s): only root can change owners",
-            group_digits(chown_failures)
-        );
-        rows.push(("owners", message));
-    }
-    out.text = text::key_value_lines(&rows);
-    Ok(out)
+    Ok(Output::of(&RestoredFilesReport {
+        backup: describe_backup(context, files, entry),
+        written: written.len(),
+        same: unchanged,
+        moved_aside: renamed.iter().map(|path| path.display().to_string()).collect(),
+        root: to,
+        chown_failures,
+    }))
 }
 
 fn restore_failure(error: FileRestoreError) -> Failure {

@@ -12,12 +12,13 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{SpoolOptions, StorageOptions, WriteKeyOptions};
 use crate::outcome::Outcome;
-use crate::report::Output;
+use crate::report::{Field, Output, Report};
 use crate::text::{self, group_digits};
 use crate::time::{format_time, now};
 use clap::Args;
 use jiff::Timestamp;
 use rekindle_archive::Archive;
+use rekindle_archive::format::files::HostFilesBackup;
 use rekindle_archive::format::header::Moment;
 use rekindle_etcd::digest::SnapshotDigest;
 use rekindle_os::directory::Directory;
@@ -25,6 +26,7 @@ use rekindle_os::fs::{Durability, set_private_umask, write_atomic};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::host_files::Certificate;
 use rekindle_protocol::jobs::HostFilesOutput;
+use serde::Serialize;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -97,7 +99,12 @@ pub fn save(context: &Context, options: &SaveFilesOptions) -> Result<Outcome, Fa
     };
     pin.save(context)?;
     let status = ensure_required(&required).and_then(|()| ensure_complete(&found));
-    Ok(Outcome { report: saved_output(context, &found, &saved), status })
+    for (path, why) in &found.skipped {
+        context.warn(format!("skipped {path}: {why}"));
+    }
+    let report =
+        SavedFilesReport { files: &found.files, certificates: certificates(&found.files), saved };
+    Ok(Outcome { report: Output::of(&report), status })
 }
 
 fn requested_paths(options: &SaveFilesOptions) -> Result<Vec<String>, Failure> {
@@ -204,50 +211,55 @@ fn is_special_file(path: &str) -> bool {
         .is_ok_and(|found| !found.is_file() && !found.is_dir() && !found.is_symlink())
 }
 
-fn saved_output(context: &Context, found: &CollectedFiles, saved: &SavedFiles) -> Output {
-    let files = &found.files;
-    let certificates = certificates(files);
-    let soonest = certificates.iter().min_by_key(|it| it.not_after);
-    let simple = format!("{}, {}", files.host, saved.name);
-    let mut out = Output { simple, ..Output::default() };
-    out.add_field("Host", &files.host);
-    out.add_field("File", &saved.name);
-    out.add_field("Unchanged", saved.unchanged_since.is_some());
-    out.add_field("Entries", files.entries.len());
-    for (path, why) in &found.skipped {
-        context.warn(format!("skipped {path}: {why}"));
+/// The result of `save-files`.
+struct SavedFilesReport<'a> {
+    files: &'a HostFilesBackup,
+    certificates: Vec<Certificate>,
+    saved: SavedFiles,
+}
+
+impl Report for SavedFilesReport<'_> {
+    const FIELDS: &'static [Field] =
+        &[("host", "Host"), ("file", "File"), ("unchanged", "Unchanged"), ("entries", "Entries")];
+    const COLUMNS: &'static [&'static str] = &["host", "file"];
+
+    fn json(&self) -> impl Serialize {
+        HostFilesOutput {
+            host: self.files.host.clone(),
+            file: self.saved.name.clone(),
+            unchanged: self.saved.unchanged_since.is_some(),
+            entries: self.files.entries.len(),
+            certificates: self.certificates.clone(),
+        }
     }
-    out.set_json(&HostFilesOutput {
-        host: files.host.clone(),
-        file: saved.name.clone(),
-        unchanged: saved.unchanged_since.is_some(),
-        entries: files.entries.len(),
-        certificates: certificates.clone(),
-    });
-    let word = match &saved.unchanged_since {
-        Some(since) => format!("unchanged since {since}"),
-        None => "saved".to_owned(),
-    };
-    let mut rows = vec![
-        (
-            "files",
-            format!(
-                "{word}: {} files and directories of host {}",
-                group_digits(files.entries.len()),
-                files.host
+
+    fn text(&self) -> String {
+        let Self { files, certificates, saved } = self;
+        let soonest = certificates.iter().min_by_key(|certificate| certificate.not_after);
+        let word = match &saved.unchanged_since {
+            Some(since) => format!("unchanged since {since}"),
+            None => "saved".to_owned(),
+        };
+        let mut rows = vec![
+            (
+                "files",
+                format!(
+                    "{word}: {} files and directories of host {}",
+                    group_digits(files.entries.len()),
+                    files.host
+                ),
             ),
-        ),
-        ("object", saved.name.clone()),
-    ];
-    if let Some(Certificate { path, subject, not_after }) = soonest {
-        let days = not_after.duration_since(Timestamp::now()).as_hours() / 24;
-        rows.push((
-            "next expiry",
-            format!("{not_after} (in {days} days): certificate {subject} in {path}"),
-        ));
+            ("object", saved.name.clone()),
+        ];
+        if let Some(Certificate { path, subject, not_after }) = soonest {
+            let days = not_after.duration_since(Timestamp::now()).as_hours() / 24;
+            rows.push((
+                "next expiry",
+                format!("{not_after} (in {days} days): certificate {subject} in {path}"),
+            ));
+        }
+        text::key_value_lines(&rows)
     }
-    out.text = text::key_value_lines(&rows);
-    out
 }
 
 #[cfg(test)]

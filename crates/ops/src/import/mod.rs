@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{OtherStorageOptions, SpoolOptions, StorageOptions, WriteKeyOptions};
 use crate::outcome::Outcome;
-use crate::report::Output;
+use crate::report::{Field, Output, Report};
 use crate::source::foreign::ingest::{ImportedSet, Importer};
 use crate::source::foreign::objects::BrctlBackups;
 use crate::source::foreign::{ChainOptions, import_sets, leases_line, set_failure};
@@ -23,6 +23,7 @@ use rekindle_archive::{Archive, Location};
 use rekindle_etcd::{ClusterId, Revision};
 use rekindle_import::{ChainError, SnapshotChain};
 use rekindle_protocol::exit::Code;
+use serde::Serialize;
 use snapshots::PlainSnapshots;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
@@ -197,13 +198,7 @@ fn summary_output(archive: &Archive, imported: &[ImportedSet]) -> Output {
     let last = imported.last();
     let revision = last.map_or(0, |last| last.last_revision.get());
     let leases: usize = imported.iter().map(|it| it.unknown_leases).sum();
-    let simple = format!("{location} has what was backed up, up to revision {revision}");
-    let mut out = Output { simple, ..Output::default() };
-    out.add("archive", "Archive", location.clone());
-    out.add("revision", "Revision", revision);
-    out.add("bases", "Bases", imported.len());
-    out.add("leases", "Leases", leases);
-    let mut lines = vec![("archive", location)];
+    let mut lines = vec![("archive", location.clone())];
     for it in imported {
         let (first, last) = (it.base.last, it.last_revision);
         // The end time is known only for data that this run imported.
@@ -220,6 +215,51 @@ fn summary_output(archive: &Archive, imported: &[ImportedSet]) -> Output {
             "nothing: the archive already contains all these backups".to_owned(),
         ));
     }
-    out.text = text::key_value_lines(&lines);
-    out
+    Output::of(&ImportReport {
+        archive: location,
+        revision,
+        bases: imported.len(),
+        leases: Some(leases),
+        left_out: None,
+        lines,
+    })
+}
+
+/// The result of an import.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ImportReport {
+    archive: String,
+    /// The highest imported revision.
+    revision: i64,
+    bases: usize,
+    /// Number of leases with an unknown TTL. Present for the backups of etcdbrctl.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leases: Option<usize>,
+    /// The skipped files. Present for plain snapshots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    left_out: Option<Vec<String>>,
+    #[serde(skip)]
+    lines: Vec<(&'static str, String)>,
+}
+
+impl Report for ImportReport {
+    const FIELDS: &'static [Field] = &[
+        ("archive", "Archive"),
+        ("revision", "Revision"),
+        ("bases", "Bases"),
+        ("leases", "Leases"),
+    ];
+
+    fn json(&self) -> impl Serialize {
+        self
+    }
+
+    fn text(&self) -> String {
+        text::key_value_lines(&self.lines)
+    }
+
+    fn simple(&self) -> String {
+        format!("{} has what was backed up, up to revision {}", self.archive, self.revision)
+    }
 }

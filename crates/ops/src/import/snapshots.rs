@@ -8,7 +8,6 @@ use crate::report::Output;
 use crate::source::folder::{backup_time, list_backups};
 use crate::source::foreign::ingest::Importer;
 use crate::source::{AuthPolicy, Source, SourceOptions, split_entry};
-use crate::text;
 use crate::text::group_digits;
 use crate::time::format_time;
 use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup, MAX_FILES_BYTES};
@@ -354,13 +353,7 @@ impl ImportedSnapshots {
     pub(super) fn report(&self, archive: &Archive, options: &ImportOptions) -> Output {
         let location = archive.store().location().to_owned();
         let revision = self.bases.iter().map(|it| it.last.get()).max().unwrap_or_default();
-        let simple = format!("{location} has what was backed up, up to revision {revision}");
-        let mut out = Output { simple, ..Output::default() };
-        out.add("archive", "Archive", location.clone());
-        out.add("revision", "Revision", revision);
-        out.add("bases", "Bases", self.bases.len());
-        out.json.insert("leftOut".to_owned(), self.skipped.clone().into());
-        let mut lines = vec![("archive", location)];
+        let mut lines = vec![("archive", location.clone())];
         if let (Some(first), Some(last)) = (self.bases.first(), self.bases.last()) {
             let (count, new) = (group_digits(self.bases.len()), group_digits(self.new_bases));
             lines.push(("imported", format!("{count} restore points ({new} new)")));
@@ -392,8 +385,14 @@ impl ImportedSnapshots {
         if !self.skipped.is_empty() {
             lines.push(("skipped", self.skipped.join("\n")));
         }
-        out.text = text::key_value_lines(&lines);
-        out
+        Output::of(&super::ImportReport {
+            archive: location,
+            revision,
+            bases: self.bases.len(),
+            leases: None,
+            left_out: Some(self.skipped.clone()),
+            lines,
+        })
     }
 
     pub(super) fn ensure_none_skipped(&self) -> Result<(), Failure> {

@@ -3,34 +3,90 @@
 use super::execute::SetupOutcome;
 use super::files::{PRIVATE_MODE, PlannedFile};
 use super::plan::SetupPlan;
-use crate::report::Output;
+use crate::report::{Field, Output, Report};
 use crate::text::key_value_lines;
 use rekindle_os::command::ShellCommand;
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::path::Path;
 
 /// The result in every format. Without an outcome, it is the plan of a dry run.
 pub(super) fn output(plan: &SetupPlan, outcome: Option<&SetupOutcome>) -> Output {
-    let shown = |path: &Path| path.display().to_string();
-    let text = outcome.map_or_else(|| plan_text(plan), |outcome| result_text(plan, outcome));
-    let mut out = Output { simple: shown(&plan.paths.config), text, ..Output::default() };
-    out.add("dryRun", "Dry run", outcome.is_none());
-    out.add("archive", "Archive", plan.location.to_string());
-    out.add("newArchive", "New archive", plan.existing.is_none());
-    out.add("config", "Configuration", shown(&plan.paths.config));
-    out.add("stateDir", "State directory", shown(&plan.paths.state));
-    out.add("identityFile", "Identity file", shown(&plan.paths.identity()));
-    let recovery_key = has_recovery_key(plan).then(|| shown(&plan.paths.recovery_key()));
-    out.add("recoveryKeyFile", "Recovery key file", recovery_key);
-    out.add("fingerprint", "Fingerprint", outcome.map(|it| it.fingerprint.to_string()));
-    out.add("revision", "Revision", outcome.and_then(|it| Some(it.backup.as_ref()?.revision)));
-    out.add("verified", "Verified", outcome.is_some() && plan.verifies);
-    out.add("hostFilesSaved", "Host files saved", outcome.is_some_and(|it| it.has_host_files));
-    let file =
-        |file: &PlannedFile| json!({"path": shown(&file.path), "new": file.content.is_some()});
-    out.json.insert("files".to_owned(), plan.all_files().map(file).collect::<Value>());
-    out.json.insert("systemdCommands".to_owned(), plan.service_commands.clone().into());
-    out
+    Output::of(&SetupReport { plan, outcome })
+}
+
+struct SetupReport<'a> {
+    plan: &'a SetupPlan,
+    outcome: Option<&'a SetupOutcome>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct SetupJson {
+    dry_run: bool,
+    archive: String,
+    new_archive: bool,
+    config: String,
+    state_dir: String,
+    identity_file: String,
+    recovery_key_file: Option<String>,
+    fingerprint: Option<String>,
+    revision: Option<i64>,
+    verified: bool,
+    host_files_saved: bool,
+    files: Vec<FileJson>,
+    systemd_commands: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct FileJson {
+    path: String,
+    new: bool,
+}
+
+impl Report for SetupReport<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("dryRun", "Dry run"),
+        ("archive", "Archive"),
+        ("newArchive", "New archive"),
+        ("config", "Configuration"),
+        ("stateDir", "State directory"),
+        ("identityFile", "Identity file"),
+        ("recoveryKeyFile", "Recovery key file"),
+        ("fingerprint", "Fingerprint"),
+        ("revision", "Revision"),
+        ("verified", "Verified"),
+        ("hostFilesSaved", "Host files saved"),
+    ];
+    const COLUMNS: &'static [&'static str] = &["config"];
+
+    fn json(&self) -> impl Serialize {
+        let Self { plan, outcome } = *self;
+        let shown = |path: &Path| path.display().to_string();
+        let file =
+            |file: &PlannedFile| FileJson { path: shown(&file.path), new: file.content.is_some() };
+        SetupJson {
+            dry_run: outcome.is_none(),
+            archive: plan.location.to_string(),
+            new_archive: plan.existing.is_none(),
+            config: shown(&plan.paths.config),
+            state_dir: shown(&plan.paths.state),
+            identity_file: shown(&plan.paths.identity()),
+            recovery_key_file: has_recovery_key(plan).then(|| shown(&plan.paths.recovery_key())),
+            fingerprint: outcome.map(|outcome| outcome.fingerprint.to_string()),
+            revision: outcome.and_then(|outcome| Some(outcome.backup.as_ref()?.revision)),
+            verified: outcome.is_some() && plan.verifies,
+            host_files_saved: outcome.is_some_and(|outcome| outcome.has_host_files),
+            files: plan.all_files().map(file).collect(),
+            systemd_commands: plan.service_commands.clone(),
+        }
+    }
+
+    fn text(&self) -> String {
+        match self.outcome {
+            Some(outcome) => result_text(self.plan, outcome),
+            None => plan_text(self.plan),
+        }
+    }
 }
 
 /// Whether the recovery key is on this host, or will be.

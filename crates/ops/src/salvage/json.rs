@@ -18,9 +18,8 @@ struct Document<'a> {
 }
 
 impl Summary {
-    /// The output of `-w json`: one line.
-    #[must_use]
-    pub fn to_json(&self) -> String {
+    /// The output of `-w json`.
+    pub(super) fn document(&self) -> impl Serialize {
         let report = &self.report;
         let filled = report
             .filled
@@ -68,8 +67,7 @@ impl Summary {
             "unknownLeases": report.unknown_leases,
             "wal": wal,
         });
-        let document = Document { rest, uncertain_keys: &report.uncertain_keys };
-        serde_json::to_string(&document).unwrap_or_default() + "\n"
+        Document { rest, uncertain_keys: &report.uncertain_keys }
     }
 
     fn with_origin(&self, mut object: Value, origin: Option<Origin>) -> Value {

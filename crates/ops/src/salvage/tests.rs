@@ -1,6 +1,7 @@
 use super::*;
 use crate::fixtures::{corrupt_snapshot, snapshot};
 use crate::recording::test_context;
+use crate::report::Report as _;
 use rekindle_etcd::raft::SnapshotMark;
 use rekindle_etcd::salvage::{
     AuthOutcome, BucketReport, Doubt, Origin, Revisions, UncertainKey, WalReport,
@@ -53,7 +54,7 @@ fn lossy_report() -> Report {
 
 #[test]
 fn text_names_the_loss_and_the_next_command() {
-    let text = summary(lossy_report()).to_output().text;
+    let text = summary(lossy_report()).text();
     for part in [
         "40 keys at revision 90",
         "revisions 30 to 39 from old.db",
@@ -71,12 +72,12 @@ fn text_names_the_loss_and_the_next_command() {
         "rekindle restore 'out file.db' --bump-revision 1000000000 --mark-compacted --local-etcd\n";
     assert!(text.ends_with(command), "{text}");
     let refused = Summary { output: None, ..summary(lossy_report()) };
-    assert!(!refused.to_output().text.contains("rekindle restore"));
+    assert!(!refused.text().contains("rekindle restore"));
 }
 
 #[test]
 fn an_intact_source_needs_only_a_restore() {
-    let text = summary(Report::default()).to_output().text;
+    let text = summary(Report::default()).text();
     assert!(text.ends_with("rekindle restore db --skip-hash-check --local-etcd\n"), "{text}");
     assert!(text.contains("structure is intact") && text.contains("Values have no checksum"));
     assert!(!text.contains("--fill-from"), "{text}");
@@ -91,14 +92,14 @@ fn only_notable_buckets_get_a_line() {
         bucket("lease", Some(Origin::Tree), true),
         bucket("authUsers", Some(Origin::Fill(0)), false),
     ];
-    let text = summary(Report { buckets, ..Report::default() }).to_output().text;
+    let text = summary(Report { buckets, ..Report::default() }).text();
     let is_shown = ["cluster:", "alarm:", "lease:", "authUsers:"].map(|name| text.contains(name));
     assert_eq!(is_shown, [false, false, true, true], "{text}");
 }
 
 #[test]
 fn json_lists_every_key() {
-    let json: Value = serde_json::from_str(&summary(lossy_report()).to_json()).unwrap();
+    let json: Value = serde_json::to_value(summary(lossy_report()).json()).unwrap();
     let filled = json!([{"first": 30, "last": 39, "origin": "fill-from", "source": "old.db"}]);
     assert_eq!(json["filled"], filled);
     assert_eq!(json["uncertainKeyCounts"], json!({"maybe-outdated": 14}));
@@ -146,7 +147,7 @@ fn a_data_directory_without_a_usable_wal_has_an_uncertain_end() {
         let (summary, status) = salvage(&test_context(), &options).unwrap();
         assert!(status.unwrap_err().remedy_text().contains("restore from the source"));
         assert!(summary.report.is_end_uncertain && !path("out.db").exists());
-        let text = summary.to_output().text;
+        let text = summary.text();
         for part in [reason, "rekindle restore ", "rekindle doctor --data-dir"] {
             assert!(text.contains(part), "{part} in {text}");
         }

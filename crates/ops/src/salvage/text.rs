@@ -2,13 +2,14 @@
 
 use super::json::auth_name;
 use super::summary::{Object, Summary};
-use crate::report::{Output, Tone};
+use crate::report::{Report, Tone};
 use crate::text::{group_digits, key_value_lines};
 use rekindle_browse::printable;
 use rekindle_etcd::restore::UNKNOWN_LEASE_S;
 use rekindle_etcd::salvage::{AuthOutcome, Checksum, Corruption, Doubt, Origin, Revisions};
 use rekindle_os::command::ShellCommand;
 use rekindle_os::text::escape_controls;
+use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -17,23 +18,32 @@ const LIST_LINES_MAX: usize = 10;
 /// The advised revision bump. It exceeds any plausible number of lost revisions.
 const BUMP: u64 = 1_000_000_000;
 
-impl Summary {
-    /// The output of every format but JSON.
-    #[must_use]
-    pub fn to_output(&self) -> Output {
+impl Report for Summary {
+    fn json(&self) -> impl Serialize {
+        self.document()
+    }
+
+    /// The fields are not taken from the JSON, whose list of keys can be very long.
+    fn fields(&self) -> Vec<(String, String)> {
         let report = &self.report;
-        let (revision, keys, has_loss) = (report.revision, report.keys, report.has_loss());
-        let simple = format!("{revision}, {keys}, {has_loss}");
-        let mut out = Output { simple, text: self.text(), ..Output::default() };
-        out.add_field("Output", self.output.as_deref().unwrap_or_default());
-        out.add_field("Revision", revision);
-        out.add_field("Keys", keys);
-        out.add_field("Has loss", has_loss);
-        out.add_field("Missing ranges", report.missing.len());
-        out.add_field("Uncertain keys", report.uncertain_counts.values().sum::<u64>());
-        out.add_field("Authentication", auth_name(report.auth));
-        out.highlight("WARNING", Tone::Bad);
-        out
+        let fields = [
+            ("Output", self.output.clone().unwrap_or_default()),
+            ("Revision", report.revision.to_string()),
+            ("Keys", report.keys.to_string()),
+            ("Has loss", report.has_loss().to_string()),
+            ("Missing ranges", report.missing.len().to_string()),
+            ("Uncertain keys", report.uncertain_counts.values().sum::<u64>().to_string()),
+            ("Authentication", auth_name(report.auth).to_owned()),
+        ];
+        fields.map(|(label, value)| (label.to_owned(), value)).into()
+    }
+
+    fn simple(&self) -> String {
+        format!("{}, {}, {}", self.report.revision, self.report.keys, self.report.has_loss())
+    }
+
+    fn highlights(&self) -> Vec<(String, Tone)> {
+        vec![("WARNING".to_owned(), Tone::Bad)]
     }
 
     fn text(&self) -> String {
@@ -69,7 +79,9 @@ impl Summary {
         sections.push(self.conclusion());
         sections.join("\n")
     }
+}
 
+impl Summary {
     fn corruption(&self) -> String {
         let found = self.report.corruption;
         let lines = present([

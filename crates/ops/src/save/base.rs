@@ -8,7 +8,7 @@ use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::ReadKeyOptions;
-use crate::report::Output;
+use crate::report::{Field, Output, Report};
 use crate::source::Source;
 use crate::text::{self, group_digits};
 use crate::time::{format_time, now};
@@ -19,7 +19,7 @@ use rekindle_archive::{
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::BaseOutput;
-use serde_json::Value;
+use serde::Serialize;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -164,58 +164,8 @@ pub(super) struct SavedBase<'a> {
 
 impl SavedBase<'_> {
     pub(super) fn output(&self, saved: &SavedSnapshot) -> Output {
-        let (place, facts) = (self.archive.store().location().to_owned(), &self.written.facts);
-        let revision = facts.last.get();
-        let simple = format!("Base of revision {revision} saved into {place}");
-        let mut out = Output { simple, ..Output::default() };
-        let none = RecordCounts::default();
-        let (comparison, counts) = match &self.written.comparison {
-            BaseComparison::First => ("first", &none),
-            BaseComparison::Unknown { .. } => ("unknown", &none),
-            BaseComparison::Agreed { counts, .. } => ("agreed", counts),
-            BaseComparison::Contradicted { .. } => ("contradicted", &none),
-        };
-        let json = BaseOutput {
-            archive: place.clone(),
-            object: self.written.name.clone(),
-            revision,
-            time: format_time(facts.state_at),
-            timeline: facts.timeline.to_string(),
-            records: facts.records,
-            total_key: saved.checked.status.live_keys,
-            size: facts.logical_bytes,
-            new_bytes: facts.new_bytes,
-            objects: self.written.objects,
-            comparison: comparison.to_owned(),
-            known_records: counts.known,
-            new_records: counts.new,
-            unverified_records: counts.unverified,
-            sha256: saved.digest.to_string(),
-            endpoint: saved.endpoint.clone(),
-            role: saved.role.clone(),
-            etcd_version: saved.version.clone(),
-        };
-        out.set_json(&json);
-        add_fields(&mut out, json);
-        out.text = text::key_value_lines(&[
-            ("saved", format!("base backup of revision {revision} to {place}")),
-            ("keys", saved.keys_line()),
-            (
-                "size",
-                format!(
-                    "{} of key versions, {} written ({} objects)",
-                    text::format_bytes(facts.logical_bytes),
-                    text::format_bytes(facts.new_bytes),
-                    group_digits(self.written.objects)
-                ),
-            ),
-            ("SHA-256", format!("{} (snapshot checksum, verified)", saved.digest)),
-            ("integrity", saved.checker_line()),
-            ("timeline", facts.timeline.to_string()),
-            ("comparison", format_comparison(&self.written.comparison)),
-            ("etcd", format!("{}, {} {}", saved.version, saved.role, saved.endpoint)),
-        ]);
-        out
+        let location = self.archive.store().location();
+        Output::of(&BaseReport { location, written: &self.written, saved })
     }
 
     /// The failure to exit with if the snapshot conflicts with the archive. The base backup was
@@ -236,25 +186,93 @@ impl SavedBase<'_> {
     }
 }
 
-fn add_fields(out: &mut Output, json: BaseOutput) {
-    out.add_field("Archive", json.archive);
-    out.add_field("Object", json.object);
-    out.add_field("Revision", json.revision);
-    out.add_field("Time", json.time);
-    out.add_field("Timeline", json.timeline);
-    out.add_field("Records", json.records);
-    out.add_field("Keys", Value::from(json.total_key));
-    out.add_field("Size", json.size);
-    out.add_field("New bytes", json.new_bytes);
-    out.add_field("Objects", json.objects);
-    out.add_field("Comparison", json.comparison);
-    out.add_field("Known records", json.known_records);
-    out.add_field("New records", json.new_records);
-    out.add_field("Unverified records", json.unverified_records);
-    out.add_field("SHA-256", json.sha256);
-    out.add_field("Endpoint", json.endpoint);
-    out.add_field("Role", json.role);
-    out.add_field("Etcd version", json.etcd_version);
+/// The result of a save to an archive.
+struct BaseReport<'a> {
+    location: &'a str,
+    written: &'a PublishedBase,
+    saved: &'a SavedSnapshot,
+}
+
+impl Report for BaseReport<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("archive", "Archive"),
+        ("object", "Object"),
+        ("revision", "Revision"),
+        ("time", "Time"),
+        ("timeline", "Timeline"),
+        ("records", "Records"),
+        ("totalKey", "Keys"),
+        ("size", "Size"),
+        ("newBytes", "New bytes"),
+        ("objects", "Objects"),
+        ("comparison", "Comparison"),
+        ("knownRecords", "Known records"),
+        ("newRecords", "New records"),
+        ("unverifiedRecords", "Unverified records"),
+        ("sha256", "SHA-256"),
+        ("endpoint", "Endpoint"),
+        ("role", "Role"),
+        ("etcdVersion", "Etcd version"),
+    ];
+
+    fn json(&self) -> impl Serialize {
+        let saved = self.saved;
+        let facts = &self.written.facts;
+        let none = RecordCounts::default();
+        let (comparison, counts) = match &self.written.comparison {
+            BaseComparison::First => ("first", &none),
+            BaseComparison::Unknown { .. } => ("unknown", &none),
+            BaseComparison::Agreed { counts, .. } => ("agreed", counts),
+            BaseComparison::Contradicted { .. } => ("contradicted", &none),
+        };
+        BaseOutput {
+            archive: self.location.to_owned(),
+            object: self.written.name.clone(),
+            revision: facts.last.get(),
+            time: format_time(facts.state_at),
+            timeline: facts.timeline.to_string(),
+            records: facts.records,
+            total_key: saved.checked.status.live_keys,
+            size: facts.logical_bytes,
+            new_bytes: facts.new_bytes,
+            objects: self.written.objects,
+            comparison: comparison.to_owned(),
+            known_records: counts.known,
+            new_records: counts.new,
+            unverified_records: counts.unverified,
+            sha256: saved.digest.to_string(),
+            endpoint: saved.endpoint.clone(),
+            role: saved.role.clone(),
+            etcd_version: saved.version.clone(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let saved = self.saved;
+        let facts = &self.written.facts;
+        text::key_value_lines(&[
+            ("saved", format!("base backup of revision {} to {}", facts.last, self.location)),
+            ("keys", saved.keys_line()),
+            (
+                "size",
+                format!(
+                    "{} of key versions, {} written ({} objects)",
+                    text::format_bytes(facts.logical_bytes),
+                    text::format_bytes(facts.new_bytes),
+                    group_digits(self.written.objects)
+                ),
+            ),
+            ("SHA-256", format!("{} (snapshot checksum, verified)", saved.digest)),
+            ("integrity", saved.checker_line()),
+            ("timeline", facts.timeline.to_string()),
+            ("comparison", format_comparison(&self.written.comparison)),
+            ("etcd", format!("{}, {} {}", saved.version, saved.role, saved.endpoint)),
+        ])
+    }
+
+    fn simple(&self) -> String {
+        format!("Base of revision {} saved into {}", self.written.facts.last, self.location)
+    }
 }
 
 /// Describes the comparison with the previous base backup.

@@ -1,12 +1,12 @@
 //! Formats the result of a save.
 
 use super::CheckedSnapshot;
-use crate::report::Output;
+use crate::report::{Field, Output, Report};
 use crate::status::INTACT_MESSAGE;
 use crate::text::{self, group_digits};
 use rekindle_etcd::digest::Sha256Digest;
 use rekindle_protocol::jobs::SnapshotOutput;
-use serde_json::Value;
+use serde::Serialize;
 use std::time::Duration;
 
 /// A snapshot that was received and verified.
@@ -28,62 +28,7 @@ impl SavedSnapshot {
         encrypted: bool,
         previous_kept: Option<String>,
     ) -> Output {
-        let status = &self.checked.status;
-        let simple = format!("Snapshot saved at {target}\nServer version {}", self.version);
-        let mut out = Output { simple, ..Output::default() };
-        let json = SnapshotOutput {
-            file: target.clone(),
-            revision: self.checked.facts.revision().get(),
-            total_key: status.live_keys,
-            records: status.records,
-            total_size: status.total_size,
-            in_use: status.report.usage.in_use_bytes(),
-            file_size: self.size,
-            sha256: self.digest.to_string(),
-            hash: status.hash,
-            endpoint: self.endpoint.clone(),
-            role: self.role.clone(),
-            etcd_version: self.version.clone(),
-            encrypted,
-            previous_kept,
-        };
-        out.set_json(&json);
-        out.add_field("File", json.file);
-        out.add_field("Revision", json.revision);
-        out.add_field("Keys", Value::from(json.total_key));
-        out.add_field("Records", json.records);
-        out.add_field("Size", json.total_size);
-        out.add_field("Bytes in use", json.in_use);
-        out.add_field("File size", json.file_size);
-        out.add_field("SHA-256", json.sha256);
-        out.add_field("Hash", json.hash);
-        out.add_field("Endpoint", json.endpoint);
-        out.add_field("Role", json.role);
-        out.add_field("Etcd version", json.etcd_version);
-        out.add_field("Encrypted", json.encrypted);
-        if let Some(kept) = json.previous_kept {
-            out.add_field("Previous kept", kept);
-        }
-        let rate = self.size as f64 / self.stream_duration.as_secs_f64().max(1e-9);
-        out.text = text::key_value_lines(&[
-            ("saved", target),
-            ("revision", self.checked.facts.revision().to_string()),
-            ("keys", self.keys_line()),
-            (
-                "size",
-                format!(
-                    "{} ({} in use), received at {}/s",
-                    text::format_bytes(self.size),
-                    text::format_bytes(status.report.usage.in_use_bytes()),
-                    text::format_bytes(rate as u64)
-                ),
-            ),
-            ("SHA-256", format!("{} (verified)", self.digest)),
-            ("hash", format!("{:08x}", status.hash)),
-            ("integrity", self.checker_line()),
-            ("etcd", format!("{}, {} {}", self.version, self.role, self.endpoint)),
-        ]);
-        out
+        Output::of(&SnapshotReport { saved: self, target, encrypted, previous_kept })
     }
 
     pub(super) fn keys_line(&self) -> String {
@@ -110,5 +55,81 @@ impl SavedSnapshot {
                     .unwrap_or_default()
             ),
         }
+    }
+}
+
+/// The result of a save to a snapshot file or object.
+struct SnapshotReport<'a> {
+    saved: &'a SavedSnapshot,
+    target: String,
+    encrypted: bool,
+    previous_kept: Option<String>,
+}
+
+impl Report for SnapshotReport<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("file", "File"),
+        ("revision", "Revision"),
+        ("totalKey", "Keys"),
+        ("records", "Records"),
+        ("totalSize", "Size"),
+        ("inUse", "Bytes in use"),
+        ("fileSize", "File size"),
+        ("sha256", "SHA-256"),
+        ("hash", "Hash"),
+        ("endpoint", "Endpoint"),
+        ("role", "Role"),
+        ("etcdVersion", "Etcd version"),
+        ("encrypted", "Encrypted"),
+        ("previousKept", "Previous kept"),
+    ];
+
+    fn json(&self) -> impl Serialize {
+        let saved = self.saved;
+        let status = &saved.checked.status;
+        SnapshotOutput {
+            file: self.target.clone(),
+            revision: saved.checked.facts.revision().get(),
+            total_key: status.live_keys,
+            records: status.records,
+            total_size: status.total_size,
+            in_use: status.report.usage.in_use_bytes(),
+            file_size: saved.size,
+            sha256: saved.digest.to_string(),
+            hash: status.hash,
+            endpoint: saved.endpoint.clone(),
+            role: saved.role.clone(),
+            etcd_version: saved.version.clone(),
+            encrypted: self.encrypted,
+            previous_kept: self.previous_kept.clone(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let saved = self.saved;
+        let status = &saved.checked.status;
+        let rate = saved.size as f64 / saved.stream_duration.as_secs_f64().max(1e-9);
+        text::key_value_lines(&[
+            ("saved", self.target.clone()),
+            ("revision", saved.checked.facts.revision().to_string()),
+            ("keys", saved.keys_line()),
+            (
+                "size",
+                format!(
+                    "{} ({} in use), received at {}/s",
+                    text::format_bytes(saved.size),
+                    text::format_bytes(status.report.usage.in_use_bytes()),
+                    text::format_bytes(rate as u64)
+                ),
+            ),
+            ("SHA-256", format!("{} (verified)", saved.digest)),
+            ("hash", format!("{:08x}", status.hash)),
+            ("integrity", saved.checker_line()),
+            ("etcd", format!("{}, {} {}", saved.version, saved.role, saved.endpoint)),
+        ])
+    }
+
+    fn simple(&self) -> String {
+        format!("Snapshot saved at {}\nServer version {}", self.target, self.saved.version)
     }
 }

@@ -6,11 +6,11 @@ use clap::Args as ClapArgs;
 use rekindle_agent::monitor::notify::send_test_alert;
 use rekindle_config::{Config, Webhook};
 use rekindle_ops::error::Failure;
-use rekindle_ops::report::Output;
+use rekindle_ops::report::Report;
 use rekindle_ops::text;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
-use serde_json::json;
+use serde::Serialize;
 
 /// Send a test alert to each configured webhook
 ///
@@ -29,31 +29,74 @@ pub(crate) struct TestAlertArgs {
 /// Runs the command.
 pub(super) fn run(config: &Config, args: &TestAlertArgs) -> Result<(), Failure> {
     let selected = select(config, args.webhook.as_deref())?;
-    let mut report = Output::default();
-    let (mut rows, mut results, mut failures) = (Vec::new(), Vec::new(), 0);
+    let mut webhooks = Vec::new();
     for &(index, webhook) in &selected {
         let error = send_test_alert(webhook).err();
-        failures += usize::from(error.is_some());
-        let (label, format) = (label(index, webhook), webhook.format.name());
-        let status = if error.is_some() { "failed" } else { "delivered" };
-        results.push(json!({
-            "index": index, "name": webhook.name, "format": format,
-            "status": status, "error": error,
-        }));
-        report.add_field(&label, status);
-        let reason = escape_controls(error.as_deref().unwrap_or_default()).into_owned();
-        rows.push(vec![label, format.to_owned(), status.to_owned(), reason]);
+        webhooks.push(Delivery {
+            label: label(index, webhook),
+            index,
+            name: webhook.name.clone(),
+            format: webhook.format.name(),
+            status: if error.is_some() { "failed" } else { "delivered" },
+            error,
+        });
     }
-    report.json.insert("webhooks".to_owned(), results.into());
-    report.simple = rows.iter().map(|row| row.join(", ")).collect::<Vec<_>>().join("\n");
-    report.text = text::table(&["WEBHOOK", "FORMAT", "STATUS", "REASON"], &rows);
-    print_report(&report, args.output.format())?;
+    let failures = webhooks.iter().filter(|delivery| delivery.error.is_some()).count();
+    print_report(&DeliveryReport { webhooks }, args.output.format())?;
     if failures > 0 {
         let total = selected.len();
         let message = format!("webhook delivery failed for {failures} of {total} webhooks");
         return Err(Failure::new(Code::Failed, message));
     }
     Ok(())
+}
+
+#[derive(Serialize)]
+struct DeliveryReport {
+    webhooks: Vec<Delivery>,
+}
+
+/// The result for one webhook.
+#[derive(Serialize)]
+struct Delivery {
+    #[serde(skip)]
+    label: String,
+    index: usize,
+    name: Option<String>,
+    format: &'static str,
+    status: &'static str,
+    error: Option<String>,
+}
+
+impl Delivery {
+    fn row(&self) -> Vec<String> {
+        let reason = escape_controls(self.error.as_deref().unwrap_or_default()).into_owned();
+        vec![self.label.clone(), self.format.to_owned(), self.status.to_owned(), reason]
+    }
+}
+
+impl Report for DeliveryReport {
+    fn json(&self) -> impl Serialize {
+        self
+    }
+
+    fn text(&self) -> String {
+        let rows: Vec<_> = self.webhooks.iter().map(Delivery::row).collect();
+        text::table(&["WEBHOOK", "FORMAT", "STATUS", "REASON"], &rows)
+    }
+
+    fn fields(&self) -> Vec<(String, String)> {
+        self.webhooks
+            .iter()
+            .map(|delivery| (delivery.label.clone(), delivery.status.to_owned()))
+            .collect()
+    }
+
+    fn simple(&self) -> String {
+        let lines: Vec<_> =
+            self.webhooks.iter().map(|delivery| delivery.row().join(", ")).collect();
+        lines.join("\n")
+    }
 }
 
 /// Identifies a webhook as the agent's log does. Its URL is a secret.

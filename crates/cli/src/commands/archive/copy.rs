@@ -14,7 +14,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::old_versions::ensure_no_deleted_archive;
 use rekindle_ops::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
-use rekindle_ops::report::Output;
+use rekindle_ops::report::{Field, Report};
 use rekindle_ops::source::point::PointSpec;
 use rekindle_ops::storage_check::check_for_copy;
 use rekindle_ops::text;
@@ -22,7 +22,7 @@ use rekindle_ops::text::group_digits;
 use rekindle_ops::time::now;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Copy an archive to another location, or update an earlier copy.
@@ -87,7 +87,8 @@ pub(super) fn run(context: &Context, args: &CopyArgs) -> Result<(), Failure> {
     let request = VerifyRequest { level: VerificationLevel::Listed, only, now: now() };
     let transfer = Transfer::copy(&from, to.store(), &request)?;
     let done = run_transfer(context, "copying", transfer)?;
-    print_report(&transfer_output(&done, "copied", to.store().location()), args.output.format())?;
+    let report = TransferReport { done: &done, verb: "copied", location: to.store().location() };
+    print_report(&report, args.output.format())?;
     ensure_all_copied(&done, from.store())
 }
 
@@ -116,26 +117,59 @@ pub(super) fn run_transfer(
     })
 }
 
-/// The result of a transfer, in all output formats.
-pub(super) fn transfer_output(done: &TransferSummary, verb: &str, location: &str) -> Output {
-    let simple = format!("{}, {}, {}", done.objects, done.bytes, done.skipped.len());
-    let mut out = Output { simple, ..Output::default() };
-    out.add("archive", "Archive", location);
-    out.add("objects", "Objects", done.objects);
-    out.add("bytes", "Bytes", done.bytes);
-    out.json.insert("left".to_owned(), done.skipped.iter().map(skipped_json).collect());
-    let copied = match done.objects {
-        0 => "0 objects (the destination is up to date)".to_owned(),
-        1 => format!("1 object, {}", text::format_bytes(done.bytes)),
-        count => format!("{} objects, {}", group_digits(count), text::format_bytes(done.bytes)),
-    };
-    out.text = text::key_value_lines(&[("archive", location.to_owned()), (verb, copied)])
-        + &skipped_table(&done.skipped);
-    out
+/// The result of a copy or a repair.
+pub(super) struct TransferReport<'a> {
+    pub done: &'a TransferSummary,
+    /// What was done to the objects, in the past tense.
+    pub verb: &'static str,
+    pub location: &'a str,
 }
 
-pub(super) fn skipped_json(left: &SkippedObject) -> Value {
-    json!({ "object": left.name, "why": left.reason })
+#[derive(Serialize)]
+struct TransferJson<'a> {
+    archive: &'a str,
+    objects: u64,
+    bytes: u64,
+    left: Vec<SkippedJson<'a>>,
+}
+
+#[derive(Serialize)]
+pub(super) struct SkippedJson<'a> {
+    object: &'a str,
+    why: &'a str,
+}
+
+impl Report for TransferReport<'_> {
+    const FIELDS: &'static [Field] =
+        &[("archive", "Archive"), ("objects", "Objects"), ("bytes", "Bytes")];
+
+    fn json(&self) -> impl Serialize {
+        TransferJson {
+            archive: self.location,
+            objects: self.done.objects,
+            bytes: self.done.bytes,
+            left: self.done.skipped.iter().map(skipped_json).collect(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let bytes = text::format_bytes(self.done.bytes);
+        let copied = match self.done.objects {
+            0 => "0 objects (the destination is up to date)".to_owned(),
+            1 => format!("1 object, {bytes}"),
+            count => format!("{} objects, {bytes}", group_digits(count)),
+        };
+        text::key_value_lines(&[("archive", self.location.to_owned()), (self.verb, copied)])
+            + &skipped_table(&self.done.skipped)
+    }
+
+    fn simple(&self) -> String {
+        format!("{}, {}, {}", self.done.objects, self.done.bytes, self.done.skipped.len())
+    }
+}
+
+pub(super) fn skipped_json(left: &SkippedObject) -> SkippedJson<'_> {
+    SkippedJson { object: &left.name, why: &left.reason }
 }
 
 /// A table of the skipped objects, or an empty string if there are none.

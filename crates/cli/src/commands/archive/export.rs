@@ -14,14 +14,16 @@ use rekindle_ops::access::spool::free_space;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{PointOptions, ReadKeyOptions, StorageOptions, users_source_parser};
-use rekindle_ops::report::Output;
+use rekindle_ops::report::{Field, Report};
 use rekindle_ops::restore::{
     CompactedSource, KeepHistory, max_database_size, page_layout, parse_bump,
 };
 use rekindle_ops::save::{ensure_replaceable, missing_directories};
 use rekindle_ops::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
 use rekindle_ops::text::{self, group_digits};
+use rekindle_ops::time::format_time;
 use rekindle_protocol::exit::Code;
+use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -97,7 +99,7 @@ pub(super) fn run(context: &Context, args: &ExportArgs) -> Result<(), Failure> {
     let progress = Progress { stop: context.stop_flag()?, ..Progress::default() };
     let exported = export(context, &history, bump, base, &args.file, &progress);
     let exported = exported.map_err(|failure| source.suggest_intact_point(context, failure))?;
-    print_report(&exported.output(base, &args.file), args.output.format())
+    print_report(&exported, args.output.format())
 }
 
 /// The bump that the flags request. Warns if the cluster has already been at the bumped revision.
@@ -164,7 +166,9 @@ fn check_target(args: &ExportArgs, history: &CompactedSource<'_>) -> Result<(), 
 }
 
 /// A snapshot file that was written and verified.
-struct ExportedSnapshot {
+struct ExportedSnapshot<'a> {
+    point: &'a ArchivePoint,
+    path: &'a Path,
     database: Database,
     digest: Sha256Digest,
     hash: HashKv,
@@ -172,14 +176,14 @@ struct ExportedSnapshot {
     bump: Option<Bump>,
 }
 
-fn export(
+fn export<'a>(
     context: &Context,
     history: &CompactedSource<'_>,
     bump: Option<Bump>,
-    base: &ArchivePoint,
-    path: &Path,
+    base: &'a ArchivePoint,
+    path: &'a Path,
     progress: &Progress,
-) -> Result<ExportedSnapshot, Failure> {
+) -> Result<ExportedSnapshot<'a>, Failure> {
     let backend = history.source.backend()?;
     let layout = page_layout(backend.db().page_size())?;
     let mut snapshot = NewSnapshot::create(&RealDisk, path)?;
@@ -212,6 +216,8 @@ fn export(
     snapshot.append_digest(&digest)?;
     snapshot.publish()?;
     Ok(ExportedSnapshot {
+        point: base,
+        path,
         database,
         digest,
         hash,
@@ -251,52 +257,92 @@ fn verify_export(
     }
 }
 
-impl ExportedSnapshot {
-    fn output(&self, base: &ArchivePoint, path: &Path) -> Output {
-        let path = path.display().to_string();
-        let (revision, time) =
-            (base.revision().get(), rekindle_ops::time::format_time(base.time()));
-        let simple = format!("Snapshot exported to {path}");
-        let mut out = Output { simple, ..Output::default() };
-        out.add("file", "File", path.clone());
-        out.add("object", "Object", base.entry.name.clone());
-        out.add("revision", "Revision", revision);
-        out.add("time", "Time", time);
-        out.add("reckoned", "Reckoned", base.is_time_estimated);
-        out.add("records", "Records", self.database.records);
-        out.add("unknownLeases", "Unknown leases", self.database.unknown_leases);
-        out.add("totalSize", "Size", self.database.size);
-        out.add("sha256", "SHA-256", self.digest.to_string());
-        out.add("hash", "Hash", self.hash.hash);
-        let compact = self.hash.compact_revision.map_or(-1, Revision::get);
-        out.add("compactRevision", "Compact revision", compact);
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ExportJson<'a> {
+    file: String,
+    object: &'a str,
+    revision: i64,
+    time: String,
+    reckoned: bool,
+    records: u64,
+    unknown_leases: u64,
+    total_size: u64,
+    sha256: String,
+    hash: u32,
+    compact_revision: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bumped_revision: Option<i64>,
+}
+
+impl ExportedSnapshot<'_> {
+    fn compact_revision(&self) -> i64 {
+        self.hash.compact_revision.map_or(-1, Revision::get)
+    }
+
+    /// What the HashKV of the file was compared with.
+    fn describe_hash_check(&self) -> String {
+        if self.is_compacted {
+            let compact = self.compact_revision();
+            format!("matches the restore point after compaction at revision {compact}")
+        } else if !self.point.is_exactly_base() {
+            "computed from the archive; no member hash was recorded at this revision".to_owned()
+        } else if self.point.base.erased > 0 {
+            "matches the original snapshot without the erased keys".to_owned()
+        } else {
+            "matches the original snapshot".to_owned()
+        }
+    }
+}
+
+impl Report for ExportedSnapshot<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("file", "File"),
+        ("object", "Object"),
+        ("revision", "Revision"),
+        ("time", "Time"),
+        ("reckoned", "Reckoned"),
+        ("records", "Records"),
+        ("unknownLeases", "Unknown leases"),
+        ("totalSize", "Size"),
+        ("sha256", "SHA-256"),
+        ("hash", "Hash"),
+        ("compactRevision", "Compact revision"),
+        ("bumpedRevision", "Bumped revision"),
+    ];
+
+    fn json(&self) -> impl Serialize {
+        ExportJson {
+            file: self.path.display().to_string(),
+            object: &self.point.entry.name,
+            revision: self.point.revision().get(),
+            time: format_time(self.point.time()),
+            reckoned: self.point.is_time_estimated,
+            records: self.database.records,
+            unknown_leases: self.database.unknown_leases,
+            total_size: self.database.size,
+            sha256: self.digest.to_string(),
+            hash: self.hash.hash,
+            compact_revision: self.compact_revision(),
+            bumped_revision: self.bump.map(|bump| bump.to.get()),
+        }
+    }
+
+    fn simple(&self) -> String {
+        format!("Snapshot exported to {}", self.path.display())
+    }
+
+    fn text(&self) -> String {
         let mut lines = vec![
-            ("exported", path),
-            ("revision", format!("{revision}, as of {}", base.describe_time())),
+            ("exported", self.path.display().to_string()),
+            (
+                "revision",
+                format!("{}, as of {}", self.point.revision(), self.point.describe_time()),
+            ),
             ("records", group_digits(self.database.records)),
             ("size", text::format_bytes(self.database.size)),
             ("SHA-256", self.digest.to_string()),
-            (
-                "HashKV",
-                match base.is_exactly_base() {
-                    _ if self.is_compacted => format!(
-                        "{} (matches the restore point after compaction at revision {compact})",
-                        self.hash.hash
-                    ),
-                    true if base.base.erased > 0 => {
-                        format!(
-                            "{} (matches the original snapshot without the erased keys)",
-                            self.hash.hash
-                        )
-                    }
-                    true => format!("{} (matches the original snapshot)", self.hash.hash),
-                    false => format!(
-                        "{} (computed from the archive; no member hash was recorded at this \
-                         revision)",
-                        self.hash.hash
-                    ),
-                },
-            ),
+            ("HashKV", format!("{} ({})", self.hash.hash, self.describe_hash_check())),
         ];
         if self.database.unknown_leases > 0 {
             let leases = group_digits(self.database.unknown_leases);
@@ -311,9 +357,7 @@ impl ExportedSnapshot {
             let text =
                 format!("by {amount} to {to}; all earlier revisions are marked as compacted");
             lines.insert(2, ("bumped", text));
-            out.add("bumpedRevision", "Bumped revision", to.get());
         }
-        out.text = text::key_value_lines(&lines);
-        out
+        text::key_value_lines(&lines)
     }
 }

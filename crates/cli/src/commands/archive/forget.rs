@@ -4,6 +4,7 @@ use super::prune::{undeleted_objects, undeleted_text};
 use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
+use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     ForgetPlan, ForgetPoint, ForgetRequest, ForgetSummary, GRACE_PERIOD_MS, KeySelector,
     VerifyProgress, plan_forget,
@@ -14,13 +15,14 @@ use rekindle_ops::access::key_files::{unlock, with_signing_key};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions, WriteKeyOptions};
-use rekindle_ops::report::Output;
+use rekindle_ops::report::{Field, Report};
 use rekindle_ops::text;
 use rekindle_ops::text::group_digits;
 use rekindle_ops::time::{format_time, now};
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
-use serde_json::{Value, json};
+use rekindle_protocol::jobs::UndeletedObject;
+use serde::Serialize;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -93,10 +95,10 @@ pub(super) fn run(context: &Context, args: &ForgetArgs) -> Result<(), Failure> {
         );
     }
     if args.dry_run || plan.is_empty() {
-        return print_report(&plan_output(&plan), args.output.format());
+        return print_report(&ForgetPlanReport(&plan), args.output.format());
     }
     if !args.yes {
-        eprint!("{}", plan_output(&plan).text);
+        eprint!("{}", ForgetPlanReport(&plan).text());
         context.confirm("These key versions will be erased permanently.")?;
     }
     let points: Vec<_> = plan.points().map(point_json).collect();
@@ -107,7 +109,8 @@ pub(super) fn run(context: &Context, args: &ForgetArgs) -> Result<(), Failure> {
              contains the key; run the command again to finish",
         )
     })?;
-    print_report(&result_output(&forgot, points), args.output.format())?;
+    let deletable_after = format_time(Moment(now().0.saturating_add(GRACE_PERIOD_MS)));
+    print_report(&ForgetReport { forgot: &forgot, points, deletable_after }, args.output.format())?;
     match forgot.undeletable.len() {
         0 => Ok(()),
         count => {
@@ -123,66 +126,111 @@ pub(super) fn run(context: &Context, args: &ForgetArgs) -> Result<(), Failure> {
     }
 }
 
-fn point_json(point: &ForgetPoint) -> Value {
-    let facts = &point.entry.header.facts;
-    json!({
-        "object": point.entry.name,
-        "time": format_time(facts.state_at),
-        "revision": facts.last.get(),
-        "cluster": facts.cluster.to_string(),
-        "records": point.records,
-        "keys": point.keys,
-    })
+/// A restore point that contains matching keys.
+#[derive(Serialize)]
+struct PointJson {
+    object: String,
+    time: String,
+    revision: i64,
+    cluster: String,
+    records: u64,
+    keys: u64,
 }
 
-fn plan_output(plan: &ForgetPlan) -> Output {
-    let ((objects, bytes), (unreadable, unreadable_bytes)) = (plan.objects(), plan.unreadable());
-    let simple = format!("{}, {objects}", plan.points().len());
-    let mut out = Output { simple, ..Output::default() };
-    out.add("objects", "Objects", objects);
-    out.add("bytes", "Bytes", bytes);
-    out.add("segments", "Segments", plan.segments().len());
-    out.add("unreadable", "Unreadable", unreadable);
-    out.add("unreadableBytes", "Unreadable bytes", unreadable_bytes);
-    out.json.insert("restorePoints".to_owned(), plan.points().map(point_json).collect());
-    if plan.is_empty() {
-        out.text = "The archive contains no matching keys.\n".to_owned();
-        return out;
+fn point_json(point: &ForgetPoint) -> PointJson {
+    let facts = &point.entry.header.facts;
+    PointJson {
+        object: point.entry.name.clone(),
+        time: format_time(facts.state_at),
+        revision: facts.last.get(),
+        cluster: facts.cluster.to_string(),
+        records: point.records,
+        keys: point.keys,
     }
-    let row = |point: &ForgetPoint| {
-        let facts = &point.entry.header.facts;
-        let (time, revision) = (format_time(facts.state_at), facts.last.get().to_string());
-        vec![
-            time,
-            revision,
-            facts.cluster.to_string(),
-            group_digits(point.records),
-            group_digits(point.keys),
-        ]
-    };
-    let rows: Vec<_> = plan.points().map(row).collect();
-    let head = ["TIME", "REVISION", "CLUSTER", "VERSIONS ERASED", "KEYS REMOVED"];
-    out.text = text::table(&head, &rows);
-    let written = format!(
-        "{} archive object(s) ({}) contain matching keys",
-        group_digits(objects),
-        text::format_bytes(bytes)
-    );
-    let mut lines = vec![("data", written)];
-    if let Some(log) = describe_log_rewrite(plan) {
-        lines.push(("change log", log));
+}
+
+/// What an erasure would rewrite and delete.
+struct ForgetPlanReport<'a>(&'a ForgetPlan);
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ForgetPlanJson {
+    objects: usize,
+    bytes: u64,
+    segments: usize,
+    unreadable: usize,
+    unreadable_bytes: u64,
+    restore_points: Vec<PointJson>,
+}
+
+impl Report for ForgetPlanReport<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("objects", "Objects"),
+        ("bytes", "Bytes"),
+        ("segments", "Segments"),
+        ("unreadable", "Unreadable"),
+        ("unreadableBytes", "Unreadable bytes"),
+    ];
+
+    fn json(&self) -> impl Serialize {
+        let Self(plan) = self;
+        let (objects, bytes) = plan.objects();
+        let (unreadable, unreadable_bytes) = plan.unreadable();
+        ForgetPlanJson {
+            objects,
+            bytes,
+            segments: plan.segments().len(),
+            unreadable,
+            unreadable_bytes,
+            restore_points: plan.points().map(point_json).collect(),
+        }
     }
-    if unreadable > 0 {
-        let (count, bytes) = (group_digits(unreadable), text::format_bytes(unreadable_bytes));
-        let line = format!(
-            "{count} corrupt object(s) ({bytes}) will also be deleted. No base backup needs them, \
+
+    fn simple(&self) -> String {
+        let (objects, _) = self.0.objects();
+        format!("{}, {objects}", self.0.points().len())
+    }
+
+    fn text(&self) -> String {
+        let Self(plan) = self;
+        if plan.is_empty() {
+            return "The archive contains no matching keys.\n".to_owned();
+        }
+        let (objects, bytes) = plan.objects();
+        let (unreadable, unreadable_bytes) = plan.unreadable();
+        let row = |point: &ForgetPoint| {
+            let facts = &point.entry.header.facts;
+            let (time, revision) = (format_time(facts.state_at), facts.last.get().to_string());
+            vec![
+                time,
+                revision,
+                facts.cluster.to_string(),
+                group_digits(point.records),
+                group_digits(point.keys),
+            ]
+        };
+        let rows: Vec<_> = plan.points().map(row).collect();
+        let head = ["TIME", "REVISION", "CLUSTER", "VERSIONS ERASED", "KEYS REMOVED"];
+        let written = format!(
+            "{} archive object(s) ({}) contain matching keys",
+            group_digits(objects),
+            text::format_bytes(bytes)
+        );
+        let mut lines = vec![("data", written)];
+        if let Some(log) = describe_log_rewrite(plan) {
+            lines.push(("change log", log));
+        }
+        if unreadable > 0 {
+            let (count, bytes) = (group_digits(unreadable), text::format_bytes(unreadable_bytes));
+            let line = format!(
+                "{count} corrupt object(s) ({bytes}) will also be deleted. No base backup needs them, \
              but their part of the change log will be lost. If you have an intact copy of the \
              archive, first run: rekindle archive repair ARCHIVE --from COPY"
-        );
-        lines.push(("corrupt", line));
+            );
+            lines.push(("corrupt", line));
+        }
+        text::table(&head, &rows) + &text::key_value_lines(&lines)
     }
-    out.text += &text::key_value_lines(&lines);
-    out
 }
 
 /// Describes the change log segments that will be rewritten; `None` if there are none.
@@ -197,21 +245,57 @@ fn describe_log_rewrite(plan: &ForgetPlan) -> Option<String> {
     ))
 }
 
-fn result_output(forgot: &ForgetSummary, points: Vec<Value>) -> Output {
-    let simple = format!("{}, {}, {}", forgot.bases, forgot.packs, forgot.marked);
-    let mut out = Output { simple, ..Output::default() };
-    out.add("rewritten", "Rewritten", forgot.bases);
-    out.add("packs", "Packs", forgot.packs);
-    out.add("segments", "Segments", forgot.segments);
-    out.add("marked", "Marked", forgot.marked);
-    out.add("markedBytes", "Marked bytes", forgot.marked_bytes);
-    let goes = format_time(rekindle_archive::format::header::Moment(
-        now().0.saturating_add(GRACE_PERIOD_MS),
-    ));
-    out.add("goesAfter", "Goes after", goes.clone());
-    out.json.insert("restorePoints".to_owned(), points.into());
-    let (marked, bytes) = (group_digits(forgot.marked), text::format_bytes(forgot.marked_bytes));
-    out.text = text::key_value_lines(&[
+/// The result of an erasure.
+struct ForgetReport<'a> {
+    forgot: &'a ForgetSummary,
+    points: Vec<PointJson>,
+    /// The time after which a prune deletes the old objects.
+    deletable_after: String,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ForgetJson<'a> {
+    rewritten: usize,
+    packs: usize,
+    segments: usize,
+    marked: usize,
+    marked_bytes: u64,
+    goes_after: &'a str,
+    restore_points: &'a [PointJson],
+    held: Vec<UndeletedObject>,
+}
+
+impl Report for ForgetReport<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("rewritten", "Rewritten"),
+        ("packs", "Packs"),
+        ("segments", "Segments"),
+        ("marked", "Marked"),
+        ("markedBytes", "Marked bytes"),
+        ("goesAfter", "Goes after"),
+    ];
+    const COLUMNS: &'static [&'static str] = &["rewritten", "packs", "marked"];
+
+    fn json(&self) -> impl Serialize {
+        let forgot = self.forgot;
+        ForgetJson {
+            rewritten: forgot.bases,
+            packs: forgot.packs,
+            segments: forgot.segments,
+            marked: forgot.marked,
+            marked_bytes: forgot.marked_bytes,
+            goes_after: &self.deletable_after,
+            restore_points: &self.points,
+            held: undeleted_objects(&forgot.undeletable),
+        }
+    }
+
+    fn text(&self) -> String {
+        let Self { forgot, deletable_after: goes, .. } = self;
+        let marked = group_digits(forgot.marked);
+        let bytes = text::format_bytes(forgot.marked_bytes);
+        text::key_value_lines(&[
         (
             "erased",
             format!(
@@ -240,8 +324,6 @@ fn result_output(forgot: &ForgetSummary, points: Vec<Value>) -> Output {
              later; then erase the key again"
                 .into(),
         ),
-    ]);
-    out.json.insert("held".to_owned(), json!(undeleted_objects(&forgot.undeletable)));
-    out.text += &undeleted_text(&forgot.undeletable);
-    out
+]) + &undeleted_text(&forgot.undeletable)
+    }
 }

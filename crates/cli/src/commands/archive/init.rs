@@ -71,7 +71,7 @@ pub(super) fn run(context: &Context, args: &ArchiveInitArgs) -> Result<(), Failu
         warn_of_open_permissions(path);
     }
     print_report(
-        &super::rekey::keys_output(&archive, keys.result_text(context, &archive)),
+        &super::rekey::KeysReport::new(&archive, keys.result_text(context, &archive)),
         args.output.format.unwrap_or_default(),
     )?;
     if let [_] = &keys.recipients[..] {

@@ -4,20 +4,20 @@
 use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
-use rekindle_archive::{Location, Probe, ProbeFinding, StorageMode, Store};
+use rekindle_archive::{Location, Probe, ProbeFinding, StorageMode};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::StorageOptions;
-use rekindle_ops::report::Output;
+use rekindle_ops::report::{Field, Report};
 use rekindle_ops::storage_check::{ensure_checks_passed, probe_store};
 use rekindle_ops::text;
-use serde_json::{Value, json};
+use serde::Serialize;
 
-/// Each storage mode with its JSON key and its label.
-const MODES: [(StorageMode, &str, &str); 3] = [
-    (StorageMode::Archive, "archive", "archive"),
-    (StorageMode::SingleWriterArchive, "single_writer_archive", "archive with --single-writer"),
-    (StorageMode::Snapshots, "snapshots", "plain snapshots"),
+/// Each storage mode with its label.
+const MODES: [(StorageMode, &str); 3] = [
+    (StorageMode::Archive, "archive"),
+    (StorageMode::SingleWriterArchive, "archive with --single-writer"),
+    (StorageMode::Snapshots, "plain snapshots"),
 ];
 
 /// Test whether a storage location is suitable for an archive.
@@ -41,42 +41,81 @@ pub(super) fn run(context: &Context, args: &ProbeArgs) -> Result<(), Failure> {
     let location = Location::parse(&storage.location(args.place.as_deref())?)?;
     let store = storage.open(context, &location)?;
     let probe = probe_store(&store)?;
-    print_report(&probe_output(&store, &probe), args.output.format())?;
+    print_report(&ProbeReport { location: store.location(), probe: &probe }, args.output.format())?;
     ensure_checks_passed(&store, &probe.findings)
 }
 
-fn probe_output(store: &Store, probe: &Probe) -> Output {
-    let simple = match probe.is_ok() {
-        true => format!("{}: good", store.location()),
-        false => format!("{}: not good", store.location()),
-    };
-    let mut out = Output { simple, ..Output::default() };
-    let status_text = |fault: &Option<String>| fault.clone().unwrap_or_else(|| "passed".to_owned());
-    let findings = &probe.findings;
-    out.add("place", "Place", store.location());
-    out.add("good", "Good", probe.is_ok());
-    let list: Vec<Value> = findings
-        .iter()
-        .map(|finding| {
-            let (wanted, fault) = (finding.capability.name(), &finding.error);
-            json!({ "wanted": wanted, "good": fault.is_none(), "fault": fault })
-        })
-        .collect();
-    out.add("findings", "Findings", list);
-    let row = |finding: &ProbeFinding| {
-        vec![finding.capability.name().to_owned(), status_text(&finding.error)]
-    };
-    let rows: Vec<_> = findings.iter().map(row).collect();
-    let modes = MODES.map(|(mode, key, label)| (key, label, probe.supports(mode)));
-    let supported = modes.iter().map(|(key, _, is_supported)| (*key, *is_supported));
-    out.json.insert("modes".to_owned(), supported.collect());
-    let modes = modes.map(|(_, label, is_supported)| {
-        vec![label.to_owned(), if is_supported { "yes" } else { "no" }.to_owned()]
-    });
-    out.text = format!(
-        "{}\n{}",
-        text::table(&["CHECK", "RESULT"], &rows),
-        text::table(&["MODE", "SUPPORTED"], &modes)
-    );
-    out
+/// The checks that a storage location passed and failed.
+struct ProbeReport<'a> {
+    location: &'a str,
+    probe: &'a Probe,
+}
+
+#[derive(Serialize)]
+struct ProbeJson<'a> {
+    place: &'a str,
+    good: bool,
+    findings: Vec<CheckJson<'a>>,
+    modes: ModesJson,
+}
+
+#[derive(Serialize)]
+struct CheckJson<'a> {
+    wanted: &'a str,
+    good: bool,
+    fault: Option<&'a str>,
+}
+
+/// Whether each storage mode is supported.
+#[derive(Serialize)]
+struct ModesJson {
+    archive: bool,
+    single_writer_archive: bool,
+    snapshots: bool,
+}
+
+impl Report for ProbeReport<'_> {
+    const FIELDS: &'static [Field] =
+        &[("place", "Place"), ("good", "Good"), ("findings", "Findings")];
+
+    fn json(&self) -> impl Serialize {
+        let probe = self.probe;
+        let findings = probe.findings.iter().map(|finding| CheckJson {
+            wanted: finding.capability.name(),
+            good: finding.error.is_none(),
+            fault: finding.error.as_deref(),
+        });
+        ProbeJson {
+            place: self.location,
+            good: probe.is_ok(),
+            findings: findings.collect(),
+            modes: ModesJson {
+                archive: probe.supports(StorageMode::Archive),
+                single_writer_archive: probe.supports(StorageMode::SingleWriterArchive),
+                snapshots: probe.supports(StorageMode::Snapshots),
+            },
+        }
+    }
+
+    fn text(&self) -> String {
+        let row = |finding: &ProbeFinding| {
+            let result = finding.error.as_deref().unwrap_or("passed");
+            vec![finding.capability.name().to_owned(), result.to_owned()]
+        };
+        let checks: Vec<_> = self.probe.findings.iter().map(row).collect();
+        let modes = MODES.map(|(mode, label)| {
+            let supported = if self.probe.supports(mode) { "yes" } else { "no" };
+            vec![label.to_owned(), supported.to_owned()]
+        });
+        format!(
+            "{}\n{}",
+            text::table(&["CHECK", "RESULT"], &checks),
+            text::table(&["MODE", "SUPPORTED"], &modes)
+        )
+    }
+
+    fn simple(&self) -> String {
+        let verdict = if self.probe.is_ok() { "good" } else { "not good" };
+        format!("{}: {verdict}", self.location)
+    }
 }

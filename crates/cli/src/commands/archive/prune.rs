@@ -14,7 +14,7 @@ use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::report::Output;
+use rekindle_ops::report::{Field, Report};
 use rekindle_ops::text::{self, group_digits};
 use rekindle_ops::time::{format_time, now};
 use rekindle_os::fs::set_private_umask;
@@ -22,6 +22,7 @@ use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{
     PruneOutput, PrunePlanOutput, RestorePointDecision, UndeletedObject,
 };
+use serde::Serialize;
 use std::time::Duration;
 
 /// Delete old restore points from an archive according to retention rules
@@ -133,15 +134,13 @@ pub(super) fn run(context: &Context, args: &PruneArgs) -> Result<(), Failure> {
                    recovery"
         );
     }
+    let planned = PrunePlanReport { plan: &plan, keeps_log: args.rules.keep_log.is_some() };
     if args.dry_run {
-        return print_report(
-            &plan_output(&plan, args.rules.keep_log.is_some()),
-            args.output.format(),
-        );
+        return print_report(&planned, args.output.format());
     }
     let to_delete = plan.bases_to_delete().count();
     if (to_delete > 0 || !plan.log.is_empty()) && !args.yes {
-        eprint!("{}", plan_text(&plan, args.rules.keep_log.is_some()));
+        eprint!("{}", planned.text());
         let what = match to_delete {
             0 => "Part of the change log will be deleted.".to_owned(),
             to_delete => format!("{} restore point(s) will be deleted.", group_digits(to_delete)),
@@ -150,7 +149,7 @@ pub(super) fn run(context: &Context, args: &PruneArgs) -> Result<(), Failure> {
     }
     let bases: Vec<_> = plan.bases.iter().map(decision).collect();
     let done = plan.execute(&archive)?;
-    print_report(&result_output(&done, bases), args.output.format())?;
+    print_report(&PruneReport { done: &done, decisions: bases }, args.output.format())?;
     if done.retained_erased > 0 {
         context.warn(format!(
             "erased data is still stored: the bucket retains {} object(s) with erased keys",
@@ -196,32 +195,43 @@ fn decision((base, reason): &(BaseEntry, RetentionReason)) -> RestorePointDecisi
     }
 }
 
-fn plan_output(plan: &PrunePlan, keeps_log: bool) -> Output {
-    let to_delete = plan.bases_to_delete().count();
-    let simple = format!("{to_delete}, {}, {}", plan.marked.len(), plan.collected.len());
-    let mut out = Output { simple, ..Output::default() };
+/// What a prune would delete.
+struct PrunePlanReport<'a> {
+    plan: &'a PrunePlan,
+    /// Whether `--pitr-window` was given.
+    keeps_log: bool,
+}
 
-    let result = PrunePlanOutput {
-        removed: to_delete,
-        marked: plan.marked.len(),
-        collected: plan.collected.len(),
-        unfinished: plan.staged,
-        host_files: plan.files.len(),
-        marked_bytes: total_bytes(&plan.marked),
-        collected_bytes: total_bytes(&plan.collected),
-        restore_points: plan.bases.iter().map(decision).collect(),
-        log_going: plan.log.iter().map(|range| [range.first.get(), range.last.get()]).collect(),
-    };
-    out.set_json(&result);
-    out.add_field("Removed", result.removed);
-    out.add_field("Marked", result.marked);
-    out.add_field("Collected", result.collected);
-    out.add_field("Unfinished", result.unfinished);
-    out.add_field("Host files", result.host_files);
-    out.add_field("Marked bytes", result.marked_bytes);
-    out.add_field("Collected bytes", result.collected_bytes);
-    out.text = plan_text(plan, keeps_log);
-    out
+impl Report for PrunePlanReport<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("removed", "Removed"),
+        ("marked", "Marked"),
+        ("collected", "Collected"),
+        ("unfinished", "Unfinished"),
+        ("hostFiles", "Host files"),
+        ("markedBytes", "Marked bytes"),
+        ("collectedBytes", "Collected bytes"),
+    ];
+    const COLUMNS: &'static [&'static str] = &["removed", "marked", "collected"];
+
+    fn json(&self) -> impl Serialize {
+        let plan = self.plan;
+        PrunePlanOutput {
+            removed: plan.bases_to_delete().count(),
+            marked: plan.marked.len(),
+            collected: plan.collected.len(),
+            unfinished: plan.staged,
+            host_files: plan.files.len(),
+            marked_bytes: total_bytes(&plan.marked),
+            collected_bytes: total_bytes(&plan.collected),
+            restore_points: plan.bases.iter().map(decision).collect(),
+            log_going: plan.log.iter().map(|range| [range.first.get(), range.last.get()]).collect(),
+        }
+    }
+
+    fn text(&self) -> String {
+        plan_text(self.plan, self.keeps_log)
+    }
 }
 
 fn total_bytes(objects: &[ListedObject]) -> u64 {
@@ -332,53 +342,69 @@ fn format_objects(count: usize, bytes: u64, which: &str) -> String {
     }
 }
 
-fn result_output(done: &PruneSummary, mut bases: Vec<RestorePointDecision>) -> Output {
-    /// A retention policy can protect a month of segments, too many for a job record.
-    const MAX_LISTED: usize = 100;
-    for base in &mut bases {
-        if done.retained.iter().any(|(name, _)| *name == base.object) {
-            (base.stays, base.reason) = (true, "retained by the bucket".to_owned());
+/// The result of a prune.
+struct PruneReport<'a> {
+    done: &'a PruneSummary,
+    /// The decisions of the plan.
+    decisions: Vec<RestorePointDecision>,
+}
+
+impl Report for PruneReport<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("removed", "Removed"),
+        ("marked", "Marked"),
+        ("collected", "Collected"),
+        ("collectedBytes", "Collected bytes"),
+        ("unfinished", "Unfinished"),
+    ];
+    const COLUMNS: &'static [&'static str] = &["removed", "marked", "collected"];
+
+    fn json(&self) -> impl Serialize {
+        /// A retention policy can protect a month of segments, too many for a job record.
+        const MAX_LISTED: usize = 100;
+        let done = self.done;
+        let mut restore_points = self.decisions.clone();
+        for point in &mut restore_points {
+            if done.retained.iter().any(|(name, _)| *name == point.object) {
+                point.stays = true;
+                "retained by the bucket".clone_into(&mut point.reason);
+            }
+        }
+        let held = done.undeletable.iter().chain(done.retained.iter().take(MAX_LISTED));
+        PruneOutput {
+            removed: done.bases,
+            marked: done.marked,
+            collected: done.collected,
+            collected_bytes: done.collected_bytes,
+            unfinished: done.staged,
+            restore_points,
+            held: undeleted_objects(&held.cloned().collect::<Vec<_>>()),
+            retained: done.retained.len(),
         }
     }
-    let held = done.undeletable.iter().chain(done.retained.iter().take(MAX_LISTED));
-    let simple = format!("{}, {}, {}", done.bases, done.marked, done.collected);
-    let mut out = Output { simple, ..Output::default() };
-    out.add_field("Removed", done.bases);
-    out.add_field("Marked", done.marked);
-    out.add_field("Collected", done.collected);
-    out.add_field("Collected bytes", done.collected_bytes);
-    out.add_field("Unfinished", done.staged);
-    out.set_json(&PruneOutput {
-        removed: done.bases,
-        marked: done.marked,
-        collected: done.collected,
-        collected_bytes: done.collected_bytes,
-        unfinished: done.staged,
-        restore_points: bases,
-        held: undeleted_objects(&held.cloned().collect::<Vec<_>>()),
-        retained: done.retained.len(),
-    });
-    out.text = text::key_value_lines(&[
-        ("deleted", format!("{} restore points", group_digits(done.bases))),
-        (
-            "marked",
-            format!(
-                "{} unused object(s); a prune can delete them 24 hours from now",
-                group_digits(done.marked)
+
+    fn text(&self) -> String {
+        let done = self.done;
+        let summary = text::key_value_lines(&[
+            ("deleted", format!("{} restore points", group_digits(done.bases))),
+            (
+                "marked",
+                format!(
+                    "{} unused object(s); a prune can delete them 24 hours from now",
+                    group_digits(done.marked)
+                ),
             ),
-        ),
-        (
-            "freed",
-            format_objects(
-                done.collected,
-                done.collected_bytes,
-                "deleted after being unused for 24 hours",
+            (
+                "freed",
+                format_objects(
+                    done.collected,
+                    done.collected_bytes,
+                    "deleted after being unused for 24 hours",
+                ),
             ),
-        ),
-    ]);
-    out.text += &retained_text(done);
-    out.text += &undeleted_text(&done.undeletable);
-    out
+        ]);
+        summary + &retained_text(done) + &undeleted_text(&done.undeletable)
+    }
 }
 
 fn retained_text(done: &PruneSummary) -> String {

@@ -12,10 +12,11 @@ use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::report::Output;
+use rekindle_ops::report::{Field, Report};
 use rekindle_ops::text;
 use rekindle_ops::time::now;
 use rekindle_os::fs::set_private_umask;
+use serde::Serialize;
 
 /// Add or remove recipients and signers.
 ///
@@ -90,18 +91,42 @@ pub(super) fn run(context: &Context, args: &RekeyArgs) -> Result<(), Failure> {
             });
         next_steps(context, &rekeyed, has_followed)
     });
-    print_report(&keys_output(&rekeyed, result_text(&rekeyed, &plan, next)), format)
+    print_report(&KeysReport::new(&rekeyed, result_text(&rekeyed, &plan, next)), format)
 }
 
 /// The result of creating an archive or changing its keys.
-pub(super) fn keys_output(archive: &Archive, text: String) -> Output {
-    let (place, fingerprint) = (archive.store().location(), archive.fingerprint().to_string());
-    let simple = format!("{place}, {fingerprint}");
-    let mut out = Output { simple, text, ..Default::default() };
-    out.add("archive", "Archive", place);
-    out.add("encrypted", "Encrypted", archive.is_encrypted());
-    out.add("fingerprint", "Fingerprint", fingerprint);
-    out
+#[derive(Serialize)]
+pub(super) struct KeysReport {
+    archive: String,
+    encrypted: bool,
+    fingerprint: String,
+    #[serde(skip)]
+    text: String,
+}
+
+impl KeysReport {
+    pub(super) fn new(archive: &Archive, text: String) -> Self {
+        Self {
+            archive: archive.store().location().to_owned(),
+            encrypted: archive.is_encrypted(),
+            fingerprint: archive.fingerprint().to_string(),
+            text,
+        }
+    }
+}
+
+impl Report for KeysReport {
+    const FIELDS: &'static [Field] =
+        &[("archive", "Archive"), ("encrypted", "Encrypted"), ("fingerprint", "Fingerprint")];
+    const COLUMNS: &'static [&'static str] = &["archive", "fingerprint"];
+
+    fn json(&self) -> impl Serialize {
+        self
+    }
+
+    fn text(&self) -> String {
+        self.text.clone()
+    }
 }
 
 fn plan_text(archive: &Archive, plan: &RekeyPlan) -> String {

@@ -1,6 +1,8 @@
 //! `rekindle archive repair`: restores missing or corrupt objects from a copy of the archive.
 
-use super::copy::{ensure_all_copied, run_transfer, skipped_json, skipped_table, transfer_output};
+use super::copy::{
+    SkippedJson, TransferReport, ensure_all_copied, run_transfer, skipped_json, skipped_table,
+};
 use super::verify::{VerifyLevel, level_from_flag};
 use crate::args::OutputArgs;
 use crate::output::print_report;
@@ -14,13 +16,13 @@ use rekindle_ops::access::key_files::unlock_with_copy;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
-use rekindle_ops::report::Output;
+use rekindle_ops::report::{Field, Report};
 use rekindle_ops::text::{self, group_digits};
 use rekindle_ops::time::now;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Replace an archive's missing or corrupt objects from a copy.
@@ -81,15 +83,15 @@ pub(super) fn run(context: &Context, args: &RepairArgs) -> Result<(), Failure> {
     let transfer = context.with_progress("comparing", None, position, compare)?;
     let transfer = if args.erased_there { transfer.assume_source_erased() } else { transfer };
     if args.dry_run {
-        return print_report(&plan_output(&transfer), args.output.format());
+        return print_report(&RepairPlanReport(&transfer), args.output.format());
     }
     if transfer.items().iter().any(|item| item.replaces) && !args.yes {
-        eprint!("{}", plan_output(&transfer).text);
+        eprint!("{}", RepairPlanReport(&transfer).text());
         context.confirm("Corrupt objects will be replaced with those from the copy.")?;
     }
     let repaired = run_transfer(context, "repairing", transfer)?;
     print_report(
-        &transfer_output(&repaired, "repaired", archive.store().location()),
+        &TransferReport { done: &repaired, verb: "repaired", location: archive.store().location() },
         args.output.format(),
     )?;
     ensure_all_copied(&repaired, other.store())
@@ -147,27 +149,59 @@ fn report_copy_only_points(archive: &Archive, other: &Archive) -> Result<(), Fai
     Ok(())
 }
 
-/// Formats the list of objects that the repair would copy.
-fn plan_output(transfer: &Transfer<'_>) -> Output {
-    let items = transfer.items();
-    let simple = format!("{}, {}", items.len(), transfer.skipped().len());
-    let mut out = Output { simple, ..Output::default() };
-    out.add("objects", "Objects", items.len());
-    out.add("bytes", "Bytes", transfer.bytes());
-    let item = |item: &TransferItem| json!({ "object": item.name, "bytes": item.bytes, "replaces": item.replaces });
-    out.json.insert("plan".to_owned(), Value::Array(items.iter().map(item).collect()));
-    out.json.insert("left".to_owned(), transfer.skipped().iter().map(skipped_json).collect());
-    let row = |item: &TransferItem| {
-        let act = if item.replaces { "replace" } else { "add" };
-        vec![item.name.clone(), act.to_owned(), text::format_bytes(item.bytes)]
-    };
-    out.text = match items.len() {
-        0 => "No objects to copy.\n".to_owned(),
-        _ => text::table(
-            &[&format!("OBJECTS TO REPAIR ({})", group_digits(items.len())), "ACTION", "SIZE"],
-            &items.iter().map(row).collect::<Vec<_>>(),
-        ),
-    };
-    out.text += &skipped_table(transfer.skipped());
-    out
+/// The objects that the repair would copy.
+struct RepairPlanReport<'a>(&'a Transfer<'a>);
+
+#[derive(Serialize)]
+struct RepairPlanJson<'a> {
+    objects: usize,
+    bytes: u64,
+    plan: Vec<ItemJson<'a>>,
+    left: Vec<SkippedJson<'a>>,
+}
+
+#[derive(Serialize)]
+struct ItemJson<'a> {
+    object: &'a str,
+    bytes: u64,
+    replaces: bool,
+}
+
+impl Report for RepairPlanReport<'_> {
+    const FIELDS: &'static [Field] = &[("objects", "Objects"), ("bytes", "Bytes")];
+
+    fn json(&self) -> impl Serialize {
+        let Self(transfer) = self;
+        let plan = transfer.items().iter().map(|item| ItemJson {
+            object: &item.name,
+            bytes: item.bytes,
+            replaces: item.replaces,
+        });
+        RepairPlanJson {
+            objects: transfer.items().len(),
+            bytes: transfer.bytes(),
+            plan: plan.collect(),
+            left: transfer.skipped().iter().map(skipped_json).collect(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let Self(transfer) = self;
+        let row = |item: &TransferItem| {
+            let action = if item.replaces { "replace" } else { "add" };
+            vec![item.name.clone(), action.to_owned(), text::format_bytes(item.bytes)]
+        };
+        let rows: Vec<_> = transfer.items().iter().map(row).collect();
+        let items = if rows.is_empty() {
+            "No objects to copy.\n".to_owned()
+        } else {
+            let title = format!("OBJECTS TO REPAIR ({})", group_digits(rows.len()));
+            text::table(&[&title, "ACTION", "SIZE"], &rows)
+        };
+        items + &skipped_table(transfer.skipped())
+    }
+
+    fn simple(&self) -> String {
+        format!("{}, {}", self.0.items().len(), self.0.skipped().len())
+    }
 }

@@ -10,12 +10,12 @@ use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::report::Output;
+use rekindle_ops::report::{Field, Report};
 use rekindle_ops::text;
 use rekindle_ops::text::group_digits;
 use rekindle_ops::time::now;
 use rekindle_protocol::exit::Code;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 /// Show the contents and storage use of an archive.
 ///
@@ -38,7 +38,7 @@ pub(super) fn run(context: &Context, args: &StatsArgs) -> Result<(), Failure> {
         &unlock(context, open_archive(context, &args.archive, &args.store)?, &args.keys)?,
         now(),
     )?;
-    print_report(&stats_output(&stats), args.output.format())?;
+    print_report(&StatsReport(&stats), args.output.format())?;
     match stats.unreadable {
         0 => Ok(()),
         count => {
@@ -60,59 +60,113 @@ fn format_ratio(ratio: Option<f64>) -> String {
     ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.1}"))
 }
 
-fn stats_output(stats: &Stats) -> Output {
-    let (stored, logical, dead) = (stats.stored(), stats.logical(), stats.dead());
+/// The contents and storage use of an archive.
+struct StatsReport<'a>(&'a Stats);
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StatsJson {
+    stored: u64,
+    logical: u64,
+    dead: u64,
+    bases_size: u64,
+    compression: Option<f64>,
+    sharing: Option<f64>,
+    saved: Option<f64>,
+    unreadable: u64,
+    kinds: Vec<KindJson>,
+    ages: Vec<AgeJson>,
+}
+
+#[derive(Serialize)]
+struct KindJson {
+    kind: String,
+    objects: u64,
+    stored: u64,
+    logical: u64,
+    dead: u64,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct AgeJson {
+    days_max: Option<u32>,
+    bases: u64,
+    bases_size: u64,
+    stored: u64,
+}
+
+fn stats_json(stats: &Stats) -> StatsJson {
     let data = stats.kinds.iter().filter(|kind| kind.logical > 0).map(|kind| kind.stored).sum();
-    let (compression, sharing) = (ratio(logical, data), ratio(stats.bases_bytes, logical));
-    let saved = ratio(stats.bases_bytes, stored);
-    let simple = format!("{stored}, {logical}, {dead}, {}", stats.bases_bytes);
-    let mut out = Output { simple, ..Output::default() };
-    out.add("stored", "Stored bytes", stored);
-    out.add("logical", "Record bytes", logical);
-    out.add("dead", "Dead bytes", dead);
-    out.add("basesSize", "Bytes of all bases", stats.bases_bytes);
-    out.add("compression", "Compression", compression);
-    out.add("sharing", "Sharing", sharing);
-    out.add("saved", "Times smaller than snapshots", saved);
-    out.add("unreadable", "Unreadable", stats.unreadable);
-    let kinds: Vec<Value> = stats.kinds.iter().map(kind_json).collect();
-    out.json.insert("kinds".to_owned(), kinds.into());
-    let ages: Vec<Value> = stats.ages.iter().map(age_json).collect();
-    out.json.insert("ages".to_owned(), ages.into());
-    let lines = [
-        ("stored", text::format_bytes(stored)),
-        (
-            "unused",
-            format!(
-                "about {} is taken up by old key versions that are not part of any base backup",
-                text::format_bytes(dead)
-            ),
-        ),
-        (
-            "key versions",
-            format!(
-                "{} before compression (compression ratio {})",
-                text::format_bytes(logical),
-                format_ratio(compression)
-            ),
-        ),
-        (
-            "base backups",
-            format!(
-                "{} in total. Base backups share data (each key version is used {} times on \
-                 average), so the archive is {} times smaller than separate snapshots would be",
-                text::format_bytes(stats.bases_bytes),
-                format_ratio(sharing),
-                format_ratio(saved)
-            ),
-        ),
+    StatsJson {
+        stored: stats.stored(),
+        logical: stats.logical(),
+        dead: stats.dead(),
+        bases_size: stats.bases_bytes,
+        compression: ratio(stats.logical(), data),
+        sharing: ratio(stats.bases_bytes, stats.logical()),
+        saved: ratio(stats.bases_bytes, stats.stored()),
+        unreadable: stats.unreadable,
+        kinds: stats.kinds.iter().map(kind_json).collect(),
+        ages: stats.ages.iter().map(age_json).collect(),
+    }
+}
+
+impl Report for StatsReport<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("stored", "Stored bytes"),
+        ("logical", "Record bytes"),
+        ("dead", "Dead bytes"),
+        ("basesSize", "Bytes of all bases"),
+        ("compression", "Compression"),
+        ("sharing", "Sharing"),
+        ("saved", "Times smaller than snapshots"),
+        ("unreadable", "Unreadable"),
     ];
-    let kinds: Vec<_> = stats.kinds.iter().map(kind_row).collect();
-    let ages: Vec<_> = stats.ages.iter().map(age_row).collect();
-    out.text = text::key_value_lines(&lines)
-        + &text::table(&["KIND", "OBJECTS", "STORED", "UNCOMPRESSED", "UNUSED"], &kinds)
-        + &text::table(&["AGE", "BASE BACKUPS", "SIZE", "STORED"], &ages);
-    out
+    const COLUMNS: &'static [&'static str] = &["stored", "logical", "dead", "basesSize"];
+
+    fn json(&self) -> impl Serialize {
+        stats_json(self.0)
+    }
+
+    fn text(&self) -> String {
+        let Self(stats) = self;
+        let StatsJson { stored, logical, dead, compression, sharing, saved, .. } =
+            stats_json(stats);
+        let lines = [
+            ("stored", text::format_bytes(stored)),
+            (
+                "unused",
+                format!(
+                    "about {} is taken up by old key versions that are not part of any base backup",
+                    text::format_bytes(dead)
+                ),
+            ),
+            (
+                "key versions",
+                format!(
+                    "{} before compression (compression ratio {})",
+                    text::format_bytes(logical),
+                    format_ratio(compression)
+                ),
+            ),
+            (
+                "base backups",
+                format!(
+                    "{} in total. Base backups share data (each key version is used {} times on \
+                 average), so the archive is {} times smaller than separate snapshots would be",
+                    text::format_bytes(stats.bases_bytes),
+                    format_ratio(sharing),
+                    format_ratio(saved)
+                ),
+            ),
+        ];
+        let kinds: Vec<_> = stats.kinds.iter().map(kind_row).collect();
+        let ages: Vec<_> = stats.ages.iter().map(age_row).collect();
+        text::key_value_lines(&lines)
+            + &text::table(&["KIND", "OBJECTS", "STORED", "UNCOMPRESSED", "UNUSED"], &kinds)
+            + &text::table(&["AGE", "BASE BACKUPS", "SIZE", "STORED"], &ages)
+    }
 }
 
 fn kind_row(kind: &KindUsage) -> Vec<String> {
@@ -134,14 +188,14 @@ fn plural_name(kind: ObjectKind) -> String {
     }
 }
 
-fn kind_json(kind: &KindUsage) -> Value {
-    json!({
-        "kind": kind.kind.to_string(),
-        "objects": kind.objects,
-        "stored": kind.stored,
-        "logical": kind.logical,
-        "dead": kind.dead,
-    })
+fn kind_json(kind: &KindUsage) -> KindJson {
+    KindJson {
+        kind: kind.kind.to_string(),
+        objects: kind.objects,
+        stored: kind.stored,
+        logical: kind.logical,
+        dead: kind.dead,
+    }
 }
 
 fn age_row(age: &AgeUsage) -> Vec<String> {
@@ -158,11 +212,11 @@ fn age_row(age: &AgeUsage) -> Vec<String> {
     ]
 }
 
-fn age_json(age: &AgeUsage) -> Value {
-    json!({
-        "daysMax": age.max_days,
-        "bases": age.bases,
-        "basesSize": age.bases_bytes,
-        "stored": age.stored,
-    })
+fn age_json(age: &AgeUsage) -> AgeJson {
+    AgeJson {
+        days_max: age.max_days,
+        bases: age.bases,
+        bases_size: age.bases_bytes,
+        stored: age.stored,
+    }
 }

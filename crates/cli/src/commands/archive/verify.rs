@@ -12,13 +12,13 @@ use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::report::{Output, Tone};
+use rekindle_ops::report::{Field, Report, Tone};
 use rekindle_ops::source::point::{PointSpec, ResolvedPoint, parse_source};
 use rekindle_ops::text::{self, group_digits};
 use rekindle_ops::time::{format_time, now};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{SkippedComparison, VerifiedPoint, VerifyFinding, VerifyOutput};
-use serde_json::json;
+use serde::Serialize;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Verify that an archive's restore points can be restored.
@@ -101,7 +101,7 @@ pub(super) fn run(context: &Context, args: &VerifyArgs) -> Result<(), Failure> {
         Some(_) => None,
     };
 
-    print_report(&verdict_output(&verdict, level, log), args.output.format())?;
+    print_report(&VerifyReport { verdict: &verdict, level, log }, args.output.format())?;
     ensure_intact(&verdict).map_err(|failure| {
         // An object in Glacier or without permission is not a temporary failure.
         let delayed = verdict.findings.iter().find(|it| it.kind == FindingKind::Unavailable);
@@ -177,50 +177,68 @@ pub(super) fn level_name(level: VerificationLevel) -> &'static str {
     }
 }
 
-fn verdict_output(verdict: &Verdict, level: VerificationLevel, log: Option<LogSummary>) -> Output {
-    let good = verdict.points.iter().filter(|point| point.level.is_some()).count();
-    let (all, word) = (verdict.points.len(), verdict_word(verdict));
-    let mut out = Output { simple: format!("{word}, {good}, {all}"), ..Output::default() };
-    let tone = match worst_finding(verdict) {
-        None => Tone::Good,
-        Some(FindingKind::Unavailable) => Tone::Warning,
-        Some(_) => Tone::Bad,
-    };
-    out.highlight(&word, tone);
-    out.add_field("Verdict", &word);
-    out.add_field("Level", level_name(level));
-    out.add_field("Restore points good", good);
-    out.add_field("Restore points verified", all);
-    out.add_field("Witnesses that agree", verdict.matching_witnesses);
-    let skipped = |(object, why): (&String, &String)| SkippedComparison {
-        object: object.clone(),
-        why: why.clone(),
-    };
-    let mut result = VerifyOutput {
-        verdict: word,
-        level: level_name(level).to_owned(),
-        restore_points_good: good,
-        restore_points_verified: all,
-        witnesses: verdict.matching_witnesses,
-        witnesses_not_compared: verdict.incomparable_witnesses,
-        restore_points: verdict.points.iter().map(verified_point).collect(),
-        findings: verdict.findings.iter().map(verify_finding).collect(),
-        not_compared: verdict.not_compared.iter().map(skipped).collect(),
-        log: None,
-        gaps: None,
-        disputed: None,
-    };
-    let mut log_rows = Vec::new();
-    if let Some(LogSummary { ranges, gaps, disputes, rows }) = log {
-        out.add_field("Log", json!(ranges));
-        out.add_field("Gaps", json!(gaps));
-        out.add_field("Disputed", json!(disputes));
-        (result.log, result.gaps, result.disputed) = (Some(ranges), Some(gaps), Some(disputes));
-        log_rows = rows;
+/// The result of a verification.
+struct VerifyReport<'a> {
+    verdict: &'a Verdict,
+    level: VerificationLevel,
+    /// The state of the change log, unless only one restore point was verified.
+    log: Option<LogSummary>,
+}
+
+impl Report for VerifyReport<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("verdict", "Verdict"),
+        ("level", "Level"),
+        ("restorePointsGood", "Restore points good"),
+        ("restorePointsVerified", "Restore points verified"),
+        ("witnesses", "Witnesses that agree"),
+        ("log", "Log"),
+        ("gaps", "Gaps"),
+        ("disputed", "Disputed"),
+    ];
+    const COLUMNS: &'static [&'static str] =
+        &["verdict", "restorePointsGood", "restorePointsVerified"];
+
+    fn json(&self) -> impl Serialize {
+        let verdict = self.verdict;
+        let log = self.log.as_ref();
+        let skipped = |(object, why): (&String, &String)| SkippedComparison {
+            object: object.clone(),
+            why: why.clone(),
+        };
+        VerifyOutput {
+            verdict: verdict_word(verdict),
+            level: level_name(self.level).to_owned(),
+            restore_points_good: verdict
+                .points
+                .iter()
+                .filter(|point| point.level.is_some())
+                .count(),
+            restore_points_verified: verdict.points.len(),
+            witnesses: verdict.matching_witnesses,
+            witnesses_not_compared: verdict.incomparable_witnesses,
+            restore_points: verdict.points.iter().map(verified_point).collect(),
+            findings: verdict.findings.iter().map(verify_finding).collect(),
+            not_compared: verdict.not_compared.iter().map(skipped).collect(),
+            log: log.map(|log| log.ranges.clone()),
+            gaps: log.map(|log| log.gaps.clone()),
+            disputed: log.map(|log| log.disputes.clone()),
+        }
     }
-    out.set_json(&result);
-    out.text = verdict_text(verdict, level, log_rows);
-    out
+
+    fn text(&self) -> String {
+        let log_rows = self.log.as_ref().map(|log| log.rows.clone()).unwrap_or_default();
+        verdict_text(self.verdict, self.level, log_rows)
+    }
+
+    fn highlights(&self) -> Vec<(String, Tone)> {
+        let tone = match worst_finding(self.verdict) {
+            None => Tone::Good,
+            Some(FindingKind::Unavailable) => Tone::Warning,
+            Some(_) => Tone::Bad,
+        };
+        vec![(verdict_word(self.verdict), tone)]
+    }
 }
 
 fn verdict_word(verdict: &Verdict) -> String {
