@@ -9,8 +9,9 @@ const PREFIXES: &str = r#"{"revision": 5185000, "keys": 120, "bytes": 900000, "l
 {"prefix": "/registry/secrets/", "depth": 1, "keys": 29, "bytes": 190000}]}"#;
 /// The key `/registry/a<b`, and a key that is not valid UTF-8.
 const KEYS: &str = r#"{"kvs": [
-{"key": "L3JlZ2lzdHJ5L2E8Yg==", "mod_revision": 5184000, "version": 3, "bytes": 10000, "lease": 0},
-{"key": "L3JlZ2lzdHJ5L///", "mod_revision": 5184001, "version": 1, "bytes": 12, "lease": 0}], "more": true}"#;
+{"key": "L3JlZ2lzdHJ5L2E8Yg==", "create_revision": 5000000, "mod_revision": 5184000, "version": 3, "bytes": 10000, "lease": 0},
+{"key": "L3JlZ2lzdHJ5L///", "create_revision": 5000000, "mod_revision": 5184001, "version": 1, "bytes": 12, "lease": 0}],
+"more": true, "count": 2, "header": {"revision": 5185000}}"#;
 const VALUE: &str = "apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -20,12 +21,12 @@ data:
   colour: green
   note: <b>not bold</b>
 ";
-const HISTORY: &str = r#"{"versions": [
+const HISTORY: &str = r#"{"key": "/registry/configmaps/shop/web", "gaps": [], "otherHistories": [], "versions": [
 {"revision": 5000000, "time": "2026-12-01T10:00:00Z", "timeIs": "notAfter", "deleted": false, "version": 1, "changes": []},
 {"revision": 5100000, "time": "2026-12-10T10:00:00Z", "timeIs": "seen", "deleted": false, "version": 2,
  "changes": [{"field": "data.colour", "before": "red", "after": "green"}, {"field": "data.size", "before": null, "after": 3}]},
 {"revision": 5184000, "time": null, "timeIs": "unknown", "deleted": true}]}"#;
-const CHANGES: &str = r#"{"revisions": [5100000, 5185000], "sums": [
+const CHANGES: &str = r#"{"revisions": [5100000, 5185000], "total": {"added": 2, "removed": 1, "changed": 1}, "sums": [
 {"added": 2, "removed": 0, "changed": 1, "resource": "configmaps", "namespace": "shop"},
 {"added": 0, "removed": 1, "changed": 0, "prefix": "/app/"}],
 "keys": [{"key": "/registry/configmaps/shop/web", "change": "changed"}, {"key": "/app/leader", "change": "removed"}]}"#;

@@ -12,14 +12,10 @@ use crate::jobs::{JobWork, jobs_of};
 use crate::log::Level;
 use crate::supervisor::saved_config_path;
 use crate::text::format_rfc3339;
-use jiff::Timestamp;
 use rekindle_config::{Archive, Role};
 use rekindle_k8s::ObjectKey;
 use rekindle_os::child::{ChildOutput, OUTPUT_MAX};
-use schemars::JsonSchema;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use std::io;
 use std::sync::Arc;
 
@@ -33,146 +29,6 @@ pub(super) const KEYS_MAX: usize = 50_000;
 const KUBERNETES_PREFIX: &str = "/registry";
 
 type BrowseResult = Result<Reply, Reply>;
-
-/// Number and size of the keys under a prefix and under each of its direct sub-prefixes.
-#[derive(Debug, Deserialize, JsonSchema)]
-pub(super) struct Prefixes {
-    /// Revision of the inspected restore point.
-    pub revision: i64,
-    /// The requested prefix and its sub-prefixes, largest first.
-    pub levels: Vec<Prefix>,
-}
-
-/// Totals for one key prefix that ends with a slash.
-#[derive(Debug, Deserialize, JsonSchema)]
-pub(super) struct Prefix {
-    /// The key prefix.
-    pub prefix: String,
-    /// Number of levels below the requested prefix; 0 for the requested prefix itself.
-    pub depth: u32,
-    /// Number of keys with this prefix.
-    pub keys: u64,
-    /// Total size of the keys and values with this prefix, in bytes.
-    pub bytes: u64,
-}
-
-/// A list of keys in etcdctl's JSON format, without values.
-#[derive(Debug, Deserialize, JsonSchema)]
-pub(super) struct Keys {
-    /// The listed keys.
-    pub kvs: Vec<Key>,
-    /// Whether more keys exist that were omitted because of `limit`.
-    pub more: bool,
-}
-
-/// Metadata of one key.
-#[derive(Debug, Deserialize, JsonSchema)]
-pub(super) struct Key {
-    /// The key, in base64.
-    pub key: String,
-    /// Revision of the key's last modification.
-    pub mod_revision: i64,
-    /// Number of writes to the key since it was created.
-    pub version: i64,
-    /// Size of the key and its value, in bytes.
-    pub bytes: u64,
-}
-
-/// Change history of one key.
-#[derive(Debug, Deserialize, JsonSchema)]
-pub(super) struct History {
-    /// Versions of the key, oldest first.
-    pub versions: Vec<Version>,
-}
-
-/// One version of a key.
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Version {
-    /// Revision at which the version was written.
-    pub revision: i64,
-    /// Time at which the version was written, if known.
-    pub time: Option<Timestamp>,
-    /// Accuracy of `time`: `seen` (observed), `reckoned` (estimated), `notAfter` (upper bound) or
-    /// `unknown`.
-    pub time_is: String,
-    /// Whether this version is a deletion.
-    pub deleted: bool,
-    /// Number of writes to the key since it was created.
-    pub version: Option<i64>,
-    /// Fields that changed since the previous version.
-    #[serde(default)]
-    pub changes: Vec<Change>,
-}
-
-/// A changed field of a value.
-#[derive(Debug, Deserialize, JsonSchema)]
-pub(super) struct Change {
-    /// Path of the field. Empty if the change applies to the entire value.
-    pub field: String,
-    /// Value before the change.
-    pub before: Option<Value>,
-    /// Value after the change.
-    pub after: Option<Value>,
-}
-
-/// Differences between two restore points.
-#[derive(Debug, Deserialize, JsonSchema)]
-pub(super) struct Differences {
-    /// Revisions of the two restore points.
-    pub revisions: [i64; 2],
-    /// Totals per Kubernetes resource and namespace, and per prefix for other keys.
-    pub sums: Vec<Sum>,
-    /// All keys that differ.
-    pub keys: Vec<Difference>,
-}
-
-/// Number of differing keys for one Kubernetes resource and namespace, or for one prefix.
-#[derive(Debug, Deserialize, JsonSchema)]
-pub(super) struct Sum {
-    /// Number of keys created.
-    pub added: u64,
-    /// Number of keys deleted.
-    pub removed: u64,
-    /// Number of keys modified.
-    pub changed: u64,
-    /// Resource type, for Kubernetes objects.
-    pub resource: Option<String>,
-    /// Namespace, for namespaced Kubernetes objects.
-    pub namespace: Option<String>,
-    /// Key prefix, for keys that are not Kubernetes objects.
-    pub prefix: Option<String>,
-}
-
-/// A key that differs between two restore points.
-#[derive(Debug, Deserialize, JsonSchema)]
-pub(super) struct Difference {
-    /// The etcd key.
-    pub key: String,
-    /// Type of change: `added`, `removed` or `changed`.
-    pub change: String,
-}
-
-/// Plan of the next prune.
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct PrunePlan {
-    /// Every restore point, with the decision to keep or delete it.
-    pub restore_points: Vec<Fate>,
-}
-
-/// Whether the next prune will keep or delete one restore point.
-#[derive(Debug, Deserialize, JsonSchema)]
-pub(super) struct Fate {
-    /// Time of the restore point.
-    pub time: Timestamp,
-    /// Revision of the restore point.
-    pub revision: i64,
-    /// Whether the restore point will be kept.
-    pub stays: bool,
-    /// Reason why the restore point will be kept or deleted.
-    pub reason: String,
-}
 
 /// An archive that is being inspected for one request.
 pub(super) struct ArchiveBrowser<'a> {

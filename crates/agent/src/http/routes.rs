@@ -7,6 +7,8 @@ use super::{Server, activity, api, browse, pages};
 use crate::monitor::overview::ClusterView;
 use axum::http::Method;
 use rekindle_config::Role;
+use rekindle_protocol::jobs::PrunePlanOutput;
+use rekindle_protocol::jobs::browse::{Differences, History, Keys, Prefixes};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::Value;
 
@@ -272,14 +274,14 @@ pub(super) const ROUTES: &[Route] = &[
         "/api/v1/clusters/{cluster}/prefixes",
         "Get the number and size of the keys under each prefix that ends with a slash.",
         &["archive", "at", "prefix"],
-        ResponseType::Json(schema::<browse::Prefixes>),
+        ResponseType::Json(schema::<Prefixes>),
         Handler::Blocking(browse::prefixes),
     ),
     browse_route(
         "/api/v1/clusters/{cluster}/keys",
         "List the keys of a restore point, without values.",
         &["archive", "at", "prefix", "limit"],
-        ResponseType::Json(schema::<browse::Keys>),
+        ResponseType::Json(schema::<Keys>),
         Handler::Blocking(browse::keys),
     ),
     browse_route(
@@ -293,14 +295,14 @@ pub(super) const ROUTES: &[Route] = &[
         "/api/v1/clusters/{cluster}/history",
         "Get the change history of a key.",
         &["archive", "key", "secrets"],
-        ResponseType::Json(schema::<browse::History>),
+        ResponseType::Json(schema::<History>),
         Handler::Blocking(browse::history),
     ),
     browse_route(
         "/api/v1/clusters/{cluster}/changes",
         "List the keys that differ between two points in time.",
         &["archive", "from", "to", "prefix"],
-        ResponseType::Json(schema::<browse::Differences>),
+        ResponseType::Json(schema::<Differences>),
         Handler::Blocking(browse::differences),
     ),
     browse_route(
@@ -314,7 +316,7 @@ pub(super) const ROUTES: &[Route] = &[
         "/api/v1/clusters/{cluster}/prune-plan",
         "Preview the next prune without performing it.",
         &["archive"],
-        ResponseType::Json(schema::<browse::PrunePlan>),
+        ResponseType::Json(schema::<PrunePlanOutput>),
         Handler::Blocking(browse::prune_plan),
     ),
     Route {

@@ -3,7 +3,9 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rekindle_browse::{FieldChange, printable, printable_text};
-use serde_json::{Value, json};
+use rekindle_protocol::jobs::browse::Change;
+use serde::Serialize;
+use serde_json::Value;
 use std::ffi::OsStr;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
@@ -68,8 +70,17 @@ pub fn format_change(change: &FieldChange) -> String {
 }
 
 /// Formats a field change as JSON.
-pub fn change_json(change: &FieldChange) -> Value {
-    json!({"field": change.path, "before": change.before, "after": change.after})
+pub fn change_json(change: &FieldChange) -> Change {
+    Change {
+        field: change.path.clone(),
+        before: change.before.clone(),
+        after: change.after.clone(),
+    }
+}
+
+/// Serialises a result, or one element of a streamed list, on one line.
+pub fn to_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).unwrap_or_default()
 }
 
 /// Formats a value on one line, truncated if necessary.

@@ -1,8 +1,9 @@
-//! The JSON output of the commands that the agent runs as jobs.
+//! The JSON output of the commands that the agent runs.
 //!
-//! Fields are declared in the order in which they are printed. Missing fields decode to their
-//! defaults, because job records outlive the version that wrote them.
+//! Fields are declared in the order in which they are printed. In the output of a job, missing
+//! fields decode to their defaults, because job records outlive the version that wrote them.
 
+pub mod browse;
 mod defragment;
 mod drill;
 mod output;

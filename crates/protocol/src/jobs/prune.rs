@@ -1,10 +1,13 @@
 //! Output of `archive prune` and `prune-snapshots`.
 
+use jiff::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Output of `archive prune --dry-run`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "PrunePlan", !default)]
 pub struct PrunePlanOutput {
     /// Number of restore points to delete.
     pub removed: usize,
@@ -49,12 +52,14 @@ pub struct PruneOutput {
 }
 
 /// Whether a prune keeps or deletes one restore point.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "Fate", !default)]
 pub struct RestorePointDecision {
     /// Name of the base backup's object.
     pub object: String,
     /// Time of the restore point, in RFC 3339 format.
+    #[schemars(with = "Timestamp")]
     pub time: String,
     /// Revision of the restore point.
     pub revision: i64,

@@ -4,10 +4,7 @@
 use super::parts::{absolute_time, command, table};
 use super::{Page, Part};
 use crate::http::Server;
-use crate::http::browse::{
-    ArchiveBrowser, Change, Difference, Differences, History, Key, Keys, Prefix, Prefixes, Sum,
-    Version, parse_object_key, parse_output,
-};
+use crate::http::browse::{ArchiveBrowser, parse_object_key, parse_output};
 use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
 use crate::text::{bytes, format_rfc3339, group_digits};
@@ -16,6 +13,9 @@ use base64::engine::general_purpose::STANDARD;
 use maud::{Markup, html};
 use rekindle_config::Role;
 use rekindle_os::command::ShellCommand;
+use rekindle_protocol::jobs::browse::{
+    Change, Difference, Differences, History, Key, Keys, Prefix, Prefixes, Sum, Version,
+};
 use serde_json::Value;
 
 /// Maximum number of keys listed in a comparison. The totals still cover all keys.
@@ -277,20 +277,24 @@ fn put_back_command(
 }
 
 fn versions(request: &ApiRequest, key: &str, history: &History) -> Markup {
-    let then = |version: &Version| match (version.time, &*version.time_is) {
+    let then = |version: &Version| match (version.timestamp(), &*version.time_is) {
         (Some(at), "seen") => absolute_time(at),
         (Some(at), "reckoned") => html! { "about " (absolute_time(at)) },
         (Some(at), _) => html! { "before " (absolute_time(at)) },
         (None, _) => html! { "–" },
     };
-    let what = |version: &Version| match (version.deleted, version.version, &*version.changes) {
+    let what = |version: &Version| match (
+        version.deleted,
+        version.version,
+        version.changes.as_deref().unwrap_or_default(),
+    ) {
         (true, ..) => html! { strong { "Deleted" } },
         (_, Some(1), _) => html! { strong { "Created" } },
         (.., []) => html! { "Rewritten with the same value" },
         (.., changes) => html! { ul .changes { @for it in changes { li { (change(it)) } } } },
     };
     let row = |version: &Version| {
-        let at = version.time.filter(|_| !version.deleted).map(|at| {
+        let at = version.timestamp().filter(|_| !version.deleted).map(|at| {
             // Times are truncated to seconds, so link to the next second, in which the version
             // existed.
             format_rfc3339(at.checked_add(jiff::SignedDuration::from_secs(1)).unwrap_or(at))
@@ -339,16 +343,25 @@ fn differences_section(request: &ApiRequest, found: &Differences) -> Markup {
     if found.keys.is_empty() {
         return html! { p { strong { "No keys differ." } } };
     }
-    let sum = |it: &Sum| {
-        let what = match (&it.resource, &it.namespace, &it.prefix) {
+    let sum = |group: &Sum| {
+        let what = match (
+            &group.resource,
+            group.namespace.as_ref().and_then(Option::as_ref),
+            &group.prefix,
+        ) {
             (Some(resource), Some(namespace), _) => format!("{resource} in {namespace}"),
             (Some(resource), None, _) => resource.clone(),
             (None, _, prefix) => {
-                prefix.clone().filter(|it| !it.is_empty()).unwrap_or("other keys".to_owned())
+                prefix.clone().filter(|group| !group.is_empty()).unwrap_or("other keys".to_owned())
             }
         };
-        let number = |it: u64| html! { @if it == 0 { "–" } @else { (group_digits(i64::try_from(it).unwrap_or(i64::MAX))) } };
-        vec![html! { (what) }, number(it.added), number(it.removed), number(it.changed)]
+        let number = |group: u64| html! { @if group == 0 { "–" } @else { (group_digits(i64::try_from(group).unwrap_or(i64::MAX))) } };
+        vec![
+            html! { (what) },
+            number(group.totals.added),
+            number(group.totals.removed),
+            number(group.totals.changed),
+        ]
     };
     let row = |it: &Difference| {
         let fields =

@@ -4,11 +4,12 @@ use super::super::Server;
 use super::browse::inline_error;
 use super::parts::{absolute_time, table};
 use super::{Page, Part};
-use crate::http::browse::{ArchiveBrowser, Fate, PrunePlan, parse_output};
+use crate::http::browse::{ArchiveBrowser, parse_output};
 use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
 use crate::text::group_digits;
 use maud::{Markup, html};
+use rekindle_protocol::jobs::{PrunePlanOutput, RestorePointDecision};
 
 /// Maximum number of restore points in each of the keep and delete lists.
 const LISTED_POINTS_MAX: usize = 200;
@@ -31,7 +32,7 @@ pub(in super::super) fn prune_plan(server: &Server, request: &ApiRequest) -> Res
         .and_then(|browser| parse_output(&browser.prune_plan()?));
     let html = html! {
         h1 { "Plan of the next prune" }
-        (plan.map(|plan: PrunePlan| prune_decisions(&plan)).or_else(inline_error)?)
+        (plan.map(|plan: PrunePlanOutput| prune_decisions(&plan)).or_else(inline_error)?)
     };
     Ok(page(request, "Prune plan", "/storage", html))
 }
@@ -41,7 +42,7 @@ fn page(request: &ApiRequest, what: &str, tab: &'static str, html: Markup) -> Pa
     Page { title, tab: Some(tab), parts: vec![Part { id: "plan", html }] }
 }
 
-fn prune_decisions(plan: &PrunePlan) -> Markup {
+fn prune_decisions(plan: &PrunePlanOutput) -> Markup {
     let (kept, deleted): (Vec<_>, Vec<_>) = plan.restore_points.iter().partition(|it| it.stays);
     html! {
         @if deleted.is_empty() { p { strong { "All restore points will be kept." } } }
@@ -50,9 +51,10 @@ fn prune_decisions(plan: &PrunePlan) -> Markup {
     }
 }
 
-fn points_table(what: &str, points: &[&Fate]) -> Markup {
-    let row = |it: &&Fate| {
-        vec![absolute_time(it.time), html! { (group_digits(it.revision)) }, html! { (it.reason) }]
+fn points_table(what: &str, points: &[&RestorePointDecision]) -> Markup {
+    let row = |point: &&RestorePointDecision| {
+        let time = point.time.parse().map(absolute_time).unwrap_or_default();
+        vec![time, html! { (group_digits(point.revision)) }, html! { (point.reason) }]
     };
     let count = group_digits(i64::try_from(points.len()).unwrap_or(i64::MAX));
     let newest = points.iter().rev().take(LISTED_POINTS_MAX).map(row).collect();

@@ -14,13 +14,13 @@ use rekindle_k8s::Decoder;
 use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
 use rekindle_ops::browse::objects::KubernetesOptions;
 use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
-use rekindle_ops::browse::render::{change_json, format_change, key_bytes};
+use rekindle_ops::browse::render::{change_json, format_change, key_bytes, to_json};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{OtherStorageOptions, StorageOptions};
 use rekindle_ops::text::{format_bytes, group_digits};
 use rekindle_protocol::exit::Code;
-use serde_json::{Value, json};
+use rekindle_protocol::jobs::browse::{self as json, KeyState, Sum, Totals};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -176,6 +176,9 @@ fn read_changed_entries(
     Ok(keyspace.finish())
 }
 
+/// The end of the JSON output, after its last key.
+const JSON_END: &str = "]}";
+
 struct DiffReport<'a> {
     args: &'a DiffArgs,
     decoder: Decoder,
@@ -290,23 +293,26 @@ impl DiffReport<'_> {
     fn print_json(&self, lines: &mut LineWriter) -> Result<(), Halt> {
         let (a, b) = self.revisions;
         let known = self.known_sizes();
-        let total = sum_json(&self.differences.total(), known);
         let sums = self.group_totals();
-        let sums: Vec<_> =
-            sums.iter().map(|(group, sum)| group_json(group, sum_json(sum, known))).collect();
-        let (revisions, sums) = (json!([a.get(), b.get()]), Value::from(sums));
-        lines.write(format!("{{\"revisions\":{revisions},\"total\":{total},").as_bytes())?;
-        lines.write(format!("\"sums\":{sums},\"keys\":[").as_bytes())?;
+        let without_keys = to_json(&json::Differences {
+            revisions: [a.get(), b.get()],
+            total: sum_json(&self.differences.total(), known),
+            sums: sums.iter().map(|(group, sum)| group_json(group, sum_json(sum, known))).collect(),
+            keys: Vec::new(),
+        });
+        // The keys are the last member of the object, and are streamed into its empty list.
+        lines.write(without_keys.strip_suffix(JSON_END).unwrap_or_default().as_bytes())?;
         let all = self.differences.iter().filter(|_| !self.args.sums);
         for (number, difference) in all.enumerate() {
             let mut key = key_json(&difference);
             if self.changed_entries.is_some() {
-                key["changes"] = self.field_changes(&difference).iter().map(change_json).collect();
+                key.changes =
+                    Some(self.field_changes(&difference).iter().map(change_json).collect());
             }
             lines.write(if number == 0 { b"" } else { b"," })?;
-            lines.write(printable_json(&key.to_string()).as_bytes())?;
+            lines.write(printable_json(&to_json(&key)).as_bytes())?;
         }
-        lines.write_line("]}")
+        lines.write_line(JSON_END)
     }
 }
 
@@ -330,34 +336,42 @@ fn format_group(group: &KeyGroup) -> String {
     }
 }
 
-fn sum_json(sum: &DiffTotals, (before, after): (bool, bool)) -> Value {
-    json!({
-        "added": sum.added, "removed": sum.removed, "changed": sum.changed,
-        "bytesBefore": before.then_some(sum.bytes_before),
-        "bytesAfter": after.then_some(sum.bytes_after),
-    })
-}
-
-fn group_json(group: &KeyGroup, mut json: Value) -> Value {
-    match group {
-        KeyGroup::Objects { resource, namespace } => {
-            json["resource"] = resource.as_str().into();
-            json["namespace"] = namespace.as_deref().into();
-        }
-        KeyGroup::Prefix(prefix) => json["prefix"] = printable(prefix).into(),
+fn sum_json(sum: &DiffTotals, (before, after): (bool, bool)) -> Totals {
+    Totals {
+        added: sum.added,
+        removed: sum.removed,
+        changed: sum.changed,
+        bytes_before: before.then_some(sum.bytes_before),
+        bytes_after: after.then_some(sum.bytes_after),
     }
-    json
 }
 
-fn key_json(difference: &Difference<'_>) -> Value {
+fn group_json(group: &KeyGroup, totals: Totals) -> Sum {
+    match group {
+        KeyGroup::Objects { resource, namespace } => Sum {
+            totals,
+            resource: Some(resource.clone()),
+            namespace: Some(namespace.clone()),
+            prefix: None,
+        },
+        KeyGroup::Prefix(prefix) => {
+            Sum { totals, resource: None, namespace: None, prefix: Some(printable(prefix)) }
+        }
+    }
+}
+
+fn key_json(difference: &Difference<'_>) -> json::Difference {
     let change = match difference.change {
         ChangeKind::Added => "added",
         ChangeKind::Removed => "removed",
         ChangeKind::Changed => "changed",
     };
-    let seen = |seen: KeyMetadata| json!({"modRevision": seen.mod_revision, "bytes": seen.bytes});
-    json!({
-        "key": printable(difference.key), "change": change,
-        "before": difference.before.map(seen), "after": difference.after.map(seen),
-    })
+    let state = |key: KeyMetadata| KeyState { mod_revision: key.mod_revision, bytes: key.bytes };
+    json::Difference {
+        key: printable(difference.key),
+        change: change.to_owned(),
+        before: difference.before.map(state),
+        after: difference.after.map(state),
+        changes: None,
+    }
 }

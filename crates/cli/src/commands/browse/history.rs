@@ -14,7 +14,7 @@ use rekindle_k8s::{Decoder, Resource};
 use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
 use rekindle_ops::browse::objects::{self, KubernetesOptions};
 use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
-use rekindle_ops::browse::render::{change_json, format_change, format_lease, key_bytes};
+use rekindle_ops::browse::render::{change_json, format_change, format_lease, key_bytes, to_json};
 use rekindle_ops::browse::suggest::{SourceCommands, with_key};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -24,7 +24,7 @@ use rekindle_ops::text::format_bytes;
 use rekindle_ops::time::format_time;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
-use serde_json::{Value, json};
+use rekindle_protocol::jobs::browse::{Coverage, History, MissingRevisions, Version};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -354,13 +354,14 @@ impl HistoryReport {
         self.errors.into_iter().next().map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// The gaps and the other histories, as a JSON object.
-    pub(super) fn json(&self) -> Value {
-        let range = |gap: &LogRange| json!({"first": gap.first.get(), "last": gap.last.get()});
-        json!({
-            "gaps": self.gaps.iter().map(range).collect::<Value>(),
-            "otherHistories": self.others.iter().map(|it| &*it.source).collect::<Value>(),
-        })
+    /// The gaps and the other histories.
+    pub(super) fn coverage(&self) -> Coverage {
+        let range =
+            |gap: &LogRange| MissingRevisions { first: gap.first.get(), last: gap.last.get() };
+        Coverage {
+            gaps: self.gaps.iter().map(range).collect(),
+            other_histories: self.others.iter().map(|other| other.source.clone()).collect(),
+        }
     }
 }
 
@@ -423,14 +424,9 @@ fn print_history(
     }
     gaps.try_for_each(|gap| lines.write_line(&gap_row(gap)))?;
     if format == Format::Json {
-        let coverage = key_history.json();
-        let json = json!({
-            "key": printable(key),
-            "versions": json,
-            "gaps": coverage["gaps"],
-            "otherHistories": coverage["otherHistories"],
-        });
-        lines.write_line(&printable_json(&json.to_string()))?;
+        let history =
+            History { key: printable(key), versions: json, coverage: key_history.coverage() };
+        lines.write_line(&printable_json(&to_json(&history)))?;
     }
     lines.flush()
 }
@@ -500,22 +496,20 @@ pub(super) fn time_json(when: Option<WriteTime>) -> (Option<String>, &'static st
     (at.map(format_time), is)
 }
 
-fn version_json(version: &KeyVersion, when: Option<WriteTime>, changes: &[FieldChange]) -> Value {
-    let (time, is) = time_json(when);
-    let mut json = json!({
-        "revision": version.record_key.revision.get(),
-        "time": time,
-        "timeIs": is,
-        "deleted": version.entry.is_none(),
-    });
-    if let Some(entry) = &version.entry {
-        json["createRevision"] = entry.create_revision.into();
-        json["version"] = entry.version.into();
-        json["bytes"] = entry.bytes.into();
-        json["lease"] = entry.lease.into();
-        json["changes"] = changes.iter().map(change_json).collect();
+fn version_json(version: &KeyVersion, when: Option<WriteTime>, changes: &[FieldChange]) -> Version {
+    let (time, time_is) = time_json(when);
+    let entry = version.entry.as_ref();
+    Version {
+        revision: version.record_key.revision.get(),
+        time,
+        time_is: time_is.to_owned(),
+        deleted: entry.is_none(),
+        create_revision: entry.map(|entry| entry.create_revision),
+        version: entry.map(|entry| entry.version),
+        bytes: entry.map(|entry| entry.bytes),
+        lease: entry.map(|entry| entry.lease),
+        changes: entry.map(|_| changes.iter().map(change_json).collect()),
     }
-    json
 }
 
 fn format_fields(version: &KeyVersion, when: Option<WriteTime>) -> String {

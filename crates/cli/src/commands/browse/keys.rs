@@ -7,12 +7,12 @@ use clap::Args as ClapArgs;
 use rekindle_browse::{Entry, KeyFilter, Keyspace, printable};
 use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
 use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
-use rekindle_ops::browse::render::{KeyRow, base64, format_lease, key_bytes};
+use rekindle_ops::browse::render::{KeyRow, base64, format_lease, key_bytes, to_json};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::StorageOptions;
 use rekindle_ops::text::format_bytes;
-use serde_json::json;
+use rekindle_protocol::jobs::browse::{Key, Keys, KeysHeader};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -107,13 +107,13 @@ impl KeyPrinter {
             Format::Simple => self.lines.write_line(&printable(key)),
             Format::Fields => self.lines.write(format_fields(key, entry).as_bytes()),
             Format::Json => {
-                let kv = json!({
-                    "key": base64(key),
-                    "create_revision": entry.create_revision,
-                    "mod_revision": entry.mod_revision,
-                    "version": entry.version,
-                    "lease": entry.lease,
-                    "bytes": entry.bytes,
+                let kv = to_json(&Key {
+                    key: base64(key),
+                    create_revision: entry.create_revision,
+                    mod_revision: entry.mod_revision,
+                    version: entry.version,
+                    lease: entry.lease,
+                    bytes: entry.bytes,
                 });
                 let before = if is_first { JSON_PREFIX } else { "," };
                 self.lines.write(format!("{before}{kv}").as_bytes())
@@ -137,12 +137,16 @@ impl KeyPrinter {
     fn finish(&mut self, is_truncated: bool, revision: i64) -> Result<(), Halt> {
         match self.format {
             Format::Json => {
-                let (count, header) = (self.count, json!({"revision": revision}));
-                let begin = if count == 0 { JSON_PREFIX } else { "" };
-                let end = format!(
-                    "{begin}],\"more\":{is_truncated},\"count\":{count},\"header\":{header}}}"
-                );
-                self.lines.write_line(&end)?;
+                let header = KeysHeader { revision };
+                let json = to_json(&Keys {
+                    kvs: Vec::new(),
+                    more: is_truncated,
+                    count: self.count,
+                    header,
+                });
+                // The start of the object was written with the first key.
+                let written = if self.count == 0 { "" } else { JSON_PREFIX };
+                self.lines.write_line(json.strip_prefix(written).unwrap_or(&json))?;
             }
             Format::Fields => {
                 self.lines.write_line(&format!(

@@ -9,7 +9,7 @@ use rekindle_ops::browse::activity::{Activity, Burst, ChangePoint};
 use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
 use rekindle_ops::browse::objects;
 use rekindle_ops::browse::open::BrowseSource;
-use rekindle_ops::browse::render::key_bytes;
+use rekindle_ops::browse::render::{key_bytes, to_json};
 use rekindle_ops::browse::selector::SelectorOptions;
 use rekindle_ops::browse::suggest::{SourceCommands, with_key};
 use rekindle_ops::context::Context;
@@ -17,7 +17,8 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::text::group_digits;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
-use serde_json::{Value, json};
+use rekindle_protocol::jobs::browse::Coverage;
+use serde::Serialize;
 
 /// The changes under a prefix.
 struct PrefixHistory<'a> {
@@ -94,7 +95,7 @@ impl PrefixHistory<'_> {
         let mut lines = LineWriter::new();
         match self.args.output.format() {
             Format::Table => self.print_table(&mut lines)?,
-            Format::Json => lines.write_line(&printable_json(&self.json().to_string()))?,
+            Format::Json => lines.write_line(&printable_json(&to_json(&self.json())))?,
             format => {
                 for burst in &self.bursts {
                     lines.write_line(&format_values(burst, format))?;
@@ -184,32 +185,62 @@ impl PrefixHistory<'_> {
         Some((before, [diff, undo]))
     }
 
-    fn json(&self) -> Value {
+    fn json(&self) -> PrefixHistoryJson {
         let point = |point: ChangePoint| {
-            let (time, is) = time_json(point.time);
-            json!({"revision": point.revision.get(), "time": time, "timeIs": is})
+            let (time, time_is) = time_json(point.time);
+            PointJson { revision: point.revision.get(), time, time_is }
         };
         let change = |burst: &Burst| {
-            let mut json = json!({
-                "first": point(burst.first),
-                "last": point(burst.last),
-                "created": burst.created,
-                "modified": burst.modified,
-                "deleted": burst.deleted,
-            });
-            if let Some((before, commands)) = self.suggestions(burst).filter(|_| burst.deleted > 0)
-            {
-                json["sourceBefore"] = before.into();
-                json["commands"] = commands.iter().map(ToString::to_string).collect();
+            let (source_before, commands) =
+                self.suggestions(burst).filter(|_| burst.deleted > 0).unzip();
+            BurstJson {
+                first: point(burst.first),
+                last: point(burst.last),
+                created: burst.created,
+                modified: burst.modified,
+                deleted: burst.deleted,
+                source_before,
+                commands: commands.map(|commands| commands.map(|command| command.to_string())),
             }
-            json
         };
-        let mut json = self.coverage.json();
-        json["prefix"] = printable(key_bytes(&self.args.key)).into();
-        json["namespace"] = json!(self.args.namespace);
-        json["changes"] = self.bursts.iter().map(change).collect();
-        json
+        PrefixHistoryJson {
+            coverage: self.coverage.coverage(),
+            prefix: printable(key_bytes(&self.args.key)),
+            namespace: self.args.namespace.clone(),
+            changes: self.bursts.iter().map(change).collect(),
+        }
     }
+}
+
+#[derive(Serialize)]
+struct PrefixHistoryJson {
+    #[serde(flatten)]
+    coverage: Coverage,
+    prefix: String,
+    namespace: Option<String>,
+    changes: Vec<BurstJson>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct BurstJson {
+    first: PointJson,
+    last: PointJson,
+    created: u64,
+    modified: u64,
+    deleted: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source_before: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    commands: Option<[String; 2]>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PointJson {
+    revision: i64,
+    time: Option<String>,
+    time_is: &'static str,
 }
 
 /// Formats a burst for `-w fields` or `-w simple`.

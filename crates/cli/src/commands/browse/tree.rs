@@ -1,14 +1,14 @@
 //! `rekindle keys --tree`: space usage by prefix.
 
-use rekindle_ops::report::Output;
-
 use crate::output::{Format, print_report};
 use rekindle_browse::{PrefixUsage, SpaceUsage, UsageTree, printable};
 use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
 use rekindle_ops::browse::open::BrowseSource;
 use rekindle_ops::error::Failure;
+use rekindle_ops::report::{Field, Report};
 use rekindle_ops::text::{format_bytes, group_digits};
-use serde_json::{Value, json};
+use rekindle_protocol::jobs::browse::{Prefix, Prefixes};
+use serde::Serialize;
 
 pub(super) fn run(
     source: &BrowseSource,
@@ -22,35 +22,56 @@ pub(super) fn run(
         Ok::<(), Halt>(())
     });
     ignore_early_stop(add)?;
-    let levels = tree.finish();
-    let total = levels.first().map_or(SpaceUsage::default(), |level| level.total);
-    let mut out =
-        Output { simple: format!("{}, {}", total.keys, total.bytes), ..Output::default() };
-    out.add("revision", "Revision", source.revision()?.get());
-    out.add("keys", "Keys", total.keys);
-    out.add("bytes", "Bytes", total.bytes);
-    // A running cluster returns only the newest version of each key.
-    let has_versions = !source.is_live();
-    if has_versions {
-        out.add("versions", "Versions", total.records);
-        out.add("versionBytes", "Version bytes", total.record_bytes);
-    }
-    let level = |it: &PrefixUsage| level_json(it, has_versions);
-    out.json.insert("levels".to_owned(), levels.iter().map(level).collect());
-    out.text = format_table(&levels, has_versions);
-    print_report(&out, format)
+    let report = UsageReport {
+        revision: source.revision()?.get(),
+        levels: tree.finish(),
+        has_versions: !source.is_live(),
+    };
+    print_report(&report, format)
 }
 
-fn level_json(level: &PrefixUsage, has_versions: bool) -> Value {
-    let SpaceUsage { keys, bytes, records, record_bytes } = level.total;
-    let mut json = json!({
-        "prefix": printable(&level.prefix), "depth": level.depth, "keys": keys, "bytes": bytes,
-    });
-    if has_versions {
-        json["versions"] = records.into();
-        json["versionBytes"] = record_bytes.into();
+/// The space that the keys under each prefix use.
+struct UsageReport {
+    revision: i64,
+    /// The requested prefix, then its sub-prefixes.
+    levels: Vec<PrefixUsage>,
+    /// False for a running cluster, which returns only the newest version of each key.
+    has_versions: bool,
+}
+
+impl Report for UsageReport {
+    const FIELDS: &'static [Field] = &[
+        ("revision", "Revision"),
+        ("keys", "Keys"),
+        ("bytes", "Bytes"),
+        ("versions", "Versions"),
+        ("versionBytes", "Version bytes"),
+    ];
+    const COLUMNS: &'static [&'static str] = &["keys", "bytes"];
+
+    fn json(&self) -> impl Serialize {
+        let total = self.levels.first().map_or(SpaceUsage::default(), |level| level.total);
+        let levels = self.levels.iter().map(|level| Prefix {
+            prefix: printable(&level.prefix),
+            depth: level.depth,
+            keys: level.total.keys,
+            bytes: level.total.bytes,
+            versions: self.has_versions.then_some(level.total.records),
+            version_bytes: self.has_versions.then_some(level.total.record_bytes),
+        });
+        Prefixes {
+            revision: self.revision,
+            keys: total.keys,
+            bytes: total.bytes,
+            versions: self.has_versions.then_some(total.records),
+            version_bytes: self.has_versions.then_some(total.record_bytes),
+            levels: levels.collect(),
+        }
     }
-    json
+
+    fn text(&self) -> String {
+        format_table(&self.levels, self.has_versions)
+    }
 }
 
 /// Formats the table. It shows the size of all retained versions next to that of the current keys,
