@@ -1,28 +1,15 @@
 //! Results in the four formats of etcdutl.
 
 use crate::color;
-use clap::ValueEnum;
 use rekindle_browse::printable_json;
-use rekindle_ops::browse::halt::Halt;
+use rekindle_ops::browse::lines::LineWriter;
 use rekindle_ops::error::Failure;
 use rekindle_ops::report::Report;
 use rekindle_os::text::{escape_controls, escape_controls_in_lines};
 use rekindle_protocol::exit::Code;
-use std::io::{BufWriter, IsTerminal, Write};
+use std::io::{IsTerminal, Write};
 
-/// How results are printed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
-    /// Human-readable text.
-    #[default]
-    Table,
-    /// JSON, with etcdutl's field names where they exist.
-    Json,
-    /// One `"Name" : value` pair on each line.
-    Fields,
-    /// One line of comma-separated values, as etcdutl prints.
-    Simple,
-}
+pub(crate) use rekindle_ops::report::Format;
 
 /// Prints a result to standard output.
 pub(crate) fn print_report(report: &impl Report, format: Format) -> Result<(), Failure> {
@@ -80,38 +67,8 @@ pub(crate) fn print_verbatim(text: &str) -> Result<(), Failure> {
     }
 }
 
-/// Streams lines to standard output. A closed pipe stops the producer with [`Halt::Stopped`].
-pub(crate) struct LineWriter {
-    out: Box<dyn Write>,
-}
-
-impl LineWriter {
-    /// Writes to standard output, with buffering unless it is a terminal.
-    pub(crate) fn new() -> Self {
-        let out = std::io::stdout();
-        Self { out: if out.is_terminal() { Box::new(out) } else { Box::new(BufWriter::new(out)) } }
-    }
-
-    /// Writes raw bytes.
-    pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), Halt> {
-        Self::map_write_result(self.out.write_all(bytes))
-    }
-
-    /// Writes a line.
-    pub(crate) fn write_line(&mut self, text: &str) -> Result<(), Halt> {
-        self.write(text.as_bytes())?;
-        self.write(b"\n")
-    }
-
-    /// Flushes buffered output. A producer that stops early does not need to call this.
-    pub(crate) fn flush(&mut self) -> Result<(), Halt> {
-        Self::map_write_result(self.out.flush())
-    }
-
-    fn map_write_result(written: std::io::Result<()>) -> Result<(), Halt> {
-        written.map_err(|error| match error.kind() {
-            std::io::ErrorKind::BrokenPipe => Halt::Stopped,
-            _ => Failure::new(Code::Failed, format!("writing to standard output: {error}")).into(),
-        })
-    }
+/// Opens standard output for a streamed result, with buffering unless it is a terminal.
+pub(crate) fn stdout_lines() -> LineWriter {
+    let out = std::io::stdout();
+    if out.is_terminal() { LineWriter::terminal(out) } else { LineWriter::buffered(out) }
 }

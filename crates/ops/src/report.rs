@@ -16,6 +16,20 @@ pub enum Tone {
     Label,
 }
 
+/// How results are printed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Format {
+    /// Human-readable text.
+    #[default]
+    Table,
+    /// JSON, with etcdutl's field names where they exist.
+    Json,
+    /// One `"Name" : value` pair on each line.
+    Fields,
+    /// One line of comma-separated values, as etcdutl prints.
+    Simple,
+}
+
 /// A key of a report's JSON, and its label in `-w fields`.
 pub type Field = (&'static str, &'static str);
 

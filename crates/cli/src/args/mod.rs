@@ -1,6 +1,5 @@
 //! Flags that only the `rekindle` binary reads. The workflows define their own in their options.
 
-pub(crate) mod keys;
 pub(crate) mod member;
 
 use crate::output::Format;

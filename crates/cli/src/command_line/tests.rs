@@ -125,7 +125,9 @@ fn the_configured_archive_is_the_default() {
     }
     let parsed = check_syntax("rekindle archive verify --config c").unwrap();
     let Parsed::Archive(archive) = parsed.command else { unreachable!() };
-    assert!(matches!(archive.command, ArchiveCommand::Verify(it) if it.archive == "s3://b/a"));
+    assert!(
+        matches!(archive.command, ArchiveCommand::Verify(it) if it.options.archive == "s3://b/a")
+    );
 }
 
 #[test]

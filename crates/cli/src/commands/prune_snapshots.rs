@@ -1,9 +1,9 @@
 //! `rekindle prune-snapshots`: deletes old plain snapshots that have a date in their names.
 
-use super::archive::RetentionArgs;
 use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
+use rekindle_ops::archive::prune::RetentionOptions;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::StorageOptions;
@@ -24,7 +24,7 @@ pub(crate) struct PruneSnapshotsArgs {
     /// Path or URL pattern as given to rekindle save, for example /backup/etcd-%Y%m%dT%H%M%SZ.db
     pub pattern: String,
     #[command(flatten)]
-    pub rules: RetentionArgs,
+    pub rules: RetentionOptions,
     /// Apply the rules without reading the snapshots, even if that deletes the last snapshot before
     /// a cluster rollback
     #[arg(long)]
@@ -54,7 +54,7 @@ impl From<&PruneSnapshotsArgs> for PruneSnapshotsOptions {
         } = args;
         Self {
             pattern: pattern.clone(),
-            rules: (*rules != RetentionArgs::default()).then(|| rules.policy()),
+            rules: (*rules != RetentionOptions::default()).then(|| rules.policy()),
             allow_history_loss: *allow_history_loss,
             dry_run: *dry_run,
             yes: *yes,

@@ -2,6 +2,7 @@
 
 pub mod activity;
 pub mod halt;
+pub mod lines;
 pub mod live;
 pub mod objects;
 pub mod open;

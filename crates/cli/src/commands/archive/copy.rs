@@ -2,9 +2,6 @@
 
 use super::init::create_store;
 use super::verify::{open_with_point, required_objects};
-use crate::args::OutputArgs;
-use crate::output::print_report;
-use clap::Args as ClapArgs;
 use rekindle_archive::{
     Archive, Error, Location, SkippedObject, Store, Traffic, Transfer, TransferSummary,
     VerificationLevel, VerifyProgress, VerifyRequest,
@@ -14,6 +11,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::old_versions::ensure_no_deleted_archive;
 use rekindle_ops::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
+use rekindle_ops::outcome::Outcome;
 use rekindle_ops::report::{Field, Report};
 use rekindle_ops::source::point::PointSpec;
 use rekindle_ops::storage_check::check_for_copy;
@@ -25,12 +23,9 @@ use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Copy an archive to another location, or update an earlier copy.
-///
-/// Each object's checksums are verified before it is written, and data is copied before the base
-/// backups that use it. After an interruption, run the command again to copy the rest.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct CopyArgs {
+/// The options of `rekindle archive copy`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct CopyOptions {
     /// Archive to copy, or one of its restore points: ARCHIVE[@POINT].
     pub from: String,
     /// Destination: a new or empty directory or URL, or an earlier copy.
@@ -48,38 +43,40 @@ pub(crate) struct CopyArgs {
     /// Reading the deleted archive then needs --versions-before.
     #[arg(long)]
     pub ignore_deleted_archive: bool,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// Object storage settings that differ for the second location.
     #[command(flatten)]
     pub other: OtherStorageOptions,
+    /// Private keys and the expected fingerprint.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
-pub(super) fn run(context: &Context, args: &CopyArgs) -> Result<(), Failure> {
-    let storage = &args.store;
-    let (from, point) = open_with_point(context, &args.from, &storage.for_first().read_only())?;
-    let from = unlock(context, from, &args.keys)?;
-    let point = if args.latest { Some(PointSpec::Latest) } else { point };
+/// Copies what the destination lacks. The status is an error if an object was skipped.
+pub fn run(context: &Context, options: &CopyOptions) -> Result<Outcome, Failure> {
+    let storage = &options.store;
+    let (from, point) = open_with_point(context, &options.from, &storage.for_first().read_only())?;
+    let from = unlock(context, from, &options.keys)?;
+    let point = if options.latest { Some(PointSpec::Latest) } else { point };
     let only = point.map(|point| required_objects(context, &from, &point)).transpose()?;
     set_private_umask();
     let store = create_store(
         context,
-        &Location::parse(&args.to)?,
-        &storage.for_second(&args.other).current_versions(),
+        &Location::parse(&options.to)?,
+        &storage.for_second(&options.other).current_versions(),
     )?;
-    let store = store.with_single_writer(args.single_writer);
+    let store = store.with_single_writer(options.single_writer);
     // Updating a copy needs no listing of versions.
-    if !args.ignore_deleted_archive && Archive::open(store.clone()).is_err() {
+    if !options.ignore_deleted_archive && Archive::open(store.clone()).is_err() {
         ensure_no_deleted_archive(context, &store)?;
     }
     check_for_copy(&store)?;
     let to = from.open_or_init_copy(store).map_err(|error| match error {
         Error::Misplaced { .. } => Failure::refused(format!(
             "destination {} is a different archive, not a copy of {}",
-            args.to, args.from
+            options.to, options.from
         ))
         .remedy("specify an empty or new directory, or an earlier copy of the source archive"),
         error => error.into(),
@@ -88,8 +85,8 @@ pub(super) fn run(context: &Context, args: &CopyArgs) -> Result<(), Failure> {
     let transfer = Transfer::copy(&from, to.store(), &request)?;
     let done = run_transfer(context, "copying", transfer)?;
     let report = TransferReport { done: &done, verb: "copied", location: to.store().location() };
-    print_report(&report, args.output.format())?;
-    ensure_all_copied(&done, from.store())
+    let status = ensure_all_copied(&done, from.store());
+    Ok(Outcome::new(&report, status))
 }
 
 /// Runs a transfer with a progress bar.

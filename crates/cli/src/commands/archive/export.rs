@@ -2,9 +2,6 @@
 //!
 //! The file is written sequentially, then read back and verified before it gets its final name.
 
-use crate::args::OutputArgs;
-use crate::output::print_report;
-use clap::Args as ClapArgs;
 use rekindle_archive::{Location, UsersSource};
 use rekindle_datadir::{Database, FileSource, NewSnapshot, Progress, RealDisk, file_digest};
 use rekindle_etcd::digest::Sha256Digest;
@@ -14,7 +11,7 @@ use rekindle_ops::access::spool::free_space;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{PointOptions, ReadKeyOptions, StorageOptions, users_source_parser};
-use rekindle_ops::report::{Field, Report};
+use rekindle_ops::report::{Field, Output, Report};
 use rekindle_ops::restore::{
     CompactedSource, KeepHistory, max_database_size, page_layout, parse_bump,
 };
@@ -27,13 +24,9 @@ use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Export a restore point as a plain etcd snapshot file.
-///
-/// The file contains the keys, values, users, leases and members of the restore point, and `etcdutl
-/// snapshot restore` accepts it. The file gets its final name only after it has been read back and
-/// its HashKV verified.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct ExportArgs {
+/// The options of `rekindle archive export`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ExportOptions {
     /// Archive and restore point: ARCHIVE[@POINT]. The default point is the newest.
     pub source: PathBuf,
     /// Snapshot file to write.
@@ -52,24 +45,26 @@ pub(crate) struct ExportArgs {
     /// data.
     #[arg(long)]
     pub mark_compacted: bool,
+    /// The restore point.
     #[command(flatten)]
     pub point: PointOptions,
     /// Which users, roles and passwords to export. The default is those of the restore point, with
     /// a warning if they grant access that has since been revoked.
     #[arg(long, value_name = "WHICH", value_parser = users_source_parser())]
     pub accept_auth_from: Option<UsersSource>,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// Private keys and the expected fingerprint.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
-pub(super) fn run(context: &Context, args: &ExportArgs) -> Result<(), Failure> {
-    let request = parse_bump(args.bump_revision, args.mark_compacted)?;
-    let (store, keys, point) = (&args.store, &args.keys, &args.point);
-    let accepted = args.accept_auth_from.map(|from| AuthPolicy::Enforce(Some(from.into())));
+/// Writes and verifies the snapshot file.
+pub fn run(context: &Context, options: &ExportOptions) -> Result<Output, Failure> {
+    let request = parse_bump(options.bump_revision, options.mark_compacted)?;
+    let (store, keys, point) = (&options.store, &options.keys, &options.point);
+    let accepted = options.accept_auth_from.map(|from| AuthPolicy::Enforce(Some(from.into())));
     let access = SourceOptions {
         store,
         spool: None,
@@ -77,14 +72,15 @@ pub(super) fn run(context: &Context, args: &ExportArgs) -> Result<(), Failure> {
         point: Some(point),
         auth_policy: accepted.unwrap_or(AuthPolicy::Warn),
     };
-    let source = Source::open_any(context, &store.source_path(Some(&args.source))?, None, &access)?;
+    let source =
+        Source::open_any(context, &store.source_path(Some(&options.source))?, None, &access)?;
     let SourceKind::Base(base) = &source.kind else {
-        let message = format!("{} is not an archive", args.source.display());
+        let message = format!("{} is not an archive", options.source.display());
         return Err(
             Failure::usage(message).remedy("specify an archive as ARCHIVE or ARCHIVE@POINT")
         );
     };
-    let keep = KeepHistory::from_flags(args.compact, None);
+    let keep = KeepHistory::from_flags(options.compact, None);
     let facts = source.backend()?.facts()?;
     let bump = plan_bump(context, request, base, facts.revision())?;
     let compact_revision = match bump {
@@ -92,14 +88,14 @@ pub(super) fn run(context: &Context, args: &ExportArgs) -> Result<(), Failure> {
         None => keep.compact_revision(&source, &facts)?,
     };
     let history = CompactedSource::new(context, &source, compact_revision);
-    check_target(args, &history)?;
-    for directory in missing_directories(&args.file) {
-        eprintln!("creating directory {}", directory.display());
+    check_target(options, &history)?;
+    for directory in missing_directories(&options.file) {
+        context.info(format!("creating directory {}", directory.display()));
     }
     let progress = Progress { stop: context.stop_flag()?, ..Progress::default() };
-    let exported = export(context, &history, bump, base, &args.file, &progress);
+    let exported = export(context, &history, bump, base, &options.file, &progress);
     let exported = exported.map_err(|failure| source.suggest_intact_point(context, failure))?;
-    print_report(&exported, args.output.format())
+    Ok(Output::of(&exported))
 }
 
 /// The bump that the flags request. Warns if the cluster has already been at the bumped revision.
@@ -124,27 +120,27 @@ fn plan_bump(
 }
 
 /// Refuses a destination that must not be overwritten or has too little free space.
-fn check_target(args: &ExportArgs, history: &CompactedSource<'_>) -> Result<(), Failure> {
-    if args.file.to_string_lossy().contains("://") {
+fn check_target(options: &ExportOptions, history: &CompactedSource<'_>) -> Result<(), Failure> {
+    if options.file.to_string_lossy().contains("://") {
         let message = format!(
             "cannot export to {}: the destination must be a local file, not a URL",
-            args.file.display()
+            options.file.display()
         );
         return Err(Failure::usage(message).remedy("export to a local file, then upload the file"));
     }
-    Location::check_not_mistyped(&args.file.to_string_lossy())?;
-    if args.file.is_dir() || args.file.file_name().is_none() {
-        let message = format!("{} is a directory", args.file.display());
+    Location::check_not_mistyped(&options.file.to_string_lossy())?;
+    if options.file.is_dir() || options.file.file_name().is_none() {
+        let message = format!("{} is a directory", options.file.display());
         return Err(Failure::usage(message).remedy("specify a file name inside the directory"));
     }
-    ensure_replaceable(&args.file)?;
-    if args.file.exists() && !args.force {
-        let message = format!("{} already exists", args.file.display());
+    ensure_replaceable(&options.file)?;
+    if options.file.exists() && !options.force {
+        let message = format!("{} already exists", options.file.display());
         return Err(Failure::refused(message)
             .remedy("choose another file name, or add --force to overwrite the file"));
     }
-    let file = std::path::absolute(&args.file)
-        .map_err(|error| Failure::io("inspecting", &args.file, &error))?;
+    let file = std::path::absolute(&options.file)
+        .map_err(|error| Failure::io("inspecting", &options.file, &error))?;
     let existing_dir =
         file.ancestors().skip(1).find(|path| path.exists()).unwrap_or(Path::new("/"));
     // Leaf pages are written densely, so half of a restore's estimate is enough.

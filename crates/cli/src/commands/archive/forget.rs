@@ -1,9 +1,6 @@
 //! `rekindle archive forget`: erases a key from every restore point.
 
 use super::prune::{undeleted_objects, undeleted_text};
-use crate::args::OutputArgs;
-use crate::output::print_report;
-use clap::Args as ClapArgs;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     ForgetPlan, ForgetPoint, ForgetRequest, ForgetSummary, GRACE_PERIOD_MS, KeySelector,
@@ -15,6 +12,7 @@ use rekindle_ops::access::key_files::{unlock, with_signing_key};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions, WriteKeyOptions};
+use rekindle_ops::outcome::Outcome;
 use rekindle_ops::report::{Field, Report};
 use rekindle_ops::text;
 use rekindle_ops::text::group_digits;
@@ -26,17 +24,9 @@ use serde::Serialize;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Erase a key and all its versions from every restore point in an archive
-///
-/// Use this command for rotated secrets and for data that must not be kept. Erasure cannot be
-/// undone. All other keys can still be restored; restore, list and verify report that data was
-/// erased. The old objects are deleted by the first `archive prune` that runs at least 24 hours
-/// later.
-///
-/// Delete the key in the cluster and compact etcd's history first, or the next backup will contain
-/// the key again. Copies of the archive and exported snapshots are not changed.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct ForgetArgs {
+/// The options of `rekindle archive forget`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ForgetOptions {
     /// Path or URL of the archive
     pub archive: String,
     /// Key to erase
@@ -57,28 +47,30 @@ pub(crate) struct ForgetArgs {
     /// REKINDLE_SIGNING_KEY]
     #[arg(long, value_name = "FILE", help_heading = "Keys")]
     pub signing_key: Option<PathBuf>,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// Private keys and the expected fingerprint.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
-pub(super) fn run(context: &Context, args: &ForgetArgs) -> Result<(), Failure> {
-    if args.key.is_empty() {
+/// Plans and executes an erasure. The status is an error if the storage refused a deletion.
+pub fn run(context: &Context, options: &ForgetOptions) -> Result<Outcome, Failure> {
+    if options.key.is_empty() {
         return Err(Failure::usage("the key must not be empty")
             .remedy("name a key or a prefix; to erase all data, delete the archive itself"));
     }
-    let archive = unlock(context, open_archive(context, &args.archive, &args.store)?, &args.keys)?;
-    let signing = WriteKeyOptions { signing_key: args.signing_key.clone(), fingerprint: None };
     let archive =
-        if args.dry_run { archive } else { with_signing_key(context, archive, &signing)? };
+        unlock(context, open_archive(context, &options.archive, &options.store)?, &options.keys)?;
+    let signing = WriteKeyOptions { signing_key: options.signing_key.clone(), fingerprint: None };
+    let archive =
+        if options.dry_run { archive } else { with_signing_key(context, archive, &signing)? };
     set_private_umask();
-    let to = args.to_revision.and_then(Revision::new);
+    let to = options.to_revision.and_then(Revision::new);
     let what = KeySelector {
-        key: args.key.clone().into_bytes(),
-        is_prefix: args.prefix,
+        key: options.key.clone().into_bytes(),
+        is_prefix: options.prefix,
         max_revision: to,
     };
     let (done, stop) = (AtomicU64::new(0), context.stop_flag()?);
@@ -87,18 +79,18 @@ pub(super) fn run(context: &Context, args: &ForgetArgs) -> Result<(), Failure> {
     let position = || done.load(Ordering::Relaxed);
     let plan =
         context.with_progress("searching", None, position, || plan_forget(&archive, &request))?;
-    if plan.is_empty() && !args.prefix && args.key.ends_with('/') {
-        eprintln!(
-            "warning: only the exact key {} was searched for; add --prefix to erase all keys with \
+    if plan.is_empty() && !options.prefix && options.key.ends_with('/') {
+        context.warn(format!(
+            "only the exact key {} was searched for; add --prefix to erase all keys with \
              this prefix",
-            args.key
-        );
+            options.key
+        ));
     }
-    if args.dry_run || plan.is_empty() {
-        return print_report(&ForgetPlanReport(&plan), args.output.format());
+    if options.dry_run || plan.is_empty() {
+        return Ok(Outcome::new(&ForgetPlanReport(&plan), Ok(())));
     }
-    if !args.yes {
-        eprint!("{}", ForgetPlanReport(&plan).text());
+    if !options.yes {
+        context.show(&ForgetPlanReport(&plan).text());
         context.confirm("These key versions will be erased permanently.")?;
     }
     let points: Vec<_> = plan.points().map(point_json).collect();
@@ -110,8 +102,7 @@ pub(super) fn run(context: &Context, args: &ForgetArgs) -> Result<(), Failure> {
         )
     })?;
     let deletable_after = format_time(Moment(now().0.saturating_add(GRACE_PERIOD_MS)));
-    print_report(&ForgetReport { forgot: &forgot, points, deletable_after }, args.output.format())?;
-    match forgot.undeletable.len() {
+    let status = match forgot.undeletable.len() {
         0 => Ok(()),
         count => {
             let what = format!(
@@ -123,7 +114,8 @@ pub(super) fn run(context: &Context, args: &ForgetArgs) -> Result<(), Failure> {
                  permission is granted; until then, these restore points still contain the key",
             ))
         }
-    }
+    };
+    Ok(Outcome::new(&ForgetReport { forgot: &forgot, points, deletable_after }, status))
 }
 
 /// A restore point that contains matching keys.

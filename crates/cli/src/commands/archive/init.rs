@@ -1,17 +1,15 @@
 //! `rekindle archive init`: creates an archive in an empty location.
 
-use crate::args::OutputArgs;
-use crate::args::keys::ProtectionArgs;
-use crate::output::print_report;
-use clap::Args as ClapArgs;
 use rekindle_archive::{
-    Archive, EncryptionMode, Error, Identity, Location, Protection, Recipient, SigningKey, Store,
+    Archive, EncryptionMode, Error, Identity, Location, Protection, Recipient, Signer, SigningKey,
+    Store,
 };
 use rekindle_ops::access::key_files::{NewKeyFile, generate_identity, read_recipients};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::old_versions::ensure_no_deleted_archive;
 use rekindle_ops::options::StorageOptions;
+use rekindle_ops::report::Output;
 use rekindle_ops::storage_check::{check_for_archive, ensure_empty};
 use rekindle_ops::text;
 use rekindle_ops::time::now;
@@ -20,16 +18,11 @@ use rekindle_os::directory::Directory;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// Create an empty archive.
-///
-/// The location is a directory or a URL: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
-/// az://CONTAINER/PREFIX. The storage is tested first, and refused if it cannot prevent an object
-/// from being overwritten, unless --single-writer is given. To also write a configuration and take a
-/// first backup, use `rekindle init`.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct ArchiveInitArgs {
+/// The options of `rekindle archive init`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ArchiveInitOptions {
     /// Directory, network mount or URL.
     #[arg(required_unless_present = "storage_provider")]
     pub place: Option<String>,
@@ -44,23 +37,52 @@ pub(crate) struct ArchiveInitArgs {
     /// Reading the deleted archive then needs --versions-before.
     #[arg(long)]
     pub ignore_deleted_archive: bool,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// Encryption and signing of the new archive.
     #[command(flatten)]
-    pub protect: ProtectionArgs,
-    #[command(flatten)]
-    pub output: OutputArgs,
+    pub protect: ProtectionOptions,
 }
 
-pub(super) fn run(context: &Context, args: &ArchiveInitArgs) -> Result<(), Failure> {
-    let storage = &args.store;
-    let location = Location::parse(&storage.location(args.place.as_deref())?)?;
-    require_encryption_choice(&args.protect)?;
-    let mut keys = NewKeys::generate(&args.protect)?;
+/// Encryption and signing of a new archive.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(next_help_heading = "Encryption and signing")]
+pub struct ProtectionOptions {
+    /// Do not encrypt the archive. Anyone with read access to its location can read all data,
+    /// including the cluster's secrets.
+    #[arg(long, conflicts_with_all = ["recipients", "recipients_files", "generate_keys"])]
+    pub unencrypted: bool,
+    /// Encrypt the archive to this age public key (age1...); can be repeated. The matching private
+    /// key decrypts the whole archive.
+    #[arg(long = "recipient", value_name = "PUBLIC-KEY")]
+    pub recipients: Vec<Recipient>,
+    /// Encrypt the archive to the public keys in this file, one on each line.
+    #[arg(long = "recipients-file", value_name = "FILE")]
+    pub recipients_files: Vec<PathBuf>,
+    /// Generate a key pair and write the private key to this file, or to rekindle-identity.txt in
+    /// this directory; can be repeated. No file is overwritten. Keep a private key on another
+    /// machine.
+    #[arg(long, value_name = "FILE-OR-DIR")]
+    pub generate_keys: Vec<PathBuf>,
+    /// Accept only signed backups. Give the public key of an allowed signer; can be repeated.
+    #[arg(long = "signer", value_name = "PUBLIC-KEY")]
+    pub signers: Vec<Signer>,
+    /// Generate a signing key and write it to this file. The archive accepts only signed backups.
+    #[arg(long, value_name = "FILE")]
+    pub generate_signing_key: Option<PathBuf>,
+}
+
+/// Tests the storage and creates the archive.
+pub fn run(context: &Context, options: &ArchiveInitOptions) -> Result<Output, Failure> {
+    let storage = &options.store;
+    let location = Location::parse(&storage.location(options.place.as_deref())?)?;
+    require_encryption_choice(&options.protect)?;
+    let mut keys = NewKeys::generate(&options.protect)?;
     set_private_umask();
     let store = create_store(context, &location, &storage)?;
-    let store = store.with_single_writer(args.single_writer);
-    if !args.ignore_deleted_archive {
+    let store = store.with_single_writer(options.single_writer);
+    if !options.ignore_deleted_archive {
         ensure_no_deleted_archive(context, &store)?;
     }
     ensure_empty(&store)?;
@@ -68,16 +90,12 @@ pub(super) fn run(context: &Context, args: &ArchiveInitArgs) -> Result<(), Failu
     let archive = keys.create_archive(store)?;
     keys.verify_identities(&archive)?;
     if let Location::Directory(path) = &location {
-        warn_of_open_permissions(path);
+        warn_of_open_permissions(context, path);
     }
-    print_report(
-        &super::rekey::KeysReport::new(&archive, keys.result_text(context, &archive)),
-        args.output.format.unwrap_or_default(),
-    )?;
     if let [_] = &keys.recipients[..] {
-        eprintln!("{SINGLE_RECIPIENT_WARNING}");
+        context.warn(SINGLE_RECIPIENT_WARNING);
     }
-    Ok(())
+    Ok(Output::of(&super::rekey::KeysReport::new(&archive, keys.result_text(context, &archive))))
 }
 
 /// Opens the store at a location, and creates the directory if it is a local one.
@@ -97,27 +115,27 @@ pub(super) fn create_store(
     storage.open(context, location)
 }
 
-fn warn_of_open_permissions(path: &Path) {
+fn warn_of_open_permissions(context: &Context, path: &Path) {
     let mode = std::fs::metadata(path).map_or(0, |found| found.permissions().mode());
     if mode & 0o077 != 0 {
-        eprintln!(
-            "warning: other users can access {}; restrict it with {}",
+        context.warn(format!(
+            "other users can access {}; restrict it with {}",
             path.display(),
             ShellCommand::new("chmod").arg("700").location(path.display())
-        );
+        ));
     }
 }
 
 /// Warning for an archive with a single recipient.
-pub(super) const SINGLE_RECIPIENT_WARNING: &str = "warning: the archive has only one recipient. If that private key is lost, no backup in the \
+pub(super) const SINGLE_RECIPIENT_WARNING: &str = "the archive has only one recipient. If that private key is lost, no backup in the \
      archive can be restored. Add a second recipient with rekindle archive rekey --add";
 
 /// Requires an explicit choice between encryption and `--unencrypted`.
-fn require_encryption_choice(args: &ProtectionArgs) -> Result<(), Failure> {
-    let sealed = !args.recipients.is_empty()
-        || !args.recipients_files.is_empty()
-        || !args.generate_keys.is_empty();
-    if args.unencrypted || sealed {
+fn require_encryption_choice(options: &ProtectionOptions) -> Result<(), Failure> {
+    let sealed = !options.recipients.is_empty()
+        || !options.recipients_files.is_empty()
+        || !options.generate_keys.is_empty();
+    if options.unencrypted || sealed {
         return Ok(());
     }
     let message = "no encryption option was given for the new archive";
@@ -133,25 +151,25 @@ struct NewKeys {
     is_unencrypted: bool,
     recipients: Vec<Recipient>,
     identities: Vec<Identity>,
-    signers: Vec<rekindle_archive::Signer>,
+    signers: Vec<Signer>,
     /// Each new key file with its label in the output.
     files: Vec<(&'static str, NewKeyFile)>,
 }
 
 impl NewKeys {
-    fn generate(args: &ProtectionArgs) -> Result<Self, Failure> {
+    fn generate(options: &ProtectionOptions) -> Result<Self, Failure> {
         let mut keys = Self {
-            is_unencrypted: args.unencrypted,
+            is_unencrypted: options.unencrypted,
             recipients: Vec::new(),
             identities: Vec::new(),
-            signers: args.signers.clone(),
+            signers: options.signers.clone(),
             files: Vec::new(),
         };
-        let mut recipients = args.recipients.clone();
-        for file in &args.recipients_files {
+        let mut recipients = options.recipients.clone();
+        for file in &options.recipients_files {
             recipients.extend(read_recipients(file)?);
         }
-        for path in &args.generate_keys {
+        for path in &options.generate_keys {
             let (file, identity) = generate_identity(path)?;
             recipients.push(identity.public());
             keys.identities.push(identity);
@@ -162,7 +180,7 @@ impl NewKeys {
                 keys.recipients.push(owner);
             }
         }
-        if let Some(path) = &args.generate_signing_key {
+        if let Some(path) = &options.generate_signing_key {
             let key = SigningKey::generate()?;
             let file = NewKeyFile::write(path, "rekindle-signing-key.txt", &key.file_text())?;
             keys.signers.push(key.public());
@@ -294,9 +312,9 @@ mod tests {
     fn init_with_fault(fault: Fault, at: u64) -> (Option<String>, bool, bool) {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("identity");
-        let args =
-            ProtectionArgs { generate_keys: vec![path.clone()], ..ProtectionArgs::default() };
-        let mut keys = NewKeys::generate(&args).unwrap();
+        let options =
+            ProtectionOptions { generate_keys: vec![path.clone()], ..ProtectionOptions::default() };
+        let mut keys = NewKeys::generate(&options).unwrap();
         let objects = FaultStore::in_memory();
         objects.fail(fault, When::Once(at));
         let store = Store::from_backend(objects.clone(), "faulty").unwrap();

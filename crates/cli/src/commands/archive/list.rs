@@ -1,9 +1,6 @@
 //! `rekindle archive list`: prints an archive's restore points.
 
 use super::verify::level_name;
-use crate::args::OutputArgs;
-use crate::output::print_report;
-use clap::Args as ClapArgs;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     Archive, BaseEntry, Dispute, Histories, HistoryReader, Listing, LogRange, VerificationRecord,
@@ -14,43 +11,42 @@ use rekindle_ops::access::key_files::{check_fingerprint, unlock};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::report::Output;
+use rekindle_ops::outcome::Outcome;
+use rekindle_ops::report::{Field, Report};
 use rekindle_ops::text;
 use rekindle_ops::text::group_digits;
 use rekindle_ops::time::format_time;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{LogDispute, LogGap, LogSpan};
-use serde_json::{Value, json};
+use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// List the restore points of an archive.
-///
-/// Timelines that only a restart of capture separates are shown as one history. No private key is
-/// required, but with one the timelines are compared where they meet.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct ListArgs {
+/// The options of `rekindle archive list`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ListOptions {
     /// Archive directory or URL.
     #[arg(required_unless_present = "storage_provider")]
     pub archive: Option<String>,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// Private keys and the expected fingerprint.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
 /// Stored verification results, keyed by the object name of the base backup.
 type VerificationResults = BTreeMap<String, VerificationRecord>;
 
-pub(super) fn run(context: &Context, args: &ListArgs) -> Result<(), Failure> {
-    let storage = &args.store;
-    let location = storage.location(args.archive.as_deref())?;
+/// Lists the restore points. The status is an error if an object is unreadable.
+pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure> {
+    let storage = &options.store;
+    let location = storage.location(options.archive.as_deref())?;
     let archive = open_archive_at(context, &location, &storage)?;
-    check_fingerprint(&archive, args.keys.fingerprint)?;
+    check_fingerprint(&archive, options.keys.fingerprint)?;
     let listing = archive.list()?;
     for error in &listing.unreadable {
-        eprintln!("warning: {error}");
+        context.warn(error);
     }
     // Verification results are unsigned, so anyone with write access could forge them. They are
     // ignored if the archive requires signatures.
@@ -60,35 +56,33 @@ pub(super) fn run(context: &Context, args: &ListArgs) -> Result<(), Failure> {
         Ok(VerificationResults::new())
     };
     let verified = verified.unwrap_or_else(|error| {
-        eprintln!("warning: cannot show the verification results: {error}");
+        context.warn(format!("cannot show the verification results: {error}"));
         VerificationResults::new()
     });
     let first_timeline = listing.bases.first().map(|base| base.header.facts.timeline);
     let is_split = listing.bases.iter().any(|it| Some(it.header.facts.timeline) != first_timeline);
     // A missing or unusable private key must not prevent the listing.
-    let unlocked =
-        (is_split && archive.is_encrypted()).then(|| unlock(context, archive.clone(), &args.keys));
+    let unlocked = (is_split && archive.is_encrypted())
+        .then(|| unlock(context, archive.clone(), &options.keys));
     let reader = unlocked.as_ref().and_then(|it| it.as_ref().ok()).unwrap_or(&archive);
     let history = HistoryReader::new(reader, &listing)?;
-    let mut out = listing_output(&listing, &history, &verified);
     let mut log = summarize_log(&archive, &listing, &history)?;
     log.rows.extend(restart_rows(&history, unlocked.as_ref().and_then(|it| it.as_ref().err())));
-    out.add("log", "Log", json!(log.ranges));
-    out.add("gaps", "Gaps", json!(log.gaps));
-    out.add("disputed", "Disputed", json!(log.disputes));
-    out.text += &text::key_value_lines(&log.rows);
-    out.add("encrypted", "Encrypted", archive.is_encrypted());
-    out.add("signed", "Signed", !archive.signers().is_empty());
-    out.add("fingerprint", "Fingerprint", archive.fingerprint().to_string());
-    print_report(&out, args.output.format())?;
+    let report = ListReport {
+        archive: &archive,
+        listing: &listing,
+        reader: &history,
+        verified: &verified,
+        log: &log,
+    };
     // With unreadable objects, the failure has this note.
     if (listing.bases.is_empty() || !log.gaps.is_empty())
         && listing.unreadable.is_empty()
         && let Some(note) = rekindle_ops::old_versions::note(context, archive.store())
     {
-        eprintln!("note: {note}");
+        context.info(format!("note: {note}"));
     }
-    match listing.unreadable.len() {
+    let status = match listing.unreadable.len() {
         0 => Ok(()),
         count => {
             let message = format!("cannot read {count} object(s) in the archive");
@@ -97,7 +91,8 @@ pub(super) fn run(context: &Context, args: &ListArgs) -> Result<(), Failure> {
                  listed restore points do not need these objects",
             ))
         }
-    }
+    };
+    Ok(Outcome::new(&report, status))
 }
 
 /// The state of the change log. Every revision in a range is a restore point.
@@ -246,47 +241,118 @@ fn restart_rows(
     reader.newest_bases().into_iter().filter_map(row).collect()
 }
 
-fn listing_output(
-    listing: &Listing,
-    reader: &HistoryReader<'_>,
-    verified: &VerificationResults,
-) -> Output {
-    let histories = reader.histories();
-    let mut out = Output::default();
-    let mut rows = Vec::new();
-    for base in &listing.bases {
-        let facts = &base.header.facts;
-        let time = format_time(facts.state_at);
-        let revision = facts.last.get();
-        out.simple += &format!("{time}, {revision}, {}, {}\n", base.bytes, facts.etcd_version);
-        rows.push(vec![
-            time,
-            revision.to_string(),
-            group_digits(facts.records),
-            text::format_bytes(facts.logical_bytes),
-            text::format_bytes(facts.new_bytes.saturating_add(base.bytes)),
-            format_level(base, verified.get(&base.name)),
-            facts.etcd_version.clone(),
-            facts.cluster.to_string(),
-            histories.newest_of(facts.timeline).to_string(),
-        ]);
+/// The base backups and the change log of an archive.
+struct ListReport<'a> {
+    archive: &'a Archive,
+    listing: &'a Listing,
+    reader: &'a HistoryReader<'a>,
+    verified: &'a VerificationResults,
+    log: &'a LogSummary,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ListJson<'a> {
+    restore_points: Vec<BaseJson>,
+    unreadable: usize,
+    log: &'a [LogSpan],
+    gaps: &'a [LogGap],
+    disputed: &'a [LogDispute],
+    encrypted: bool,
+    signed: bool,
+    fingerprint: String,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct BaseJson {
+    time: String,
+    ended: String,
+    revision: i64,
+    compact_revision: i64,
+    raft_term: u64,
+    raft_index: u64,
+    records: u64,
+    keys: u64,
+    size: u64,
+    new_bytes: u64,
+    level: &'static str,
+    verified: Option<String>,
+    erased: bool,
+    etcd_version: String,
+    cluster: String,
+    timeline: String,
+    history: String,
+    object: String,
+}
+
+impl Report for ListReport<'_> {
+    const FIELDS: &'static [Field] = &[
+        ("restorePoints", "Restore points"),
+        ("unreadable", "Unreadable"),
+        ("log", "Log"),
+        ("gaps", "Gaps"),
+        ("disputed", "Disputed"),
+        ("encrypted", "Encrypted"),
+        ("signed", "Signed"),
+        ("fingerprint", "Fingerprint"),
+    ];
+
+    fn json(&self) -> impl Serialize {
+        let base = |base: &BaseEntry| {
+            base_json(base, self.reader.histories(), self.verified.get(&base.name))
+        };
+        ListJson {
+            restore_points: self.listing.bases.iter().map(base).collect(),
+            unreadable: self.listing.unreadable.len(),
+            log: &self.log.ranges,
+            gaps: &self.log.gaps,
+            disputed: &self.log.disputes,
+            encrypted: self.archive.is_encrypted(),
+            signed: !self.archive.signers().is_empty(),
+            fingerprint: self.archive.fingerprint().to_string(),
+        }
     }
-    out.simple = out.simple.trim_end().to_owned();
-    let points =
-        listing.bases.iter().map(|base| base_json(base, histories, verified.get(&base.name)));
-    out.add("restorePoints", "Restore points", points.collect::<Vec<_>>());
-    out.add("unreadable", "Unreadable", listing.unreadable.len());
-    let head =
-        ["TIME", "REVISION", "RECORDS", "SIZE", "NEW", "LEVEL", "ETCD", "CLUSTER", "TIMELINE"];
-    // Omit the TIMELINE column if all base backups share one history.
-    let shown = if reader.newest_bases().len() > 1 { head.len() } else { head.len() - 1 };
-    rows.iter_mut().for_each(|row| row.truncate(shown));
-    let head = head.get(..shown).unwrap_or(&head);
-    out.text = match rows.is_empty() {
-        true => "The archive contains no backups.\n".to_owned(),
-        false => text::table(head, &rows),
-    };
-    out
+
+    fn text(&self) -> String {
+        let mut head =
+            vec!["TIME", "REVISION", "RECORDS", "SIZE", "NEW", "LEVEL", "ETCD", "CLUSTER"];
+        let has_several_histories = self.reader.newest_bases().len() > 1;
+        head.extend(has_several_histories.then_some("TIMELINE"));
+        let mut rows = Vec::new();
+        for base in &self.listing.bases {
+            let facts = &base.header.facts;
+            let mut row = vec![
+                format_time(facts.state_at),
+                facts.last.to_string(),
+                group_digits(facts.records),
+                text::format_bytes(facts.logical_bytes),
+                text::format_bytes(facts.new_bytes.saturating_add(base.bytes)),
+                format_level(base, self.verified.get(&base.name)),
+                facts.etcd_version.clone(),
+                facts.cluster.to_string(),
+            ];
+            if has_several_histories {
+                row.push(self.reader.histories().newest_of(facts.timeline).to_string());
+            }
+            rows.push(row);
+        }
+        let bases = if rows.is_empty() {
+            "The archive contains no backups.\n".to_owned()
+        } else {
+            text::table(&head, &rows)
+        };
+        bases + &text::key_value_lines(&self.log.rows)
+    }
+
+    fn simple(&self) -> String {
+        let line = |base: &BaseEntry| {
+            let facts = &base.header.facts;
+            let time = format_time(facts.state_at);
+            format!("{time}, {}, {}, {}\n", facts.last, base.bytes, facts.etcd_version)
+        };
+        self.listing.bases.iter().map(line).collect::<String>().trim_end().to_owned()
+    }
 }
 
 /// Formats the LEVEL column: the verification level and its date. Erased restore points are
@@ -310,28 +376,28 @@ fn base_json(
     base: &BaseEntry,
     histories: &Histories,
     verified: Option<&VerificationRecord>,
-) -> Value {
+) -> BaseJson {
     let facts = &base.header.facts;
-    json!({
-        "time": format_time(facts.state_at),
-        "ended": format_time(facts.ended_at),
-        "revision": facts.last.get(),
-        "compactRevision": facts.compact.map_or(-1, Revision::get),
-        "raftTerm": facts.term.0,
-        "raftIndex": facts.index.0,
-        "records": facts.records,
-        "keys": facts.keys,
-        "size": facts.logical_bytes,
-        "newBytes": facts.new_bytes.saturating_add(base.bytes),
-        "level": verification_level_name(verified),
-        "verified": verified.map(|verified| format_time(verified.at)),
-        "erased": facts.has_erased,
-        "etcdVersion": facts.etcd_version,
-        "cluster": facts.cluster.to_string(),
-        "timeline": facts.timeline.to_string(),
-        "history": histories.newest_of(facts.timeline).to_string(),
-        "object": base.name,
-    })
+    BaseJson {
+        time: format_time(facts.state_at),
+        ended: format_time(facts.ended_at),
+        revision: facts.last.get(),
+        compact_revision: facts.compact.map_or(-1, Revision::get),
+        raft_term: facts.term.0,
+        raft_index: facts.index.0,
+        records: facts.records,
+        keys: facts.keys,
+        size: facts.logical_bytes,
+        new_bytes: facts.new_bytes.saturating_add(base.bytes),
+        level: verification_level_name(verified),
+        verified: verified.map(|verified| format_time(verified.at)),
+        erased: facts.has_erased,
+        etcd_version: facts.etcd_version.clone(),
+        cluster: facts.cluster.to_string(),
+        timeline: facts.timeline.to_string(),
+        history: histories.newest_of(facts.timeline).to_string(),
+        object: base.name.clone(),
+    }
 }
 
 #[cfg(test)]

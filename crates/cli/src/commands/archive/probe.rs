@@ -1,13 +1,11 @@
 //! `rekindle archive probe`: tests whether a storage location supports the requests that Rekindle
 //! uses.
 
-use crate::args::OutputArgs;
-use crate::output::print_report;
-use clap::Args as ClapArgs;
 use rekindle_archive::{Location, Probe, ProbeFinding, StorageMode};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::StorageOptions;
+use rekindle_ops::outcome::Outcome;
 use rekindle_ops::report::{Field, Report};
 use rekindle_ops::storage_check::{ensure_checks_passed, probe_store};
 use rekindle_ops::text;
@@ -20,29 +18,25 @@ const MODES: [(StorageMode, &str); 3] = [
     (StorageMode::Snapshots, "plain snapshots"),
 ];
 
-/// Test whether a storage location is suitable for an archive.
-///
-/// Sends every kind of request that archives and plain snapshots use, with a few small objects that
-/// are removed afterwards. With --object-lock, one of them is locked for 20 minutes. Exit code 4 if
-/// a check fails.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct ProbeArgs {
+/// The options of `rekindle archive probe`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ProbeOptions {
     /// Directory, network mount or URL.
     #[arg(required_unless_present = "storage_provider")]
     pub place: Option<String>,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
-pub(super) fn run(context: &Context, args: &ProbeArgs) -> Result<(), Failure> {
-    let storage = &args.store;
-    let location = Location::parse(&storage.location(args.place.as_deref())?)?;
+/// Tests the storage. The status is an error if a check fails.
+pub fn run(context: &Context, options: &ProbeOptions) -> Result<Outcome, Failure> {
+    let storage = &options.store;
+    let location = Location::parse(&storage.location(options.place.as_deref())?)?;
     let store = storage.open(context, &location)?;
     let probe = probe_store(&store)?;
-    print_report(&ProbeReport { location: store.location(), probe: &probe }, args.output.format())?;
-    ensure_checks_passed(&store, &probe.findings)
+    let status = ensure_checks_passed(&store, &probe.findings);
+    Ok(Outcome::new(&ProbeReport { location: store.location(), probe: &probe }, status))
 }
 
 /// The checks that a storage location passed and failed.

@@ -1,9 +1,6 @@
 //! `rekindle archive prune`: deletes old base backups and, in a later run, the data that only they
 //! needed.
 
-use crate::args::OutputArgs;
-use crate::output::print_report;
-use clap::Args as ClapArgs;
 use rekindle_archive::{
     BaseEntry, Error, GRACE_PERIOD_MS, ListedObject, LogRange, PrunePlan, PruneRequest,
     PruneSummary, RetentionPolicy, RetentionReason, plan_prune,
@@ -14,6 +11,7 @@ use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
+use rekindle_ops::outcome::Outcome;
 use rekindle_ops::report::{Field, Report};
 use rekindle_ops::text::{self, group_digits};
 use rekindle_ops::time::{format_time, now};
@@ -25,21 +23,14 @@ use rekindle_protocol::jobs::{
 use serde::Serialize;
 use std::time::Duration;
 
-/// Delete old restore points from an archive according to retention rules
-///
-/// A restore point is kept if any --keep-* rule selects it. --ttl and --max-backups override those
-/// rules. The newest restore point of each cluster is always kept, and so is the newest complete
-/// one. Without any rule, no restore point is deleted.
-///
-/// Data that no restore point needs is marked first, and deleted by a prune that runs at least 24
-/// hours later. Hours, days, weeks and months are in UTC. If any rule is given, the change log
-/// between base backups is kept only for --pitr-window.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct PruneArgs {
+/// The options of `rekindle archive prune`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct PruneOptions {
     /// Path or URL of the archive
     pub archive: String,
+    /// The retention rules.
     #[command(flatten)]
-    pub rules: RetentionArgs,
+    pub rules: RetentionOptions,
     /// Maximum number of restore points to delete in one run, oldest first
     #[arg(long, value_name = "N", default_value_t = 1000)]
     pub max_removals: usize,
@@ -49,18 +40,18 @@ pub(crate) struct PruneArgs {
     /// Skip the confirmation prompt
     #[arg(long)]
     pub yes: bool,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// Private keys and the expected fingerprint.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
 /// Retention rules for restore points and snapshots.
-#[derive(Clone, Debug, Default, PartialEq, Eq, ClapArgs)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 #[command(next_help_heading = "Retention rules")]
-pub(crate) struct RetentionArgs {
+pub struct RetentionOptions {
     /// Keep the change log for this duration (for example, 7d), with the base backup that it needs
     #[arg(long = "pitr-window", alias = "keep-log", value_name = "DURATION", value_parser = parse_duration)]
     pub keep_log: Option<Duration>,
@@ -90,8 +81,9 @@ pub(crate) struct RetentionArgs {
     pub max_backups: Option<usize>,
 }
 
-impl RetentionArgs {
-    pub(crate) fn policy(&self) -> RetentionPolicy {
+impl RetentionOptions {
+    /// The policy of these rules. Without any rule, it keeps everything.
+    pub fn policy(&self) -> RetentionPolicy {
         if *self == Self::default() {
             return RetentionPolicy {
                 last: usize::MAX,
@@ -114,33 +106,37 @@ impl RetentionArgs {
     }
 }
 
-pub(super) fn run(context: &Context, args: &PruneArgs) -> Result<(), Failure> {
-    let archive = unlock(context, open_archive(context, &args.archive, &args.store)?, &args.keys)?;
+/// Plans and executes a prune. The status is an error if the storage refused a deletion.
+pub fn run(context: &Context, options: &PruneOptions) -> Result<Outcome, Failure> {
+    let archive =
+        unlock(context, open_archive(context, &options.archive, &options.store)?, &options.keys)?;
     set_private_umask();
-    let (policy, bases_max) = (args.rules.policy(), args.max_removals);
+    let (policy, bases_max) = (options.rules.policy(), options.max_removals);
     let request =
         PruneRequest { policy, max_deletions: bases_max, grace_ms: GRACE_PERIOD_MS, now: now() };
     let plan = plan_prune(&archive, &request).map_err(planning_error)?;
-    if args.rules == RetentionArgs::default() || args.rules.policy() == RetentionPolicy::default() {
-        eprintln!(
+    if options.rules == RetentionOptions::default()
+        || options.rules.policy() == RetentionPolicy::default()
+    {
+        context.info(
             "no retention rule limits the backups, so all restore points are kept; add a \
-                   rule such as --keep-daily to delete old ones"
+                   rule such as --keep-daily to delete old ones",
         );
     }
-    if args.rules != RetentionArgs::default() && args.rules.keep_log.is_none() {
-        eprintln!(
-            "warning: these rules keep no change log, so the restore points between base \
+    if options.rules != RetentionOptions::default() && options.rules.keep_log.is_none() {
+        context.warn(
+            "these rules keep no change log, so the restore points between base \
                    backups will be deleted. Add --pitr-window 7d to keep a week of point-in-time \
-                   recovery"
+                   recovery",
         );
     }
-    let planned = PrunePlanReport { plan: &plan, keeps_log: args.rules.keep_log.is_some() };
-    if args.dry_run {
-        return print_report(&planned, args.output.format());
+    let planned = PrunePlanReport { plan: &plan, keeps_log: options.rules.keep_log.is_some() };
+    if options.dry_run {
+        return Ok(Outcome::new(&planned, Ok(())));
     }
     let to_delete = plan.bases_to_delete().count();
-    if (to_delete > 0 || !plan.log.is_empty()) && !args.yes {
-        eprint!("{}", planned.text());
+    if (to_delete > 0 || !plan.log.is_empty()) && !options.yes {
+        context.show(&planned.text());
         let what = match to_delete {
             0 => "Part of the change log will be deleted.".to_owned(),
             to_delete => format!("{} restore point(s) will be deleted.", group_digits(to_delete)),
@@ -149,14 +145,13 @@ pub(super) fn run(context: &Context, args: &PruneArgs) -> Result<(), Failure> {
     }
     let bases: Vec<_> = plan.bases.iter().map(decision).collect();
     let done = plan.execute(&archive)?;
-    print_report(&PruneReport { done: &done, decisions: bases }, args.output.format())?;
     if done.retained_erased > 0 {
         context.warn(format!(
             "erased data is still stored: the bucket retains {} object(s) with erased keys",
             group_digits(done.retained_erased)
         ));
     }
-    match done.undeletable.len() {
+    let status = match done.undeletable.len() {
         0 => Ok(()),
         count => {
             let what = format!(
@@ -166,7 +161,8 @@ pub(super) fn run(context: &Context, args: &PruneArgs) -> Result<(), Failure> {
                 "run the prune again after the object lock expires or delete permission is granted",
             ))
         }
-    }
+    };
+    Ok(Outcome::new(&PruneReport { done: &done, decisions: bases }, status))
 }
 
 /// Wraps a planning error. Nothing may be deleted unless the dependencies of every base backup are
@@ -443,13 +439,13 @@ mod tests {
 
     #[test]
     fn deletes_nothing_without_rules() {
-        let policy = RetentionArgs::default().policy();
+        let policy = RetentionOptions::default().policy();
         assert_eq!(
             (policy.last, policy.pitr_window),
             (usize::MAX, Some(i64::MAX)),
             "nothing is deleted"
         );
-        let policy = RetentionArgs { ttl: Some(3600), ..RetentionArgs::default() }.policy();
+        let policy = RetentionOptions { ttl: Some(3600), ..RetentionOptions::default() }.policy();
         assert_eq!(
             policy,
             RetentionPolicy { max_age: Some(3_600_000), ..RetentionPolicy::default() }

@@ -1,9 +1,6 @@
 //! `rekindle archive rekey`: changes the recipients and signers of future backups.
 
 use super::init::{SINGLE_RECIPIENT_WARNING, protection_text};
-use crate::args::OutputArgs;
-use crate::output::{Format, print_report};
-use clap::Args as ClapArgs;
 use rekindle_archive::{Archive, Recipient, RekeyPlan, RekeyRequest, Signer};
 use rekindle_ops::access::agent::AgentWriter;
 use rekindle_ops::access::archive::open_archive;
@@ -12,19 +9,15 @@ use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::report::{Field, Report};
+use rekindle_ops::report::{Field, Format, Output, Report};
 use rekindle_ops::text;
 use rekindle_ops::time::now;
 use rekindle_os::fs::set_private_umask;
 use serde::Serialize;
 
-/// Add or remove recipients and signers.
-///
-/// A new recipient can decrypt the whole archive, including older backups. A removed recipient can
-/// still decrypt older backups. After a removal, new backups use a new key pair. The agent on this host
-/// accepts it at once. Each other host that writes to the archive needs the new fingerprint once.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct RekeyArgs {
+/// The options of `rekindle archive rekey`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RekeyOptions {
     /// Archive directory or URL.
     pub archive: String,
     /// Add a recipient (an age public key).
@@ -46,35 +39,40 @@ pub(crate) struct RekeyArgs {
     /// Do not ask for confirmation.
     #[arg(long)]
     pub yes: bool,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// Private keys and the expected fingerprint.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
-pub(super) fn run(context: &Context, args: &RekeyArgs) -> Result<(), Failure> {
-    let archive = unlock(context, open_archive(context, &args.archive, &args.store)?, &args.keys)?;
+/// Shows the plan and changes the keys. Returns `None` for a dry run. The plan goes to standard
+/// error unless `format` is the text for people.
+pub fn run(
+    context: &Context,
+    options: &RekeyOptions,
+    format: Format,
+) -> Result<Option<Output>, Failure> {
+    let archive =
+        unlock(context, open_archive(context, &options.archive, &options.store)?, &options.keys)?;
     let plan = archive.plan_rekey(&RekeyRequest {
-        add: args.add.clone(),
-        remove: args.remove.clone(),
-        add_signers: args.add_signer.clone(),
-        remove_signers: args.remove_signer.clone(),
+        add: options.add.clone(),
+        remove: options.remove.clone(),
+        add_signers: options.add_signer.clone(),
+        remove_signers: options.remove_signer.clone(),
     })?;
-    // Only the flag selects a format: scripts that set ETCDCTL_WRITE_OUT keep getting text.
-    let format = args.output.format.unwrap_or_default();
     match format {
         Format::Table => context.print(&plan_text(&archive, &plan))?,
-        _ => eprint!("{}", plan_text(&archive, &plan)),
+        _ => context.show(&plan_text(&archive, &plan)),
     }
     if let [_] = &plan.recipients[..] {
-        eprintln!("{SINGLE_RECIPIENT_WARNING}");
+        context.warn(SINGLE_RECIPIENT_WARNING);
     }
-    if args.dry_run {
-        return Ok(());
+    if options.dry_run {
+        return Ok(None);
     }
-    if !args.yes {
+    if !options.yes {
         context.confirm("This will change which keys can decrypt the archive.")?;
     }
     set_private_umask();
@@ -91,7 +89,8 @@ pub(super) fn run(context: &Context, args: &RekeyArgs) -> Result<(), Failure> {
             });
         next_steps(context, &rekeyed, has_followed)
     });
-    print_report(&KeysReport::new(&rekeyed, result_text(&rekeyed, &plan, next)), format)
+    let report = KeysReport::new(&rekeyed, result_text(&rekeyed, &plan, next));
+    Ok(Some(Output::of(&report)))
 }
 
 /// The result of creating an archive or changing its keys.

@@ -4,9 +4,6 @@ use super::copy::{
     SkippedJson, TransferReport, ensure_all_copied, run_transfer, skipped_json, skipped_table,
 };
 use super::verify::{VerifyLevel, level_from_flag};
-use crate::args::OutputArgs;
-use crate::output::print_report;
-use clap::Args as ClapArgs;
 use rekindle_archive::{
     Archive, ListedObject, Location, Transfer, TransferItem, Verification, VerifyProgress,
     VerifyRequest,
@@ -16,6 +13,7 @@ use rekindle_ops::access::key_files::unlock_with_copy;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
+use rekindle_ops::outcome::Outcome;
 use rekindle_ops::report::{Field, Report};
 use rekindle_ops::text::{self, group_digits};
 use rekindle_ops::time::now;
@@ -25,12 +23,9 @@ use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Replace an archive's missing or corrupt objects from a copy.
-///
-/// The archive is verified first. A corrupt object is removed only after its replacement has been
-/// read and verified.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct RepairArgs {
+/// The options of `rekindle archive repair`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RepairOptions {
     /// Archive to repair.
     pub archive: String,
     /// Copy of the archive to take objects from.
@@ -49,27 +44,30 @@ pub(crate) struct RepairArgs {
     /// Do not ask for confirmation before replacing a corrupt object.
     #[arg(long)]
     pub yes: bool,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// Object storage settings that differ for the second location.
     #[command(flatten)]
     pub other: OtherStorageOptions,
+    /// Private keys and the expected fingerprint.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
-pub(super) fn run(context: &Context, args: &RepairArgs) -> Result<(), Failure> {
-    let storage = &args.store;
-    let other = open_archive(context, &args.from, &storage.for_second(&args.other).read_only())?;
-    let archive = open_and_repair_keys(context, &other, args)?;
+/// Verifies and repairs the archive. The status is an error if an object was skipped.
+pub fn run(context: &Context, options: &RepairOptions) -> Result<Outcome, Failure> {
+    let storage = &options.store;
+    let other =
+        open_archive(context, &options.from, &storage.for_second(&options.other).read_only())?;
+    let archive = open_and_repair_keys(context, &other, options)?;
     ensure_same_archive(&archive, &other)?;
     // The encrypted key files may be among the lost objects, so those of either side unlock both.
     let (here, there) = (archive.store().clone(), other.store().clone());
-    let archive = unlock_with_copy(context, archive, &args.keys, &there)?;
-    let other = unlock_with_copy(context, other, &args.keys, &here)?;
+    let archive = unlock_with_copy(context, archive, &options.keys, &there)?;
+    let other = unlock_with_copy(context, other, &options.keys, &here)?;
     set_private_umask();
-    let request = VerifyRequest { level: level_from_flag(args.level), only: None, now: now() };
+    let request = VerifyRequest { level: level_from_flag(options.level), only: None, now: now() };
     let verification = Verification::begin(&archive, &request)?;
     let (done, total) = (AtomicU64::new(0), verification.bytes());
     let stop = context.stop_flag()?;
@@ -77,24 +75,24 @@ pub(super) fn run(context: &Context, args: &RepairArgs) -> Result<(), Failure> {
     let position = || done.load(Ordering::Relaxed);
     let verify = || verification.run(progress);
     let verdict = context.with_progress("verifying", Some(total), position, verify)?;
-    report_copy_only_points(&archive, &other)?;
+    report_copy_only_points(context, &archive, &other)?;
     done.store(0, Ordering::Relaxed);
     let compare = || Transfer::repair(&archive, &verdict, &other, &request, progress);
     let transfer = context.with_progress("comparing", None, position, compare)?;
-    let transfer = if args.erased_there { transfer.assume_source_erased() } else { transfer };
-    if args.dry_run {
-        return print_report(&RepairPlanReport(&transfer), args.output.format());
+    let transfer = if options.erased_there { transfer.assume_source_erased() } else { transfer };
+    if options.dry_run {
+        return Ok(Outcome::new(&RepairPlanReport(&transfer), Ok(())));
     }
-    if transfer.items().iter().any(|item| item.replaces) && !args.yes {
-        eprint!("{}", RepairPlanReport(&transfer).text());
+    if transfer.items().iter().any(|item| item.replaces) && !options.yes {
+        context.show(&RepairPlanReport(&transfer).text());
         context.confirm("Corrupt objects will be replaced with those from the copy.")?;
     }
     let repaired = run_transfer(context, "repairing", transfer)?;
-    print_report(
+    let status = ensure_all_copied(&repaired, other.store());
+    Ok(Outcome::new(
         &TransferReport { done: &repaired, verb: "repaired", location: archive.store().location() },
-        args.output.format(),
-    )?;
-    ensure_all_copied(&repaired, other.store())
+        status,
+    ))
 }
 
 /// Opens the archive. If its public key files are missing or corrupt, restores them from the copy
@@ -102,22 +100,22 @@ pub(super) fn run(context: &Context, args: &RepairArgs) -> Result<(), Failure> {
 fn open_and_repair_keys(
     context: &Context,
     other: &Archive,
-    args: &RepairArgs,
+    options: &RepairOptions,
 ) -> Result<Archive, Failure> {
-    let storage = args.store.clone().current_versions();
-    let message = match open_archive(context, &args.archive, &storage.for_first()) {
-        Err(failure) if failure.code == Code::BadData && !args.dry_run => failure.message,
-        Ok(archive) if archive.lacks_public_keys()? && !args.dry_run => {
+    let storage = options.store.clone().current_versions();
+    let message = match open_archive(context, &options.archive, &storage.for_first()) {
+        Err(failure) if failure.code == Code::BadData && !options.dry_run => failure.message,
+        Ok(archive) if archive.lacks_public_keys()? && !options.dry_run => {
             "some of the archive's public key files are missing".to_owned()
         }
         opened => return opened,
     };
-    let place = Location::parse(&storage.for_first().location(Some(&args.archive))?)?;
+    let place = Location::parse(&storage.for_first().location(Some(&options.archive))?)?;
     let repaired = other.repair_public_keys(&storage.for_first().open(context, &place)?)?;
     if repaired > 0 {
-        eprintln!("{message}; restored {repaired} public key files from the copy");
+        context.info(format!("{message}; restored {repaired} public key files from the copy"));
     }
-    open_archive(context, &args.archive, &storage.for_first())
+    open_archive(context, &options.archive, &storage.for_first())
 }
 
 fn ensure_same_archive(archive: &Archive, other: &Archive) -> Result<(), Failure> {
@@ -133,18 +131,22 @@ fn ensure_same_archive(archive: &Archive, other: &Archive) -> Result<(), Failure
 
 /// Reports restore points that exist only in the copy. Repair leaves them out, because it cannot
 /// determine whether they were pruned or lost.
-fn report_copy_only_points(archive: &Archive, other: &Archive) -> Result<(), Failure> {
+fn report_copy_only_points(
+    context: &Context,
+    archive: &Archive,
+    other: &Archive,
+) -> Result<(), Failure> {
     let own_bases = archive.list_base_objects()?;
     let is_here = |base: &ListedObject| own_bases.iter().any(|own| own.name == base.name);
     let only_there = other.list_base_objects()?.into_iter().filter(|base| !is_here(base)).count();
     if only_there > 0 {
         let (from, to) = (other.store().location(), archive.store().location());
-        eprintln!(
+        context.info(format!(
             "{} restore point(s) exist only in the copy. In this archive, they were pruned, lost, \
              or rewritten by archive forget. To copy back the pruned and lost ones, run: {}",
             group_digits(only_there),
             ShellCommand::rekindle("archive copy").location(from).location(to)
-        );
+        ));
     }
     Ok(())
 }

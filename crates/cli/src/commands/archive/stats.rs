@@ -1,8 +1,5 @@
 //! `rekindle archive stats`: reports an archive's contents and storage use.
 
-use crate::args::OutputArgs;
-use crate::output::print_report;
-use clap::Args as ClapArgs;
 use rekindle_archive::format::ObjectKind;
 use rekindle_archive::{AgeUsage, KindUsage, Stats, stats};
 use rekindle_ops::access::archive::open_archive;
@@ -10,6 +7,7 @@ use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
+use rekindle_ops::outcome::Outcome;
 use rekindle_ops::report::{Field, Report};
 use rekindle_ops::text;
 use rekindle_ops::text::group_digits;
@@ -17,29 +15,26 @@ use rekindle_ops::time::now;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 
-/// Show the contents and storage use of an archive.
-///
-/// Only headers and base backups are read. The size of unused data (key versions that no base
-/// backup needs) is estimated from the number of key versions.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct StatsArgs {
+/// The options of `rekindle archive stats`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct StatsOptions {
     /// Archive directory or URL.
     pub archive: String,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// Private keys and the expected fingerprint.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
-pub(super) fn run(context: &Context, args: &StatsArgs) -> Result<(), Failure> {
+/// Measures the archive. The status is an error if an object is unreadable.
+pub fn run(context: &Context, options: &StatsOptions) -> Result<Outcome, Failure> {
     let stats = stats(
-        &unlock(context, open_archive(context, &args.archive, &args.store)?, &args.keys)?,
+        &unlock(context, open_archive(context, &options.archive, &options.store)?, &options.keys)?,
         now(),
     )?;
-    print_report(&StatsReport(&stats), args.output.format())?;
-    match stats.unreadable {
+    let status = match stats.unreadable {
         0 => Ok(()),
         count => {
             let message = format!("cannot read {} object(s) in the archive", group_digits(count));
@@ -48,7 +43,8 @@ pub(super) fn run(context: &Context, args: &StatsArgs) -> Result<(), Failure> {
                  that they affect",
             ))
         }
-    }
+    };
+    Ok(Outcome::new(&StatsReport(&stats), status))
 }
 
 /// Returns `large / small`, or `None` if `small` is 0.

@@ -1,9 +1,7 @@
 //! `rekindle archive verify`: reports which restore points are intact, and any problems.
 
 use super::list::{LogSummary, summarize_log};
-use crate::args::OutputArgs;
-use crate::output::print_report;
-use clap::{Args as ClapArgs, ValueEnum};
+use clap::ValueEnum;
 use rekindle_archive::{
     Archive, ArchiveCheck, Finding, FindingKind, HistoryReader, PointResult as RestorePoint,
     Traffic, Verdict, Verification, VerificationLevel, VerifyProgress, VerifyRequest,
@@ -12,6 +10,7 @@ use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
+use rekindle_ops::outcome::Outcome;
 use rekindle_ops::report::{Field, Report, Tone};
 use rekindle_ops::source::point::{PointSpec, ResolvedPoint, parse_source};
 use rekindle_ops::text::{self, group_digits};
@@ -21,14 +20,9 @@ use rekindle_protocol::jobs::{SkippedComparison, VerifiedPoint, VerifyFinding, V
 use serde::Serialize;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Verify that an archive's restore points can be restored.
-///
-/// Findings are LOST (an object is missing or corrupt), DELAYED (the storage cannot return the
-/// object now), UPLOADING (the object belongs to a save that is running or was interrupted less
-/// than a day ago) and ORPHAN (no base backup uses the object). Exit code 3 if an object is lost, 5
-/// if one is delayed.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct VerifyArgs {
+/// The options of `rekindle archive verify`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct VerifyOptions {
     /// Archive to verify, or one of its restore points: ARCHIVE[@POINT].
     pub archive: String,
     /// Verification level.
@@ -37,17 +31,17 @@ pub(crate) struct VerifyArgs {
     /// Verify only the newest restore point.
     #[arg(long)]
     pub latest: bool,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// Private keys and the expected fingerprint.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
 /// How thoroughly an archive is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum VerifyLevel {
+pub enum VerifyLevel {
     /// Check that every required object exists and has the right size.
     Listed,
     /// Read every required object and verify its checksums.
@@ -56,10 +50,11 @@ pub(crate) enum VerifyLevel {
     Proven,
 }
 
-pub(super) fn run(context: &Context, args: &VerifyArgs) -> Result<(), Failure> {
-    let (archive, point) = open_with_point(context, &args.archive, &args.store)?;
-    let archive = unlock(context, archive, &args.keys)?;
-    let point = match (point, args.latest) {
+/// Verifies the archive. The status is an error if a restore point is affected.
+pub fn run(context: &Context, options: &VerifyOptions) -> Result<Outcome, Failure> {
+    let (archive, point) = open_with_point(context, &options.archive, &options.store)?;
+    let archive = unlock(context, archive, &options.keys)?;
+    let point = match (point, options.latest) {
         (Some(_), true) => {
             return Err(Failure::usage(
                 "--latest cannot be used together with a restore point (ARCHIVE@POINT)",
@@ -68,7 +63,7 @@ pub(super) fn run(context: &Context, args: &VerifyArgs) -> Result<(), Failure> {
         (point, false) => point,
         (None, true) => Some(PointSpec::Latest),
     };
-    let level = level_from_flag(args.level);
+    let level = level_from_flag(options.level);
     let only =
         point.as_ref().map(|point| required_objects(context, &archive, point)).transpose()?;
     let request = VerifyRequest { level, only, now: now() };
@@ -90,7 +85,7 @@ pub(super) fn run(context: &Context, args: &VerifyArgs) -> Result<(), Failure> {
     if !archive.store().is_read_only()
         && let Err(error) = save_result(&archive, &request, &verdict)
     {
-        eprintln!("note: cannot store the verification result in the archive: {error}");
+        context.info(format!("note: cannot store the verification result in the archive: {error}"));
     }
 
     let log = match request.only {
@@ -101,8 +96,7 @@ pub(super) fn run(context: &Context, args: &VerifyArgs) -> Result<(), Failure> {
         Some(_) => None,
     };
 
-    print_report(&VerifyReport { verdict: &verdict, level, log }, args.output.format())?;
-    ensure_intact(&verdict).map_err(|failure| {
+    let status = ensure_intact(&verdict).map_err(|failure| {
         // An object in Glacier or without permission is not a temporary failure.
         let delayed = verdict.findings.iter().find(|it| it.kind == FindingKind::Unavailable);
         let delayed = delayed.filter(|_| failure.code == Code::Transient);
@@ -113,7 +107,8 @@ pub(super) fn run(context: &Context, args: &VerifyArgs) -> Result<(), Failure> {
             }
             None => failure,
         }
-    })
+    });
+    Ok(Outcome::new(&VerifyReport { verdict: &verdict, level, log }, status))
 }
 
 /// Stores the result for each restore point, and whether the whole archive has passed.

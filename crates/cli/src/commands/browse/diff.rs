@@ -1,8 +1,5 @@
 //! `rekindle diff`: compares two keyspaces.
 
-use crate::args::OutputArgs;
-use crate::output::{Format, LineWriter};
-use clap::Args as ClapArgs;
 use rekindle_archive::HistoryReader;
 use rekindle_browse::{
     ChangeKind, Comparison, DiffTotals, Difference, Differences, DigestSeed, Entry, FieldChange,
@@ -12,12 +9,14 @@ use rekindle_browse::{
 use rekindle_etcd::{KeyValue, Revision};
 use rekindle_k8s::Decoder;
 use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
+use rekindle_ops::browse::lines::LineWriter;
 use rekindle_ops::browse::objects::KubernetesOptions;
 use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
 use rekindle_ops::browse::render::{change_json, format_change, key_bytes, to_json};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{OtherStorageOptions, StorageOptions};
+use rekindle_ops::report::Format;
 use rekindle_ops::text::{format_bytes, group_digits};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::browse::{self as json, KeyState, Sum, Totals};
@@ -25,14 +24,9 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// Compare the keys of two snapshots, stopped members, restore points or running clusters.
-///
-/// A key is marked + if only B has it, - if only A has it, and ~ if its value or lease differs. A
-/// summary groups Kubernetes objects by kind and namespace, and other keys by prefix. For two
-/// restore points in the same history of an archive, only the change log between them is read. In
-/// that case, a rewritten key counts as changed even if its value is the same.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct DiffArgs {
+/// The options of `rekindle diff`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct DiffOptions {
     /// First source: a snapshot file or URL, a db file, a stopped member's data directory,
     /// ARCHIVE[@POINT], or `live` for the cluster given by --endpoints or a manifest.
     pub a: PathBuf,
@@ -47,45 +41,53 @@ pub(crate) struct DiffArgs {
     /// Also show the changes inside each value.
     #[arg(long, conflicts_with = "sums")]
     pub values: bool,
+    /// How Kubernetes objects are decoded.
     #[command(flatten)]
     pub kubernetes: KubernetesOptions,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// Object storage settings that differ for the second location.
     #[command(flatten)]
     pub other: OtherStorageOptions,
+    /// How the source is opened.
     #[command(flatten)]
     pub access: BrowseOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
-pub(crate) fn run(context: &Context, args: &DiffArgs) -> Result<(), Failure> {
-    let access = &args.access;
-    access.check_connect_flags(&[&args.a, &args.b])?;
-    let store = &args.store;
-    let a = access.open_one_of_two(context, &args.a, &store.for_first())?;
-    let b = access.open_one_of_two(context, &args.b, &store.for_second(&args.other))?;
-    let key_filter = KeyFilter::prefix(key_bytes(&args.prefix));
+/// Prints the differences between two sources.
+pub fn run(
+    context: &Context,
+    options: &DiffOptions,
+    format: Format,
+    lines: &mut LineWriter,
+) -> Result<(), Failure> {
+    let access = &options.access;
+    access.check_connect_flags(&[&options.a, &options.b])?;
+    let store = &options.store;
+    let a = access.open_one_of_two(context, &options.a, &store.for_first())?;
+    let b = access.open_one_of_two(context, &options.b, &store.for_second(&options.other))?;
+    let key_filter = KeyFilter::prefix(key_bytes(&options.prefix));
     let differences = match diff_from_log(&a, &b, &key_filter)? {
         Some(differences) => differences,
         None => diff_keyspaces(&a, &b, key_filter)?,
     };
-    let values = match args.values {
+    let values = match options.values {
         true => {
             Some((read_changed_entries(&a, &differences)?, read_changed_entries(&b, &differences)?))
         }
         false => None,
     };
-    let kubernetes = &args.kubernetes;
+    let kubernetes = &options.kubernetes;
     let report = DiffReport {
-        args,
+        options,
         decoder: kubernetes.decoder()?,
         secrets: kubernetes.secrets(),
         differences: &differences,
         changed_entries: values,
         revisions: (a.revision()?, b.revision()?),
     };
-    ignore_early_stop(report.print())
+    ignore_early_stop(report.print(format, lines))
 }
 
 /// Computes the differences from the change log. Returns `None` unless both sources are in one
@@ -180,7 +182,7 @@ fn read_changed_entries(
 const JSON_END: &str = "]}";
 
 struct DiffReport<'a> {
-    args: &'a DiffArgs,
+    options: &'a DiffOptions,
     decoder: Decoder,
     secrets: Secrets,
     differences: &'a Differences,
@@ -189,12 +191,11 @@ struct DiffReport<'a> {
 }
 
 impl DiffReport<'_> {
-    fn print(&self) -> Result<(), Halt> {
-        let mut lines = LineWriter::new();
+    fn print(&self, format: Format, lines: &mut LineWriter) -> Result<(), Halt> {
         let total = self.differences.total();
-        match self.args.output.format() {
-            Format::Table => self.print_text(&mut lines)?,
-            Format::Json => self.print_json(&mut lines)?,
+        match format {
+            Format::Table => self.print_text(lines)?,
+            Format::Json => self.print_json(lines)?,
             Format::Fields => lines.write_line(&format!(
                 "\"Added\" : {}\n\"Removed\" : {}\n\"Changed\" : {}",
                 total.added, total.removed, total.changed
@@ -230,7 +231,7 @@ impl DiffReport<'_> {
         if self.differences.is_empty() {
             return lines.write_line("no differences");
         }
-        if !self.args.sums {
+        if !self.options.sums {
             for difference in self.differences.iter() {
                 let mark = match difference.change {
                     ChangeKind::Added => '+',
@@ -302,7 +303,7 @@ impl DiffReport<'_> {
         });
         // The keys are the last member of the object, and are streamed into its empty list.
         lines.write(without_keys.strip_suffix(JSON_END).unwrap_or_default().as_bytes())?;
-        let all = self.differences.iter().filter(|_| !self.args.sums);
+        let all = self.differences.iter().filter(|_| !self.options.sums);
         for (number, difference) in all.enumerate() {
             let mut key = key_json(&difference);
             if self.changed_entries.is_some() {

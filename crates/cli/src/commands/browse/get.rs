@@ -2,15 +2,14 @@
 
 use super::history;
 use super::list::ListWriter;
-use crate::args::OutputArgs;
-use crate::output::{Format, LineWriter};
-use clap::{Args as ClapArgs, ValueEnum};
+use clap::ValueEnum;
 use rekindle_browse::{
     Content, Entry, KeyFilter, Keyspace, Secrets, Selection, StoredValue, Target, printable,
     printable_json, printable_text,
 };
 use rekindle_k8s::{Decoder, Object, ObjectKey};
 use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
+use rekindle_ops::browse::lines::LineWriter;
 use rekindle_ops::browse::objects::{self, KubernetesOptions, ResourceArg};
 use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
 use rekindle_ops::browse::render::{base64, key_bytes};
@@ -19,21 +18,17 @@ use rekindle_ops::browse::suggest::SourceCommands;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::StorageOptions;
+use rekindle_ops::report::Format;
 use rekindle_ops::text::format_bytes;
 use rekindle_protocol::exit::Code;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::io::IsTerminal;
 use std::path::PathBuf;
 
-/// Print keys or Kubernetes objects from a snapshot, a stopped member, a restore point or a running
-/// cluster.
-///
-/// Select objects as in kubectl: `deploy/web -n shop` or `pods -A -l app=web`. The contents of
-/// Secrets are hidden unless you pass --show-secrets.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct GetArgs {
+/// The options of `rekindle get`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct GetOptions {
     /// Source to read: a snapshot file or URL, a db file, a stopped member's data directory,
     /// ARCHIVE[@POINT], or `live` for the cluster given by --endpoints or a manifest.
     pub source: PathBuf,
@@ -44,21 +39,23 @@ pub(crate) struct GetArgs {
     /// bytes for other values]
     #[arg(short = 'o', value_enum, value_name = "FORMAT", conflicts_with = "format")]
     pub form: Option<ValueFormat>,
+    /// The Kubernetes objects to select.
     #[command(flatten)]
     pub filter: SelectorOptions,
+    /// How Kubernetes objects are decoded.
     #[command(flatten)]
     pub kubernetes: KubernetesOptions,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// How the source is opened.
     #[command(flatten)]
     pub access: BrowseOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
 /// Output format for values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum ValueFormat {
+pub enum ValueFormat {
     /// YAML, as printed by `kubectl get -o yaml`.
     Yaml,
     /// JSON, as printed by `kubectl get -o json`.
@@ -69,32 +66,39 @@ pub(crate) enum ValueFormat {
     Raw,
 }
 
-pub(crate) fn run(context: &Context, args: &GetArgs) -> Result<(), Failure> {
-    let access = &args.access;
-    access.check_connect_flags(&[&args.source])?;
+/// Prints the selected keys or objects. `format` is the value of `-w`, if the flag was given.
+pub fn run(
+    context: &Context,
+    options: &GetOptions,
+    format: Option<Format>,
+    lines: &mut LineWriter,
+) -> Result<(), Failure> {
+    let access = &options.access;
+    access.check_connect_flags(&[&options.source])?;
     let commands = SourceCommands {
-        source: args.source.clone(),
-        store: args.store.clone(),
+        source: options.source.clone(),
+        store: options.store.clone(),
         access: access.clone(),
-        kubernetes: args.kubernetes.clone(),
+        kubernetes: options.kubernetes.clone(),
         context: context.clone(),
     };
-    if args.what.is_empty() && !args.filter.is_set() {
+    if options.what.is_empty() && !options.filter.is_set() {
         return Err(Failure::usage("no key or object was specified").remedy(format!(
             "pass a key, or objects such as `deploy/web -n shop`; `{}` lists the available keys",
             commands.list_keys()
         )));
     }
-    let kubernetes = &args.kubernetes;
+    let kubernetes = &options.kubernetes;
     let get = GetCommand {
-        filter: args.filter.clone(),
-        source: &access.open(context, &args.source, &args.store)?,
+        filter: options.filter.clone(),
+        source: &access.open(context, &options.source, &options.store)?,
         decoder: kubernetes.decoder()?,
         secrets: kubernetes.secrets(),
-        args,
+        options,
+        format,
         commands,
     };
-    ignore_early_stop(get.run())
+    ignore_early_stop(get.run(lines))
 }
 
 /// Maximum bytes of values held in memory at once.
@@ -104,7 +108,8 @@ const MAX_VALUE_BYTES: u64 = 32 << 20;
 type Entries = BTreeMap<Box<[u8]>, Entry>;
 
 struct GetCommand<'a> {
-    args: &'a GetArgs,
+    options: &'a GetOptions,
+    format: Option<Format>,
     commands: SourceCommands,
     filter: SelectorOptions,
     source: &'a BrowseSource,
@@ -123,10 +128,10 @@ struct SelectedObject {
 impl GetCommand<'_> {
     /// Treats arguments in kubectl's syntax as objects. Other arguments, and those that match no
     /// object, are treated as keys.
-    fn run(&self) -> Result<(), Halt> {
+    fn run(&self, lines: &mut LineWriter) -> Result<(), Halt> {
         let filter = &self.filter;
-        let typed = objects::parse_resource_args(&self.args.what);
-        let are_keys = typed.is_none() && !self.args.what.is_empty();
+        let typed = objects::parse_resource_args(&self.options.what);
+        let are_keys = typed.is_none() && !self.options.what.is_empty();
         if are_keys && filter.is_set() {
             let what = "an etcd key cannot be combined with flags that select Kubernetes objects";
             return Err(Failure::usage(what).remedy("remove -n, -A, -l and --kind").into());
@@ -136,18 +141,18 @@ impl GetCommand<'_> {
         let built_in: Vec<_> = rekindle_k8s::Resource::built_in().collect();
         let is_built_in =
             !names.is_empty() && objects::resolve_targets(&names, &built_in).is_some();
-        if (filter.is_set() || is_built_in) && self.print_objects(&names)? {
+        if (filter.is_set() || is_built_in) && self.print_objects(&names, lines)? {
             return Ok(());
         }
         if !filter.is_set() {
-            if self.print_keys()? {
+            if self.print_keys(lines)? {
                 return Ok(());
             }
-            if !names.is_empty() && !is_built_in && self.print_objects(&names)? {
+            if !names.is_empty() && !is_built_in && self.print_objects(&names, lines)? {
                 return Ok(());
             }
         }
-        let what: Vec<_> = self.args.what.iter().map(|it| printable(key_bytes(it))).collect();
+        let what: Vec<_> = self.options.what.iter().map(|it| printable(key_bytes(it))).collect();
         let what = match (&what[..], &filter.namespace) {
             ([], _) => "no matching objects found".to_owned(),
             (what, Some(namespace)) => {
@@ -160,7 +165,7 @@ impl GetCommand<'_> {
 
     /// Returns the advice for a key or object that was not found.
     fn not_found_remedy(&self) -> String {
-        let deleted = match &self.args.what[..] {
+        let deleted = match &self.options.what[..] {
             [typed] => {
                 let namespace = self.filter.namespace.as_deref();
                 history::deletion_remedy(
@@ -181,15 +186,15 @@ impl GetCommand<'_> {
     }
 
     /// Prints the values of the given keys. Returns false if none of them exists.
-    fn print_keys(&self) -> Result<bool, Halt> {
-        let typed: BTreeSet<_> = self.args.what.iter().map(|it| key_bytes(it).to_vec()).collect();
+    fn print_keys(&self, lines: &mut LineWriter) -> Result<bool, Halt> {
+        let typed: BTreeSet<_> =
+            self.options.what.iter().map(|it| key_bytes(it).to_vec()).collect();
         let found = self.read_values(KeyFilter::Keys(typed.clone()))?;
         if found.is_empty() {
             return Ok(false);
         }
-        let mut lines = LineWriter::new();
         for (key, entry) in &found {
-            self.print_value(&mut lines, key, entry)?;
+            self.print_value(lines, key, entry)?;
         }
         lines.flush()?;
         match typed.iter().find(|key| !found.contains_key(key.as_slice())) {
@@ -220,34 +225,39 @@ impl GetCommand<'_> {
         let refused = |remedy: &str| {
             objects::unreadable_value_error(&stored, &self.decoder, &shown).remedy(remedy)
         };
-        let format = self.args.output.format.unwrap_or_default();
-        if format != Format::Table || self.args.form == Some(ValueFormat::Raw) {
+        let format = self.format.unwrap_or_default();
+        if format != Format::Table || self.options.form == Some(ValueFormat::Raw) {
             if self.secrets == Secrets::Hidden && stored.may_be_secret(&self.decoder) {
                 return Err(refused("add --show-secrets to print the value anyway").into());
             }
             return match format {
                 Format::Table => lines.write(value),
+                Format::Simple if lines.is_terminal() => {
+                    lines.write_line(&format!("{shown}\n{}", printable_text(value)))
+                }
                 format => lines.write(&format_as_etcdctl(format, key, entry, value)),
             };
         }
-        match (stored.content(&self.decoder, self.secrets), self.args.form) {
+        match (stored.content(&self.decoder, self.secrets), self.options.form) {
             (Content::Object(object), form) => {
-                warn_if_incomplete(&object, &shown);
-                lines.write(
-                    match form {
-                        Some(ValueFormat::Json) => escape_json_for_terminal(object.to_json()),
-                        Some(ValueFormat::Name) => shown + "\n",
-                        _ => escape_for_terminal(object.to_yaml()),
+                warn_if_incomplete(&self.commands.context, &object, &shown);
+                let text = match form {
+                    Some(ValueFormat::Json) if lines.is_terminal() => {
+                        printable_json(&object.to_json())
                     }
-                    .as_bytes(),
-                )
+                    Some(ValueFormat::Json) => object.to_json(),
+                    Some(ValueFormat::Name) => shown + "\n",
+                    _ if lines.is_terminal() => printable_text(object.to_yaml().as_bytes()),
+                    _ => object.to_yaml(),
+                };
+                lines.write(text.as_bytes())
             }
             (_, Some(ValueFormat::Name)) => lines.write_line(&shown),
             (Content::Hidden, _) => {
                 Err(refused("add --show-secrets to print the raw bytes").into())
             }
             (Content::Bytes, Some(_)) => Err(refused("use -o raw to print the raw bytes").into()),
-            (Content::Bytes, None) if std::io::stdout().is_terminal() => {
+            (Content::Bytes, None) if lines.is_terminal() => {
                 lines.write_line(&printable_text(value))
             }
             (Content::Bytes, None) => lines.write(value),
@@ -255,7 +265,7 @@ impl GetCommand<'_> {
     }
 
     /// Prints the selected objects. Returns false if there are none.
-    fn print_objects(&self, names: &[ResourceArg]) -> Result<bool, Halt> {
+    fn print_objects(&self, names: &[ResourceArg], lines: &mut LineWriter) -> Result<bool, Halt> {
         let targets = match names {
             [] => Vec::new(),
             names => match objects::resolve_targets_with_crds(names, self.source, &self.decoder)? {
@@ -266,20 +276,20 @@ impl GetCommand<'_> {
         let is_one =
             matches!(&targets[..], [Target { name: Some(_), .. }]) && !self.filter.all_namespaces;
         let selection = self.filter.selection(targets, &self.decoder)?;
-        let mut layout = match self.args.form {
+        let mut layout = match self.options.form {
             Some(ValueFormat::Name) => ListLayout::Names,
-            None if !is_one && self.args.output.format.is_none() => ListLayout::Table(Vec::new()),
+            None if !is_one && self.format.is_none() => ListLayout::Table(Vec::new()),
             Some(form @ (ValueFormat::Yaml | ValueFormat::Json)) if !is_one => {
                 ListLayout::List(ListWriter::new(form == ValueFormat::Json))
             }
             _ => ListLayout::Values,
         };
-        let (mut lines, mut is_any) = (LineWriter::new(), false);
+        let mut is_any = false;
         self.for_each_object(&selection, |found| {
             is_any = true;
             match &mut layout {
                 ListLayout::Names => lines.write_line(&found.name()),
-                ListLayout::Values => self.print_value(&mut lines, &found.key, &found.entry),
+                ListLayout::Values => self.print_value(lines, &found.key, &found.entry),
                 ListLayout::List(list) => {
                     lines.write(list.format_item(self.decoded_object(found)?).as_bytes())
                 }
@@ -290,7 +300,7 @@ impl GetCommand<'_> {
             }
         })?;
         match layout {
-            ListLayout::Table(rows) if is_any => print_table(&rows, &mut lines)?,
+            ListLayout::Table(rows) if is_any => print_table(&rows, lines)?,
             ListLayout::List(list) if is_any => lines.write(list.end().as_bytes())?,
             _ => {}
         }
@@ -339,7 +349,7 @@ impl GetCommand<'_> {
                 objects::unreadable_value_error(&stored, &self.decoder, &printable(&key)).into()
             );
         };
-        warn_if_incomplete(&object, &printable(&key));
+        warn_if_incomplete(&self.commands.context, &object, &printable(&key));
         Ok(match self.secrets {
             Secrets::Shown => object,
             Secrets::Hidden => object.masked(),
@@ -389,22 +399,12 @@ impl SelectedObject {
     }
 }
 
-/// Escapes control characters if standard output is a terminal.
-pub(crate) fn escape_for_terminal(text: String) -> String {
-    if std::io::stdout().is_terminal() { printable_text(text.as_bytes()) } else { text }
-}
-
-/// Escapes control characters in JSON syntax if standard output is a terminal.
-fn escape_json_for_terminal(text: String) -> String {
-    if std::io::stdout().is_terminal() { printable_json(&text) } else { text }
-}
-
-fn warn_if_incomplete(object: &Object, shown: &str) {
+fn warn_if_incomplete(context: &Context, object: &Object, shown: &str) {
     if !object.is_whole {
-        eprintln!(
-            "warning: {shown} has fields that this version of rekindle cannot decode; use -o raw \
+        context.warn(format!(
+            "{shown} has fields that this version of rekindle cannot decode; use -o raw \
              to print the complete value"
-        );
+        ));
     }
 }
 
@@ -447,9 +447,6 @@ fn format_as_etcdctl(format: Format, key: &[u8], entry: &Entry, value: &[u8]) ->
             printable(value)
         )
         .into_bytes(),
-        _ if std::io::stdout().is_terminal() => {
-            format!("{}\n{}\n", printable(key), printable_text(value)).into_bytes()
-        }
         _ => [printable(key).as_bytes(), b"\n", value, b"\n"].concat(),
     }
 }

@@ -1,8 +1,5 @@
 //! `rekindle history`: prints the versions of a key.
 
-use crate::args::OutputArgs;
-use crate::output::{Format, LineWriter};
-use clap::Args as ClapArgs;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::ObjectFacts;
 use rekindle_archive::{HistoryReader, Listing, LogRange, WriteTime};
@@ -12,6 +9,7 @@ use rekindle_browse::{
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, Resource};
 use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
+use rekindle_ops::browse::lines::LineWriter;
 use rekindle_ops::browse::objects::{self, KubernetesOptions};
 use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
 use rekindle_ops::browse::render::{change_json, format_change, format_lease, key_bytes, to_json};
@@ -19,6 +17,7 @@ use rekindle_ops::browse::suggest::{SourceCommands, with_key};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::StorageOptions;
+use rekindle_ops::report::Format;
 use rekindle_ops::source::ArchivePoint;
 use rekindle_ops::text::format_bytes;
 use rekindle_ops::time::format_time;
@@ -34,13 +33,9 @@ const MAX_FIELDS_SHOWN: usize = 12;
 /// Maximum number of other histories for which a command is suggested.
 const MAX_HISTORIES_SHOWN: usize = 3;
 
-/// Show every version of a key, with its time and its changes.
-///
-/// Each time is when continuous backup received the change. For a change that was not received
-/// live, the time is an estimate ("about") or an upper bound ("before"). A snapshot or a stopped
-/// member has only the versions that were not compacted, and no times.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct HistoryArgs {
+/// The options of `rekindle history`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct HistoryOptions {
     /// Source to read: ARCHIVE, ARCHIVE@POINT for the versions up to that point, a snapshot, or a
     /// stopped member's data directory.
     pub source: PathBuf,
@@ -53,17 +48,18 @@ pub(crate) struct HistoryArgs {
     /// Namespace of the object [default: default]
     #[arg(short, long, value_name = "NAME", help_heading = "Kubernetes")]
     pub namespace: Option<String>,
+    /// How Kubernetes objects are decoded.
     #[command(flatten)]
     pub kubernetes: KubernetesOptions,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// How the source is opened.
     #[command(flatten)]
     pub access: BrowseOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
-impl HistoryArgs {
+impl HistoryOptions {
     /// Builds commands that read the same source.
     pub(super) fn commands(&self, context: &Context) -> SourceCommands {
         SourceCommands {
@@ -105,28 +101,34 @@ struct OtherHistory {
     saved_at: String,
 }
 
-pub(crate) fn run(context: &Context, args: &HistoryArgs) -> Result<(), Failure> {
-    let access = &args.access;
+/// Prints the versions of a key, or the changes under a prefix.
+pub fn run(
+    context: &Context,
+    options: &HistoryOptions,
+    format: Format,
+    lines: &mut LineWriter,
+) -> Result<(), Failure> {
+    let access = &options.access;
     access.check_connect_flags(&[])?;
-    let source = access.open(context, &args.source, &args.store)?;
+    let source = access.open(context, &options.source, &options.store)?;
     if source.is_live() {
         return Err(Failure::usage(
             "history cannot read earlier versions of a key from a running cluster",
         )
         .remedy("use an archive or a snapshot of the cluster as the source"));
     }
-    if args.prefix {
-        return super::prefix_history::run(context, args, &source);
+    if options.prefix {
+        return super::prefix_history::run(context, options, &source, format, lines);
     }
-    let argument = key_bytes(&args.key);
-    let decoder = args.kubernetes.decoder()?;
-    let object = object_key(&args.key, args.namespace.as_deref(), &source, &decoder)?;
+    let argument = key_bytes(&options.key);
+    let decoder = options.kubernetes.decoder()?;
+    let object = object_key(&options.key, options.namespace.as_deref(), &source, &decoder)?;
     let (key, key_history) = match object
         .map(|key| read_history(&source, &key).map(|key_history| (key, key_history)))
         .transpose()?
     {
         Some((key, key_history))
-            if !key_history.versions.is_empty() || args.namespace.is_some() =>
+            if !key_history.versions.is_empty() || options.namespace.is_some() =>
         {
             (key, key_history)
         }
@@ -134,23 +136,23 @@ pub(crate) fn run(context: &Context, args: &HistoryArgs) -> Result<(), Failure> 
     };
     let what = format!("no versions of {} found", printable(&key));
     let missing = key_history.versions.is_empty().then(|| Failure::new(Code::NotFound, what));
-    key_history.check_found(context, args, missing)?;
-    ignore_early_stop(print_history(args, &decoder, &key, &key_history))?;
-    key_history.finish(context, args)
+    key_history.check_found(context, options, missing)?;
+    ignore_early_stop(print_history(options, &decoder, &key, &key_history, format, lines))?;
+    key_history.finish(context, options)
 }
 
 /// Returns the commands that show the key in the archive's other histories, if there are any.
 fn other_histories_remedy(
     context: &Context,
-    args: &HistoryArgs,
+    options: &HistoryOptions,
     others: &[OtherHistory],
 ) -> Option<String> {
     describe_other_histories(others, |source| {
         let command = ShellCommand::rekindle("history")
             .location(source)
-            .optional_flag("--namespace", args.namespace.as_ref())
-            .args(args.prefix.then_some("--prefix"));
-        with_key(args.commands(context).with_decoding(command), args.key.display())
+            .optional_flag("--namespace", options.namespace.as_ref())
+            .args(options.prefix.then_some("--prefix"));
+        with_key(options.commands(context).with_decoding(command), options.key.display())
     })
 }
 
@@ -321,11 +323,11 @@ impl HistoryReport {
     pub(super) fn check_found(
         &self,
         context: &Context,
-        args: &HistoryArgs,
+        options: &HistoryOptions,
         missing: Option<Failure>,
     ) -> Result<(), Failure> {
         for error in &self.errors {
-            eprintln!("warning: the history may be incomplete or incorrect: {error}");
+            context.warn(format!("the history may be incomplete or incorrect: {error}"));
         }
         for revision in &self.unconfirmed_after {
             context.info(format!(
@@ -335,10 +337,10 @@ impl HistoryReport {
         }
         let Some(mut failure) = missing else { return Ok(()) };
         self.gaps.iter().for_each(|gap| failure.message += &format!("; {}", format_gap(gap)));
-        let remedy = other_histories_remedy(context, args, &self.others).unwrap_or_else(|| {
+        let remedy = other_histories_remedy(context, options, &self.others).unwrap_or_else(|| {
             let mut text =
-                format!("list the available keys with `{}`", args.commands(context).list_keys());
-            if !args.prefix {
+                format!("list the available keys with `{}`", options.commands(context).list_keys());
+            if !options.prefix {
                 text += ", or add --prefix to search all keys that start with this one";
             }
             text
@@ -347,8 +349,8 @@ impl HistoryReport {
     }
 
     /// Names the histories that were not searched, and fails if an object could not be read.
-    pub(super) fn finish(self, context: &Context, args: &HistoryArgs) -> Result<(), Failure> {
-        if let Some(others) = other_histories_remedy(context, args, &self.others) {
+    pub(super) fn finish(self, context: &Context, options: &HistoryOptions) -> Result<(), Failure> {
+        if let Some(others) = other_histories_remedy(context, options, &self.others) {
             context.info(format!("note: {others}"));
         }
         self.errors.into_iter().next().map_or(Ok(()), |error| Err(error.into()))
@@ -371,7 +373,7 @@ pub(super) fn format_gap(gap: &LogRange) -> String {
 
 /// Returns the fields that changed since the previous version.
 fn field_changes(
-    (args, decoder): (&HistoryArgs, &Decoder),
+    (options, decoder): (&HistoryOptions, &Decoder),
     key: &[u8],
     before: Option<&KeyVersion>,
     now: &KeyVersion,
@@ -382,17 +384,17 @@ fn field_changes(
     let (one, other) = (stored(before), stored(now));
     let one = StoredValue { key, value: &one, mod_revision: before.mod_revision };
     let other = StoredValue { key, value: &other, mod_revision: now.mod_revision };
-    one.changes(&other, decoder, args.kubernetes.secrets())
+    one.changes(&other, decoder, options.kubernetes.secrets())
 }
 
 fn print_history(
-    args: &HistoryArgs,
+    options: &HistoryOptions,
     decoder: &Decoder,
     key: &[u8],
     key_history: &HistoryReport,
+    format: Format,
+    lines: &mut LineWriter,
 ) -> Result<(), Halt> {
-    let mut lines = LineWriter::new();
-    let format = args.output.format();
     if format == Format::Table {
         lines.write_line(&format_row("REVISION", "TIME", "VERSION", "SIZE", "LEASE", "CHANGE"))?;
     }
@@ -405,9 +407,9 @@ fn print_history(
             lines.write_line(&gap_row(gap))?;
         }
         let when = key_history.times.get(&version.record_key).copied();
-        let found = || field_changes((args, decoder), key, before, version);
+        let found = || field_changes((options, decoder), key, before, version);
         match format {
-            Format::Table => print_version_rows(&mut lines, before, version, when, &found())?,
+            Format::Table => print_version_rows(lines, before, version, when, &found())?,
             Format::Json => json.push(version_json(version, when, &found())),
             Format::Fields => lines.write(format_fields(version, when).as_bytes())?,
             Format::Simple => {

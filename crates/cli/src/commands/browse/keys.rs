@@ -1,27 +1,23 @@
 //! `rekindle keys`: lists keys, or their space usage.
 
 use super::tree;
-use crate::args::OutputArgs;
-use crate::output::{Format, LineWriter};
-use clap::Args as ClapArgs;
 use rekindle_browse::{Entry, KeyFilter, Keyspace, printable};
 use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
+use rekindle_ops::browse::lines::LineWriter;
 use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
 use rekindle_ops::browse::render::{KeyRow, base64, format_lease, key_bytes, to_json};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::StorageOptions;
+use rekindle_ops::report::{Format, Output};
 use rekindle_ops::text::format_bytes;
 use rekindle_protocol::jobs::browse::{Key, Keys, KeysHeader};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// List the keys in a snapshot, a stopped member, a restore point or a running cluster.
-///
-/// With --tree, shows the number of keys and bytes under each prefix. Each key is printed on one
-/// line. Control characters are printed as \xNN, and a backslash is doubled.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct KeysArgs {
+/// The options of `rekindle keys`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct KeysOptions {
     /// Source to read: a snapshot file or URL, a db file, a stopped member's data directory,
     /// ARCHIVE[@POINT], or `live` for the cluster given by --endpoints or a manifest.
     pub source: PathBuf,
@@ -37,23 +33,36 @@ pub(crate) struct KeysArgs {
     /// Number of prefix levels that --tree shows.
     #[arg(long, value_name = "LEVELS", default_value_t = 2, requires = "tree")]
     pub depth: usize,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// How the source is opened.
     #[command(flatten)]
     pub access: BrowseOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
-pub(crate) fn run(context: &Context, args: &KeysArgs) -> Result<(), Failure> {
-    let access = &args.access;
-    access.check_connect_flags(&[&args.source])?;
-    let source = access.open(context, &args.source, &args.store)?;
-    let (prefix, format) = (key_bytes(&args.prefix), args.output.format());
-    if args.tree {
-        return tree::run(&source, prefix, args.depth, format);
-    }
-    ignore_early_stop(list_keys(&source, prefix, args.limit, format))
+/// Lists the keys.
+pub fn list(
+    context: &Context,
+    options: &KeysOptions,
+    format: Format,
+    lines: &mut LineWriter,
+) -> Result<(), Failure> {
+    let source = open(context, options)?;
+    // As in etcdctl, 0 means no limit.
+    let limit = options.limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+    let printer = KeyPrinter { context, lines, format, count: 0, limit };
+    ignore_early_stop(list_keys(&source, key_bytes(&options.prefix), printer))
+}
+
+/// Sums the space usage by prefix, for `--tree`.
+pub fn usage(context: &Context, options: &KeysOptions) -> Result<Output, Failure> {
+    tree::run(&open(context, options)?, key_bytes(&options.prefix), options.depth)
+}
+
+fn open(context: &Context, options: &KeysOptions) -> Result<BrowseSource, Failure> {
+    options.access.check_connect_flags(&[&options.source])?;
+    options.access.open(context, &options.source, &options.store)
 }
 
 /// Start of the JSON output. It is written only after a successful read, so that an error does not
@@ -61,8 +70,9 @@ pub(crate) fn run(context: &Context, args: &KeysArgs) -> Result<(), Failure> {
 const JSON_PREFIX: &str = "{\"kvs\":[";
 
 /// Streams keys to the output in key order.
-struct KeyPrinter {
-    lines: LineWriter,
+struct KeyPrinter<'a> {
+    context: &'a Context,
+    lines: &'a mut LineWriter,
     format: Format,
     count: usize,
     limit: usize,
@@ -71,13 +81,9 @@ struct KeyPrinter {
 fn list_keys(
     source: &BrowseSource,
     prefix: &[u8],
-    limit: Option<usize>,
-    format: Format,
+    mut listing: KeyPrinter<'_>,
 ) -> Result<(), Halt> {
     let key_filter = KeyFilter::prefix(prefix);
-    // As in etcdctl, 0 means no limit.
-    let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-    let mut listing = KeyPrinter { lines: LineWriter::new(), format, count: 0, limit };
     let listed = if source.is_live() {
         source.for_each(&key_filter, &mut |_, kv| listing.add(kv.key, &Entry::new(kv, false)))
     } else {
@@ -96,7 +102,7 @@ fn list_keys(
     listing.finish(is_truncated, source.revision()?.get())
 }
 
-impl KeyPrinter {
+impl KeyPrinter<'_> {
     fn add(&mut self, key: &[u8], entry: &Entry) -> Result<(), Halt> {
         if self.count == self.limit {
             return Err(Halt::Stopped);
@@ -158,10 +164,11 @@ impl KeyPrinter {
         }
         self.lines.flush()?;
         if is_truncated && self.format == Format::Table {
-            eprintln!("more keys exist: the list was truncated by --limit {}", self.limit);
+            self.context
+                .info(format!("more keys exist: the list was truncated by --limit {}", self.limit));
         }
         if self.count == 0 {
-            eprintln!("no matching keys found");
+            self.context.info("no matching keys found");
         }
         Ok(())
     }

@@ -1,19 +1,20 @@
 //! `rekindle history --prefix`: prints when the keys under a prefix were written and deleted.
 
-use super::history::{HistoryArgs, HistoryReport, format_gap, format_when, time_json};
-use crate::output::{Format, LineWriter};
+use super::history::{HistoryOptions, HistoryReport, format_gap, format_when, time_json};
 use rekindle_archive::{HistoryReader, LogRange};
 use rekindle_browse::{KeyFilter, Selection, printable, printable_json};
 use rekindle_etcd::Revision;
 use rekindle_ops::browse::activity::{Activity, Burst, ChangePoint};
 use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
 use rekindle_ops::browse::objects;
+use rekindle_ops::browse::lines::LineWriter;
 use rekindle_ops::browse::open::BrowseSource;
 use rekindle_ops::browse::render::{key_bytes, to_json};
 use rekindle_ops::browse::selector::SelectorOptions;
 use rekindle_ops::browse::suggest::{SourceCommands, with_key};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::report::Format;
 use rekindle_ops::text::group_digits;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
@@ -22,7 +23,7 @@ use serde::Serialize;
 
 /// The changes under a prefix.
 struct PrefixHistory<'a> {
-    args: &'a HistoryArgs,
+    options: &'a HistoryOptions,
     commands: SourceCommands,
     /// The objects that `--namespace` selects.
     selection: Option<Selection>,
@@ -32,13 +33,15 @@ struct PrefixHistory<'a> {
 
 pub(super) fn run(
     context: &Context,
-    args: &HistoryArgs,
+    options: &HistoryOptions,
     source: &BrowseSource,
+    format: Format,
+    lines: &mut LineWriter,
 ) -> Result<(), Failure> {
-    let selection = select_objects(args, source)?;
+    let selection = select_objects(options, source)?;
     let is_wanted = |key: &[u8]| match &selection {
         Some(selection) => selection.match_key(key).is_some(),
-        None => key.starts_with(key_bytes(&args.key)),
+        None => key.starts_with(key_bytes(&options.key)),
     };
     let (mut activity, mut coverage) = (Activity::default(), HistoryReport::default());
     if let Some(point) = source.archived() {
@@ -57,44 +60,46 @@ pub(super) fn run(
             Ok(())
         }))?;
     }
-    let (commands, bursts) = (args.commands(context), activity.finish());
-    let history = PrefixHistory { args, commands, selection, bursts, coverage };
-    let what = match &args.namespace {
+    let (commands, bursts) = (options.commands(context), activity.finish());
+    let history = PrefixHistory { options, commands, selection, bursts, coverage };
+    let what = match &options.namespace {
         Some(namespace) => {
             format!("no changes found in namespace {}", printable(namespace.as_bytes()))
         }
-        None => format!("no changes found under {}", printable(key_bytes(&args.key))),
+        None => format!("no changes found under {}", printable(key_bytes(&options.key))),
     };
     let missing = history.bursts.is_empty().then(|| Failure::new(Code::NotFound, what));
-    history.coverage.check_found(context, args, missing)?;
-    ignore_early_stop(history.print())?;
-    history.coverage.finish(context, args)
+    history.coverage.check_found(context, options, missing)?;
+    ignore_early_stop(history.print(format, lines))?;
+    history.coverage.finish(context, options)
 }
 
 /// Returns the objects that the arguments select, if a namespace was given.
-fn select_objects(args: &HistoryArgs, source: &BrowseSource) -> Result<Option<Selection>, Failure> {
-    if args.namespace.is_none() {
+fn select_objects(
+    options: &HistoryOptions,
+    source: &BrowseSource,
+) -> Result<Option<Selection>, Failure> {
+    if options.namespace.is_none() {
         return Ok(None);
     }
-    let decoder = args.kubernetes.decoder()?;
-    let targets = match objects::parse_resource_args(std::slice::from_ref(&args.key)) {
-        _ if args.key.is_empty() => Some(Vec::new()),
+    let decoder = options.kubernetes.decoder()?;
+    let targets = match objects::parse_resource_args(std::slice::from_ref(&options.key)) {
+        _ if options.key.is_empty() => Some(Vec::new()),
         Some(names) => objects::resolve_targets_with_crds(&names, source, &decoder)?,
         None => None,
     };
     let targets = targets.ok_or_else(|| {
-        Failure::usage(format!("unknown resource type {}", printable(key_bytes(&args.key))))
+        Failure::usage(format!("unknown resource type {}", printable(key_bytes(&options.key))))
             .remedy("give a type such as deploy, or '' for all types; for a key prefix, remove -n")
     })?;
-    let options = SelectorOptions { namespace: args.namespace.clone(), ..Default::default() };
-    options.selection(targets, &decoder).map(Some)
+    let selector = SelectorOptions { namespace: options.namespace.clone(), ..Default::default() };
+    selector.selection(targets, &decoder).map(Some)
 }
 
 impl PrefixHistory<'_> {
-    fn print(&self) -> Result<(), Halt> {
-        let mut lines = LineWriter::new();
-        match self.args.output.format() {
-            Format::Table => self.print_table(&mut lines)?,
+    fn print(&self, format: Format, lines: &mut LineWriter) -> Result<(), Halt> {
+        match format {
+            Format::Table => self.print_table(lines)?,
             Format::Json => lines.write_line(&printable_json(&to_json(&self.json())))?,
             format => {
                 for burst in &self.bursts {
@@ -164,18 +169,18 @@ impl PrefixHistory<'_> {
         let gap = self.coverage.gap_at(burst.last.revision);
         let end = gap.map_or(Some(burst.last.revision), |gap| gap.last.later(1));
         let after = end.and_then(|end| self.coverage.source_at(end))?;
-        let key = self.args.key.to_str()?;
+        let key = self.options.key.to_str()?;
         let prefix = match self.selection.as_ref().map(Selection::key_filter) {
             None => key.to_owned(),
             Some(KeyFilter::Prefixes(all)) if all.len() == 1 => printable(&all[0]),
-            Some(_) => self.args.kubernetes.etcd_prefix.clone(),
+            Some(_) => self.options.kubernetes.etcd_prefix.clone(),
         };
         let diff = ShellCommand::rekindle("diff").location(&before).location(after);
         let diff = with_key(self.commands.with_decoding(diff.arg("--summary")), prefix);
         let plan =
             |subcommand| ShellCommand::rekindle(subcommand).location(&before).arg("--dry-run");
         let put_back = self.commands.with_decoding(plan("put-back"));
-        let undo = match &self.args.namespace {
+        let undo = match &self.options.namespace {
             Some(namespace) => {
                 put_back.flag("--namespace", namespace).args((!key.is_empty()).then_some(key))
             }
@@ -205,8 +210,8 @@ impl PrefixHistory<'_> {
         };
         PrefixHistoryJson {
             coverage: self.coverage.coverage(),
-            prefix: printable(key_bytes(&self.args.key)),
-            namespace: self.args.namespace.clone(),
+            prefix: printable(key_bytes(&self.options.key)),
+            namespace: self.options.namespace.clone(),
             changes: self.bursts.iter().map(change).collect(),
         }
     }

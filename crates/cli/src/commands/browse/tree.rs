@@ -1,21 +1,15 @@
 //! `rekindle keys --tree`: space usage by prefix.
 
-use crate::output::{Format, print_report};
 use rekindle_browse::{PrefixUsage, SpaceUsage, UsageTree, printable};
 use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
 use rekindle_ops::browse::open::BrowseSource;
 use rekindle_ops::error::Failure;
-use rekindle_ops::report::{Field, Report};
+use rekindle_ops::report::{Field, Output, Report};
 use rekindle_ops::text::{format_bytes, group_digits};
 use rekindle_protocol::jobs::browse::{Prefix, Prefixes};
 use serde::Serialize;
 
-pub(super) fn run(
-    source: &BrowseSource,
-    top: &[u8],
-    depth: usize,
-    format: Format,
-) -> Result<(), Failure> {
+pub(super) fn run(source: &BrowseSource, top: &[u8], depth: usize) -> Result<Output, Failure> {
     let mut tree = UsageTree::new(top, depth);
     let add = source.for_each(&tree.key_filter(), &mut |key, kv| {
         tree.add(key, kv);
@@ -27,7 +21,7 @@ pub(super) fn run(
         levels: tree.finish(),
         has_versions: !source.is_live(),
     };
-    print_report(&report, format)
+    Ok(Output::of(&report))
 }
 
 /// The space that the keys under each prefix use.

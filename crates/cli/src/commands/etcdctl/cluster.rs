@@ -1,8 +1,6 @@
 //! `member list` and `alarm list`.
 
-use super::report::{EtcdctlReport, QueryArgs, without_defaults};
-use crate::args::ENVIRONMENT_HELP;
-use clap::{Subcommand, ValueEnum};
+use super::report::{EtcdctlReport, QueryOptions, without_defaults};
 use rekindle_client::{AlarmKind, MemberList, Role};
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::context::Context;
@@ -10,44 +8,28 @@ use rekindle_ops::error::Failure;
 use rekindle_protocol::exit::Code;
 use serde_json::json;
 
-#[derive(Debug, Subcommand)]
-pub(crate) enum MemberCommand {
-    /// List the members of the cluster.
-    #[command(after_help = ENVIRONMENT_HELP)]
-    List {
-        /// Read consistency.
-        #[arg(long, value_enum, default_value_t = Consistency::L)]
-        consistency: Consistency,
-        #[command(flatten)]
-        query: Box<QueryArgs>,
-    },
-}
-
 /// The consistency of a read, with etcdctl's names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Consistency {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Consistency {
     /// Linearizable: requires a quorum.
     L,
     /// Serializable: one member answers, and may be out of date.
     S,
 }
 
-#[derive(Debug, Subcommand)]
-pub(crate) enum AlarmCommand {
-    /// List the active alarms of the cluster (NOSPACE, CORRUPT).
-    #[command(after_help = ENVIRONMENT_HELP)]
-    List(Box<QueryArgs>),
-}
-
-pub(crate) fn member(context: &Context, command: &MemberCommand) -> Result<(), Failure> {
-    let MemberCommand::List { consistency, query } = command;
+/// Lists the members of the cluster.
+pub fn member_list(
+    context: &Context,
+    query: &QueryOptions,
+    consistency: Consistency,
+) -> Result<EtcdctlReport, Failure> {
     let calls = context.calls()?;
     let client = connect(context, &query.connect)?.client;
-    if *consistency == Consistency::S {
-        return print_members(query, &calls.wait(client.known_members())?);
+    if consistency == Consistency::S {
+        return Ok(members_report(query, &calls.wait(client.known_members())?));
     }
     match calls.wait(client.member_list()) {
-        Ok(list) => print_members(query, &list),
+        Ok(list) => Ok(members_report(query, &list)),
         Err(failure) if failure.code == Code::Transient => {
             Err(match calls.wait(client.known_members()) {
                 Ok(_) => failure.remedy("add --consistency s to list the members without a quorum"),
@@ -58,10 +40,11 @@ pub(crate) fn member(context: &Context, command: &MemberCommand) -> Result<(), F
     }
 }
 
-fn print_members(args: &QueryArgs, list: &MemberList) -> Result<(), Failure> {
+fn members_report(options: &QueryOptions, list: &MemberList) -> EtcdctlReport {
     let columns = &["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
-    let mut report = EtcdctlReport::new(args, columns);
-    let (header, mut members) = (report.add_header(list.header), Vec::new());
+    let mut report = EtcdctlReport::new(options, columns);
+    let header = report.add_header(list.header);
+    let mut members = Vec::new();
     for member in &list.members {
         let is_learner = member.role == Role::Learner;
         report.rows.push(vec![
@@ -86,18 +69,19 @@ fn print_members(args: &QueryArgs, list: &MemberList) -> Result<(), Failure> {
             "clientURLs": member.client_urls, "isLearner": is_learner,
         })));
     }
-    report.print(args.format(), &json!({ "header": header, "members": members }))
+    report.json = json!({ "header": header, "members": members });
+    report
 }
 
-pub(crate) fn alarm(
-    context: &Context,
-    AlarmCommand::List(args): &AlarmCommand,
-) -> Result<(), Failure> {
+/// Lists the active alarms of the cluster.
+pub fn alarm_list(context: &Context, options: &QueryOptions) -> Result<EtcdctlReport, Failure> {
     let calls = context.calls()?;
-    let client = connect(context, &args.connect)?.client;
+    let client = connect(context, &options.connect)?.client;
     let (header, active) = calls.wait(client.alarm_list())?;
-    let mut report = EtcdctlReport::new(args, &["MEMBER ID", "ALARM"]);
-    let (header, mut alarms, mut lines) = (report.add_header(header), Vec::new(), Vec::new());
+    let mut report = EtcdctlReport::new(options, &["MEMBER ID", "ALARM"]);
+    let header = report.add_header(header);
+    let mut alarms = Vec::new();
+    let mut lines = Vec::new();
     for alarm in active {
         let name = match alarm.kind {
             AlarmKind::NoSpace => "NOSPACE".to_owned(),
@@ -114,5 +98,6 @@ pub(crate) fn alarm(
         report.rows.push(vec![format!("{:x}", alarm.member_id), name]);
     }
     report.simple = Some(lines);
-    report.print(args.format(), &without_defaults(json!({ "header": header, "alarms": alarms })))
+    report.json = without_defaults(json!({ "header": header, "alarms": alarms }));
+    Ok(report)
 }

@@ -1,9 +1,6 @@
 //! `defrag`: defragments the given endpoints, whatever their free space.
 
 use super::targets::{query_all, resolve_targets};
-use crate::args::ENVIRONMENT_HELP;
-use crate::output::print;
-use clap::Args as ClapArgs;
 use rekindle_client::Identity;
 use rekindle_ops::access::cluster::explain;
 use rekindle_ops::context::Context;
@@ -14,35 +11,31 @@ use rekindle_protocol::exit::Code;
 use std::path::PathBuf;
 use std::time::Instant;
 
-/// Defragment the members at the given endpoints, as etcdctl does.
-///
-/// A member serves no requests while it is defragmented. Members are defragmented one at a time,
-/// the leader last. Nothing starts unless every endpoint answers, and the first failure stops the
-/// run. A member that is sending a snapshot is waited for. `rekindle defragment` selects the members
-/// that need it and waits for each to catch up.
-#[derive(Debug, ClapArgs)]
-#[command(after_help = ENVIRONMENT_HELP)]
-pub(crate) struct DefragArgs {
+/// The options of `rekindle defrag`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct DefragOptions {
     /// Print the plan and change nothing.
     #[arg(long)]
-    dry_run: bool,
+    pub dry_run: bool,
     /// Ignored: like etcdctl, this command does not ask for confirmation.
     #[arg(long, hide = true)]
-    yes: bool,
+    pub yes: bool,
     /// Not supported; use etcdutl defrag to defragment a stopped member.
     #[arg(long, hide = true)]
-    data_dir: Option<PathBuf>,
+    pub data_dir: Option<PathBuf>,
+    /// The connection to the cluster.
     #[command(flatten)]
-    connect: ConnectOptions,
+    pub connect: ConnectOptions,
 }
 
-pub(crate) fn defrag(context: &Context, args: &DefragArgs) -> Result<(), Failure> {
-    if args.data_dir.is_some() {
+/// Defragments each endpoint, the leader last.
+pub fn defrag(context: &Context, options: &DefragOptions) -> Result<(), Failure> {
+    if options.data_dir.is_some() {
         return Err(Failure::usage("rekindle defrag works only on running members")
             .remedy("run etcdutl defrag --data-dir DIR to defragment a stopped member"));
     }
     let calls = context.calls()?;
-    let targets = resolve_targets(context, &args.connect, &calls)?;
+    let targets = resolve_targets(context, &options.connect, &calls)?;
     let statuses = query_all(&calls, &targets, async |member| member.status().await)?;
     let mut plan = Vec::new();
     for (target, status) in targets.iter().zip(statuses) {
@@ -54,8 +47,8 @@ pub(crate) fn defrag(context: &Context, args: &DefragArgs) -> Result<(), Failure
     }
     plan.sort_by_key(|(is_leader, ..)| *is_leader);
     for (_, id, target) in plan {
-        if args.dry_run {
-            print(&format!("Will defragment etcd member[{}].\n", target.name))?;
+        if options.dry_run {
+            context.print(&format!("Will defragment etcd member[{}].\n", target.name))?;
             continue;
         }
         let _permit = wait_for_permit(context, &calls, &target.member, id, || Ok(()))?;
@@ -67,7 +60,10 @@ pub(crate) fn defrag(context: &Context, args: &DefragArgs) -> Result<(), Failure
             failure
         })?;
         let took = began.elapsed();
-        print(&format!("Finished defragmenting etcd member[{}]. took {took:?}\n", target.name))?;
+        context.print(&format!(
+            "Finished defragmenting etcd member[{}]. took {took:?}\n",
+            target.name
+        ))?;
     }
     Ok(())
 }

@@ -1,39 +1,17 @@
 //! `endpoint status`, `endpoint health` and `endpoint hashkv`.
 
-use super::report::{EtcdctlReport, QueryArgs, without_defaults};
+use super::report::{EtcdctlReport, QueryOptions, without_defaults};
 use super::targets::{EndpointTarget, query_all, resolve_targets};
-use crate::args::ENVIRONMENT_HELP;
-use crate::output::Format;
-use clap::Subcommand;
 use rekindle_client::{Error, EtcdFault, HashKv, Member, Status};
 use rekindle_ops::access::cluster::explain;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::outcome::Outcome;
+use rekindle_ops::report::Format;
 use rekindle_ops::text::format_bytes;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum EndpointCommand {
-    /// Print the status of each endpoint.
-    #[command(after_help = ENVIRONMENT_HELP)]
-    Status(Box<QueryArgs>),
-    /// Check that each endpoint serves linearizable reads and has no alarm.
-    #[command(after_help = ENVIRONMENT_HELP)]
-    Health(Box<QueryArgs>),
-    /// Print the HashKV of each endpoint.
-    ///
-    /// A member's writes wait while it computes the hash.
-    #[command(after_help = ENVIRONMENT_HELP)]
-    Hashkv {
-        /// Hash the keys up to this revision; 0 means the latest.
-        #[arg(long, default_value_t = 0, value_name = "REVISION")]
-        rev: i64,
-        #[command(flatten)]
-        query: Box<QueryArgs>,
-    },
-}
 
 const STATUS_COLUMNS: &[&str] = &[
     "ENDPOINT",
@@ -54,50 +32,58 @@ const STATUS_COLUMNS: &[&str] = &[
     "DOWNGRADE ENABLED",
 ];
 
-pub(crate) fn endpoint(context: &Context, command: &EndpointCommand) -> Result<(), Failure> {
-    match command {
-        EndpointCommand::Status(args) => print_responses(
-            context,
-            args,
-            STATUS_COLUMNS,
-            async |member| member.status().await,
-            add_status,
-        ),
-        EndpointCommand::Hashkv { rev, query } => {
-            let hash = async |member: &Member| {
-                let hash = member.hash_kv(*rev).await?;
-                member.verify(hash.header.into()).map(|()| hash)
-            };
-            print_responses(context, query, &["ENDPOINT", "HASH", "HASH REVISION"], hash, add_hash)
-        }
-        EndpointCommand::Health(args) => print_health(context, args),
-    }
+/// Queries the status of each endpoint.
+pub fn endpoint_status(
+    context: &Context,
+    options: &QueryOptions,
+) -> Result<Outcome<EtcdctlReport>, Failure> {
+    collect_responses(
+        context,
+        options,
+        STATUS_COLUMNS,
+        async |member| member.status().await,
+        add_status,
+    )
 }
 
-/// Prints the answers that arrive, then fails if an endpoint gave none.
-fn print_responses<T>(
+/// Queries the HashKV of each endpoint up to `revision`; 0 means the latest.
+pub fn endpoint_hashkv(
     context: &Context,
-    args: &QueryArgs,
+    options: &QueryOptions,
+    revision: i64,
+) -> Result<Outcome<EtcdctlReport>, Failure> {
+    let hash = async |member: &Member| {
+        let hash = member.hash_kv(revision).await?;
+        member.verify(hash.header.into()).map(|()| hash)
+    };
+    collect_responses(context, options, &["ENDPOINT", "HASH", "HASH REVISION"], hash, add_hash)
+}
+
+/// Reports the answers that arrive. The status is an error if an endpoint gave none.
+fn collect_responses<T>(
+    context: &Context,
+    options: &QueryOptions,
     columns: &'static [&'static str],
     query: impl AsyncFn(&Member) -> Result<T, Error>,
     add: fn(&mut EtcdctlReport, &str, &T) -> Value,
-) -> Result<(), Failure> {
+) -> Result<Outcome<EtcdctlReport>, Failure> {
     let calls = context.calls()?;
-    let targets = resolve_targets(context, &args.connect, &calls)?;
-    let (mut report, mut json, mut errors) =
-        (EtcdctlReport::new(args, columns), Vec::new(), Vec::new());
+    let targets = resolve_targets(context, &options.connect, &calls)?;
+    let mut report = EtcdctlReport::new(options, columns);
+    let mut json = Vec::new();
+    let mut errors = Vec::new();
     for (target, answer) in targets.iter().zip(query_all(&calls, &targets, query)?) {
         match answer {
             Ok(answer) => json.push(add(&mut report, &target.name, &answer)),
             Err(error) => errors.push(explain(error)),
         }
     }
-    report.print(args.format(), &json.into())?;
-    let Some(last) = errors.pop() else { return Ok(()) };
+    report.json = json.into();
+    let status = errors.pop().map_or(Ok(()), |last| Err(with_etcdctl_exit_code(last)));
     for failure in errors {
-        eprintln!("error: {}", failure.message);
+        context.info(format!("error: {}", failure.message));
     }
-    Err(with_etcdctl_exit_code(last))
+    Ok(Outcome { report, status })
 }
 
 /// etcdctl exits with 1 for a failed endpoint, and scripts test for that.
@@ -189,11 +175,16 @@ async fn probe_health(member: &Member) -> (Duration, Result<Vec<String>, Error>)
     (took, errors.map(|errors| errors.iter().filter_map(alarm).collect()))
 }
 
-fn print_health(context: &Context, args: &QueryArgs) -> Result<(), Failure> {
+/// Checks each endpoint. As in etcdctl, the simple format lists unhealthy ones on standard error.
+pub fn endpoint_health(
+    context: &Context,
+    options: &QueryOptions,
+    format: Format,
+) -> Result<Outcome<EtcdctlReport>, Failure> {
     let calls = context.calls()?;
-    let targets = resolve_targets(context, &args.connect, &calls)?;
+    let targets = resolve_targets(context, &options.connect, &calls)?;
     let answers = query_all(&calls, &targets, async |member| Ok(probe_health(member).await))?;
-    let mut report = EtcdctlReport::new(args, &["ENDPOINT", "HEALTH", "TOOK", "ERROR"]);
+    let mut report = EtcdctlReport::new(options, &["ENDPOINT", "HEALTH", "TOOK", "ERROR"]);
     let (mut json, mut lines) = (Vec::new(), Vec::new());
     for (EndpointTarget { name, .. }, (took, alarms)) in
         targets.iter().zip(answers.into_iter().flatten())
@@ -210,8 +201,8 @@ fn print_health(context: &Context, args: &QueryArgs) -> Result<(), Failure> {
                 .push(format!("{name} is healthy: successfully committed proposal: took = {took}"));
         } else {
             entry["error"] = error.clone().into();
-            if args.format() == Format::Simple {
-                eprintln!("{name} is unhealthy: failed to commit proposal: {error}");
+            if format == Format::Simple {
+                context.info(format!("{name} is unhealthy: failed to commit proposal: {error}"));
             }
         }
         json.push(entry);
@@ -224,10 +215,10 @@ fn print_health(context: &Context, args: &QueryArgs) -> Result<(), Failure> {
     }
     let is_healthy = lines.len() == targets.len();
     report.simple = Some(lines);
-    report.print(args.format(), &json.into())?;
+    report.json = json.into();
     let unhealthy = || {
         Failure::new(Code::Failed, "unhealthy cluster")
             .remedy("run rekindle check with the same connection flags for a diagnosis")
     };
-    is_healthy.then_some(()).ok_or_else(unhealthy)
+    Ok(Outcome { report, status: is_healthy.then_some(()).ok_or_else(unhealthy) })
 }

@@ -1,49 +1,47 @@
-//! Prints a result in etcdctl's four formats.
+//! A result in etcdctl's four formats.
 
-use crate::args::OutputArgs;
-use crate::output;
-use crate::output::Format;
-use clap::Args as ClapArgs;
 use rekindle_client::Header;
-use rekindle_ops::error::Failure;
 use rekindle_ops::options::ConnectOptions;
+use rekindle_ops::report::Format;
 use rekindle_ops::text;
 use rekindle_os::text::escape_controls;
 use serde_json::{Value, json};
 use std::fmt::{Display, Write};
 
-/// The flags of every command that queries a cluster.
-#[derive(Debug, ClapArgs)]
-pub(crate) struct QueryArgs {
+/// The options of every command that queries a cluster.
+#[derive(Clone, Debug, clap::Args)]
+pub struct QueryOptions {
     /// Print member and cluster IDs in hexadecimal in JSON and fields output.
     #[arg(long)]
     pub hex: bool,
+    /// The connection to the cluster.
     #[command(flatten)]
     pub connect: ConnectOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
-impl QueryArgs {
-    /// The output format. The default is etcdctl's.
-    pub(super) fn format(&self) -> Format {
-        self.output.format_or(Format::Simple)
-    }
-}
-
-/// A result under construction.
-pub(super) struct EtcdctlReport {
+/// A result in the formats of etcdctl. It is not a `Report`, because etcdctl repeats the fields for
+/// each member, and they differ from its JSON in order, quoting and omitted defaults.
+#[derive(Debug)]
+pub struct EtcdctlReport {
     hex: bool,
     columns: &'static [&'static str],
-    pub rows: Vec<Vec<String>>,
+    pub(super) rows: Vec<Vec<String>>,
     /// The lines of the simple format, if they are not the rows joined by commas.
-    pub simple: Option<Vec<String>>,
+    pub(super) simple: Option<Vec<String>>,
     fields: String,
+    pub(super) json: Value,
 }
 
 impl EtcdctlReport {
-    pub(super) fn new(args: &QueryArgs, columns: &'static [&'static str]) -> Self {
-        Self { hex: args.hex, columns, rows: Vec::new(), simple: None, fields: String::new() }
+    pub(super) fn new(options: &QueryOptions, columns: &'static [&'static str]) -> Self {
+        Self {
+            hex: options.hex,
+            columns,
+            rows: Vec::new(),
+            simple: None,
+            fields: String::new(),
+            json: Value::Null,
+        }
     }
 
     /// A member or cluster ID as a JSON value.
@@ -82,12 +80,13 @@ impl EtcdctlReport {
         }))
     }
 
-    pub(super) fn print(self, format: Format, json: &Value) -> Result<(), Failure> {
+    /// The output in one format.
+    pub fn render(self, format: Format) -> String {
         let escape_row =
             |row: &Vec<String>| row.iter().map(|cell| escape_controls(cell).into_owned()).collect();
         let rows: Vec<Vec<String>> = self.rows.iter().map(escape_row).collect();
-        output::print(&match format {
-            Format::Json => return output::print_json(&format!("{json}\n")),
+        match format {
+            Format::Json => format!("{}\n", self.json),
             Format::Fields => self.fields,
             Format::Table => text::table(self.columns, &rows),
             Format::Simple => {
@@ -98,7 +97,7 @@ impl EtcdctlReport {
                     .map(|line| format!("{}\n", escape_controls(line)))
                     .collect()
             }
-        })
+        }
     }
 }
 
