@@ -1,6 +1,7 @@
 //! Backup and restore workflows.
 
 pub mod access;
+pub mod archive;
 pub mod browse;
 pub mod calls;
 pub mod capture;
@@ -9,6 +10,7 @@ pub mod context;
 pub mod defragment;
 pub mod drill;
 pub mod error;
+pub mod etcdctl;
 #[cfg(test)]
 mod fixtures;
 pub mod host_files;

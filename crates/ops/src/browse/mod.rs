@@ -1,11 +1,18 @@
 //! Reads keys and Kubernetes objects from a backup or a running cluster.
 
 pub mod activity;
+pub mod diff;
+pub mod get;
 pub mod halt;
+pub mod history;
+pub mod keys;
 pub mod lines;
+mod list;
 pub mod live;
 pub mod objects;
 pub mod open;
+mod prefix_history;
 pub mod render;
 pub mod selector;
 pub mod suggest;
+mod tree;

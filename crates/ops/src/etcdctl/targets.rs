@@ -1,11 +1,11 @@
 //! The endpoints that `endpoint` and `defrag` act on.
 
+use crate::access::cluster::{DEFAULT_ENDPOINT, connect, env_var, etcdctl_var};
+use crate::calls::CallRunner;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::ConnectOptions;
 use rekindle_client::{Endpoint, Error, Member};
-use rekindle_ops::access::cluster::{DEFAULT_ENDPOINT, connect, env_var, etcdctl_var};
-use rekindle_ops::calls::CallRunner;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::ConnectOptions;
 
 /// One endpoint.
 pub(super) struct EndpointTarget {

@@ -1,20 +1,20 @@
 //! `rekindle archive verify`: reports which restore points are intact, and any problems.
 
 use super::list::{LogSummary, summarize_log};
+use crate::access::key_files::unlock;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{ReadKeyOptions, StorageOptions};
+use crate::outcome::Outcome;
+use crate::report::{Field, Report, Tone};
+use crate::source::point::{PointSpec, ResolvedPoint, parse_source};
+use crate::text::{self, group_digits};
+use crate::time::{format_time, now};
 use clap::ValueEnum;
 use rekindle_archive::{
     Archive, ArchiveCheck, Finding, FindingKind, HistoryReader, PointResult as RestorePoint,
     Traffic, Verdict, Verification, VerificationLevel, VerifyProgress, VerifyRequest,
 };
-use rekindle_ops::access::key_files::unlock;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::outcome::Outcome;
-use rekindle_ops::report::{Field, Report, Tone};
-use rekindle_ops::source::point::{PointSpec, ResolvedPoint, parse_source};
-use rekindle_ops::text::{self, group_digits};
-use rekindle_ops::time::{format_time, now};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{SkippedComparison, VerifiedPoint, VerifyFinding, VerifyOutput};
 use serde::Serialize;
@@ -160,7 +160,7 @@ pub(super) fn open_with_point(
         // `Latest` is only the parser's default here, not the user's choice.
         Some((archive, PointSpec::Latest)) if !text.ends_with("@latest") => Ok((archive, None)),
         Some((archive, point)) => Ok((archive, Some(point))),
-        None => Ok((rekindle_ops::access::archive::open_archive_at(context, text, store)?, None)),
+        None => Ok((crate::access::archive::open_archive_at(context, text, store)?, None)),
     }
 }
 

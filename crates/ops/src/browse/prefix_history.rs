@@ -1,21 +1,21 @@
 //! `rekindle history --prefix`: prints when the keys under a prefix were written and deleted.
 
+use super::activity::{Activity, Burst, ChangePoint};
+use super::halt::{Halt, ignore_early_stop};
 use super::history::{HistoryOptions, HistoryReport, format_gap, format_when, time_json};
+use super::lines::LineWriter;
+use super::objects;
+use super::open::BrowseSource;
+use super::render::{key_bytes, to_json};
+use super::selector::SelectorOptions;
+use super::suggest::{SourceCommands, with_key};
+use crate::context::Context;
+use crate::error::Failure;
+use crate::report::Format;
+use crate::text::group_digits;
 use rekindle_archive::{HistoryReader, LogRange};
 use rekindle_browse::{KeyFilter, Selection, printable, printable_json};
 use rekindle_etcd::Revision;
-use rekindle_ops::browse::activity::{Activity, Burst, ChangePoint};
-use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
-use rekindle_ops::browse::objects;
-use rekindle_ops::browse::lines::LineWriter;
-use rekindle_ops::browse::open::BrowseSource;
-use rekindle_ops::browse::render::{key_bytes, to_json};
-use rekindle_ops::browse::selector::SelectorOptions;
-use rekindle_ops::browse::suggest::{SourceCommands, with_key};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::report::Format;
-use rekindle_ops::text::group_digits;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::browse::Coverage;

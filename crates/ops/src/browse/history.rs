@@ -1,5 +1,18 @@
 //! `rekindle history`: prints the versions of a key.
 
+use super::halt::{Halt, ignore_early_stop};
+use super::lines::LineWriter;
+use super::objects::{self, KubernetesOptions};
+use super::open::{BrowseOptions, BrowseSource};
+use super::render::{change_json, format_change, format_lease, key_bytes, to_json};
+use super::suggest::{SourceCommands, with_key};
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::StorageOptions;
+use crate::report::Format;
+use crate::source::ArchivePoint;
+use crate::text::format_bytes;
+use crate::time::format_time;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::ObjectFacts;
 use rekindle_archive::{HistoryReader, Listing, LogRange, WriteTime};
@@ -8,19 +21,6 @@ use rekindle_browse::{
 };
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, Resource};
-use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
-use rekindle_ops::browse::lines::LineWriter;
-use rekindle_ops::browse::objects::{self, KubernetesOptions};
-use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
-use rekindle_ops::browse::render::{change_json, format_change, format_lease, key_bytes, to_json};
-use rekindle_ops::browse::suggest::{SourceCommands, with_key};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::StorageOptions;
-use rekindle_ops::report::Format;
-use rekindle_ops::source::ArchivePoint;
-use rekindle_ops::text::format_bytes;
-use rekindle_ops::time::format_time;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::browse::{Coverage, History, MissingRevisions, Version};

@@ -1,21 +1,21 @@
 //! `rekindle archive list`: prints an archive's restore points.
 
 use super::verify::level_name;
+use crate::access::archive::open_archive_at;
+use crate::access::key_files::{check_fingerprint, unlock};
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{ReadKeyOptions, StorageOptions};
+use crate::outcome::Outcome;
+use crate::report::{Field, Report};
+use crate::text;
+use crate::text::group_digits;
+use crate::time::format_time;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     Archive, BaseEntry, Dispute, Histories, HistoryReader, Listing, LogRange, VerificationRecord,
 };
 use rekindle_etcd::Revision;
-use rekindle_ops::access::archive::open_archive_at;
-use rekindle_ops::access::key_files::{check_fingerprint, unlock};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::outcome::Outcome;
-use rekindle_ops::report::{Field, Report};
-use rekindle_ops::text;
-use rekindle_ops::text::group_digits;
-use rekindle_ops::time::format_time;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{LogDispute, LogGap, LogSpan};
 use serde::Serialize;
@@ -78,7 +78,7 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
     // With unreadable objects, the failure has this note.
     if (listing.bases.is_empty() || !log.gaps.is_empty())
         && listing.unreadable.is_empty()
-        && let Some(note) = rekindle_ops::old_versions::note(context, archive.store())
+        && let Some(note) = crate::old_versions::note(context, archive.store())
     {
         context.info(format!("note: {note}"));
     }

@@ -1,17 +1,17 @@
 //! `rekindle archive rekey`: changes the recipients and signers of future backups.
 
 use super::init::{SINGLE_RECIPIENT_WARNING, protection_text};
+use crate::access::agent::AgentWriter;
+use crate::access::archive::open_archive;
+use crate::access::host_pins::{HostPins, confirmation_advice};
+use crate::access::key_files::unlock;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{ReadKeyOptions, StorageOptions};
+use crate::report::{Field, Format, Output, Report};
+use crate::text;
+use crate::time::now;
 use rekindle_archive::{Archive, Recipient, RekeyPlan, RekeyRequest, Signer};
-use rekindle_ops::access::agent::AgentWriter;
-use rekindle_ops::access::archive::open_archive;
-use rekindle_ops::access::host_pins::{HostPins, confirmation_advice};
-use rekindle_ops::access::key_files::unlock;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::report::{Field, Format, Output, Report};
-use rekindle_ops::text;
-use rekindle_ops::time::now;
 use rekindle_os::fs::set_private_umask;
 use serde::Serialize;
 

@@ -1,5 +1,15 @@
 //! `rekindle diff`: compares two keyspaces.
 
+use super::halt::{Halt, ignore_early_stop};
+use super::lines::LineWriter;
+use super::objects::KubernetesOptions;
+use super::open::{BrowseOptions, BrowseSource};
+use super::render::{change_json, format_change, key_bytes, to_json};
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{OtherStorageOptions, StorageOptions};
+use crate::report::Format;
+use crate::text::{format_bytes, group_digits};
 use rekindle_archive::HistoryReader;
 use rekindle_browse::{
     ChangeKind, Comparison, DiffTotals, Difference, Differences, DigestSeed, Entry, FieldChange,
@@ -8,16 +18,6 @@ use rekindle_browse::{
 };
 use rekindle_etcd::{KeyValue, Revision};
 use rekindle_k8s::Decoder;
-use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
-use rekindle_ops::browse::lines::LineWriter;
-use rekindle_ops::browse::objects::KubernetesOptions;
-use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
-use rekindle_ops::browse::render::{change_json, format_change, key_bytes, to_json};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::{OtherStorageOptions, StorageOptions};
-use rekindle_ops::report::Format;
-use rekindle_ops::text::{format_bytes, group_digits};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::browse::{self as json, KeyState, Sum, Totals};
 use std::collections::BTreeMap;

@@ -1,20 +1,12 @@
 //! Commands that inspect a keyspace (`keys`, `get`, `history`, `diff`).
 
-mod diff;
-mod get;
-mod history;
-mod keys;
-mod list;
-mod prefix_history;
-mod tree;
-
 use crate::args::OutputArgs;
 use crate::output::{print_report, stdout_lines};
 use clap::Args as ClapArgs;
-use diff::DiffOptions;
-use get::GetOptions;
-use history::HistoryOptions;
-use keys::KeysOptions;
+use rekindle_ops::browse::diff::{self, DiffOptions};
+use rekindle_ops::browse::get::{self, GetOptions};
+use rekindle_ops::browse::history::{self, HistoryOptions};
+use rekindle_ops::browse::keys::{self, KeysOptions};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 

@@ -2,22 +2,22 @@
 
 use super::init::create_store;
 use super::verify::{open_with_point, required_objects};
+use crate::access::key_files::unlock;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::old_versions::ensure_no_deleted_archive;
+use crate::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
+use crate::outcome::Outcome;
+use crate::report::{Field, Report};
+use crate::source::point::PointSpec;
+use crate::storage_check::check_for_copy;
+use crate::text;
+use crate::text::group_digits;
+use crate::time::now;
 use rekindle_archive::{
     Archive, Error, Location, SkippedObject, Store, Traffic, Transfer, TransferSummary,
     VerificationLevel, VerifyProgress, VerifyRequest,
 };
-use rekindle_ops::access::key_files::unlock;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::old_versions::ensure_no_deleted_archive;
-use rekindle_ops::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
-use rekindle_ops::outcome::Outcome;
-use rekindle_ops::report::{Field, Report};
-use rekindle_ops::source::point::PointSpec;
-use rekindle_ops::storage_check::check_for_copy;
-use rekindle_ops::text;
-use rekindle_ops::text::group_digits;
-use rekindle_ops::time::now;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;

@@ -1,18 +1,18 @@
 //! `rekindle archive init`: creates an archive in an empty location.
 
+use crate::access::key_files::{NewKeyFile, generate_identity, read_recipients};
+use crate::context::Context;
+use crate::error::Failure;
+use crate::old_versions::ensure_no_deleted_archive;
+use crate::options::StorageOptions;
+use crate::report::Output;
+use crate::storage_check::{check_for_archive, ensure_empty};
+use crate::text;
+use crate::time::now;
 use rekindle_archive::{
     Archive, EncryptionMode, Error, Identity, Location, Protection, Recipient, Signer, SigningKey,
     Store,
 };
-use rekindle_ops::access::key_files::{NewKeyFile, generate_identity, read_recipients};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::old_versions::ensure_no_deleted_archive;
-use rekindle_ops::options::StorageOptions;
-use rekindle_ops::report::Output;
-use rekindle_ops::storage_check::{check_for_archive, ensure_empty};
-use rekindle_ops::text;
-use rekindle_ops::time::now;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::directory::Directory;
 use rekindle_os::fs::set_private_umask;
@@ -303,7 +303,7 @@ pub(super) fn protection_text(archive: &Archive, recipients: &[Recipient]) -> St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rekindle_ops::access::key_files::read_identities;
+    use crate::access::key_files::read_identities;
     use rekindle_testkit::fault_store::{Fault, FaultStore, When};
 
     /// Creates an archive while request number `at` fails. Returns the error, whether the new key

@@ -1,16 +1,16 @@
 //! `rekindle keys`: lists keys, or their space usage.
 
+use super::halt::{Halt, ignore_early_stop};
+use super::lines::LineWriter;
+use super::open::{BrowseOptions, BrowseSource};
+use super::render::{KeyRow, base64, format_lease, key_bytes, to_json};
 use super::tree;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::StorageOptions;
+use crate::report::{Format, Output};
+use crate::text::format_bytes;
 use rekindle_browse::{Entry, KeyFilter, Keyspace, printable};
-use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
-use rekindle_ops::browse::lines::LineWriter;
-use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
-use rekindle_ops::browse::render::{KeyRow, base64, format_lease, key_bytes, to_json};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::StorageOptions;
-use rekindle_ops::report::{Format, Output};
-use rekindle_ops::text::format_bytes;
 use rekindle_protocol::jobs::browse::{Key, Keys, KeysHeader};
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -1,11 +1,11 @@
 //! `rekindle keys --tree`: space usage by prefix.
 
+use super::halt::{Halt, ignore_early_stop};
+use super::open::BrowseSource;
+use crate::error::Failure;
+use crate::report::{Field, Output, Report};
+use crate::text::{format_bytes, group_digits};
 use rekindle_browse::{PrefixUsage, SpaceUsage, UsageTree, printable};
-use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
-use rekindle_ops::browse::open::BrowseSource;
-use rekindle_ops::error::Failure;
-use rekindle_ops::report::{Field, Output, Report};
-use rekindle_ops::text::{format_bytes, group_digits};
 use rekindle_protocol::jobs::browse::{Prefix, Prefixes};
 use serde::Serialize;
 

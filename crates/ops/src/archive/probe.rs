@@ -1,14 +1,14 @@
 //! `rekindle archive probe`: tests whether a storage location supports the requests that Rekindle
 //! uses.
 
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::StorageOptions;
+use crate::outcome::Outcome;
+use crate::report::{Field, Report};
+use crate::storage_check::{ensure_checks_passed, probe_store};
+use crate::text;
 use rekindle_archive::{Location, Probe, ProbeFinding, StorageMode};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::StorageOptions;
-use rekindle_ops::outcome::Outcome;
-use rekindle_ops::report::{Field, Report};
-use rekindle_ops::storage_check::{ensure_checks_passed, probe_store};
-use rekindle_ops::text;
 use serde::Serialize;
 
 /// Each storage mode with its label.

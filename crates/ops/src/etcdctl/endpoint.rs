@@ -2,13 +2,13 @@
 
 use super::report::{EtcdctlReport, QueryOptions, without_defaults};
 use super::targets::{EndpointTarget, query_all, resolve_targets};
+use crate::access::cluster::explain;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::outcome::Outcome;
+use crate::report::Format;
+use crate::text::format_bytes;
 use rekindle_client::{Error, EtcdFault, HashKv, Member, Status};
-use rekindle_ops::access::cluster::explain;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::outcome::Outcome;
-use rekindle_ops::report::Format;
-use rekindle_ops::text::format_bytes;
 use rekindle_protocol::exit::Code;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};

@@ -1,23 +1,17 @@
 //! Commands that have the names, columns and JSON of etcdctl 3.6 and etcdutl 3.6.
 
-mod cluster;
-mod defrag;
-mod endpoint;
-mod report;
-mod targets;
-
 use super::restore::{self, RestoreArgs};
 use super::save::{self, SaveArgs};
 use super::status::{self, StatusArgs};
 use crate::args::{ENVIRONMENT_HELP, OutputArgs};
 use crate::output::{Format, print, print_json};
 use clap::{Args as ClapArgs, Subcommand};
-use cluster::{Consistency, alarm_list, member_list};
-use defrag::DefragOptions;
-use endpoint::{endpoint_hashkv, endpoint_health, endpoint_status};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use report::{EtcdctlReport, QueryOptions};
+use rekindle_ops::etcdctl::cluster::{Consistency, alarm_list, member_list};
+use rekindle_ops::etcdctl::defrag::{self, DefragOptions};
+use rekindle_ops::etcdctl::endpoint::{endpoint_hashkv, endpoint_health, endpoint_status};
+use rekindle_ops::etcdctl::report::{EtcdctlReport, QueryOptions};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {

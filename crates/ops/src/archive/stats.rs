@@ -1,17 +1,17 @@
 //! `rekindle archive stats`: reports an archive's contents and storage use.
 
+use crate::access::archive::open_archive;
+use crate::access::key_files::unlock;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{ReadKeyOptions, StorageOptions};
+use crate::outcome::Outcome;
+use crate::report::{Field, Report};
+use crate::text;
+use crate::text::group_digits;
+use crate::time::now;
 use rekindle_archive::format::ObjectKind;
 use rekindle_archive::{AgeUsage, KindUsage, Stats, stats};
-use rekindle_ops::access::archive::open_archive;
-use rekindle_ops::access::key_files::unlock;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::outcome::Outcome;
-use rekindle_ops::report::{Field, Report};
-use rekindle_ops::text;
-use rekindle_ops::text::group_digits;
-use rekindle_ops::time::now;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 

@@ -1,22 +1,22 @@
 //! `rekindle archive forget`: erases a key from every restore point.
 
 use super::prune::{undeleted_objects, undeleted_text};
+use crate::access::archive::open_archive;
+use crate::access::key_files::{unlock, with_signing_key};
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{ReadKeyOptions, StorageOptions, WriteKeyOptions};
+use crate::outcome::Outcome;
+use crate::report::{Field, Report};
+use crate::text;
+use crate::text::group_digits;
+use crate::time::{format_time, now};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{
     ForgetPlan, ForgetPoint, ForgetRequest, ForgetSummary, GRACE_PERIOD_MS, KeySelector,
     VerifyProgress, plan_forget,
 };
 use rekindle_etcd::Revision;
-use rekindle_ops::access::archive::open_archive;
-use rekindle_ops::access::key_files::{unlock, with_signing_key};
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::{ReadKeyOptions, StorageOptions, WriteKeyOptions};
-use rekindle_ops::outcome::Outcome;
-use rekindle_ops::report::{Field, Report};
-use rekindle_ops::text;
-use rekindle_ops::text::group_digits;
-use rekindle_ops::time::{format_time, now};
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::UndeletedObject;

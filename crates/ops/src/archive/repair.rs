@@ -4,19 +4,19 @@ use super::copy::{
     SkippedJson, TransferReport, ensure_all_copied, run_transfer, skipped_json, skipped_table,
 };
 use super::verify::{VerifyLevel, level_from_flag};
+use crate::access::archive::open_archive;
+use crate::access::key_files::unlock_with_copy;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
+use crate::outcome::Outcome;
+use crate::report::{Field, Report};
+use crate::text::{self, group_digits};
+use crate::time::now;
 use rekindle_archive::{
     Archive, ListedObject, Location, Transfer, TransferItem, Verification, VerifyProgress,
     VerifyRequest,
 };
-use rekindle_ops::access::archive::open_archive;
-use rekindle_ops::access::key_files::unlock_with_copy;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
-use rekindle_ops::outcome::Outcome;
-use rekindle_ops::report::{Field, Report};
-use rekindle_ops::text::{self, group_digits};
-use rekindle_ops::time::now;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;

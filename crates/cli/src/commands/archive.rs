@@ -1,36 +1,24 @@
 //! `rekindle archive`: commands that create, inspect and maintain archives.
 
-mod copy;
-mod export;
-mod forget;
-mod init;
-mod list;
-mod probe;
-mod prune;
-mod rekey;
-mod repair;
-mod stats;
-mod verify;
-
 use super::import::{self, ImportArgs};
 use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::{Args as ClapArgs, Subcommand};
-use copy::CopyOptions;
-use export::ExportOptions;
-use forget::ForgetOptions;
-use init::ArchiveInitOptions;
-use list::ListOptions;
-use probe::ProbeOptions;
-use prune::PruneOptions;
-use rekey::RekeyOptions;
+use rekindle_ops::archive::copy::{self, CopyOptions};
+use rekindle_ops::archive::export::{self, ExportOptions};
+use rekindle_ops::archive::forget::{self, ForgetOptions};
+use rekindle_ops::archive::init::{self, ArchiveInitOptions};
+use rekindle_ops::archive::list::{self, ListOptions};
+use rekindle_ops::archive::probe::{self, ProbeOptions};
+use rekindle_ops::archive::prune::{self, PruneOptions};
+use rekindle_ops::archive::rekey::{self, RekeyOptions};
+use rekindle_ops::archive::repair::{self, RepairOptions};
+use rekindle_ops::archive::stats::{self, StatsOptions};
+use rekindle_ops::archive::verify::{self, VerifyOptions};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::outcome::Outcome;
 use rekindle_ops::undelete::{self, UndeleteOptions};
-use repair::RepairOptions;
-use stats::StatsOptions;
-use verify::VerifyOptions;
 
 /// Create, inspect and maintain archives.
 ///

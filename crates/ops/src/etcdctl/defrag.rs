@@ -1,12 +1,12 @@
 //! `defrag`: defragments the given endpoints, whatever their free space.
 
 use super::targets::{query_all, resolve_targets};
+use crate::access::cluster::explain;
+use crate::context::Context;
+use crate::defragment::wait_for_permit;
+use crate::error::Failure;
+use crate::options::ConnectOptions;
 use rekindle_client::Identity;
-use rekindle_ops::access::cluster::explain;
-use rekindle_ops::context::Context;
-use rekindle_ops::defragment::wait_for_permit;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::ConnectOptions;
 use rekindle_protocol::exit::Code;
 use std::path::PathBuf;
 use std::time::Instant;

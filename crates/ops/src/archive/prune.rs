@@ -1,20 +1,20 @@
 //! `rekindle archive prune`: deletes old base backups and, in a later run, the data that only they
 //! needed.
 
+use crate::access::archive::open_archive;
+use crate::access::key_files::unlock;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{ReadKeyOptions, StorageOptions};
+use crate::outcome::Outcome;
+use crate::report::{Field, Report};
+use crate::text::{self, group_digits};
+use crate::time::{format_time, now};
 use rekindle_archive::{
     BaseEntry, Error, GRACE_PERIOD_MS, ListedObject, LogRange, PrunePlan, PruneRequest,
     PruneSummary, RetentionPolicy, RetentionReason, plan_prune,
 };
 use rekindle_config::parse_duration;
-use rekindle_ops::access::archive::open_archive;
-use rekindle_ops::access::key_files::unlock;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::outcome::Outcome;
-use rekindle_ops::report::{Field, Report};
-use rekindle_ops::text::{self, group_digits};
-use rekindle_ops::time::{format_time, now};
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{

@@ -2,23 +2,21 @@
 //!
 //! The file is written sequentially, then read back and verified before it gets its final name.
 
+use crate::access::spool::free_space;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::{PointOptions, ReadKeyOptions, StorageOptions, users_source_parser};
+use crate::report::{Field, Output, Report};
+use crate::restore::{CompactedSource, KeepHistory, max_database_size, page_layout, parse_bump};
+use crate::save::{ensure_replaceable, missing_directories};
+use crate::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
+use crate::text::{self, group_digits};
+use crate::time::format_time;
 use rekindle_archive::{Location, UsersSource};
 use rekindle_datadir::{Database, FileSource, NewSnapshot, Progress, RealDisk, file_digest};
 use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::restore::{Bump, BumpRequest, UNKNOWN_LEASE_S, bump_above};
 use rekindle_etcd::{Backend, HashKv, KeyCount, Revision};
-use rekindle_ops::access::spool::free_space;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::{PointOptions, ReadKeyOptions, StorageOptions, users_source_parser};
-use rekindle_ops::report::{Field, Output, Report};
-use rekindle_ops::restore::{
-    CompactedSource, KeepHistory, max_database_size, page_layout, parse_bump,
-};
-use rekindle_ops::save::{ensure_replaceable, missing_directories};
-use rekindle_ops::source::{ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions};
-use rekindle_ops::text::{self, group_digits};
-use rekindle_ops::time::format_time;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use std::path::{Path, PathBuf};

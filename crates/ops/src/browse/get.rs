@@ -1,25 +1,25 @@
 //! `rekindle get`: prints values, raw or decoded as Kubernetes objects.
 
+use super::halt::{Halt, ignore_early_stop};
 use super::history;
+use super::lines::LineWriter;
 use super::list::ListWriter;
+use super::objects::{self, KubernetesOptions, ResourceArg};
+use super::open::{BrowseOptions, BrowseSource};
+use super::render::{base64, key_bytes};
+use super::selector::SelectorOptions;
+use super::suggest::SourceCommands;
+use crate::context::Context;
+use crate::error::Failure;
+use crate::options::StorageOptions;
+use crate::report::Format;
+use crate::text::format_bytes;
 use clap::ValueEnum;
 use rekindle_browse::{
     Content, Entry, KeyFilter, Keyspace, Secrets, Selection, StoredValue, Target, printable,
     printable_json, printable_text,
 };
 use rekindle_k8s::{Decoder, Object, ObjectKey};
-use rekindle_ops::browse::halt::{Halt, ignore_early_stop};
-use rekindle_ops::browse::lines::LineWriter;
-use rekindle_ops::browse::objects::{self, KubernetesOptions, ResourceArg};
-use rekindle_ops::browse::open::{BrowseOptions, BrowseSource};
-use rekindle_ops::browse::render::{base64, key_bytes};
-use rekindle_ops::browse::selector::SelectorOptions;
-use rekindle_ops::browse::suggest::SourceCommands;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
-use rekindle_ops::options::StorageOptions;
-use rekindle_ops::report::Format;
-use rekindle_ops::text::format_bytes;
 use rekindle_protocol::exit::Code;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};

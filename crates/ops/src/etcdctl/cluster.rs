@@ -1,10 +1,10 @@
 //! `member list` and `alarm list`.
 
 use super::report::{EtcdctlReport, QueryOptions, without_defaults};
+use crate::access::cluster::connect;
+use crate::context::Context;
+use crate::error::Failure;
 use rekindle_client::{AlarmKind, MemberList, Role};
-use rekindle_ops::access::cluster::connect;
-use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
 use rekindle_protocol::exit::Code;
 use serde_json::json;
 

@@ -1,9 +1,9 @@
 //! A result in etcdctl's four formats.
 
+use crate::options::ConnectOptions;
+use crate::report::Format;
+use crate::text;
 use rekindle_client::Header;
-use rekindle_ops::options::ConnectOptions;
-use rekindle_ops::report::Format;
-use rekindle_ops::text;
 use rekindle_os::text::escape_controls;
 use serde_json::{Value, json};
 use std::fmt::{Display, Write};

@@ -1,0 +1,13 @@
+//! The workflows that create, inspect and maintain archives.
+
+pub mod copy;
+pub mod export;
+pub mod forget;
+pub mod init;
+pub mod list;
+pub mod probe;
+pub mod prune;
+pub mod rekey;
+pub mod repair;
+pub mod stats;
+pub mod verify;
