@@ -1,4 +1,8 @@
-//! Real etcd servers on loopback ports. Each is killed when its handle is dropped.
+//! etcd command lines that are shown, timed or written into a unit, and the servers that run them.
+//! Each server is killed when its handle is dropped.
+//!
+//! A lane that only needs a running etcd uses `Cluster` of the test kit. This package does not depend
+//! on the test kit, because `quickstart` would have to compile it first.
 
 use std::env;
 use std::ffi::OsStr;

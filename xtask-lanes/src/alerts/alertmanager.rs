@@ -9,11 +9,15 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::{Cluster, Members};
 use tempfile::TempDir;
 use xtask::background::Background;
-use xtask::etcd::{self, Etcd, Site};
+use xtask::etcd::{self, Site};
 use xtask::interrupt::Interrupt;
 use xtask::{checkout, tools};
+
+const ETCD: Version = Version::V3_6;
 
 /// Timeout for a notification that is due at once. It is shorter than the resend interval.
 const AT_ONCE: Duration = Duration::from_secs(45);
@@ -26,21 +30,18 @@ const WITH_TEMPLATES: &str = r#"mount --bind "$0/usr/share" /usr/share &&
 exec "$0/usr/bin/prometheus-alertmanager" "$@""#;
 
 pub fn run() -> Result<()> {
-    let [site, alertmanager_site] = Site::find(["etcd", "alertmanager"])?;
+    tools::folder(ETCD.tool_name())?;
+    let cluster = Cluster::start(ETCD, Members(1));
+    let [alertmanager_site] = Site::find(["alertmanager"])?;
     let lane = Lane {
         rekindle: checkout::build_workspace("rekindle")?,
         alertmanager: tools::folder("alertmanager")?,
         address: alertmanager_site.endpoint(),
         redirect: start_redirect(alertmanager_site.endpoint())?,
-        endpoint: site.endpoint(),
+        endpoint: cluster.member(0).client_address(),
         folder: tempfile::tempdir()?,
         interrupt: Interrupt::listen()?,
     };
-    let mut command = etcd::command(&[tools::folder("etcd-3.6")?.join("etcd")]);
-    command.args(site.arguments("etcd")).current_dir(lane.folder.path());
-    command.args(etcd::founding_arguments(&site, std::slice::from_ref(&site)));
-    let mut etcd = Etcd::start(&site, command, &lane.path("etcd.log"))?;
-    etcd.wait_until_healthy(AT_ONCE, &lane.interrupt)?;
     let mut init = lane.rekindle();
     init.args(["archive", "init"]).arg(lane.path("archive"));
     checkout::run_quietly(init.args(["--generate-keys", "key-1", "--generate-keys", "key-2"]))?;

@@ -174,7 +174,7 @@ impl Bench<'_> {
     }
 
     fn in_minio(&self, server: &Server) -> Result<(Minio, Kept, u64)> {
-        let minio = Minio::start(&self.store.kept("minio"), self.runner.interrupt)?;
+        let minio = Minio::start(&self.store.kept("minio"))?;
         let kept = minio.archive(self.in_folder("minio", false));
         let bytes = self.fill(&kept, server)?;
         Ok((minio, kept, bytes))

@@ -173,7 +173,7 @@ impl Bench<'_> {
         let server = self.store.empty_server()?;
         let first_keys = Plan { puts: 1000, rate: None, ..Plan::steady(RATE, 1000) };
         Writers::start(&server.endpoint(), first_keys)?.finish(interrupt)?;
-        let minio = Minio::start(&self.store.kept(&name), interrupt)?;
+        let minio = Minio::start(&self.store.kept(&name))?;
         let archive = minio.archive(self.in_folder(&name, true));
         self.init(&archive)?;
         let mut writer = self.start_capture("writer", &server, &archive, &[])?;

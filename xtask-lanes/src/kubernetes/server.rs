@@ -8,13 +8,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use rekindle_testkit::Version;
+use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::Value;
 use tempfile::TempDir;
-use xtask::etcd::{self, Etcd, Site};
+use xtask::etcd::{self, Site};
 use xtask::interrupt::Interrupt;
 use xtask::{checkout, tools};
 
-const ETCD: &str = "etcd-3.6";
+const ETCD: Version = Version::V3_6;
 const START_WITHIN: Duration = Duration::from_secs(300);
 
 const OBJECTS: &str = include_str!("objects/all.yaml");
@@ -51,10 +53,9 @@ pub struct ApiServer {
     /// Directory with the Kubernetes binaries, such as `kube-apiserver` and `kubectl`.
     programs: PathBuf,
     etcdctl: PathBuf,
-    site: Site,
     // These fields are declared in drop order.
     others: Vec<Process>,
-    _etcd: Etcd,
+    cluster: Cluster,
     folder: TempDir,
 }
 
@@ -82,20 +83,13 @@ impl ApiServer {
             of_minor.with_context(|| format!("no objects are known for {kubernetes}"))?;
         let objects = format!("{OBJECTS}---\n{of_minor}");
         let programs = tools::folder(kubernetes)?;
-        let etcd = tools::folder(ETCD)?;
+        let etcdctl = tools::folder(ETCD.tool_name())?.join("etcdctl");
         let folder = tempfile::Builder::new().prefix("rekindle-kubernetes-").tempdir()?;
         let path = folder.path();
         checkout::run_quietly(Command::new("sh").args(["-ec", MAKE_KEYS]).current_dir(path))?;
-        let [site, api] = Site::find(["etcd", "api"])?;
-        let mut words = vec![etcd.join("etcd").display().to_string()];
-        words.extend(site.arguments(&path.join("etcd").display().to_string()));
-        words.extend(etcd::founding_arguments(&site, std::slice::from_ref(&site)));
-        words.push("--unsafe-no-fsync".to_owned());
-        let mut running = Etcd::start(&site, etcd::command(&words), &path.join("etcd.log"))?;
-        running.wait_until_healthy(START_WITHIN, interrupt)?;
-        let etcdctl = etcd.join("etcdctl");
-        let mut server =
-            Self { objects, programs, etcdctl, site, others: Vec::new(), _etcd: running, folder };
+        let cluster = Cluster::start(ETCD, Members(1));
+        let [api] = Site::find(["api"])?;
+        let mut server = Self { objects, programs, etcdctl, others: Vec::new(), cluster, folder };
         server.start_api(&api, encryption)?;
         server.wait_until_ready(interrupt)?;
         Ok(server)
@@ -108,7 +102,7 @@ impl ApiServer {
 
     /// Returns the endpoint of the server's etcd.
     pub fn endpoint(&self) -> String {
-        self.site.endpoint()
+        self.cluster.member(0).client_address()
     }
 
     fn start_api(&mut self, api: &Site, encryption: Option<&str>) -> Result<()> {

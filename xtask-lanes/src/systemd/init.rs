@@ -29,7 +29,7 @@ impl Trial {
     }
 
     fn set_up(&self, flags: &[&str]) -> Result<()> {
-        let (machine, endpoint) = (&self.machine, self.site.endpoint());
+        let (machine, endpoint) = (&self.machine, self.cluster.member(0).client_address());
         let init =
             [PROGRAM, "init", "--yes", "-w=json", "--listen=127.0.0.1:0", "--endpoints", &endpoint];
         let init = || -> Result<Value> {

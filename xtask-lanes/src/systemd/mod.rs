@@ -15,6 +15,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use lexopt::{Arg, Parser};
+use rekindle_testkit::Version;
 use xtask::interrupt::Interrupt;
 use xtask::{checkout, tools};
 
@@ -48,7 +49,7 @@ Uses the newest pinned etcd. The etcd that the agent backs up runs outside the m
     run,
 };
 
-const ETCD: &str = "etcd-3.7";
+const ETCD: Version = Version::V3_7;
 
 /// A part of the lane that can run alone.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,13 +70,13 @@ fn run(mut args: Parser) -> Result<ExitCode> {
     }
     let interrupt = Interrupt::listen()?;
     let root = machine::root()?;
-    let etcd = tools::folder(ETCD)?;
+    let etcd = tools::folder(ETCD.tool_name())?;
     let rekindle = checkout::build_workspace("rekindle")?;
     interrupt.check()?;
     let mut has_passed = true;
     let runs = |part| only.is_none_or(|only| only == part);
     if runs(Part::Units) {
-        let trial = Trial::begin(Machine::boot(&root, &interrupt)?, &etcd, &rekindle, &interrupt)?;
+        let trial = Trial::begin(Machine::boot(&root, &interrupt)?, &etcd, &rekindle);
         has_passed &= report(&trial.machine, trial.run())?;
     }
     if runs(Part::Start) {

@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use rekindle_testkit::etcd::{Cluster, Members};
 use serde_json::Value;
-use tempfile::TempDir;
 use xtask::checkout;
-use xtask::etcd::{self, Etcd, Site};
-use xtask::interrupt::Interrupt;
+use xtask::etcd::{self, Site};
 
 use super::machine::Machine;
 
@@ -41,34 +40,18 @@ const EXPOSURE_MAX: [(&str, f64); 2] = [(AGENT, 2.0), (SAVE, 2.2)];
 pub struct Trial {
     pub(super) machine: Machine,
     pub(super) programs: PathBuf,
-    pub(super) site: Site,
-    _etcd: Etcd,
+    pub(super) cluster: Cluster,
     pub(super) rekindle: PathBuf,
-    _folder: TempDir,
 }
 
 impl Trial {
     /// Starts etcd and writes some keys.
-    pub fn begin(
-        machine: Machine,
-        programs: &Path,
-        rekindle: &Path,
-        interrupt: &Interrupt,
-    ) -> Result<Self> {
-        let folder = tempfile::Builder::new().prefix("rekindle-systemd-").tempdir()?;
-        let [site] = Site::find(["one"])?;
-        let program = programs.join("etcd").display().to_string();
-        let mut words = vec![program];
-        words.extend(site.arguments(&folder.path().join("data").display().to_string()));
-        words.extend(etcd::founding_arguments(&site, std::slice::from_ref(&site)));
-        let mut etcd = Etcd::start(&site, etcd::command(&words), &folder.path().join("log"))?;
-        etcd.wait_until_healthy(WITHIN, interrupt)?;
-        let (rekindle, programs) = (rekindle.to_path_buf(), programs.to_path_buf());
-        let trial = Self { machine, programs, site, _etcd: etcd, rekindle, _folder: folder };
+    pub fn begin(machine: Machine, programs: &Path, rekindle: &Path) -> Self {
+        let cluster = Cluster::start(super::ETCD, Members(1));
         for key in 1..REVISION {
-            trial.etcdctl(&trial.site, &["put", &format!("/key/{key}"), "value"])?;
+            cluster.etcdctl(["put", &format!("/key/{key}"), "value"]);
         }
-        Ok(trial)
+        Self { machine, programs: programs.to_owned(), cluster, rekindle: rekindle.to_owned() }
     }
 
     /// Runs etcdctl against a member and returns its stdout.
@@ -130,7 +113,7 @@ impl Trial {
     }
 
     fn configure(&self, snapshots: &str) -> Result<()> {
-        let endpoint = self.site.endpoint();
+        let endpoint = self.cluster.member(0).client_address();
         let config = format!(
             "listen: off\nclusters:\n- name: one\n  endpoints: ['{endpoint}']\n  \
              archives: [{{place: {ARCHIVE}}}]\n{snapshots}"
@@ -260,7 +243,7 @@ impl Trial {
 
     fn timer_saves_a_snapshot(&self) -> Result<String> {
         let machine = &self.machine;
-        let endpoint = self.site.endpoint();
+        let endpoint = self.cluster.member(0).client_address();
         let target = "/backup/etcd-%Y%m%dT%H%M%SZ.db";
         let settings = format!("TARGET={target}\nETCDCTL_ENDPOINTS={endpoint}\n");
         machine.write("/etc/rekindle/save-one.env", &settings)?;
@@ -289,7 +272,10 @@ impl Trial {
     /// The save unit can write to a directory only after a drop-in allows it.
     fn saves_write_where_they_may(&self) -> Result<String> {
         let (machine, unit, file) = (&self.machine, "rekindle-save@two.service", "/srv/etcd.db");
-        let settings = format!("TARGET={file}\nETCDCTL_ENDPOINTS={}\n", self.site.endpoint());
+        let settings = format!(
+            "TARGET={file}\nETCDCTL_ENDPOINTS={}\n",
+            self.cluster.member(0).client_address()
+        );
         machine.write("/etc/rekindle/save-two.env", &settings)?;
         let started = machine.run(&["systemctl", "start", unit]);
         let is_there = || machine.path(file).exists();

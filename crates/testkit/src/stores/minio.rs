@@ -18,12 +18,16 @@ pub(super) const USER: &str = "canary-minio-user";
 pub(super) const SECRET: &str = "canary-minio-secret";
 /// The domain for virtual-hosted-style bucket addresses.
 const DOMAIN: &str = "store.test";
+/// The default directory for the buckets, in the server's own directory.
+const DRIVE: &str = "drive";
 
 /// A running MinIO.
 #[derive(Debug)]
 pub struct Minio {
     pub(super) server: Server,
     scheme: &'static str,
+    /// The directory with the buckets.
+    drive: PathBuf,
 }
 
 impl Minio {
@@ -35,19 +39,26 @@ impl Minio {
     /// Starts MinIO on another address, or on all addresses, for hosts in their own network
     /// namespaces.
     pub fn start_at(address: &str) -> Self {
-        let command = |port, dir: &Path| command(address, port, dir);
+        let command = |port, dir: &Path| command(address, port, &dir.join(DRIVE));
         let server = Server::start(Ready::Answers("/minio/health/cluster"), command);
-        Self { server, scheme: "http" }
+        Self { drive: server.dir().join(DRIVE), server, scheme: "http" }
+    }
+
+    /// Starts MinIO with its buckets in `drive`, for benchmarks that choose the disk.
+    pub fn start_on(drive: &Path) -> Self {
+        let command = |port, _: &Path| command("127.0.0.1", port, drive);
+        let server = Server::start(Ready::Answers("/minio/health/cluster"), command);
+        Self { drive: drive.to_owned(), server, scheme: "http" }
     }
 
     /// Starts MinIO that rejects signatures for any other region.
     pub fn start_in_region(region: &str) -> Self {
         let server = Server::start(Ready::Answers("/minio/health/cluster"), |port, dir| {
-            let mut command = command("127.0.0.1", port, dir);
+            let mut command = command("127.0.0.1", port, &dir.join(DRIVE));
             command.env("MINIO_SITE_REGION", region);
             command
         });
-        Self { server, scheme: "http" }
+        Self { drive: server.dir().join(DRIVE), server, scheme: "http" }
     }
 
     /// Starts MinIO over TLS with this certificate.
@@ -57,15 +68,15 @@ impl Minio {
             fs::create_dir_all(&certs).expect("a directory");
             fs::copy(&files.cert, certs.join("public.crt")).expect("a certificate of ours");
             fs::copy(&files.key, certs.join("private.key")).expect("a key of ours");
-            let mut command = command("127.0.0.1", port, dir);
+            let mut command = command("127.0.0.1", port, &dir.join(DRIVE));
             command.arg("--certs-dir").arg(certs);
             command
         });
-        Self { server, scheme: "https" }
+        Self { drive: server.dir().join(DRIVE), server, scheme: "https" }
     }
 
     /// The host and port that it listens on.
-    pub(super) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         self.server.address()
     }
 
@@ -82,7 +93,7 @@ impl Minio {
     /// Makes a bucket.
     pub fn bucket(&self, name: &str) -> Bucket {
         // A directory of its drive is a bucket.
-        fs::create_dir_all(self.server.dir().join("drive").join(name)).expect("a bucket");
+        fs::create_dir_all(self.drive.join(name)).expect("a bucket");
         self.unmade_bucket(name)
     }
 
@@ -166,7 +177,7 @@ impl Minio {
     /// The directories in which MinIO stores the bucket's objects whose names end in `end`.
     pub fn folders(&self, bucket: &str, end: &str) -> Vec<PathBuf> {
         let mut found = Vec::new();
-        let mut folders = vec![self.server.dir().join("drive").join(bucket)];
+        let mut folders = vec![self.drive.join(bucket)];
         while let Some(folder) = folders.pop() {
             if folder.to_string_lossy().ends_with(end) {
                 found.push(folder);
@@ -189,14 +200,13 @@ impl Minio {
 
     /// The number of incomplete multipart uploads, according to MinIO's own files.
     pub fn unfinished_uploads(&self) -> usize {
-        let folder = self.server.dir().join("drive/.minio.sys/multipart");
+        let folder = self.drive.join(".minio.sys/multipart");
         fs::read_dir(folder).map_or(0, Iterator::count)
     }
 }
 
-fn command(address: &str, port: u16, dir: &Path) -> Command {
-    let drive = dir.join("drive");
-    fs::create_dir_all(&drive).expect("a directory");
+fn command(address: &str, port: u16, drive: &Path) -> Command {
+    fs::create_dir_all(drive).expect("a directory");
     let mut command = Command::new(tool("minio", "minio"));
     command
         .args(["server", "--quiet", "--address", &format!("{address}:{port}")])
