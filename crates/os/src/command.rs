@@ -110,6 +110,12 @@ impl ShellCommand {
         self
     }
 
+    /// Adds several arguments, each of which may be an input.
+    pub fn inputs(mut self, arguments: impl IntoIterator<Item = Argument>) -> Self {
+        self.argv.extend(arguments);
+        self
+    }
+
     /// Adds a flag whose value only the user knows.
     pub fn input_flag(self, name: &'static str, input: impl Into<Argument>) -> Self {
         self.arg(name).input(input)

@@ -16,23 +16,31 @@ pub struct MemberHost<'a> {
     pub is_local: bool,
 }
 
-/// Returns the `--host` value of each member. Empty if the only member runs on this host.
+/// Returns the `--host` value of each member, with a placeholder for a host that is unknown. Empty
+/// if the only member runs on this host.
 #[must_use]
 pub fn host_values(members: &[MemberHost<'_>]) -> Vec<String> {
+    let hosts = destinations(members).into_iter();
+    let hosts: Vec<_> = hosts.map(|host| host.unwrap_or_else(|| "HOST".to_owned())).collect();
+    if hosts == [LOCAL_HOST] { Vec::new() } else { hosts }
+}
+
+/// Returns the ssh destination of each member, or [`LOCAL_HOST`]. `None` if it is unknown.
+#[must_use]
+pub fn destinations(members: &[MemberHost<'_>]) -> Vec<Option<String>> {
     let address = |member: &MemberHost<'_>| ssh_host(member.urls.first()?).map(str::to_owned);
     let host = |member: &MemberHost<'_>| {
         let own = address(member);
         let is_shared = members.iter().filter(|other| address(other) == own).count() > 1;
         let is_loopback = member.urls.first().is_some_and(|url| is_loopback(url));
         match own {
-            _ if member.is_local || (is_loopback && !is_shared) => LOCAL_HOST.to_owned(),
+            _ if member.is_local || (is_loopback && !is_shared) => Some(LOCAL_HOST.to_owned()),
             // A shared address does not identify a member, but an ssh alias can.
-            _ if is_shared && is_host_name(member.name) => member.name.to_owned(),
-            own => own.unwrap_or_else(|| "HOST".to_owned()),
+            _ if is_shared && is_host_name(member.name) => Some(member.name.to_owned()),
+            own => own,
         }
     };
-    let hosts: Vec<_> = members.iter().map(host).collect();
-    if hosts == [LOCAL_HOST] { Vec::new() } else { hosts }
+    members.iter().map(host).collect()
 }
 
 /// Whether a URL or endpoint names `localhost`, `127.0.0.1` or `::1`. Other loopback addresses

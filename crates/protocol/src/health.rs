@@ -4,6 +4,7 @@ mod finding;
 
 pub use finding::{FindingKind, Severity};
 
+use crate::suggestion::Suggestion;
 use crate::unattended::Standing;
 use jiff::Timestamp;
 use schemars::JsonSchema;
@@ -135,6 +136,10 @@ pub struct Finding {
     pub what: String,
     /// Recommended action for the problem.
     pub remedy: String,
+    /// The same value as `name`, under the key that errors use. Older releases report only `name`.
+    pub kind: FindingKind,
+    /// The commands of `remedy`, in its order.
+    pub suggestions: Vec<Suggestion>,
 }
 
 /// The next action that the health check recommends.
@@ -156,6 +161,11 @@ pub struct Next {
     pub here: bool,
     /// Command that performs the action.
     pub command: Option<String>,
+    /// Kind of the most severe finding behind the recommendation, if there is one.
+    #[schemars(with = "Option<String>")]
+    pub kind: Option<FindingKind>,
+    /// The commands of `why` and `command`, in their order.
+    pub suggestions: Vec<Suggestion>,
 }
 
 impl Next {

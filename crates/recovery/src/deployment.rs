@@ -1,7 +1,8 @@
 //! Relates the cluster that a command inspects to this host's etcd, and adapts advice to the
 //! distribution that owns the cluster.
 
-use crate::health::Finding;
+use crate::health::{Finding, FindingKind};
+use crate::remedy::{Action, Remedy};
 use rekindle_ops::access::cluster::{DEFAULT_ENDPOINT, env_var, etcdctl_var};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -11,48 +12,6 @@ use rekindle_ops::local_etcd::{
 };
 use rekindle_ops::options::ConnectOptions;
 use rekindle_os::url::{authority, host_of, is_loopback_host};
-
-/// Advice in place of a repair that would work against the distribution.
-pub(crate) const RUNBOOK_REMEDY: &str = "run `{runbook}` for the distribution's own \
-     procedure, because the distribution manages etcd's members";
-/// Phrases of advice that does not apply to a distribution's etcd, each with its replacement. The
-/// first match counts.
-const OWNED_REMEDIES: [(&str, &str); 11] = [
-    (
-        "{salvage}",
-        "follow the distribution's own procedure, which `{runbook}` prints. Without a backup or a \
-         healthy member, first create a snapshot with `{salvage}`",
-    ),
-    (
-        "{recover-copy}",
-        "do not start this member. Copy its data directory to a safe location, and add the copy \
-         to the archive with `{import}`. Then follow `{runbook}`",
-    ),
-    (
-        "do not restart etcd",
-        "do not restart etcd. Run `{save-member}` while it still responds, then follow \
-         `{runbook}`",
-    ),
-    (
-        "missing mount",
-        "check for a missing mount (`findmnt`, /etc/fstab). If the data is lost, follow the \
-         distribution's own procedure, which `{runbook}` prints",
-    ),
-    (
-        "systemctl status etcd",
-        "check the endpoints, and the distribution's service and its log on each member's host. \
-         If a member's data is lost, follow `{runbook}`",
-    ),
-    ("kubeadm certs", "renew the certificate with the distribution's own certificate rotation"),
-    (
-        "{member-update}",
-        "correct the distribution's configuration, and restart its service to apply the change",
-    ),
-    ("{member-promote}", "wait for the distribution to promote the learner, or check its log"),
-    ("{replace", RUNBOOK_REMEDY),
-    ("{recover", RUNBOOK_REMEDY),
-    ("{member-", RUNBOOK_REMEDY),
-];
 
 /// This host's etcd, if it belongs to the cluster whose members have `peer_urls`.
 ///
@@ -133,14 +92,67 @@ pub(crate) fn owner(
     found.into_iter().find_map(|distribution| distribution.procedure)
 }
 
-/// Replaces the advice that does not apply if a distribution owns etcd.
-pub(crate) fn adapt_remedies(findings: &mut [Finding]) {
-    for finding in findings {
-        let replacement = OWNED_REMEDIES.iter().find(|(phrase, _)| finding.remedy.contains(phrase));
-        if let Some((_, remedy)) = replacement {
-            (*remedy).clone_into(&mut finding.remedy);
-        }
-    }
+/// The advice in place of a repair that would work against the distribution.
+pub(crate) fn runbook_remedy() -> Remedy {
+    remedy![
+        "run ",
+        Action::Runbook,
+        " for the distribution's own procedure, because the distribution manages etcd's members"
+    ]
+}
+
+/// The remedy for `finding` if a distribution owns etcd. `None` if the usual one applies.
+pub(crate) fn distribution_remedy(finding: &Finding) -> Option<Remedy> {
+    let suggests = |action| finding.remedy.suggests(action);
+    Some(if suggests(Action::Salvage) {
+        remedy![
+            "follow the distribution's own procedure, which ",
+            Action::Runbook,
+            " prints. Without a backup or a healthy member, first create a snapshot with ",
+            Action::Salvage
+        ]
+    } else if suggests(Action::RecoverCopy) {
+        remedy![
+            "do not start this member. Copy its data directory to a safe location, and add the \
+             copy to the archive with ",
+            Action::ArchiveImport,
+            ". Then follow ",
+            Action::Runbook
+        ]
+    } else if finding.kind == FindingKind::FilesGone {
+        remedy![
+            "do not restart etcd. Run ",
+            Action::SaveMember,
+            " while it still responds, then follow ",
+            Action::Runbook
+        ]
+    } else if finding.kind == FindingKind::NoData {
+        remedy![
+            "check for a missing mount (",
+            Action::ListMounts,
+            ", /etc/fstab). If the data is lost, follow the distribution's own procedure, which ",
+            Action::Runbook,
+            " prints"
+        ]
+    } else if suggests(Action::EtcdStatus) {
+        remedy![
+            "check the endpoints, and the distribution's service and its log on each member's \
+             host. If a member's data is lost, follow ",
+            Action::Runbook
+        ]
+    } else if suggests(Action::RenewCertificates) || finding.kind == FindingKind::AuthorityExpired {
+        remedy!["renew the certificate with the distribution's own certificate rotation"]
+    } else if suggests(Action::MemberUpdate) {
+        remedy![
+            "correct the distribution's configuration, and restart its service to apply the change"
+        ]
+    } else if suggests(Action::MemberPromote) {
+        remedy!["wait for the distribution to promote the learner, or check its log"]
+    } else if finding.remedy.actions().any(Action::changes_members) {
+        runbook_remedy()
+    } else {
+        return None;
+    })
 }
 
 #[cfg(test)]
@@ -174,10 +186,11 @@ mod tests {
         let mut findings = check_data_dir(&dir, Some((7, &[1])), None);
         let orphan = DataDirFacts { orphan_pid: Some(1), revision: Some(9), ..dir };
         findings.extend(check_data_dir(&orphan, Some((7, &[1])), Some(2)));
-        adapt_remedies(&mut findings);
-        for Finding { remedy, .. } in findings {
-            assert!(remedy.contains("{runbook}"), "{remedy}");
-            assert!(!remedy.contains("{re"), "{remedy}");
+        for finding in findings {
+            let remedy = distribution_remedy(&finding).unwrap();
+            assert!(remedy.suggests(Action::Runbook), "{remedy:?}");
+            assert!(!remedy.actions().any(Action::changes_members), "{remedy:?}");
+            assert!(!remedy.suggests(Action::RestoreSalvaged), "{remedy:?}");
         }
     }
 }

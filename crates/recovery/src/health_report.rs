@@ -1,13 +1,13 @@
 //! Formats the result of a health check.
 
 use crate::health::{
-    DebouncedState, Finding, FindingKind, HashSource, Health, HealthHistory, ObservedCluster,
+    DebouncedState, FindingKind, HashSource, Health, HealthHistory, ObservedCluster,
     ObservedMember, Severity, Verdict,
 };
 use rekindle_ops::report::{Output, Tone};
 use rekindle_ops::text;
 use rekindle_os::text::{escape_controls, escape_controls_in_lines};
-use rekindle_protocol::health::{self as json, HealthReport, MemberHealth};
+use rekindle_protocol::health::{self as json, Finding, HealthReport, MemberHealth};
 
 const COLUMNS: [&str; 10] = [
     "MEMBER",
@@ -53,7 +53,7 @@ pub(crate) fn member_prefix(finding: &Finding) -> String {
 
 /// A finding's description, escaped. Only a list of candidates has lines of its own.
 pub(crate) fn finding_text(finding: &Finding) -> String {
-    match finding.kind {
+    match finding.name {
         FindingKind::AmbiguousLatest => escape_controls_in_lines(&finding.what).into_owned(),
         _ => escape_controls(&finding.what).into_owned(),
     }
@@ -64,9 +64,10 @@ pub(crate) fn finding_text(finding: &Finding) -> String {
 pub(crate) fn health_report(
     observed: &ObservedCluster,
     health: &Health,
+    findings: &[Finding],
     history: Option<&HealthHistory>,
 ) -> Output {
-    let Health { verdict, voters, serving, quorum, leader, findings } = health;
+    let Health { verdict, voters, serving, quorum, leader, .. } = health;
     let verdict = verdict_label(*verdict);
     let mut out = Output { simple: format!("{verdict}, {serving}, {voters}"), ..Output::default() };
     out.add("verdict", "Verdict", verdict);
@@ -197,6 +198,7 @@ fn member_row(
 pub(crate) fn health_json(
     observed: &ObservedCluster,
     health: &Health,
+    findings: Vec<Finding>,
     history: Option<&HealthHistory>,
 ) -> HealthReport {
     HealthReport {
@@ -207,20 +209,10 @@ pub(crate) fn health_json(
         quorum: health.quorum,
         leader: health.leader.map(|id| format!("{id:x}")),
         members: observed.members.iter().map(|member| member_json(member, history)).collect(),
-        findings: health.findings.iter().map(finding_json).collect(),
+        findings,
         hashed: hash_coverage(observed),
         next: None,
         unattended: None,
-    }
-}
-
-fn finding_json(finding: &Finding) -> json::Finding {
-    json::Finding {
-        name: finding.kind.clone(),
-        severity: finding.severity,
-        member: finding.member.clone(),
-        what: finding.what.clone(),
-        remedy: finding.remedy.clone(),
     }
 }
 

@@ -8,6 +8,10 @@
 //! - [`volume_restore`] has the tasks of the operator's restore Jobs.
 //! - [`check`], [`diagnose`] and [`runbook`] report and change nothing.
 
+// The other modules use its macro, so it comes first.
+#[macro_use]
+mod remedy;
+
 pub(crate) mod advice;
 pub mod check;
 pub(crate) mod deployment;

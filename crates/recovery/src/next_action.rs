@@ -1,7 +1,7 @@
 //! Recommends the next repair step from repeated health checks and the state of this host's member.
 
 use crate::advice::{Advisor, Topic};
-use crate::deployment::RUNBOOK_REMEDY;
+use crate::deployment::runbook_remedy;
 use crate::doctor::REPLACE_FENCE_PREFIX;
 use crate::health::{
     DebouncedState, FindingKind, Health, HealthHistory, ObservedCluster, ObservedMember, Thresholds,
@@ -12,9 +12,12 @@ use crate::plan::decide::{
     MemberFacts, MemberState, RepairDecision, RepairInputs, RepairStep, decide,
 };
 use crate::plan::replace::DataDirState;
+use crate::remedy::{Action, Host, Remedy};
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_ops::context::Context;
 use rekindle_ops::options::ConnectOptions;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::health::{Decision, Next, Step};
@@ -27,6 +30,8 @@ pub(crate) struct Recommendation {
     is_local: bool,
     /// Whether a distribution owns the membership.
     is_owned: bool,
+    /// Whether this host sees too little of the cluster to judge it.
+    is_cut_off: bool,
 }
 
 /// Decides the next step, assuming that every repair that loses no data may run automatically.
@@ -39,17 +44,15 @@ pub(crate) fn recommend(
     thresholds: Thresholds,
 ) -> Recommendation {
     if observed.may_serve_undetected() {
-        let why = "no member is reachable from this host, but the cluster may still be available. Run \
-             `{check}` on another member's host";
+        let why = "no member is reachable from this host, but the cluster may still be available";
         return Recommendation {
-            decision: RepairDecision::Wait(why),
-            is_local: false,
-            is_owned: false,
+            is_cut_off: true,
+            ..Recommendation::new(RepairDecision::Wait(why))
         };
     }
     if health.findings.iter().any(|finding| finding.kind.is_replaced_cluster()) {
         let decision = RepairDecision::Wait("an administrator must decide which data to keep");
-        return Recommendation { decision, is_local: false, is_owned: false };
+        return Recommendation::new(decision);
     }
     if observed.is_behind_proxy() || observed.has_only_learners() {
         let decision = match health.serving {
@@ -58,7 +61,7 @@ pub(crate) fn recommend(
             ),
             _ => RepairDecision::NoAction,
         };
-        return Recommendation { decision, is_local: false, is_owned: false };
+        return Recommendation::new(decision);
     }
     // While no member answers, the member list comes from the cache and may be outdated, so it
     // does not justify acting on this host's member.
@@ -85,7 +88,7 @@ pub(crate) fn recommend(
         RepairDecision::NoAction | RepairDecision::Wait(_) => None,
     };
     let is_local = local.is_some_and(|local| subject.is_some_and(|name| name == local.name));
-    Recommendation { decision, is_local, is_owned: false }
+    Recommendation { is_local, ..Recommendation::new(decision) }
 }
 
 /// The state of each member in the member list.
@@ -219,6 +222,10 @@ fn step_member(step: &RepairStep) -> Option<&str> {
 }
 
 impl Recommendation {
+    fn new(decision: RepairDecision) -> Self {
+        Self { decision, is_local: false, is_owned: false, is_cut_off: false }
+    }
+
     /// The recommendation for a cluster that a distribution owns. No step runs automatically.
     pub(crate) fn left_to_distribution(self) -> Self {
         let decision = match self.decision {
@@ -230,8 +237,8 @@ impl Recommendation {
         Self { decision, is_owned: true, ..self }
     }
 
-    /// The recommendation as `check` prints it in JSON.
-    pub(crate) fn json(&self, advisor: &Advisor<'_>) -> Next {
+    /// The recommendation as `check` reports it.
+    pub(crate) fn report(&self, advisor: &Advisor<'_>, health: &Health) -> Next {
         let (decision, why, step) = match &self.decision {
             RepairDecision::NoAction => (Decision::Nothing, None, None),
             RepairDecision::Wait(why) => (Decision::Wait, Some(*why), None),
@@ -245,64 +252,94 @@ impl Recommendation {
             RepairStep::Compare(_) => Step::Compare,
             RepairStep::Recover => Step::Recover,
         });
+        let member = step.and_then(step_member);
+        let mut why = why.map(Advice::from);
+        if self.is_cut_off {
+            let check =
+                remedy![". Run ", Action::Check.on(Host::OfMember), " on another member's host"];
+            why = why.map(|why| why.then(advisor.advise(&check, Topic::default())));
+        }
+        let command = step.map(|step| self.command(advisor, step));
+        let cause = health
+            .findings
+            .iter()
+            .find(|finding| member.is_none() || finding.member.as_deref() == member);
         Next {
+            kind: cause.filter(|_| decision != Decision::Nothing).map(|cause| cause.kind.clone()),
             decision,
-            why: why.map(|why| advisor.fill(why, Topic::default())),
+            why: why.as_ref().map(Advice::to_string),
             step: verb,
-            member: step.and_then(step_member).map(str::to_owned),
+            member: member.map(str::to_owned),
             here: self.is_local,
-            command: step.map(|step| self.command(advisor, step)),
+            command: command.as_ref().map(Advice::to_string),
+            suggestions: why
+                .iter()
+                .chain(&command)
+                .flat_map(Advice::suggestions)
+                .cloned()
+                .collect(),
         }
     }
 
     /// Describes the command for `step` and the host to run it on.
-    fn command(&self, advisor: &Advisor<'_>, step: &RepairStep) -> String {
-        let (template, is_on_its_host) = self.template(step);
+    fn command(&self, advisor: &Advisor<'_>, step: &RepairStep) -> Advice {
         let member = step_member(step);
-        let host = match member.filter(|_| is_on_its_host) {
-            Some(_) if self.is_local => "on this host: ".to_owned(),
-            Some(name) => format!("on the host of {}: ", escape_controls(name)),
-            None => String::new(),
+        let topic = Topic { member, ..Topic::default() };
+        let advice = advisor.advise(&self.remedy(step), topic);
+        let host = match member {
+            Some(name) if !self.is_local => format!("on the host of {}: ", escape_controls(name)),
+            _ => "on this host: ".to_owned(),
         };
-        host + &advisor.fill(template, Topic { member, ..Topic::default() })
-    }
-
-    /// The advice for `step`, and whether it applies on the member's own host.
-    fn template(&self, step: &RepairStep) -> (&'static str, bool) {
         match step {
-            RepairStep::Restart(_) if self.is_owned => ("restart the distribution's service", true),
-            RepairStep::Restart(_) => ("restart etcd with its existing data", true),
-            RepairStep::Compare(_) => (
-                "run `{save-member}`, then `{diff}`. Replace the member only if the comparison \
-                 shows that the member is missing data",
-                false,
-            ),
-            _ if self.is_owned => (RUNBOOK_REMEDY, false),
-            RepairStep::Replace(_) | RepairStep::FinishReplacement(_) => ("{replace}", true),
-            RepairStep::Remove(_) => ("run `{member-remove}`", false),
-            RepairStep::Recover => {
-                ("run `{recover}` (add --dry-run to see the data loss first)", false)
+            RepairStep::Restart(_) => advice!(host, advice),
+            // The command ends the line, so it needs no backticks.
+            RepairStep::Replace(_) | RepairStep::FinishReplacement(_) if !self.is_owned => {
+                advice!(host, advisor.command(Action::Replace, topic).to_string(), advice)
             }
+            _ => advice,
         }
     }
 
-    /// Formats the recommendation. Empty if no action is needed.
-    pub(crate) fn text(&self, advisor: &Advisor<'_>) -> String {
-        match &self.decision {
-            RepairDecision::NoAction => String::new(),
-            RepairDecision::Wait(why) => {
-                format!("no action yet: {}\n", advisor.fill(why, Topic::default()))
+    fn remedy(&self, step: &RepairStep) -> Remedy {
+        let host = if self.is_local { Host::Here } else { Host::OfMember };
+        match step {
+            RepairStep::Restart(_) if self.is_owned => {
+                remedy!["restart the distribution's service"]
             }
-            RepairDecision::Execute(step) => {
-                format!("next step: {}\n", self.command(advisor, step))
+            RepairStep::Restart(_) => {
+                remedy!["restart etcd with its existing data", Action::StartMember.described(host)]
             }
-            RepairDecision::NeedsApproval(why, step) => {
-                format!(
-                    "your decision is needed: {why}\nsuggested step: {}\n",
-                    self.command(advisor, step)
-                )
+            RepairStep::Compare(_) => remedy![
+                "run ",
+                Action::SaveMember,
+                ", then ",
+                Action::Diff,
+                ". Replace the member only if the comparison shows that the member is missing data"
+            ],
+            _ if self.is_owned => runbook_remedy(),
+            RepairStep::Replace(_) | RepairStep::FinishReplacement(_) => {
+                Action::Replace.described(host)
             }
+            RepairStep::Remove(_) => remedy!["run ", Action::MemberRemove],
+            RepairStep::Recover => remedy![
+                "run ",
+                Action::Recover,
+                " (add --dry-run to see the data loss first)",
+                Action::RecoverDryRun.described(Host::Here)
+            ],
         }
+    }
+}
+
+/// Formats a recommendation. Empty if no action is needed.
+pub(crate) fn text(next: &Next) -> String {
+    let why = next.why.as_deref().unwrap_or_default();
+    let command = next.command.as_deref().unwrap_or_default();
+    match next.decision {
+        Decision::Nothing | Decision::Unknown(_) => String::new(),
+        Decision::Wait => format!("no action yet: {why}\n"),
+        Decision::Do => format!("next step: {command}\n"),
+        Decision::Ask => format!("your decision is needed: {why}\nsuggested step: {command}\n"),
     }
 }
 
@@ -314,10 +351,10 @@ mod tests {
     fn an_owned_member_is_never_repaired_automatically() {
         for step in [RepairStep::Replace("a".to_owned()), RepairStep::Recover] {
             let decision = RepairDecision::Execute(step);
-            let next = Recommendation { decision, is_local: true, is_owned: false };
+            let next = Recommendation { is_local: true, ..Recommendation::new(decision) };
             let next = next.left_to_distribution();
             let RepairDecision::NeedsApproval(_, step) = &next.decision else { panic!() };
-            assert_eq!(next.template(step).0, RUNBOOK_REMEDY);
+            assert_eq!(next.remedy(step), runbook_remedy());
         }
     }
 }

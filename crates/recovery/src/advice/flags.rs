@@ -2,20 +2,27 @@
 
 use crate::deployment::named_endpoints;
 use crate::member::MemberOptions;
+use crate::remedy::input;
 use rekindle_config::LocalMember;
 use rekindle_ops::access::cluster::{env_var, etcdctl_var};
 use rekindle_ops::context::Context;
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::options::ConnectOptions;
 use rekindle_os::command::ShellCommand;
-use rekindle_os::hosts::{LOCAL_HOST, MemberHost, host_values, is_loopback};
+use rekindle_os::hosts::{LOCAL_HOST, MemberHost, destinations, is_loopback};
 use rekindle_protocol::diagnostics::ORIGINAL_CONFIG_VARIABLE;
+use rekindle_protocol::suggestion::Argument;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 /// A flag and its value as one argument, which flags with an optional value require.
 pub(crate) fn flag(name: &str, value: impl Display) -> String {
     format!("--{name}={value}")
+}
+
+/// Like [`flag`], for a value that may be an input.
+pub(crate) fn value_flag(name: &str, value: impl Into<Argument>) -> Argument {
+    value.into().between(&format!("--{name}="), "")
 }
 
 /// A path that means the same in every working directory.
@@ -135,31 +142,43 @@ pub(crate) fn sole_member(context: &Context) -> Option<&LocalMember> {
     cluster.member.as_ref().filter(|member| member.peer_urls.iter().all(|url| is_loopback(url)))
 }
 
-/// The flags with which `recover` on this host reaches the members with these names and peer URLs.
-pub(crate) fn host_flags<'a>(
-    context: &Context,
-    members: impl Iterator<Item = (&'a String, &'a Vec<String>)>,
-) -> Vec<String> {
+/// The name and the peer URLs of each member.
+pub(crate) type PeerList = Vec<(String, Vec<String>)>;
+
+/// The ssh destination of each member's host, or [`LOCAL_HOST`].
+pub(super) fn member_hosts(context: &Context, peers: &PeerList) -> Vec<Argument> {
     let local = context.cluster().and_then(|cluster| cluster.member.as_ref());
-    let members: Vec<_> = members
-        .filter(|(_, urls)| !urls.is_empty())
-        .map(|(name, urls)| {
-            let is_local =
-                local.is_some_and(|it| it.peer_urls.iter().any(|url| urls.contains(url)));
-            MemberHost { name, urls, is_local }
-        })
-        .collect();
-    let hosts = if members.is_empty() && sole_member(context).is_none() {
-        let first = if local.is_some() { LOCAL_HOST } else { "HOST-1" };
-        [first, "HOST-2", "HOST-3"].map(str::to_owned).to_vec()
-    } else {
-        host_values(&members)
+    let own_urls = local.map_or(&[][..], |local| &local.peer_urls);
+    let members = peers.iter().map(|(name, urls)| {
+        let is_local = own_urls.iter().any(|url| urls.contains(url));
+        MemberHost { name, urls, is_local }
+    });
+    let hosts = destinations(&members.collect::<Vec<_>>()).into_iter().zip(1..);
+    let known_or_input = |(host, number): (Option<String>, usize)| match host {
+        Some(host) => host.into(),
+        None if peers.len() == 1 => input::HOST.into(),
+        None => input::numbered_host(number),
     };
-    let mut flags: Vec<_> = hosts.iter().map(|host| flag("host", host)).collect();
-    if local.is_some() && !flags.is_empty() {
+    hosts.map(known_or_input).collect()
+}
+
+/// The flags with which `recover` on this host reaches these members. If none is known, the cluster
+/// is assumed to have three.
+pub(crate) fn host_flags(context: &Context, peers: &PeerList) -> Vec<Argument> {
+    let has_member = context.cluster().is_some_and(|cluster| cluster.member.is_some());
+    let mut hosts = member_hosts(context, peers);
+    if peers.is_empty() && sole_member(context).is_none() {
+        let first = if has_member { LOCAL_HOST.into() } else { input::numbered_host(1) };
+        hosts = vec![first, input::numbered_host(2), input::numbered_host(3)];
+    }
+    if hosts == [Argument::from(LOCAL_HOST)] {
+        return Vec::new();
+    }
+    let mut flags: Vec<_> = hosts.into_iter().map(|host| value_flag("host", host)).collect();
+    if has_member && !flags.is_empty() {
         // The remote shell removes the inner quotes, and the user's shell the outer ones.
         let remote = ShellCommand::new("rekindle").args(config_flags(context));
-        flags.push(flag("remote-command", remote));
+        flags.push(flag("remote-command", remote).into());
     }
     flags
 }

@@ -1,12 +1,26 @@
-//! Tests of the suggested commands' text. The cluster is never contacted.
+//! Tests of the suggested commands. The cluster is never contacted.
 
-use super::{Advisor, Topic};
+use super::{Advisor, Topic, UnknownIdentity};
 use crate::health::{ObservedCluster, ObservedMember};
 use crate::member::MemberOptions;
+use crate::remedy::{Action, Host, Remedy};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::recording::{Answer, RecordingUi};
+use rekindle_os::advice::Advice;
+use rekindle_protocol::suggestion::Argument;
+use serde_json::json;
 
-fn fill(template: &str, topic: Topic<'_>) -> String {
+fn member(name: &str, peer_url: &str) -> ObservedMember {
+    ObservedMember {
+        id: Some(0xb0),
+        name: name.to_owned(),
+        peer_urls: vec![peer_url.to_owned()],
+        client_urls: vec!["b:2379".to_owned()],
+        ..ObservedMember::default()
+    }
+}
+
+fn advise(members: &[ObservedMember], remedy: impl Into<Remedy>, topic: Topic<'_>) -> Advice {
     let (_, context) = RecordingUi::with_context(Answer::No);
     let connect = ConnectOptions {
         endpoints: Some("a:2379".to_owned()),
@@ -14,59 +28,67 @@ fn fill(template: &str, topic: Topic<'_>) -> String {
         user: Some("root:secret".to_owned()),
         ..ConnectOptions::default()
     };
-    let member = ObservedMember {
-        id: Some(0xb0),
-        name: "$(b)".to_owned(),
-        peer_urls: vec!["https://-oProxyCommand=x:2380".to_owned()],
-        client_urls: vec!["b:2379".to_owned()],
-        ..ObservedMember::default()
-    };
     let advisor = Advisor {
         context: &context,
         connect: &connect,
-        observed: &ObservedCluster { members: vec![member], ..ObservedCluster::default() },
+        observed: &ObservedCluster { members: members.to_vec(), ..ObservedCluster::default() },
         etcd: None,
         local: None,
         member: &MemberOptions::default(),
+        unknown: UnknownIdentity::default(),
         keys: &ReadKeyOptions::default(),
     };
-    advisor.fill(template, topic)
+    advisor.advise(&remedy.into(), topic)
 }
 
 #[test]
 fn commands_have_the_connection_flags_but_no_password() {
+    let members = [member("$(b)", "https://-oProxyCommand=x:2380")];
     let access = "'--cacert=/my pki/ca.crt' --user=root";
-    let topic = Topic { member: Some("$(b)"), subject: Some("/a {check}"), is_locked: true };
-    for (template, want) in [
-        ("{replace}", format!("rekindle replace --endpoints=b:2379,a:2379 {access}")),
-        ("{member-remove}", format!("etcdctl --endpoints=b:2379,a:2379 {access} member remove b0")),
-        ("{save}", format!("rekindle save --endpoints=a:2379 {access} '/a {{check}}'")),
+    let topic = Topic { member: Some("$(b)"), subject: Some("/a b"), is_locked: true };
+    for (action, want) in [
+        (Action::Replace, format!("rekindle replace --endpoints=b:2379,a:2379 {access}")),
         (
-            "{verify}",
-            "rekindle archive verify '/a {check}' --identity=IDENTITY-FILE --level=proven".into(),
+            Action::MemberRemove,
+            format!("etcdctl --endpoints=b:2379,a:2379 {access} member remove b0"),
+        ),
+        (Action::Save, format!("rekindle save --endpoints=a:2379 {access} '/a b'")),
+        (
+            Action::ArchiveVerify,
+            "rekindle archive verify '/a b' --identity=IDENTITY-FILE --level=proven".into(),
         ),
     ] {
-        assert_eq!(fill(template, topic), want);
+        assert_eq!(advise(&members, action, topic).to_string(), format!("`{want}`"));
     }
-    assert!(fill("{recover}", Topic::default()).ends_with(" --host=HOST ARCHIVE"));
+    let recover = advise(&members, Action::Recover, Topic::default()).to_string();
+    assert!(recover.ends_with(" --host=HOST ARCHIVE`"), "{recover}");
+}
+
+/// A program must never pass a placeholder as if it were a value.
+#[test]
+fn every_unknown_value_is_an_input() {
+    for action in Action::ALL {
+        let advice = advise(&[], *action, Topic::default());
+        for argument in advice.suggestions().flat_map(|suggestion| &suggestion.argv) {
+            let Argument::Literal(word) = argument else { continue };
+            let capitals = word.chars().filter(char::is_ascii_uppercase).count();
+            assert!(capitals < 2 && !word.is_empty() && !word.ends_with('='), "{action:?}: {word}");
+        }
+    }
 }
 
 #[test]
-fn every_command_that_a_remedy_names_exists() {
-    let sources = [
-        include_str!("../check/mod.rs"),
-        include_str!("../deployment.rs"),
-        include_str!("../diagnose/backups.rs"),
-        include_str!("../doctor/backups.rs"),
-        include_str!("../doctor/certificates.rs"),
-        include_str!("../doctor/corruption.rs"),
-        include_str!("../doctor/host.rs"),
-        include_str!("../health/judge.rs"),
-        include_str!("../next_action.rs"),
-    ];
-    for piece in sources.iter().flat_map(|text| text.split('`')) {
-        if piece.starts_with('{') && piece.ends_with('}') {
-            assert!(!fill(piece, Topic::default()).contains('{'), "{piece}");
-        }
-    }
+fn a_command_for_other_hosts_is_shown_once_and_suggested_for_each() {
+    let members = [member("a", "https://127.0.0.1:2380"), member("b", "https://10.0.0.2:2380")];
+    let hosts = |members: &[ObservedMember], host, member| {
+        let advice =
+            advise(members, Action::EtcdStatus.on(host), Topic { member, ..Topic::default() });
+        assert_eq!(advice.to_string(), "`systemctl status etcd`");
+        json!(Vec::from_iter(advice.suggestions().map(|suggestion| &suggestion.host)))
+    };
+    assert_eq!(hosts(&members, Host::Here, Some("b")), json!([null]));
+    assert_eq!(hosts(&members, Host::OfMember, Some("b")), json!(["10.0.0.2"]));
+    assert_eq!(hosts(&members, Host::Each, None), json!([null, "10.0.0.2"]));
+    assert_eq!(hosts(&members, Host::OfMember, None)[0]["input"], "HOST");
+    assert_eq!(hosts(&[], Host::Each, None)[0]["input"], "HOST");
 }

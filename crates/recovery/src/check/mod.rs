@@ -2,13 +2,14 @@
 
 mod recorded_hashes;
 
-use crate::advice::Advisor;
+use crate::advice::{Advisor, UnknownIdentity, finding_failure};
 use crate::health::{
     Finding, FindingKind, Health, HealthHistory, Membership, ObservedCluster, Rollback, ScanPolicy,
     Thresholds, Verdict, evaluate, observe_with,
 };
 use crate::health_report::{health_json, health_report, member_prefix};
 use crate::member::MemberOptions;
+use crate::remedy::{Action, Host};
 use crate::{deployment, next_action, participant};
 use rekindle_client::Client;
 use rekindle_ops::access::cluster::connect;
@@ -20,7 +21,7 @@ use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::report::Output;
 use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::exit::Code;
-use rekindle_protocol::health::HealthReport;
+use rekindle_protocol::health::{Finding as ReportedFinding, HealthReport};
 use rekindle_protocol::unattended::{Phase, Standing};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -48,7 +49,9 @@ pub struct CheckOptions {
 pub struct CheckResult {
     /// The report in every output format.
     pub report: Output,
-    health: Health,
+    verdict: Verdict,
+    /// The most severe finding.
+    worst: Option<ReportedFinding>,
 }
 
 /// Checks every member once. An unhealthy cluster is a result, and not an error.
@@ -61,7 +64,7 @@ pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckResult, F
     let client = connect(context, &options.connect)?.client;
     let path = options.state.as_deref();
     let mut history = path.map(read_state).transpose()?;
-    let (observed, mut health) = match path.zip(history.as_mut()) {
+    let (observed, health) = match path.zip(history.as_mut()) {
         Some((path, history)) => {
             let checked = check_again(context, options, &calls, &client, history, Some(path))?;
             write_state(path, history)?;
@@ -69,11 +72,12 @@ pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckResult, F
         }
         None => check_once(context, options, &calls, &client, &discovery::cached_members(context))?,
     };
-    let mut report = build_report(context, options, &observed, &mut health, history.as_ref());
+    let mut report = build_report(context, options, &observed, &health, history.as_ref());
     if options.witnesses {
         recorded_hashes::add_recorded_hashes(context, &mut report, &observed)?;
     }
-    Ok(CheckResult { report: report.into_output(), health })
+    let worst = report.json.findings.first().cloned();
+    Ok(CheckResult { report: report.into_output(), verdict: health.verdict, worst })
 }
 
 /// The result of a check, before its JSON part is serialised.
@@ -96,21 +100,29 @@ fn build_report(
     context: &Context,
     options: &CheckOptions,
     observed: &ObservedCluster,
-    health: &mut Health,
+    health: &Health,
     history: Option<&HealthHistory>,
 ) -> Report {
     // A healthy cluster needs no advice, so most checks skip the discovery.
     let needs_advice = health.verdict != Verdict::Healthy || !health.findings.is_empty();
-    let (connect, member) = (&options.connect, &MemberOptions::default());
+    let connect = &options.connect;
     let peer_urls = observed.members.iter().flat_map(|member| &member.peer_urls);
     let etcd = needs_advice.then(|| deployment::related_etcd(context, connect, None, peer_urls));
     let etcd = etcd.and_then(Result::ok).flatten();
     let is_owned = needs_advice && deployment::owner(context, connect, etcd.as_ref()).is_some();
-    let (etcd, keys) = (etcd.as_ref(), &ReadKeyOptions::default());
-    let advisor = Advisor { context, connect, observed, etcd, local: None, member, keys };
-    advisor.complete(&mut health.findings, is_owned);
-    let mut output = health_report(observed, health, history);
-    let mut json = health_json(observed, health, history);
+    let advisor = Advisor {
+        context,
+        connect,
+        observed,
+        etcd: etcd.as_ref(),
+        local: None,
+        member: &MemberOptions::default(),
+        unknown: UnknownIdentity::default(),
+        keys: &ReadKeyOptions::default(),
+    };
+    let findings = advisor.report(&health.findings, is_owned);
+    let mut output = health_report(observed, health, &findings, history);
+    let mut json = health_json(observed, health, findings, history);
     if let Some(history) = history {
         let next = next_action::recommend(
             context,
@@ -121,8 +133,9 @@ fn build_report(
             options.thresholds,
         );
         let next = if is_owned { next.left_to_distribution() } else { next };
-        output.text += &next.text(&advisor);
-        json.next = Some(next.json(&advisor));
+        let next = next.report(&advisor, health);
+        output.text += &next_action::text(&next);
+        json.next = Some(next);
     }
     if let Some(standing) = participant::read_status(context) {
         output.text += &format_recovery_status(&standing);
@@ -191,12 +204,22 @@ fn rollback_finding(Rollback { from, to }: Rollback, state: Option<&Path>) -> Fi
     );
     match state.and_then(|path| std::path::absolute(path).ok()) {
         Some(path) => {
-            let remedy = "run `{doctor}` on each member's host, and restore the lost data. If it \
-                was discarded on purpose, run `{remove-file}` on this host";
+            let remedy = remedy![
+                "run ",
+                Action::Doctor.on(Host::Each),
+                " on each member's host, and restore the lost data. If it was discarded on \
+                 purpose, run ",
+                Action::RemoveFile,
+                " on this host"
+            ];
             Finding::new(kind, message, remedy).about(&path.to_string_lossy())
         }
         None => {
-            let remedy = "run `{doctor}` on each member's host, and restore the lost data";
+            let remedy = remedy![
+                "run ",
+                Action::Doctor.on(Host::Each),
+                " on each member's host, and restore the lost data"
+            ];
             Finding::new(kind, message, remedy)
         }
     }
@@ -219,7 +242,7 @@ pub fn watch(
     history.membership = discovery::cached_members(context);
     let mut before: Option<Health> = None;
     loop {
-        let (observed, mut health) =
+        let (observed, health) =
             check_again(context, options, &calls, &client, &mut history, None)?;
         let is_new = before.as_ref().is_none_or(|before| {
             let summary = |health: &Health| {
@@ -235,8 +258,7 @@ pub fn watch(
         if is_new {
             context.print(&format!("{}\n", observed.at.strftime("%Y-%m-%dT%H:%M:%SZ")))?;
             on_change(
-                &build_report(context, options, &observed, &mut health, Some(&history))
-                    .into_output(),
+                &build_report(context, options, &observed, &health, Some(&history)).into_output(),
             )?;
         }
         before = Some(health);
@@ -267,14 +289,13 @@ impl CheckResult {
     /// # Errors
     /// The cluster is not healthy. The message is the most severe finding.
     pub fn exit_status(&self) -> Result<(), Failure> {
-        let health = &self.health;
-        let code = match health.verdict {
+        let code = match self.verdict {
             Verdict::Healthy => return Ok(()),
             Verdict::Degraded => Code::Degraded,
             Verdict::NoQuorum => Code::NoQuorum,
             Verdict::Unreached => Code::Unreachable,
         };
-        let Some(worst) = health.findings.first() else {
+        let Some(worst) = &self.worst else {
             return Err(Failure::new(
                 code,
                 "a member failed recently and has not yet passed enough consecutive checks \
@@ -282,6 +303,6 @@ impl CheckResult {
             ));
         };
         let member = member_prefix(worst);
-        Err(Failure::new(code, format!("{member}{}", worst.what)).remedy(&*worst.remedy))
+        Err(finding_failure(code, format!("{member}{}", worst.what), worst))
     }
 }

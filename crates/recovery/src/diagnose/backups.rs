@@ -3,6 +3,7 @@
 use super::LastVerified;
 use crate::doctor::{ArchiveFacts, check_archive};
 use crate::health::{Finding, FindingKind, ObservedCluster};
+use crate::remedy::Action;
 use jiff::Timestamp;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, VerificationLevel};
@@ -76,13 +77,16 @@ pub(super) fn check_backups(
 
 fn risk_finding(risk: SetupRisk) -> Finding {
     let (kind, remedy) = match risk.kind {
-        RiskKind::OneDestination => (FindingKind::OneDestination, risk.remedy),
-        RiskKind::ArchiveInCluster => (FindingKind::ArchiveInCluster, risk.remedy),
-        RiskKind::AtRestKeysUnsaved => (FindingKind::AtRestKeysUnsaved, risk.remedy),
+        RiskKind::OneDestination => (FindingKind::OneDestination, risk.remedy.into()),
+        RiskKind::ArchiveInCluster => (FindingKind::ArchiveInCluster, risk.remedy.into()),
+        RiskKind::AtRestKeysUnsaved => (FindingKind::AtRestKeysUnsaved, risk.remedy.into()),
         RiskKind::IdentitiesOnHost => (
             FindingKind::IdentitiesOnHost,
-            "move recovery-key.txt (created by `rekindle init`) to another host. Or run \
-             `{rekey}` with a public key whose private key is stored elsewhere",
+            remedy![
+                "move recovery-key.txt (created by `rekindle init`) to another host. Or run ",
+                Action::ArchiveRekey,
+                " with a public key whose private key is stored elsewhere"
+            ],
         ),
     };
     Finding::new(kind, risk.summary, remedy).about(&risk.subject)

@@ -4,7 +4,7 @@ mod backups;
 mod local_member;
 mod stopped_member;
 
-use crate::advice::{Advisor, Topic};
+use crate::advice::{Advisor, Topic, UnknownIdentity, finding_failure};
 use crate::deployment::{named_endpoints, owner, related_etcd};
 use crate::doctor::{check_fragmentation, check_key_pair, check_stray_manifests};
 use crate::health::{
@@ -12,6 +12,7 @@ use crate::health::{
 };
 use crate::health_report::{finding_sign, finding_text, highlight_findings, member_prefix};
 use crate::member::{LocalMember, MemberOptions};
+use crate::remedy::Action;
 use crate::replace::peers::with_other_members;
 use crate::runbook::default_procedure_values;
 use jiff::Timestamp;
@@ -30,6 +31,7 @@ use rekindle_ops::preflight::{UnusableFiles, find_unusable_files};
 use rekindle_ops::report::{Output, Tone};
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::health::Finding as ReportedFinding;
 use std::time::Duration;
 
 /// Findings after which one member or the whole cluster may have to be recovered.
@@ -66,9 +68,21 @@ pub struct DoctorOptions {
 pub type LastVerified<'a> = &'a dyn Fn(&Store, &str) -> Option<Timestamp>;
 
 /// The result of [`diagnose`].
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Diagnosis {
     /// The problems, most severe first.
+    findings: Vec<ReportedFinding>,
+    /// This host's etcd, if it belongs to the cluster.
+    etcd: Option<LocalEtcd>,
+    /// What was not checked, and why.
+    notes: Vec<String>,
+    /// The recovery procedure of the distribution that owns etcd, or where to find it.
+    procedure: Option<String>,
+}
+
+/// What the checks have found, before the remedies are completed.
+#[derive(Debug, Default)]
+struct Examination {
     findings: Vec<Finding>,
     /// This host's etcd, if it belongs to the cluster.
     etcd: Option<LocalEtcd>,
@@ -76,10 +90,10 @@ pub struct Diagnosis {
     local: Option<LocalMember>,
     /// The flags that describe this host's member, completed from its data if necessary.
     member: MemberOptions,
+    /// The values of `local` and `member` that could not be found.
+    unknown: UnknownIdentity,
     /// What was not checked, and why.
     notes: Vec<String>,
-    /// The recovery procedure of the distribution that owns etcd, or where to find it.
-    procedure: Option<String>,
 }
 
 /// Looks for problems with the cluster, this host's member, its certificates and the backups.
@@ -94,19 +108,19 @@ pub fn diagnose(
     let calls = context.calls()?;
     let now = Timestamp::now();
     let client = connect(context, &options.connect).map(|connection| connection.client);
-    let (mut diagnosis, mut observed) = examine(context, &calls, options, client.as_ref(), now)?;
+    let (mut examination, mut observed) = examine(context, &calls, options, client.as_ref(), now)?;
     // The advice for lost data depends on the other members, but the only known endpoint may be
     // that of this host's member.
-    if let (Ok(client), Some(local)) = (client, &diagnosis.local)
+    if let (Ok(client), Some(local)) = (client, &examination.local)
         && observed.is_unreachable()
-        && diagnosis.findings.iter().any(is_data_loss)
+        && examination.findings.iter().any(is_data_loss)
     {
         let search = async { Ok::<_, Failure>(with_other_members(context, local, client).await) };
         if let Ok(client) = calls.wait(search)? {
-            (diagnosis, observed) = examine(context, &calls, options, Ok(&client), now)?;
+            (examination, observed) = examine(context, &calls, options, Ok(&client), now)?;
         }
     }
-    let findings = &mut diagnosis.findings;
+    let findings = &mut examination.findings;
     findings.extend(backups::check_backups(context, &observed, now, &options.keys, last_verified));
     if let Some(((file, saved), revision)) = options.last_snapshot.as_ref().zip(observed.revision())
     {
@@ -117,9 +131,8 @@ pub fn diagnose(
     }
     // Corrupt data is the cause of the other findings.
     findings.sort_by_key(|finding| (finding.severity, finding.kind != FindingKind::Damaged));
-    diagnosis.advise(context, options, &observed);
-    diagnosis.check_agent_files(context);
-    Ok(diagnosis)
+    examination.check_agent_files(context);
+    Ok(examination.advise(context, options, &observed))
 }
 
 /// Checks the cluster and this host.
@@ -129,7 +142,7 @@ fn examine(
     options: &DoctorOptions,
     client: Result<&Client, &Failure>,
     now: Timestamp,
-) -> Result<(Diagnosis, ObservedCluster), Failure> {
+) -> Result<(Examination, ObservedCluster), Failure> {
     let (observed, mut findings) = match client {
         Ok(client) => {
             let cached = cached_members(context);
@@ -148,10 +161,10 @@ fn examine(
             member.status().and_then(|status| check_fragmentation(&member.label(), status)),
         );
     }
-    let mut diagnosis =
-        Diagnosis { findings, member: options.member.clone(), ..Diagnosis::default() };
-    diagnosis.check_this_host(context, options, &observed, now)?;
-    Ok((diagnosis, observed))
+    let mut examination =
+        Examination { findings, member: options.member.clone(), ..Examination::default() };
+    examination.check_this_host(context, options, &observed, now)?;
+    Ok((examination, observed))
 }
 
 fn is_data_loss(finding: &Finding) -> bool {
@@ -169,7 +182,7 @@ fn not_checked_note(failure: &Failure) -> String {
     format!("this host's member was not checked: {why}{remedy}")
 }
 
-impl Diagnosis {
+impl Examination {
     /// Finds this host's etcd, and checks its manifest, data, flags, disk and certificates.
     fn check_this_host(
         &mut self,
@@ -212,10 +225,11 @@ impl Diagnosis {
         }
         let mut local = member.resolve_paths(context, connect);
         if local.is_err()
-            && let Some(identified) = stopped_member::identify(member, observed)
+            && let Some((identified, unknown)) = stopped_member::identify(member, observed)
         {
             local = identified.resolve_paths(context, connect);
             self.member = identified;
+            self.unknown = unknown;
         }
         // Flags may describe another member on this host than the one that the search found.
         let etcd = match &local {
@@ -238,24 +252,40 @@ impl Diagnosis {
 
     /// Completes the remedies. If a distribution owns etcd, puts its procedure in place of
     /// Rekindle's recovery commands.
-    fn advise(&mut self, context: &Context, options: &DoctorOptions, observed: &ObservedCluster) {
-        let DoctorOptions { keys, connect, .. } = options;
-        let (etcd, local, member) = (self.etcd.as_ref(), self.local.as_ref(), &self.member);
-        let advisor = Advisor { context, connect, observed, etcd, local, member, keys };
-        let procedure = owner(context, connect, etcd);
-        advisor.complete(&mut self.findings, procedure.is_some());
-        self.procedure = procedure.map(|procedure| self.procedure_text(&advisor, procedure));
+    fn advise(
+        self,
+        context: &Context,
+        options: &DoctorOptions,
+        observed: &ObservedCluster,
+    ) -> Diagnosis {
+        let advisor = Advisor {
+            context,
+            connect: &options.connect,
+            observed,
+            etcd: self.etcd.as_ref(),
+            local: self.local.as_ref(),
+            member: &self.member,
+            unknown: self.unknown,
+            keys: &options.keys,
+        };
+        let procedure = owner(context, &options.connect, self.etcd.as_ref());
+        Diagnosis {
+            findings: advisor.report(&self.findings, procedure.is_some()),
+            procedure: procedure.map(|procedure| self.procedure_text(&advisor, procedure)),
+            etcd: self.etcd,
+            notes: self.notes,
+        }
     }
 
-    /// Adds a finding if the agent's user cannot use its files. The remedy is already complete.
+    /// Adds a finding if the agent's user cannot use its files.
     fn check_agent_files(&mut self, context: &Context) {
         let Some((config, path)) = context.config() else { return };
         match find_unusable_files(config, path) {
             Ok(None) => {}
             Ok(Some(UnusableFiles { message, remedy })) => {
-                let finding = Finding::new(FindingKind::AgentFiles, message, "");
+                let finding = Finding::new(FindingKind::AgentFiles, message, remedy);
                 let at = self.findings.partition_point(|other| other.severity == Severity::Urgent);
-                self.findings.insert(at, Finding { remedy: remedy.to_string(), ..finding });
+                self.findings.insert(at, finding);
             }
             Err(failure) => self.notes.push(failure.message),
         }
@@ -263,7 +293,8 @@ impl Diagnosis {
 
     fn procedure_text(&self, advisor: &Advisor<'_>, procedure: &Procedure) -> String {
         let Advisor { context, observed, etcd, .. } = *advisor;
-        let (name, runbook) = (procedure.name, advisor.fill("{runbook}", Topic::default()));
+        let name = procedure.name;
+        let runbook = advisor.command(Action::Runbook, Topic::default());
         let mut text =
             format!("{name} manages this etcd. `{runbook}` prints its recovery procedure.\n");
         if self.findings.iter().any(|finding| RECOVERY_FINDINGS.contains(&finding.kind)) {
@@ -280,7 +311,9 @@ impl Diagnosis {
         }
         text
     }
+}
 
+impl Diagnosis {
     /// The findings in every output format.
     pub fn report(&self) -> Output {
         let findings = &self.findings;
@@ -297,8 +330,10 @@ impl Diagnosis {
         highlight_findings(&mut out);
         out.highlight("No problems", Tone::Good);
         for finding in findings {
-            let (sign, member) = (finding_sign(finding), member_prefix(finding));
-            let (name, what, remedy) = (&finding.kind, finding_text(finding), &finding.remedy);
+            let ReportedFinding { name, remedy, .. } = finding;
+            let sign = finding_sign(finding);
+            let member = member_prefix(finding);
+            let what = finding_text(finding);
             out.text += &format!("{sign} {name}: {member}{what}\n   what to do: {remedy}\n");
         }
         out.text.extend(self.notes.iter().map(|note| format!("note: {note}\n")));
@@ -315,9 +350,7 @@ impl Diagnosis {
     /// The first critical finding, if there is one.
     pub fn exit_status(&self) -> Result<(), Failure> {
         match self.findings.first().filter(|worst| worst.severity == Severity::Urgent) {
-            Some(worst) => {
-                Err(Failure::new(Code::Degraded, worst.what.clone()).remedy(&*worst.remedy))
-            }
+            Some(worst) => Err(finding_failure(Code::Degraded, worst.what.clone(), worst)),
             None => Ok(()),
         }
     }

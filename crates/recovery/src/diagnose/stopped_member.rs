@@ -1,8 +1,10 @@
 //! Inspects a stopped member's files for the states in which etcd cannot start.
 
+use crate::advice::UnknownIdentity;
 use crate::doctor::Corruption;
 use crate::health::ObservedCluster;
 use crate::member::{MemberOptions, data_dir};
+use crate::remedy::input;
 use rekindle_datadir::Place;
 use rekindle_etcd::salvage::recover_frame;
 use rekindle_etcd::{Backend, BoltError, BoltReason, Error, KeyCount, RaftIndex};
@@ -11,11 +13,11 @@ use rekindle_ops::restore::resolve_directories;
 use rekindle_ops::source::{Source, WalSummary, newest_valid_snapshot, read_wal};
 
 /// Completes `member`, which names only a data directory, with the member's name and peer URLs.
-/// They are placeholders if neither the cluster nor the database has them.
+/// If neither the cluster nor the database has them, they get dummy values and count as unknown.
 pub(super) fn identify(
     member: &MemberOptions,
     observed: &ObservedCluster,
-) -> Option<MemberOptions> {
+) -> Option<(MemberOptions, UnknownIdentity)> {
     let place = resolve_directories(member.data_dir.as_deref()?, member.wal_dir.as_deref()).ok()?;
     let id = data_dir::wal_metadata(&data_dir::wal_directory(&place)).map(|wal| wal.member.0);
     let listed = observed.members.iter().find(|member| member.is_listed() && member.id == id);
@@ -28,16 +30,21 @@ pub(super) fn identify(
         let own = members.into_iter().find(|member| id.map_or(is_alone, |id| member.id.0 == id))?;
         Some((own.name, own.peer_urls.join(",")))
     };
-    let placeholders = || {
-        let is_stopped = !data_dir::is_running(&place).unwrap_or_default();
-        is_stopped.then(|| ("NAME".to_owned(), "PEER-URL".to_owned()))
-    };
     let listed = listed.map(|member| (member.name.clone(), member.peer_urls.join(",")));
-    let (name, urls) = listed.or_else(recorded).or_else(placeholders)?;
+    let found = listed.or_else(recorded);
+    if found.is_none() && data_dir::is_running(&place).unwrap_or_default() {
+        return None;
+    }
+    let unknown = UnknownIdentity {
+        name: found.is_none() && member.name.is_none(),
+        peer_urls: found.is_none() && member.initial_advertise_peer_urls.is_none(),
+    };
+    let (name, urls) =
+        found.unwrap_or_else(|| (input::NAME.name.to_owned(), input::PEER_URL.name.to_owned()));
     let mut member = member.clone();
     member.name.get_or_insert(name);
     member.initial_advertise_peer_urls.get_or_insert(urls);
-    Some(member)
+    Some((member, unknown))
 }
 
 /// The corruption that matters most for the recovery: that of the database comes first.

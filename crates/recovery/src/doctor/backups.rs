@@ -1,6 +1,7 @@
 //! Checks that backups exist, are recent and have been verified.
 
 use crate::health::{Finding, FindingKind};
+use crate::remedy::{Action, Host, Remedy};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_config::Cluster;
 use rekindle_etcd::ClusterId;
@@ -45,7 +46,7 @@ pub(crate) fn check_archive(
 ) -> Vec<Finding> {
     let mut found = Vec::new();
     let place = &archive.location;
-    let mut add = |kind, message: String, remedy| {
+    let mut add = |kind, message: String, remedy: Remedy| {
         found.push(Finding::new(kind, message, remedy).about(place));
     };
     let versions =
@@ -55,8 +56,12 @@ pub(crate) fn check_archive(
         add(
             FindingKind::ArchiveAway,
             message,
-            "run `{probe}` to diagnose the storage. If the archive was never created, \
-                run `{init}`",
+            remedy![
+                "run ",
+                Action::ArchiveProbe,
+                " to diagnose the storage. If the archive was never created, run ",
+                Action::ArchiveInit
+            ],
         );
         return found;
     }
@@ -67,8 +72,12 @@ pub(crate) fn check_archive(
         add(
             FindingKind::Encrypted,
             message,
-            "run `{doctor-with-key}` with a private key of the archive. A host that \
-                only saves backups does not need the key",
+            remedy![
+                "run ",
+                Action::DoctorWithKey,
+                " with a private key of the archive. A host that only saves backups does not need \
+                 the key"
+            ],
         );
     }
     let Some((_, time)) = archive.newest else {
@@ -76,7 +85,7 @@ pub(crate) fn check_archive(
         add(
             FindingKind::NoBackup,
             message,
-            "run `{save}` now, and start the agent for continuous backup",
+            remedy!["run ", Action::Save, " now, and start the agent for continuous backup"],
         );
         return found;
     };
@@ -89,8 +98,14 @@ pub(crate) fn check_archive(
         add(
             FindingKind::Stale,
             message,
-            "run `{save}` now. Then check that the agent is running (`systemctl status \
-                rekindle`), and check its job history with `{records}`",
+            remedy![
+                "run ",
+                Action::Save,
+                " now. Then check that the agent is running (",
+                Action::AgentStatus,
+                "), and check its job history with ",
+                Action::Records
+            ],
         );
     }
     if archive.verified_at.is_none_or(|proven| now.duration_since(proven) > VERIFY_OVERDUE_AFTER) {
@@ -101,8 +116,11 @@ pub(crate) fn check_archive(
         add(
             FindingKind::Unproven,
             message,
-            "run `{verify}`. The agent does this weekly if \
-             `verify` is configured",
+            remedy![
+                "run ",
+                Action::ArchiveVerify,
+                ". The agent does this weekly if `verify` is configured"
+            ],
         );
     }
     found.extend(inconsistencies(archive, revision));
@@ -116,8 +134,12 @@ pub(crate) fn check_snapshot(file: &str, saved: i64, revision: i64) -> Option<Fi
             "the cluster's revision went backwards: it is at {revision}, but the snapshot {file} \
              has revision {saved}"
         );
-        let remedy = "restore the snapshot with `{recover-snapshot}`, unless you restored older \
-            data on purpose. The cluster was started empty or from older data";
+        let remedy = remedy![
+            "restore the snapshot with ",
+            Action::RecoverSnapshot,
+            ", unless you restored older data on purpose. The cluster was started empty or from \
+             older data"
+        ];
         Finding::new(FindingKind::WentBack, message, remedy).about(file)
     })
 }
@@ -130,12 +152,16 @@ pub(crate) fn check_without_snapshot(cluster: Option<&Cluster>) -> Option<Findin
         Some(_) => (
             "no backup is known: no archive is configured, and the agent on this host has not \
              saved a snapshot",
-            "start the agent if it is not running, and run `{backup-now}`",
+            remedy!["start the agent if it is not running, and run ", Action::BackupNow],
         ),
         None => (
             "no backup is known, because no configuration of this cluster's backups was found",
-            "set up backups with `{setup}`, where ARCHIVE is a directory or a bucket URL. If they \
-             are already set up, add --config to check them",
+            remedy![
+                "set up backups with ",
+                Action::Setup,
+                ", where ARCHIVE is a directory or a bucket URL. If they are already set up, add \
+                 --config to check them"
+            ],
         ),
     };
     Some(Finding::new(FindingKind::NoKnownBackup, message, remedy))
@@ -144,7 +170,7 @@ pub(crate) fn check_without_snapshot(cluster: Option<&Cluster>) -> Option<Findin
 fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding> {
     let mut found = Vec::new();
     let place = &archive.location;
-    let mut add = |kind, message: String, remedy| {
+    let mut add = |kind, message: String, remedy: Remedy| {
         found.push(Finding::new(kind, message, remedy).about(place));
     };
     if let Some((one, other, revision)) = &archive.hash_mismatch {
@@ -152,9 +178,17 @@ fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding
             "HashKV mismatch: members {one} and {other} reported different hashes for revision \
              {revision}, as recorded in {place}"
         );
-        let remedy = "run `{deep-check}` to see whether the members still differ. Find the \
-            member that differs from the archive with `{verify}`, and run \
-            `{replace-elsewhere}` on its host. Then run `{save}`";
+        let remedy = remedy![
+            "run ",
+            Action::DeepCheck,
+            " to see whether the members still differ. Find the member that differs from the \
+             archive with ",
+            Action::ArchiveVerify,
+            ", and run ",
+            Action::ReplaceOther.on(Host::OfMember),
+            " on its host. Then run ",
+            Action::Save
+        ];
         add(FindingKind::WitnessesDiffer, message, remedy);
     }
     if let Some((revision, farthest)) = revision.zip(archive.expected_revision)
@@ -164,10 +198,15 @@ fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding
             "the cluster's revision went backwards: it is at {revision}, but {place} has \
              revisions up to {farthest}"
         );
-        let remedy = "choose a restore point with `{list}`, and restore it with \
-            `{recover-point}`. The cluster was started empty or restored from older \
-            data, so watchers may have seen revisions that no longer exist. To keep \
-            its current data instead, back it up to a new archive";
+        let remedy = remedy![
+            "choose a restore point with ",
+            Action::ArchiveList,
+            ", and restore it with ",
+            Action::RecoverPoint,
+            ". The cluster was started empty or restored from older data, so watchers may have \
+             seen revisions that no longer exist. To keep its current data instead, back it up \
+             to a new archive"
+        ];
         add(FindingKind::WentBack, message, remedy);
     }
     if let Some(((live, archived), (newest, _))) = archive.other_cluster.zip(archive.newest) {
@@ -175,14 +214,20 @@ fn inconsistencies(archive: &ArchiveFacts, revision: Option<i64>) -> Vec<Finding
             "cluster {live} has no backup in {place} yet. The newest restore point there is \
              revision {newest} of cluster {archived}"
         );
-        let remedy = "if the cluster has the data that you expect, for example after a restore, run \
-             `{save}` or start the agent";
+        let remedy = remedy![
+            "if the cluster has the data that you expect, for example after a restore, run ",
+            Action::Save,
+            " or start the agent"
+        ];
         add(FindingKind::NewCluster, message, remedy);
     }
     if let Some(why) = &archive.ambiguity {
         let message = format!("a restore from {place} requires a choice: {why}");
-        let remedy = "name one of these restore points when you restore; `{list}` shows them \
-            all. Use a separate archive for each cluster that runs at the same time";
+        let remedy = remedy![
+            "name one of these restore points when you restore; ",
+            Action::ArchiveList,
+            " shows them all. Use a separate archive for each cluster that runs at the same time"
+        ];
         add(FindingKind::AmbiguousLatest, message, remedy);
     }
     found

@@ -1,6 +1,7 @@
 //! Checks a member's certificate files.
 
 use crate::health::{Finding, FindingKind};
+use crate::remedy::Action;
 use jiff::Timestamp;
 use rekindle_client::{is_issued_by, unsupported_algorithm};
 use std::net::IpAddr;
@@ -33,14 +34,21 @@ pub(crate) fn check_key_pair(pair: &KeyPair, now: Timestamp) -> Vec<Finding> {
     if let Some((key, mode)) = pair.key.as_ref().filter(|(_, mode)| mode & 0o027 != 0) {
         let message =
             format!("private key {key} is accessible to other users (mode {:o})", mode & 0o7777);
-        let remedy = "run `{chmod-key}`, and make the user that runs etcd the file's owner";
+        let remedy = remedy![
+            "run ",
+            Action::ChmodKey,
+            ", and make the user that runs etcd the file's owner"
+        ];
         found.push(Finding::new(FindingKind::KeyReadable, message, remedy).about(key));
     }
     let pems = parse_pems(&pair.cert.1);
     let Some(certificate) = pems.first().and_then(|pem| pem.parse_x509().ok()) else {
         let message = format!("no certificate found in {path}");
-        let remedy = "check the file, and renew the certificate with `kubeadm certs renew all` or from its \
-             issuer";
+        let remedy = remedy![
+            "check the file, and renew the certificate with ",
+            Action::RenewCertificates,
+            " or from its issuer"
+        ];
         found.push(Finding::new(FindingKind::NoCertificate, message, remedy));
         return found;
     };
@@ -92,8 +100,11 @@ fn check_validity(
              expired)",
             format_second(to)
         );
-        let remedy = "renew the certificate with `kubeadm certs renew all` or from its issuer. etcd \
-             reloads it from disk";
+        let remedy = remedy![
+            "renew the certificate with ",
+            Action::RenewCertificates,
+            " or from its issuer. etcd reloads it from disk"
+        ];
         return Some(Finding::new(FindingKind::Expired, message, remedy));
     }
     (now.as_second() < from).then(|| {
@@ -101,8 +112,11 @@ fn check_validity(
         Finding::new(
             FindingKind::NotYetValid,
             message,
-            "check the clock of this host (`timedatectl`) and the clock of the certificate's \
-             issuer",
+            remedy![
+                "check the clock of this host (",
+                Action::ShowClock,
+                ") and the clock of the certificate's issuer"
+            ],
         )
     })
 }
@@ -112,12 +126,17 @@ fn check_validity(
 fn check_ca_validity(path: &str, ca: &X509Certificate<'_>, now: Timestamp) -> Option<Finding> {
     let (from, to) = (ca.validity().not_before.timestamp(), ca.validity().not_after.timestamp());
     let (kind, state, remedy) = if now.as_second() > to {
-        let remedy = "renew the CA certificate, replace it on all members and clients, and restart \
-             etcd. `kubeadm certs renew` does not renew a CA";
+        let remedy = remedy![
+            "renew the CA certificate, replace it on all members and clients, and restart etcd. \
+             `kubeadm certs renew` does not renew a CA"
+        ];
         (FindingKind::AuthorityExpired, format!("expired at {}", format_second(to)), remedy)
     } else if now.as_second() < from {
-        let remedy =
-            "check the clock of this host (`timedatectl`) and of the host that created the CA";
+        let remedy = remedy![
+            "check the clock of this host (",
+            Action::ShowClock,
+            ") and of the host that created the CA"
+        ];
         (
             FindingKind::AuthorityNotYetValid,
             format!("is not valid until {}", format_second(from)),

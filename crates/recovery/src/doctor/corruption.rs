@@ -1,6 +1,7 @@
 //! Explains why etcd cannot start on a data directory, and chooses the way to recover.
 
 use crate::health::{Finding, FindingKind};
+use crate::remedy::{Action, Remedy};
 use rekindle_ops::source::WalFault;
 
 /// The state of a stopped member's files that keeps etcd from working.
@@ -106,51 +107,101 @@ impl Corruption {
         }
     }
 
-    fn remedy(&self, can_replace: bool) -> &'static str {
+    fn remedy(&self, can_replace: bool) -> Remedy {
         match self {
             Self::Unreadable(_) => {
-                "run `{status}` for details. If the data is lost, run `{replace}` if the other \
-                 members have a quorum, or `{recover}` if not"
+                remedy![
+                    "run ",
+                    Action::Status,
+                    " for details. If the data is lost, run ",
+                    Action::Replace,
+                    " if the other members have a quorum, or ",
+                    Action::Recover,
+                    " if not"
+                ]
             }
             _ if can_replace => {
-                "run `{replace}` on this host. The other members are healthy and have a quorum, \
-                 so no data is lost"
+                remedy![
+                    "run ",
+                    Action::Replace,
+                    " on this host. The other members are healthy and have a quorum, so no data \
+                     is lost"
+                ]
             }
             Self::NoDatabase { can_rebuild: true } => {
-                "start etcd, which rebuilds the database from the member's other files. If that \
-                 fails, run `{recover}`"
+                remedy![
+                    "start etcd, which rebuilds the database from the member's other files. If \
+                     that fails, run ",
+                    Action::Recover
+                ]
             }
             Self::NoDatabase { can_rebuild: false } => {
-                "run `{recover}`, which restores the newest backup or another member's data. No \
-                 healthy member was found"
+                remedy![
+                    "run ",
+                    Action::Recover,
+                    ", which restores the newest backup or another member's data. No healthy \
+                     member was found"
+                ]
             }
             Self::MetaPages | Self::Truncated(_) | Self::Page(_) | Self::Value(_) => {
-                "run `{recover}` if you have a backup, or if another member has intact data. \
-                 No healthy member was found. Otherwise stop etcd, run `{salvage}` to recover the \
-                 readable keys, then `{move-data}` and `{restore-salvaged}`, with the revision bump \
-                 that the salvage advises. This creates a cluster of one member"
+                remedy![
+                    "run ",
+                    Action::Recover,
+                    " if you have a backup, or if another member has intact data. No healthy \
+                     member was found. Otherwise stop etcd, run ",
+                    Action::Salvage,
+                    " to recover the readable keys, then ",
+                    Action::MoveData,
+                    " and ",
+                    Action::RestoreSalvaged,
+                    ", with the revision bump that the salvage advises. This creates a cluster of \
+                     one member"
+                ]
             }
             Self::OutdatedWithoutWal { .. } => {
-                "the database lacks later writes, so run `{recover}` if you have a backup, or if \
-                 another member has intact data. No healthy member was found. Otherwise stop etcd, \
-                 run `{salvage}` to see what is lost, then `{move-data}` and `{restore-salvaged}`, \
-                 with the revision bump that the salvage advises. This creates a cluster of one \
-                 member"
+                remedy![
+                    "the database lacks later writes, so run ",
+                    Action::Recover,
+                    " if you have a backup, or if another member has intact data. No healthy \
+                     member was found. Otherwise stop etcd, run ",
+                    Action::Salvage,
+                    " to see what is lost, then ",
+                    Action::MoveData,
+                    " and ",
+                    Action::RestoreSalvaged,
+                    ", with the revision bump that the salvage advises. This creates a cluster of \
+                     one member"
+                ]
             }
             Self::NoSnapshotDatabase { .. } => {
-                "restore from this directory: stop etcd, run `{move-data}`, then \
-                 `{restore-directory}`. This loses the writes that the database lacks. To keep \
-                 the simple ones from the WAL, first run `{salvage}`, and restore with \
-                 `{restore-salvaged}` instead. \
-                 No healthy member was found, but if another member or a backup has newer data, \
-                 run `{recover}`"
+                remedy![
+                    "restore from this directory: stop etcd, run ",
+                    Action::MoveData,
+                    ", then ",
+                    Action::RestoreDirectory,
+                    ". This loses the writes that the database lacks. To keep the simple ones \
+                     from the WAL, first run ",
+                    Action::Salvage,
+                    ", and restore with ",
+                    Action::RestoreSalvaged,
+                    " instead. No healthy member was found, but if another member or a backup has \
+                     newer data, run ",
+                    Action::Recover
+                ]
             }
             Self::Freelist(_) | Self::Wal(_) | Self::RaftSnapshot { .. } => {
-                "restore from this directory, because the keys in its database are readable: stop \
-                 etcd, run `{move-data}`, then `{restore-directory}`. This creates a cluster of one \
-                 member, and loses any writes that were only in the WAL. \
-                 No healthy member was found, but if another member or a backup has newer data, \
-                 run `{recover}` instead"
+                remedy![
+                    "restore from this directory, because the keys in its database are readable: \
+                     stop etcd, run ",
+                    Action::MoveData,
+                    ", then ",
+                    Action::RestoreDirectory,
+                    ". This creates a cluster of one member, and loses any writes that were only \
+                     in the WAL. No healthy member was found, but if another member or a backup \
+                     has newer data, run ",
+                    Action::Recover,
+                    " instead"
+                ]
             }
         }
     }
@@ -160,9 +211,15 @@ impl Corruption {
     pub(super) fn finding(&self, path: &str, can_replace: bool) -> Finding {
         let (state, messages) = self.describe();
         if *self == (Self::RaftSnapshot { can_start: true }) {
-            let remedy = "start etcd, which replays the WAL instead. If it fails with \"wal: slice \
-                 bounds out of range\", run `{replace}` if the other members have a quorum. If \
-                 not, run `{move-data}` and `{restore-directory}`";
+            let remedy = remedy![
+                "start etcd, which replays the WAL instead. If it fails with \"wal: slice bounds \
+                 out of range\", run ",
+                Action::Replace,
+                " if the other members have a quorum. If not, run ",
+                Action::MoveData,
+                " and ",
+                Action::RestoreDirectory
+            ];
             let message = format!("{path}: {state}");
             return Finding::new(FindingKind::RaftSnapshot, message, remedy);
         }
@@ -170,14 +227,16 @@ impl Corruption {
         if !messages.is_empty() {
             message += &format!(". etcd typically fails with {messages}");
         }
-        let mut finding = Finding::new(FindingKind::Damaged, message, self.remedy(can_replace));
+        let mut remedy = self.remedy(can_replace);
         if let Self::Wal(WalFault::Missing)
         | Self::OutdatedWithoutWal { fault: WalFault::Missing, .. } = self
         {
-            finding.remedy += ". If the WAL is in another directory, change nothing, and repeat this check \
-                 with --wal-dir";
+            remedy = remedy.then(
+                ". If the WAL is in another directory, change nothing, and repeat this check with \
+                 --wal-dir",
+            );
         }
-        finding
+        Finding::new(FindingKind::Damaged, message, remedy)
     }
 }
 
@@ -210,20 +269,20 @@ mod tests {
         let outdated =
             Corruption::OutdatedWithoutWal { applied: 7, snapshot: 21, fault: WalFault::Missing };
         for (corruption, quoted, alone) in [
-            (Corruption::MetaPages, "invalid database", "{restore-salvaged}"),
-            (outdated, "(index 21), and the member's WAL is missing", "lacks later writes"),
-            (Corruption::Page(String::new()), "freepages", "{salvage}"),
-            (Corruption::Freelist(String::new()), "freelist", "{restore-directory}"),
-            (Corruption::NoDatabase { can_rebuild: false }, "snapshot file", "{recover}"),
-            (behind, "snapshot file", "{restore-directory}"),
-            (Corruption::Wal(WalFault::Missing), "bootstrapped", "{restore-directory}"),
-            (Corruption::RaftSnapshot { can_start: false }, "not found", "{restore-directory}"),
+            (Corruption::MetaPages, "invalid database", Action::RestoreSalvaged),
+            (outdated, "(index 21), and the member's WAL is missing", Action::Salvage),
+            (Corruption::Page(String::new()), "freepages", Action::Salvage),
+            (Corruption::Freelist(String::new()), "freelist", Action::RestoreDirectory),
+            (Corruption::NoDatabase { can_rebuild: false }, "snapshot file", Action::Recover),
+            (behind, "snapshot file", Action::RestoreDirectory),
+            (Corruption::Wal(WalFault::Missing), "bootstrapped", Action::RestoreDirectory),
+            (Corruption::RaftSnapshot { can_start: false }, "not found", Action::RestoreDirectory),
         ] {
             let Finding { what, remedy, .. } = corruption.finding("d", false);
             assert!(what.contains(quoted), "{what}");
-            assert!(remedy.contains(alone) && !remedy.contains("{replace}"), "{remedy}");
+            assert!(remedy.suggests(alone) && !remedy.suggests(Action::Replace), "{remedy:?}");
             let remedy = corruption.finding("d", true).remedy;
-            assert!(remedy.starts_with("run `{replace}`") && !remedy.contains(alone), "{remedy}");
+            assert_eq!(Vec::from_iter(remedy.actions()), [Action::Replace]);
         }
     }
 }

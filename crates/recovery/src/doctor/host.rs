@@ -4,6 +4,7 @@ use super::Corruption;
 use crate::health::{Finding, FindingKind};
 use crate::plan::reconfigure::describe_if_ahead;
 use crate::plan::unattended;
+use crate::remedy::{Action, Host, Remedy};
 use rekindle_client::Status;
 use rekindle_os::text::format_bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,8 +46,11 @@ pub(crate) fn check_flag_sources(claims: &[FlagSource]) -> Vec<Finding> {
         if let Some((other, differs)) = said.iter().find(|(_, it)| it != value) {
             let message =
                 format!("--{flag} mismatch: {value} in {first}, but {differs} in {other}");
-            let remedy = "use the same value in both places. Restart etcd to apply changed flags. Use \
-                 `{member-update}` to change the listed peer URLs";
+            let remedy = remedy![
+                "use the same value in both places. Restart etcd to apply changed flags. Use ",
+                Action::MemberUpdate,
+                " to change the listed peer URLs"
+            ];
             found.push(Finding::new(FindingKind::Flags, message, remedy));
         }
     }
@@ -73,7 +77,10 @@ pub(crate) fn check_stray_manifests(strays: &[PathBuf]) -> Vec<Finding> {
             "stray manifest: the kubelet also runs {}, so etcd may start with that file's settings",
             path.display()
         );
-        let remedy = "move the file out of the kubelet's manifest directory: `{move-up}`";
+        let remedy = remedy![
+            "move the file out of the kubelet's manifest directory: ",
+            Action::MoveManifest
+        ];
         Finding::new(FindingKind::StrayManifest, message, remedy).about(&path.to_string_lossy())
     };
     strays.iter().map(report).collect()
@@ -128,7 +135,8 @@ pub(crate) fn check_data_dir(
 ) -> Vec<Finding> {
     let mut found = check_startup(dir);
     let path = &dir.path;
-    let mut add = |kind, message: String, remedy| found.push(Finding::new(kind, message, remedy));
+    let mut add =
+        |kind, message: String, remedy: Remedy| found.push(Finding::new(kind, message, remedy));
     if let Some(own) = &dir.incompatible_etcd {
         let message = format!(
             "the data in {path} was written by a newer etcd version. etcd {own} rejects this data \
@@ -137,8 +145,11 @@ pub(crate) fn check_data_dir(
         add(
             FindingKind::NewerData,
             message,
-            "install the newer etcd version again. `{status}` lists the versions \
-             that can use this data",
+            remedy![
+                "install the newer etcd version again. ",
+                Action::Status,
+                " lists the versions that can use this data"
+            ],
         );
     }
     if let Some(journal) = &dir.restore_journal {
@@ -146,7 +157,12 @@ pub(crate) fn check_data_dir(
         add(
             FindingKind::Unfinished,
             message,
-            "run `{restore-resume}`, or replace --resume with --rollback",
+            remedy![
+                "run ",
+                Action::RestoreResume,
+                ", or replace --resume with --rollback",
+                Action::RestoreRollback.described(Host::Here)
+            ],
         );
     }
     if let Some(mode) = dir.mode.filter(|mode| mode & 0o077 != 0) {
@@ -154,15 +170,19 @@ pub(crate) fn check_data_dir(
             "data directory {path} has mode {:o}, so other users may be able to read all keys",
             mode & 0o7777
         );
-        add(FindingKind::DataReadable, message, "run `{chmod-data}`");
+        add(FindingKind::DataReadable, message, remedy!["run ", Action::ChmodData]);
     }
     // A running etcd has opened its files. kubespray runs it as root in another user's directory.
     if let Some(stranger) = dir.foreign_owned_path.as_ref().filter(|_| !dir.is_running) {
         let message = format!(
             "{stranger} and {path} have different owners, so etcd may be unable to open the file"
         );
-        let remedy = "run `{chown}` if the directory's owner is the user that runs etcd. Otherwise, \
-             make that user the owner of both";
+        let remedy = remedy![
+            "run ",
+            Action::Chown,
+            " if the directory's owner is the user that runs etcd. Otherwise, make that user the \
+             owner of both"
+        ];
         found.push(Finding::new(FindingKind::Owner, message, remedy).about(stranger));
     }
     if let Some(corruption) = dir.corruption.as_ref().filter(|_| !dir.is_running) {
@@ -183,7 +203,8 @@ fn check_membership(
 ) -> Vec<Finding> {
     let mut found = Vec::new();
     let path = &dir.path;
-    let mut add = |kind, message: String, remedy| found.push(Finding::new(kind, message, remedy));
+    let mut add =
+        |kind, message: String, remedy: Remedy| found.push(Finding::new(kind, message, remedy));
     if let (Some((cluster, member)), Some((theirs, members))) = (dir.wal_ids, listed) {
         if cluster != theirs {
             let message = format!(
@@ -193,21 +214,28 @@ fn check_membership(
             add(
                 FindingKind::OtherCluster,
                 message,
-                "find out which cluster is correct, then run `{replace}` on this host if it \
-                 is that of the endpoints",
+                remedy![
+                    "find out which cluster is correct, then run ",
+                    Action::Replace,
+                    " on this host if it is that of the endpoints"
+                ],
             );
         } else if let Some(why) =
             describe_if_ahead(dir.revision, serving).filter(|_| !dir.is_running)
         {
-            let remedy = "do not replace or start this member. Copy its data directory to a safe \
-                 location (COPY), then run `{recover-copy}` to restore the cluster from that copy";
+            let remedy = remedy![
+                "do not replace or start this member. Copy its data directory to a safe location \
+                 (COPY), then run ",
+                Action::RecoverCopy,
+                " to restore the cluster from that copy"
+            ];
             add(FindingKind::KnowsMore, format!("{path}: {why}"), remedy);
         } else if !members.contains(&member) {
             let message = format!(
                 "the data in {path} belongs to member {member:x}, which was removed from the \
                  cluster"
             );
-            add(FindingKind::Removed, message, "run `{replace}` on this host");
+            add(FindingKind::Removed, message, remedy!["run ", Action::Replace, " on this host"]);
         }
     }
     found
@@ -216,13 +244,26 @@ fn check_membership(
 fn fence_finding(path: &str, id: &str) -> Finding {
     let message = format!("{path} is fenced by operation {id}, so etcd cannot start");
     let remedy = if id.starts_with(unattended::FENCE_PREFIX) {
-        "do not intervene while the agents recover the cluster. Run `{check}` to see their \
-         progress and whether they need help"
+        remedy![
+            "do not intervene while the agents recover the cluster. Run ",
+            Action::Check,
+            " to see their progress and whether they need help"
+        ]
     } else if id.starts_with(REPLACE_FENCE_PREFIX) {
-        "run `{replace}` to resume the replacement, or add --rollback to roll it back"
+        remedy![
+            "run ",
+            Action::Replace,
+            " to resume the replacement, or add --rollback to roll it back",
+            Action::ReplaceRollback.described(Host::Here)
+        ]
     } else {
-        "run `{recover-resume}` to resume the recovery, with its original source if that was \
-         another one. Add --rollback to roll it back instead"
+        remedy![
+            "run ",
+            Action::RecoverResume,
+            " to resume the recovery, with its original source if that was another one. Add \
+             --rollback to roll it back instead",
+            Action::RecoverRollback.described(Host::Here)
+        ]
     };
     Finding::new(FindingKind::Fenced, message, remedy).about(id)
 }
@@ -231,7 +272,8 @@ fn fence_finding(path: &str, id: &str) -> Finding {
 fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
     let path = &dir.path;
     let mut found = Vec::from_iter(dir.fence.as_deref().map(|id| fence_finding(path, id)));
-    let mut add = |kind, message: String, remedy| found.push(Finding::new(kind, message, remedy));
+    let mut add =
+        |kind, message: String, remedy: Remedy| found.push(Finding::new(kind, message, remedy));
     if let Some(pid) = dir.orphan_pid {
         let message = format!(
             "etcd (process {pid}) is still running, but its files in {path} were deleted. Its \
@@ -240,9 +282,15 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
         add(
             FindingKind::FilesGone,
             message,
-            "do not restart etcd. Run `{save-member}` while it still responds. Then run \
-                `{replace}` if the other members have a quorum, or `{recover-saved}` if \
-                not",
+            remedy![
+                "do not restart etcd. Run ",
+                Action::SaveMember,
+                " while it still responds. Then run ",
+                Action::Replace,
+                " if the other members have a quorum, or ",
+                Action::RecoverSaved,
+                " if not"
+            ],
         );
     }
     if dir.is_empty && dir.orphan_pid.is_none() && dir.fence.is_none() {
@@ -251,9 +299,16 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
         add(
             FindingKind::NoData,
             message,
-            "check for a missing mount (`findmnt`, /etc/fstab), and do not start etcd on an empty \
-             directory. If the data is lost, run `{replace}` if the other members have a \
-             quorum, or `{recover}` if not",
+            remedy![
+                "check for a missing mount (",
+                Action::ListMounts,
+                ", /etc/fstab), and do not start etcd on an empty directory. If the data is lost, \
+                 run ",
+                Action::Replace,
+                " if the other members have a quorum, or ",
+                Action::Recover,
+                " if not"
+            ],
         );
     }
     if let Some(why) = &dir.write_error {
@@ -261,15 +316,20 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
         add(
             FindingKind::NotWritable,
             message,
-            "free some space, or find out why the file system is read-only (`dmesg`, `findmnt`). \
-             etcd will exit at its next write",
+            remedy![
+                "free some space, or find out why the file system is read-only (",
+                Action::KernelLog,
+                ", ",
+                Action::ListMounts,
+                "). etcd will exit at its next write"
+            ],
         );
     } else if let Some(free) = dir.free_bytes.filter(|free| *free < FREE_BYTES_MIN) {
         let message = format!("only {} is free on the file system of {path}", format_bytes(free));
         add(
             FindingKind::DiskFull,
             message,
-            "free some space. etcd exits if it cannot create its next WAL file (64 MB)",
+            remedy!["free some space. etcd exits if it cannot create its next WAL file (64 MB)"],
         );
     }
     if let Some(first) = dir.held_manifests.first().filter(|_| dir.fence.is_none()) {
@@ -281,8 +341,10 @@ fn check_startup(dir: &DataDirFacts) -> Vec<Finding> {
         add(
             FindingKind::Held,
             message,
-            "run the interrupted replacement or recovery again, or move the manifests \
-                back when etcd is healthy",
+            remedy![
+                "run the interrupted replacement or recovery again, or move the manifests back \
+                 when etcd is healthy"
+            ],
         );
     }
     found
@@ -297,7 +359,8 @@ pub(crate) fn check_fragmentation(member: &str, status: &Status) -> Option<Findi
     let percent = free.saturating_mul(100).checked_div(status.db_size).unwrap_or_default();
     (free >= BYTES_MIN && percent >= 45).then(|| {
         let message = format!("{percent}% of the database file is unused ({})", format_bytes(free));
-        let found = Finding::new(FindingKind::Fragmented, message, "run `{defragment}`");
+        let found =
+            Finding::new(FindingKind::Fragmented, message, remedy!["run ", Action::Defragment]);
         Finding { member: Some(member.to_owned()), ..found }
     })
 }
@@ -320,7 +383,11 @@ pub(crate) fn check_disk_latency(path: &str, mut durations: Vec<Duration>) -> Op
     Some(Finding::new(
         FindingKind::SlowDisk,
         message,
-        "give etcd a dedicated SSD, and check which other processes write to this disk (`iotop`)",
+        remedy![
+            "give etcd a dedicated SSD, and check which other processes write to this disk (",
+            Action::DiskActivity,
+            ")"
+        ],
     ))
 }
 

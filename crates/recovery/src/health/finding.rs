@@ -1,13 +1,12 @@
 //! A problem that a check has found.
 
+use crate::remedy::Remedy;
 use rekindle_protocol::health::{FindingKind, Severity};
-use serde::Serialize;
 
 /// A problem found by a health check or by `doctor`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The kind of problem.
-    #[serde(rename = "name")]
     pub kind: FindingKind,
     /// The severity of the problem.
     pub severity: Severity,
@@ -15,16 +14,19 @@ pub struct Finding {
     pub member: Option<String>,
     /// Description of the problem, with its evidence.
     pub what: String,
-    /// Advice for fixing the problem. It names commands in braces until the advisor completes it.
-    pub remedy: String,
+    /// Advice for fixing the problem.
+    pub(crate) remedy: Remedy,
     /// The archive, file or operation ID that the remedy's commands act on.
-    #[serde(skip)]
     pub subject: Option<String>,
 }
 
 impl Finding {
     /// A finding with its kind's usual severity, which is not specific to a member.
-    pub(crate) fn new(kind: FindingKind, what: impl Into<String>, remedy: &'static str) -> Self {
+    pub(crate) fn new(
+        kind: FindingKind,
+        what: impl Into<String>,
+        remedy: impl Into<Remedy>,
+    ) -> Self {
         Self {
             severity: kind.severity(),
             kind,

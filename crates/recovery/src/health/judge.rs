@@ -2,6 +2,7 @@
 
 use super::finding::Finding;
 use super::observe::{EndpointProbe, HashError, ObservedCluster, ObservedMember};
+use crate::remedy::{Action, Host, Remedy};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_client::Status;
 use rekindle_etcd::Version;
@@ -23,11 +24,6 @@ const CERT_EXPIRY_WARNING: SignedDuration = SignedDuration::from_hours(28 * 24);
 const CERT_EXPIRY_CRITICAL: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Maximum clock difference. A member reports its time only in whole seconds.
 const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_secs(3);
-/// Remedy for inconsistent members. Comparing them cannot show which is correct, because a majority
-/// that was emptied agrees with itself.
-const INCONSISTENCY_REMEDY: &str = "do not replace any member yet, because it may have the only complete copy. \
-    Save each member first, as in `{save-member}`. Then compare with the \
-    archive: `{verify}` and `{diff}`";
 /// A linearizable read that takes longer than this causes a warning.
 const SLOW_READ_THRESHOLD: std::time::Duration = std::time::Duration::from_secs(1);
 
@@ -114,6 +110,20 @@ impl<'a> Alarm<'a> {
     }
 }
 
+/// The remedy for inconsistent members. Comparing them cannot show which is correct, because a
+/// majority that was emptied agrees with itself.
+fn inconsistency_remedy() -> Remedy {
+    remedy![
+        "do not replace any member yet, because it may have the only complete copy. Save each \
+         member first, as in ",
+        Action::SaveMember,
+        ". Then compare with the archive: ",
+        Action::ArchiveVerify,
+        " and ",
+        Action::Diff
+    ]
+}
+
 struct Evaluator {
     at: Timestamp,
     findings: Vec<Finding>,
@@ -125,7 +135,7 @@ impl Evaluator {
         kind: FindingKind,
         member: Option<&ObservedMember>,
         message: impl Into<String>,
-        remedy: &'static str,
+        remedy: impl Into<Remedy>,
     ) {
         self.add(member, Finding::new(kind, message, remedy));
     }
@@ -140,8 +150,13 @@ impl Evaluator {
         if observed.is_unreachable() {
             let message =
                 "no endpoint is reachable: the endpoints are wrong, or no member is running";
-            let remedy = "check --endpoints, --cacert, --cert, --key and --user. If they are correct, run \
-                 `systemctl status etcd` or `crictl ps` on each host";
+            let remedy = remedy![
+                "check --endpoints, --cacert, --cert, --key and --user. If they are correct, run ",
+                Action::EtcdStatus.on(Host::Each),
+                " or ",
+                Action::ListContainers.on(Host::Each),
+                " on each host"
+            ];
             return self.add_finding(FindingKind::Unreached, None, message, remedy);
         }
         self.check_member_list(observed);
@@ -164,8 +179,11 @@ impl Evaluator {
                     "the quorum is lost: only {answering} of {voters} voting members respond"
                 ),
             };
-            let remedy = "start the members that are down. If their data is lost, run `{doctor}` on \
-                 each host for the next step";
+            let remedy = remedy![
+                "start the members that are down. If their data is lost, run ",
+                Action::Doctor.on(Host::Each),
+                " on each host for the next step"
+            ];
             self.add_finding(FindingKind::NoQuorum, None, message, remedy);
         }
         if answering > 0 && leaders.is_empty() {
@@ -185,8 +203,10 @@ impl Evaluator {
     fn check_member(&mut self, member: &ObservedMember) {
         let Some(best) = member.best_probe() else {
             let message = "the member was added but has not started, so it has no client URL";
-            let remedy = "start the member with --initial-cluster-state=existing, or remove it with \
-                 `{member-remove}`";
+            let remedy = remedy![
+                "start the member with --initial-cluster-state=existing, or remove it with ",
+                Action::MemberRemove
+            ];
             return self.add_finding(FindingKind::NotStarted, Some(member), message, remedy);
         };
         match (&best.status, &best.read) {
@@ -199,9 +219,16 @@ impl Evaluator {
             }
             (Err(why), Err(_)) => {
                 let message = format!("the member does not respond at {}: {why}", best.endpoint);
-                let remedy = "run `systemctl status etcd`, or `crictl ps` and `crictl logs`, on the \
-                     member's host. If etcd crashed and its data is intact, restart it instead of \
-                     replacing it";
+                let remedy = remedy![
+                    "run ",
+                    Action::EtcdStatus.on(Host::OfMember),
+                    ", or ",
+                    Action::ListContainers.on(Host::OfMember),
+                    " and ",
+                    Action::ContainerLog.on(Host::OfMember),
+                    ", on the member's host. If etcd crashed and its data is intact, restart it \
+                     instead of replacing it"
+                ];
                 self.add_finding(FindingKind::Down, Some(member), message, remedy);
             }
             (Ok(status), Err(why)) if !status.is_learner => {
@@ -246,7 +273,7 @@ impl Evaluator {
         if status.is_learner {
             let message =
                 "the member is a learner, so it does not vote or count towards the quorum";
-            let remedy = "run `{member-promote}` when the learner has caught up";
+            let remedy = remedy!["run ", Action::MemberPromote, " when the learner has caught up"];
             self.add_finding(FindingKind::Learner, Some(member), message, remedy);
         }
     }
@@ -266,8 +293,12 @@ impl Evaluator {
         }
         let is_critical = share >= QUOTA_CRITICAL_PERCENT && !probe.is_quota_unknown;
         let severity = if is_critical { Severity::Urgent } else { Severity::Warning };
-        let remedy = "run `{defragment-all}` if much of the database is unused. Otherwise, find the \
-             client that writes the most, or raise --quota-backend-bytes";
+        let remedy = remedy![
+            "run ",
+            Action::DefragmentAll,
+            " if much of the database is unused. Otherwise, find the client that writes the most, \
+             or raise --quota-backend-bytes"
+        ];
         let finding = Finding::new(FindingKind::Quota, message, remedy);
         self.add(Some(member), Finding { severity, ..finding });
     }
@@ -284,8 +315,11 @@ impl Evaluator {
             names.join(", "),
             observed.separated_peers.join(", ")
         );
-        let remedy = "stop etcd on the separated member, and run `{replace-separated}` on its \
-            host. If its data is the data to keep, stop the original members instead";
+        let remedy = remedy![
+            "stop etcd on the separated member, and run ",
+            Action::ReplaceSeparated.on(Host::Each),
+            " on its host. If its data is the data to keep, stop the original members instead"
+        ];
         self.add_finding(FindingKind::Split, None, message, remedy);
     }
 
@@ -298,16 +332,18 @@ impl Evaluator {
             let remedy = "set --endpoints to the members' client URLs to check each member";
             return self.add_finding(FindingKind::Proxy, None, message, remedy);
         }
-        let (why, remedy) = match observed.has_only_learners() {
-            true => (
-                "the endpoint is a learner, which knows neither the members nor the quorum",
-                "add the client URL of a voting member to --endpoints",
-            ),
-            false => (
-                why.as_str(),
-                "check --endpoints, and --user if authentication is enabled. Then run `systemctl \
-                 status etcd` or `crictl ps` on each host",
-            ),
+        let (why, remedy) = if observed.has_only_learners() {
+            let why = "the endpoint is a learner, which knows neither the members nor the quorum";
+            (why, remedy!["add the client URL of a voting member to --endpoints"])
+        } else {
+            let remedy = remedy![
+                "check --endpoints, and --user if authentication is enabled. Then run ",
+                Action::EtcdStatus.on(Host::Each),
+                " or ",
+                Action::ListContainers.on(Host::Each),
+                " on each host"
+            ];
+            (why.as_str(), remedy)
         };
         let message = format!("cannot get the member list: {why}");
         self.add_finding(FindingKind::Unlisted, None, message, remedy);
@@ -322,11 +358,18 @@ impl Evaluator {
             let (finding, remedy) = match kind {
                 "NOSPACE" => (
                     FindingKind::NoSpace,
-                    "run `{compact}` to discard the history, then `{defragment-all}` and \
-                        `{alarm-disarm}`. etcd rejects writes until then",
+                    remedy![
+                        "run ",
+                        Action::Compact,
+                        " to discard the history, then ",
+                        Action::DefragmentAll,
+                        " and ",
+                        Action::AlarmDisarm,
+                        ". etcd rejects writes until then"
+                    ],
                 ),
-                "CORRUPT" => (FindingKind::Corrupt, INCONSISTENCY_REMEDY),
-                _ => (FindingKind::Complains, "check etcd's log on the member's host"),
+                "CORRUPT" => (FindingKind::Corrupt, inconsistency_remedy()),
+                _ => (FindingKind::Complains, remedy!["check etcd's log on the member's host"]),
             };
             self.add_finding(finding, whose, format!("etcd has raised the {kind} alarm"), remedy);
         }
@@ -343,8 +386,11 @@ impl Evaluator {
             if let Some(severity) = severity {
                 let word = if left.is_negative() { "expired" } else { "expires" };
                 let message = format!("the member's certificate {word} at {expires}");
-                let remedy = "renew the certificate with `kubeadm certs renew all` or from its issuer. \
-                     etcd reloads it from disk";
+                let remedy = remedy![
+                    "renew the certificate with ",
+                    Action::RenewCertificates.on(Host::OfMember),
+                    " or from its issuer. etcd reloads it from disk"
+                ];
                 let finding = Finding::new(FindingKind::Certificate, message, remedy);
                 self.add(Some(member), Finding { severity, ..finding });
             }
@@ -353,8 +399,12 @@ impl Evaluator {
             let word = if ahead.is_negative() { "behind" } else { "ahead of" };
             let message =
                 format!("the member's clock is {:#} {word} this host's clock", ahead.abs());
-            let remedy =
-                "check time synchronisation on both hosts with `chronyc tracking` or `timedatectl`";
+            let remedy = remedy![
+                "check time synchronisation on both hosts with ",
+                Action::ShowClockSync.on(Host::OfMember),
+                " or ",
+                Action::ShowClock.on(Host::OfMember)
+            ];
             self.add_finding(FindingKind::Clock, Some(member), message, remedy);
         }
     }
@@ -400,7 +450,7 @@ impl Evaluator {
         member: &ObservedMember,
         severity: Severity,
         why: &str,
-        remedy: &'static str,
+        remedy: impl Into<Remedy>,
     ) {
         let message = format!("the member's data was not compared, because {why}");
         let finding = Finding::new(FindingKind::Unhashed, message, remedy);
@@ -427,7 +477,7 @@ impl Evaluator {
                         FindingKind::Hashes,
                         Some(member),
                         message,
-                        INCONSISTENCY_REMEDY,
+                        inconsistency_remedy(),
                     );
                 }
                 Some(Err(HashError::Failed(why))) => {
@@ -437,8 +487,12 @@ impl Evaluator {
                 Some(Err(HashError::NeedsScan)) => {
                     let why = "no hash of a recent compaction is available, and a scan could \
                                block writes for 50 ms or more";
-                    let remedy = "run `{deep-check}` to scan anyway, or rely on continuous \
-                                  backup, which compares each base backup with the change log";
+                    let remedy = remedy![
+                        "run ",
+                        Action::DeepCheck,
+                        " to scan anyway, or rely on continuous backup, which compares each base \
+                         backup with the change log"
+                    ];
                     // A single member has nothing to be compared with.
                     let is_alone = observed.members.len() == 1;
                     let severity = if is_alone { Severity::Warning } else { Severity::Urgent };
@@ -466,7 +520,7 @@ impl Evaluator {
         }
         if hashes.values().any(|hashes| hashes.len() > 1) {
             let message = "HashKV mismatch: members have different data at the same revision";
-            self.add_finding(FindingKind::Hashes, None, message, INCONSISTENCY_REMEDY);
+            self.add_finding(FindingKind::Hashes, None, message, inconsistency_remedy());
         }
         if hashes.len() > 1 {
             let message = "the data of some members could not be compared, because the members are \
@@ -546,7 +600,9 @@ mod tests {
         let health = evaluate(&observed);
         let names: Vec<_> = health.findings.iter().map(|finding| finding.kind.as_str()).collect();
         assert_eq!((health.verdict, &*names), (verdict, want), "{:#?}", health.findings);
-        assert!(health.findings.iter().all(|it| !it.what.is_empty() && !it.remedy.is_empty()));
+        assert!(
+            health.findings.iter().all(|it| !it.what.is_empty() && !it.remedy.parts().is_empty())
+        );
     }
 
     /// Changes the status of the second member.
@@ -667,7 +723,10 @@ mod tests {
         let names: Vec<_> =
             findings.iter().map(|it| (it.kind.as_str(), it.member.as_deref())).collect();
         assert_eq!(names, [("Corrupt", Some("m3")), ("Hashes", None)]);
-        assert!(findings.iter().all(|it| it.remedy.starts_with("do not replace any member")));
+        for finding in findings {
+            assert!(finding.remedy.suggests(Action::SaveMember));
+            assert!(!finding.remedy.actions().any(Action::changes_members));
+        }
     }
 
     #[test]

@@ -106,17 +106,18 @@ impl RunbookFacts<'_> {
 
     /// The instructions for recovering all members from one host.
     pub(super) fn recover_section(&self) -> String {
-        let members = self.members.iter().map(|member| (&member.name, &member.peer_urls));
-        let hosts = host_flags(self.context, members);
+        let members = self.members.iter().filter(|member| !member.peer_urls.is_empty());
+        let peers = members.map(|member| (member.name.clone(), member.peer_urls.clone()));
+        let hosts = host_flags(self.context, &peers.collect());
         let place = if hosts.is_empty() {
             "the member's host"
-        } else if hosts.contains(&flag("host", LOCAL_HOST)) {
+        } else if hosts.contains(&flag("host", LOCAL_HOST).into()) {
             "the host that printed this runbook, which must reach the other members with ssh. On \
              any other host, replace `here` with that host's address"
         } else {
             "a host that can reach all members with ssh"
         };
-        let flags = [self.connection_flags(), hosts].concat();
+
         let needs = match self.manifest().is_some() || self.discovered_unit().is_some() {
             true => "Rekindle",
             false => "Rekindle and a configuration with its `member`, at the same path",
@@ -129,7 +130,8 @@ impl RunbookFacts<'_> {
         let point = Some(self.point).filter(|point| *point != POINT_PLACEHOLDER);
         for source in &self.sources {
             let command = source.command("recover", point).args(&source.identity);
-            let _ = writeln!(text, "    {}", command.args(&flags));
+            let command = command.args(self.connection_flags()).inputs(hosts.clone());
+            let _ = writeln!(text, "    {command}");
         }
         if self.sources.iter().any(|source| source.identity.is_some()) {
             text += "\nEach host reads the archive itself, so the private key file must exist at the \

@@ -1,0 +1,362 @@
+//! The complete command for each action.
+
+use super::flags::{
+    self, absolute, access_flags, config_flags, endpoints_flag, flag, host_flags, local_access,
+    member_flags, path_flag, value_flag,
+};
+use super::{Advisor, Topic};
+use crate::deployment::named_endpoints;
+use crate::health::ObservedMember;
+use crate::member::data_dir::wal_metadata;
+use crate::remedy::{Action, input};
+use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
+use rekindle_ops::source::SALVAGED_FILE;
+use rekindle_os::command::{Input, ShellCommand};
+use rekindle_protocol::suggestion::Argument;
+use std::path::Path;
+
+impl Advisor<'_> {
+    /// The command that performs `action`.
+    #[expect(clippy::too_many_lines, reason = "one arm for each action")]
+    pub(crate) fn command(&self, action: Action, topic: Topic<'_>) -> ShellCommand {
+        let member = self.member_of(topic);
+        let snapshot = snapshot_name(member);
+        let id =
+            known_or(member.and_then(|member| Some(format!("{:x}", member.id?))), input::MEMBER_ID);
+        let archive = self.archive(topic.subject);
+        let file = path_or(topic.subject, input::FILE);
+        let recovery_id = known_or(topic.subject, input::RECOVERY_ID);
+        let recover = || self.recover(topic).input(self.archive(None));
+        let restore_cluster =
+            |source: Argument| self.recover(topic).input(source).arg("--allow-healthy-cluster");
+        let reading = |subcommand| self.on_archive(subcommand, topic).inputs(self.key_flags(topic));
+        match action {
+            Action::Check => self.connected("check"),
+            Action::DeepCheck => self.connected("check").args(["--deep", "--force-hash-scan"]),
+            Action::Doctor => self.connected("doctor"),
+            Action::DoctorWithKey => self
+                .connected("doctor")
+                .inputs(self.member_flags())
+                .input(value_flag("identity", input::IDENTITY_FILE)),
+            Action::Runbook => self.connected("runbook"),
+            Action::Defragment => self.connected("defragment"),
+            Action::DefragmentAll => {
+                self.connected("defragment").args(["--free-bytes=1", "--free-percent=0"])
+            }
+            Action::Compact => {
+                let revision = self.observed.revision().map(|revision| revision.to_string());
+                let revision = known_or(revision, input::REVISION);
+                self.etcdctl().args(["compact", "--physical"]).input(revision)
+            }
+            Action::AlarmDisarm => self.etcdctl().args(["alarm", "disarm"]),
+            Action::MemberPromote => self.etcdctl().args(["member", "promote"]).input(id),
+            Action::MemberRemove => self.etcdctl().args(["member", "remove"]).input(id),
+            Action::MemberUpdate => {
+                let update = self.etcdctl().args(["member", "update"]).input(id);
+                update.input(value_flag("peer-urls", self.peer_urls()))
+            }
+            Action::SaveMember => {
+                let endpoint = member.and_then(|member| Some(&*member.best_probe()?.endpoint));
+                let endpoint = value_flag("endpoints", known_or(endpoint, input::MEMBER_URL));
+                self.rekindle("save", Some(endpoint)).arg("--allow-no-quorum").arg(snapshot)
+            }
+
+            Action::StartMember => {
+                self.rekindle("on-host", None).inputs(self.member_flags()).arg("start")
+            }
+            Action::Replace => self.replace().inputs(self.member_flags()),
+            Action::ReplaceOther => self.replace(),
+            Action::ReplaceRollback => self.replace().inputs(self.member_flags()).arg("--rollback"),
+            Action::ReplaceSeparated => {
+                let endpoints = flag("endpoints", self.observed.separated_peers.join(","));
+                self.rekindle("replace", Some(endpoints.into())).inputs(self.member_flags())
+            }
+            Action::Recover => recover(),
+            Action::RecoverDryRun => recover().arg("--dry-run"),
+            Action::RecoverCopy => restore_cluster(input::DATA_COPY.into()),
+            Action::RecoverMember => self.recover(topic).input(value_flag("from", input::MEMBER)),
+            Action::RecoverPoint => self
+                .recover(topic)
+                .input(at_chosen_point(archive))
+                .args(["--from=backup", "--allow-healthy-cluster"]),
+            Action::RecoverResume => recover().input(value_flag("resume", recovery_id)),
+            Action::RecoverRollback => {
+                self.recover(topic).input(value_flag("resume", recovery_id)).arg("--rollback")
+            }
+            Action::RecoverSaved => self.recover(topic).arg(snapshot),
+            Action::RecoverSnapshot => restore_cluster(archive),
+            Action::Adopt => self.connected("unattended").arg("--adopt"),
+            Action::DeclareDead => self
+                .configured("recover")
+                .input_flag("--declare-dead", known_or(topic.subject, input::NAME))
+                .input_flag("--reason", input::REASON),
+            Action::PauseAgent => self.configured("agent pause"),
+
+            Action::Setup => self.connected("init").input(Input::ARCHIVE),
+            Action::BackupNow => self.configured("agent backup-now --wait"),
+            Action::Save => self.connected("save").input(archive),
+            Action::ArchiveImport => ShellCommand::rekindle("archive import")
+                .input(input::DATA_COPY)
+                .input(archive)
+                .args(config_flags(self.context)),
+            Action::ArchiveInit => self
+                .on_archive("archive init", topic)
+                .input(value_flag("generate-keys", input::NEW_KEY_FILE)),
+            Action::ArchiveList => self.on_archive("archive list", topic),
+            Action::ArchiveProbe => self.on_archive("archive probe", topic),
+            Action::ArchiveRekey => {
+                reading("archive rekey").input(value_flag("add", input::PUBLIC_KEY))
+            }
+            Action::ArchiveVerify => reading("archive verify").arg("--level=proven"),
+            Action::Diff => reading("diff").arg(snapshot),
+            Action::Records => self.on_archive("records", topic),
+
+            Action::Status => {
+                ShellCommand::rekindle("status").input(self.data_dir()).args(self.wal_flag())
+            }
+            Action::Salvage => self.salvage(topic),
+            // The data directory itself may be a mount point.
+            Action::MoveData => ShellCommand::new("mv")
+                .arg("-T")
+                .input(self.data_dir().between("", "/member"))
+                .input(self.moved_data()),
+            Action::RestoreDirectory => self.restore_member(self.moved_data(), self.source_wal()),
+            Action::RestoreSalvaged => self.restore_member(SALVAGED_FILE.into(), None),
+            Action::RestoreResume => self.unfinished_restore().arg("--resume"),
+            Action::RestoreRollback => self.unfinished_restore().arg("--rollback"),
+            Action::ChmodData => ShellCommand::new("chmod").arg("700").input(self.data_dir()),
+            Action::ChmodKey => ShellCommand::new("chmod").arg("600").input(file),
+            Action::Chown => ShellCommand::new("chown").arg("-R").inputs([
+                value_flag("reference", self.data_dir()),
+                self.data_dir(),
+                file,
+            ]),
+            Action::MoveManifest => {
+                let above = topic.subject.map(|file| Path::new(file).with_file_name(".."));
+                let above = path_or(above.as_deref().and_then(Path::to_str), input::FILE);
+                ShellCommand::new("mv").arg("--backup=numbered").inputs([file, above])
+            }
+            Action::RemoveFile => ShellCommand::new("rm").input(file),
+
+            Action::AgentStatus => ShellCommand::new("systemctl").args(["status", "rekindle"]),
+            Action::EtcdStatus => ShellCommand::new("systemctl").args(["status", "etcd"]),
+            Action::ListContainers => ShellCommand::new("crictl").arg("ps"),
+            Action::ContainerLog => ShellCommand::new("crictl").arg("logs").input(input::CONTAINER),
+            Action::ListMounts => ShellCommand::new("findmnt"),
+            Action::KernelLog => ShellCommand::new("dmesg"),
+            Action::DiskActivity => ShellCommand::new("iotop").args(["-b", "-o", "-n", "3"]),
+            Action::ShowClock => ShellCommand::new("timedatectl"),
+            Action::ShowClockSync => ShellCommand::new("chronyc").arg("tracking"),
+            Action::RenewCertificates => {
+                ShellCommand::new("kubeadm").args(["certs", "renew", "all"])
+            }
+        }
+    }
+
+    fn configured(&self, subcommand: &'static str) -> ShellCommand {
+        ShellCommand::rekindle(subcommand).args(config_flags(self.context))
+    }
+
+    /// A command that connects like the current one.
+    fn connected(&self, subcommand: &'static str) -> ShellCommand {
+        self.rekindle(subcommand, self.named_endpoints().map(Argument::from))
+    }
+
+    /// A command that connects like the current one, but with the flag `endpoints`.
+    fn rekindle(&self, subcommand: &'static str, endpoints: Option<Argument>) -> ShellCommand {
+        let ConnectOptions { from_manifest, local_etcd, .. } = self.connect;
+        let access = match self.context.cluster() {
+            Some(_) => access_flags(self.connect),
+            // The local etcd supplies no certificates to a command that names its endpoints.
+            None => access_flags(&self.access()),
+        };
+        self.configured(subcommand)
+            .inputs(endpoints)
+            .args(access)
+            .args(from_manifest.as_deref().map(|path| path_flag("from-manifest", path)))
+            .args(local_etcd.as_ref().map(|which| flag("local-etcd", which)))
+    }
+
+    fn etcdctl(&self) -> ShellCommand {
+        flags::etcdctl(self.serving_endpoints(), &self.access())
+    }
+
+    fn replace(&self) -> ShellCommand {
+        // Without --endpoints, `replace` searches for the other members itself.
+        if self
+            .observed
+            .members
+            .iter()
+            .all(|member| member.probes.is_empty() && member.client_urls.is_empty())
+        {
+            return self.connected("replace");
+        }
+        self.rekindle("replace", self.serving_endpoints().map(Argument::from))
+    }
+
+    /// `recover` with the flags that reach every member, but without a source.
+    fn recover(&self, topic: Topic<'_>) -> ShellCommand {
+        let command = self.connected("recover").inputs(self.key_flags(topic));
+        if self.local.is_some() && matches!(&*self.observed.members, [only] if only.is_listed()) {
+            return command.inputs(self.member_flags());
+        }
+        command.inputs(host_flags(self.context, &self.peers()))
+    }
+
+    fn on_archive(&self, subcommand: &'static str, topic: Topic<'_>) -> ShellCommand {
+        let command = ShellCommand::rekindle(subcommand).input(self.archive(topic.subject));
+        command.args(config_flags(self.context))
+    }
+
+    fn salvage(&self, topic: Topic<'_>) -> ShellCommand {
+        let archive = self.context.cluster().and_then(|cluster| cluster.archives.first());
+        ShellCommand::rekindle("salvage")
+            .input(self.data_dir())
+            .flag("--output", SALVAGED_FILE)
+            .args(self.source_wal().map(|directory| path_flag("wal-dir", directory)))
+            .args(archive.map(|archive| flag("fill-from", &archive.place)))
+            .args(config_flags(self.context))
+            .inputs(archive.map(|_| self.key_flags(topic)).unwrap_or_default())
+    }
+
+    /// The restore of this host's member as a cluster of its own.
+    fn restore_member(&self, source: Argument, source_wal: Option<&Path>) -> ShellCommand {
+        let named = self.local.filter(|_| !self.unknown.name);
+        let name = known_or(named.map(|local| &*local.name), input::NAME);
+        let cluster = named.filter(|_| !self.unknown.peer_urls).map(|local| {
+            let peers = local.peer_urls.iter().map(|url| format!("{}={url}", local.name));
+            peers.collect::<Vec<_>>().join(",")
+        });
+        ShellCommand::rekindle("restore")
+            .input(source)
+            .args(source_wal.map(|directory| path_flag("source-wal-dir", directory)))
+            .input(value_flag("data-dir", self.data_dir()))
+            .input(value_flag("name", name))
+            .args(self.wal_flag())
+            .input(value_flag("initial-advertise-peer-urls", self.peer_urls()))
+            .input(value_flag("initial-cluster", known_or(cluster, input::INITIAL_CLUSTER)))
+    }
+
+    fn unfinished_restore(&self) -> ShellCommand {
+        let restore = ShellCommand::rekindle("restore");
+        restore.input(value_flag("data-dir", self.data_dir())).args(self.wal_flag())
+    }
+
+    /// The connection settings from every source, including this host's etcd.
+    fn access(&self) -> ConnectOptions {
+        local_access(self.context, self.connect, self.etcd)
+    }
+
+    /// The endpoints that the user named outside the configuration.
+    fn named_endpoints(&self) -> Option<String> {
+        let is_configured = self.context.cluster().is_some() && self.connect.endpoints.is_none();
+        let named = named_endpoints(self.context, self.connect).filter(|_| !is_configured);
+        named.map(|list| flag("endpoints", list))
+    }
+
+    /// The endpoints of the healthy voting members. If there are none, all known endpoints.
+    fn serving_endpoints(&self) -> Option<String> {
+        let members = &self.observed.members;
+        let serving = members.iter().filter(|member| member.is_voter && member.is_serving());
+        let serving: Vec<_> =
+            serving.filter_map(|member| Some(&*member.best_probe()?.endpoint)).collect();
+        if serving.is_empty() {
+            let urls = members.iter().flat_map(|member| &member.client_urls);
+            return endpoints_flag(self.context, self.connect, urls, &[]);
+        }
+        Some(flag("endpoints", serving.join(",")))
+    }
+
+    fn member_of(&self, topic: Topic<'_>) -> Option<&ObservedMember> {
+        let label = topic.member.or(self.local.map(|local| &*local.name))?;
+        self.observed.members.iter().find(|member| member.label() == label)
+    }
+
+    /// The flags that describe this host's member.
+    fn member_flags(&self) -> Vec<Argument> {
+        let mut known = self.member.clone();
+        let mut flags = Vec::new();
+        if self.unknown.name {
+            known.name = None;
+            flags.push(value_flag("name", input::NAME));
+        }
+        if self.unknown.peer_urls {
+            known.initial_advertise_peer_urls = None;
+            flags.push(value_flag("initial-advertise-peer-urls", input::PEER_URL));
+        }
+        flags.extend(member_flags(&known).into_iter().map(Argument::from));
+        flags
+    }
+
+    fn peer_urls(&self) -> Argument {
+        let local = self.local.filter(|_| !self.unknown.peer_urls);
+        known_or(local.map(|local| local.peer_urls.join(",")), input::PEER_URL)
+    }
+
+    fn data_dir(&self) -> Argument {
+        known_or(self.local.map(|local| absolute(&local.paths.data_dir)), input::DATA_DIR)
+    }
+
+    /// The place to which [`Action::MoveData`] moves the member's data.
+    fn moved_data(&self) -> Argument {
+        self.data_dir().between("", ".old")
+    }
+
+    fn wal_dir(&self) -> Option<&Path> {
+        Some(&self.local?.paths.wal.as_ref()?.wal_dir)
+    }
+
+    fn wal_flag(&self) -> Option<String> {
+        self.wal_dir().map(|directory| path_flag("wal-dir", directory))
+    }
+
+    /// The separate WAL directory, unless it has no records and so is refused as a source.
+    fn source_wal(&self) -> Option<&Path> {
+        self.wal_dir().filter(|directory| wal_metadata(directory).is_some())
+    }
+
+    /// The archive that the advice is about, or else the first configured one.
+    fn archive(&self, subject: Option<&str>) -> Argument {
+        let first = self.context.cluster().and_then(|cluster| cluster.archives.first());
+        path_or(subject.or(first.map(|archive| &*archive.place)), Input::ARCHIVE)
+    }
+
+    fn key_flags(&self, topic: Topic<'_>) -> Vec<Argument> {
+        let ReadKeyOptions { identities, fingerprint } = self.keys;
+        let mut flags = if topic.is_locked {
+            vec![value_flag("identity", input::IDENTITY_FILE)]
+        } else {
+            identities.iter().map(|path| path_flag("identity", path).into()).collect()
+        };
+        flags.extend(fingerprint.map(|fingerprint| flag("fingerprint", fingerprint).into()));
+        flags
+    }
+}
+
+fn known_or(value: Option<impl Into<Argument>>, input: Input) -> Argument {
+    value.map_or_else(|| input.into(), Into::into)
+}
+
+/// Like [`known_or`], for a path or URL that must not be read as a flag.
+fn path_or(path: Option<&str>, input: Input) -> Argument {
+    match path {
+        Some(path) if path.starts_with('-') => format!("./{path}").into(),
+        path => known_or(path, input),
+    }
+}
+
+/// The archive with a restore point that the user chooses. An argument holds at most one input.
+fn at_chosen_point(archive: Argument) -> Argument {
+    match archive {
+        Argument::Literal(location) => input::POINT.between(&format!("{location}@"), ""),
+        Argument::Input { .. } => input::ARCHIVE_AT_POINT.into(),
+    }
+}
+
+/// The file for a snapshot of one member. It has the ID, because a name may contain a slash.
+fn snapshot_name(member: Option<&ObservedMember>) -> String {
+    match member.and_then(|member| member.id) {
+        Some(id) => format!("member-{id:x}.db"),
+        None => "member.db".to_owned(),
+    }
+}

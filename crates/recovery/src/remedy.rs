@@ -1,0 +1,258 @@
+//! Advice whose commands are not complete yet.
+//!
+//! The checks and the plans are pure and know no flags, so a [`Remedy`] names each command by its
+//! [`Action`]. The advisor turns a remedy into [`Advice`] with complete commands.
+
+use rekindle_os::advice::Advice;
+
+/// Joins text and actions into a [`Remedy`], in order.
+macro_rules! remedy {
+    ($($part:expr),* $(,)?) => {
+        $crate::remedy::Remedy::default()$(.then($part))*
+    };
+}
+
+/// The values in suggested commands that only the user may know.
+pub(crate) mod input {
+    use rekindle_os::command::Input;
+    use rekindle_protocol::suggestion::Argument;
+
+    pub(crate) const ARCHIVE_AT_POINT: Input =
+        Input::new("ARCHIVE@POINT", "the path or URL of the archive, @, and the restore point");
+    pub(crate) const CONTAINER: Input = Input::new("CONTAINER", "the ID of etcd's container");
+    pub(crate) const DATA_COPY: Input =
+        Input::new("COPY", "the path of the copy of the member's data directory");
+    pub(crate) const DATA_DIR: Input = Input::new("DATA-DIR", "the path of etcd's data directory");
+    pub(crate) const FILE: Input = Input::new("FILE", "the path of the file");
+    pub(crate) const HOST: Input = Input::new("HOST", "the ssh destination of the member's host");
+    pub(crate) const IDENTITY_FILE: Input =
+        Input::new("IDENTITY-FILE", "the path of a private key of the backup");
+    pub(crate) const INITIAL_CLUSTER: Input =
+        Input::new("INITIAL-CLUSTER", "the name and peer URL of each member, as NAME=URL");
+    pub(crate) const MEMBER: Input = Input::new("MEMBER", "the name of the member to keep");
+    pub(crate) const MEMBER_ID: Input = Input::new("MEMBER-ID", "the member's ID, in hexadecimal");
+    pub(crate) const MEMBER_URL: Input = Input::new("MEMBER-URL", "the member's client URL");
+    pub(crate) const NAME: Input = Input::new("NAME", "the member's name");
+    pub(crate) const NEW_KEY_FILE: Input =
+        Input::new("NEW-KEY-FILE", "the path for the archive's new private key");
+    pub(crate) const PEER_URL: Input = Input::new("PEER-URL", "the member's peer URL");
+    pub(crate) const POINT: Input =
+        Input::new("POINT", "the restore point: latest, a revision or a time");
+    pub(crate) const PUBLIC_KEY: Input =
+        Input::new("PUBLIC-KEY", "a public key whose private key is stored on another host");
+    pub(crate) const REASON: Input = Input::new("TEXT", "the reason, for the recovery's record");
+    pub(crate) const RECOVERY_ID: Input = Input::new("ID", "the ID of the unfinished recovery");
+    pub(crate) const REVISION: Input = Input::new("REVISION", "the cluster's current revision");
+
+    /// One of several hosts in one command, counted from 1.
+    pub(crate) fn numbered_host(number: usize) -> Argument {
+        Argument::Input {
+            input: format!("HOST-{number}"),
+            description: format!("the ssh destination of the host of member {number}"),
+            prefix: String::new(),
+            suffix: String::new(),
+        }
+    }
+}
+
+/// Defines [`Action`] from rows of name and purpose.
+macro_rules! actions {
+    ($($name:ident: $purpose:literal,)+) => {
+        /// A command that a remedy suggests, without its arguments.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Action {
+            $(#[doc = $purpose] $name,)+
+        }
+
+        impl Action {
+            #[cfg(test)]
+            pub(crate) const ALL: &[Self] = &[$(Self::$name,)+];
+
+            /// What the command achieves.
+            pub(crate) fn purpose(self) -> &'static str {
+                match self {
+                    $(Self::$name => $purpose,)+
+                }
+            }
+        }
+    };
+}
+
+actions! {
+    // The cluster.
+    Check: "show the state of the cluster",
+    DeepCheck: "compare the members' data",
+    Doctor: "diagnose the cluster, the host's member and the backups",
+    DoctorWithKey: "diagnose the contents of the encrypted archive",
+    Runbook: "print the recovery procedure",
+    Defragment: "defragment the members with much unused space",
+    DefragmentAll: "defragment all members",
+    Compact: "discard the history of all keys",
+    AlarmDisarm: "clear etcd's alarms",
+    MemberPromote: "make the learner a voting member",
+    MemberRemove: "remove the member from the cluster",
+    MemberUpdate: "change the member's listed peer URLs",
+    SaveMember: "save a snapshot of this one member",
+
+    // Repairs.
+    StartMember: "start the member with its existing data",
+    Replace: "replace the host's member, or finish its replacement",
+    ReplaceOther: "replace the host's member",
+    ReplaceRollback: "roll back the unfinished replacement",
+    ReplaceSeparated: "return the separated member to the original cluster",
+    Recover: "recover the cluster from the source that loses the least data",
+    RecoverDryRun: "show what a recovery of the cluster would lose",
+    RecoverCopy: "restore the cluster from the copy of the member's data",
+    RecoverMember: "restore the cluster from one member's data",
+    RecoverPoint: "restore the cluster to a restore point",
+    RecoverResume: "resume the unfinished recovery",
+    RecoverRollback: "roll back the unfinished recovery",
+    RecoverSaved: "restore the cluster from the member's snapshot",
+    RecoverSnapshot: "restore the cluster from the snapshot",
+    Adopt: "register the running cluster for automatic recovery",
+    DeclareDead: "let automatic recovery continue without these hosts",
+    PauseAgent: "pause the agent's jobs and repairs",
+
+    // Backups.
+    Setup: "set up backups",
+    BackupNow: "make the agent take a backup",
+    Save: "back up the cluster to the archive",
+    ArchiveImport: "add the copy of the member's data to the archive",
+    ArchiveInit: "create the archive",
+    ArchiveList: "list the restore points",
+    ArchiveProbe: "diagnose the storage",
+    ArchiveRekey: "add a public key to the archive",
+    ArchiveVerify: "verify the archive",
+    Diff: "compare the member's snapshot with the archive",
+    Records: "show the job history",
+
+    // The member's files.
+    Status: "show the state of the member's data",
+    Salvage: "write the readable keys to a snapshot",
+    MoveData: "move the member's data aside",
+    RestoreDirectory: "create a cluster of one member from the data that was moved aside",
+    RestoreSalvaged: "create a cluster of one member from the salvaged keys",
+    RestoreResume: "finish the interrupted restore",
+    RestoreRollback: "undo the interrupted restore",
+    ChmodData: "make the data directory private",
+    ChmodKey: "make the key private",
+    Chown: "give the files to the data directory's owner",
+    MoveManifest: "move the file out of the kubelet's manifest directory",
+    RemoveFile: "forget the results of earlier checks",
+
+    // The host.
+    AgentStatus: "show whether the agent is running",
+    EtcdStatus: "show the state of etcd's unit",
+    ListContainers: "list the running containers",
+    ContainerLog: "show the log of etcd's container",
+    ListMounts: "list the mounted file systems",
+    KernelLog: "show the kernel's messages",
+    DiskActivity: "show which processes write to the disks",
+    ShowClock: "show the host's time",
+    ShowClockSync: "show the state of time synchronisation",
+    RenewCertificates: "renew the certificates that kubeadm manages",
+}
+
+impl Action {
+    /// This action, on a host other than the present one.
+    pub(crate) fn on(self, host: Host) -> Remedy {
+        Remedy { parts: vec![Part::Command { action: self, host, is_shown: true }] }
+    }
+
+    /// This action for programs only, because the text describes it, as in "add --rollback".
+    pub(crate) fn described(self, host: Host) -> Remedy {
+        Remedy { parts: vec![Part::Command { action: self, host, is_shown: false }] }
+    }
+
+    /// Whether the action changes the membership or replaces the cluster.
+    pub(crate) fn changes_members(self) -> bool {
+        matches!(
+            self,
+            Self::MemberPromote
+                | Self::MemberRemove
+                | Self::MemberUpdate
+                | Self::Replace
+                | Self::ReplaceOther
+                | Self::ReplaceRollback
+                | Self::ReplaceSeparated
+                | Self::Recover
+                | Self::RecoverDryRun
+                | Self::RecoverCopy
+                | Self::RecoverMember
+                | Self::RecoverPoint
+                | Self::RecoverResume
+                | Self::RecoverRollback
+                | Self::RecoverSaved
+                | Self::RecoverSnapshot
+        )
+    }
+}
+
+/// The host on which a command must run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Host {
+    /// The host that gives the advice.
+    Here,
+    /// The host of the member that the advice is about. If it names none, the user must choose.
+    OfMember,
+    /// The host of every member.
+    Each,
+}
+
+/// Text with the commands that it suggests.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[must_use]
+pub(crate) struct Remedy {
+    parts: Vec<Part>,
+}
+
+/// A piece of a [`Remedy`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Part {
+    /// Text, or advice that is already complete.
+    Complete(Advice),
+    /// A command that the advisor completes.
+    Command { action: Action, host: Host, is_shown: bool },
+}
+
+impl Remedy {
+    /// Appends text, an action or another remedy.
+    pub(crate) fn then(mut self, more: impl Into<Self>) -> Self {
+        self.parts.extend(more.into().parts);
+        self
+    }
+
+    pub(crate) fn parts(&self) -> &[Part] {
+        &self.parts
+    }
+
+    /// The suggested actions, in the order of the text.
+    pub(crate) fn actions(&self) -> impl Iterator<Item = Action> {
+        self.parts.iter().filter_map(|part| match part {
+            Part::Complete(_) => None,
+            Part::Command { action, .. } => Some(*action),
+        })
+    }
+
+    pub(crate) fn suggests(&self, wanted: Action) -> bool {
+        self.actions().any(|action| action == wanted)
+    }
+}
+
+impl From<Advice> for Remedy {
+    fn from(advice: Advice) -> Self {
+        Self { parts: vec![Part::Complete(advice)] }
+    }
+}
+
+impl From<&str> for Remedy {
+    fn from(text: &str) -> Self {
+        Advice::from(text).into()
+    }
+}
+
+impl From<Action> for Remedy {
+    fn from(action: Action) -> Self {
+        action.on(Host::Here)
+    }
+}
