@@ -68,6 +68,10 @@ pub enum FailureKind {
     UnfinishedRestore,
     /// ssh cannot connect to a host.
     HostUnreachable,
+    /// A member's data belongs to a cluster that automatic recovery does not know.
+    UnknownCluster,
+    /// An object in the ledger of automatic recovery is invalid.
+    InvalidLedger,
     /// The failure comes from a release that reports no kind, or a kind that this one lacks.
     #[default]
     #[serde(other)]

@@ -161,6 +161,9 @@ pub struct Next {
     pub here: bool,
     /// Command that performs the action.
     pub command: Option<String>,
+    /// Whether a distribution manages etcd, so that its procedure replaces Rekindle's commands.
+    #[serde(rename = "byDistribution")]
+    pub by_distribution: bool,
     /// Kind of the most severe finding behind the recommendation, if there is one.
     #[schemars(with = "Option<String>")]
     pub kind: Option<FindingKind>,

@@ -1,6 +1,7 @@
 //! Status reports of `rekindle unattended`. Each change is printed as a JSON line and saved in the
 //! state directory.
 
+use crate::suggestion::Suggestion;
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,9 @@ pub struct Standing {
     pub remedy: Option<String>,
     /// Time when this status began.
     pub since: Timestamp,
+    /// The commands of `remedy`, in its order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suggestions: Vec<Suggestion>,
 }
 
 /// Phase of automatic recovery.

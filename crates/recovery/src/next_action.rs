@@ -271,6 +271,7 @@ impl Recommendation {
             step: verb,
             member: member.map(str::to_owned),
             here: self.is_local,
+            by_distribution: self.is_owned,
             command: command.as_ref().map(Advice::to_string),
             suggestions: why
                 .iter()

@@ -19,6 +19,8 @@ pub(crate) mod input {
 
     pub(crate) const ARCHIVE_AT_POINT: Input =
         Input::new("ARCHIVE@POINT", "the path or URL of the archive, @, and the restore point");
+    pub(crate) const AUTH_SOURCE: Input =
+        Input::new("WHICH", "the users and roles to restore: point or latest");
     pub(crate) const CONTAINER: Input = Input::new("CONTAINER", "the ID of etcd's container");
     pub(crate) const DATA_COPY: Input =
         Input::new("COPY", "the path of the copy of the member's data directory");
@@ -35,6 +37,8 @@ pub(crate) mod input {
     pub(crate) const NAME: Input = Input::new("NAME", "the member's name");
     pub(crate) const NEW_KEY_FILE: Input =
         Input::new("NEW-KEY-FILE", "the path for the archive's new private key");
+    pub(crate) const OTHER_MEMBERS: Input =
+        Input::new("NAME=PEER-URL,...", "the name and peer URL of each further member");
     pub(crate) const PEER_URL: Input = Input::new("PEER-URL", "the member's peer URL");
     pub(crate) const POINT: Input =
         Input::new("POINT", "the restore point: latest, a revision or a time");
@@ -43,6 +47,11 @@ pub(crate) mod input {
     pub(crate) const REASON: Input = Input::new("TEXT", "the reason, for the recovery's record");
     pub(crate) const RECOVERY_ID: Input = Input::new("ID", "the ID of the unfinished recovery");
     pub(crate) const REVISION: Input = Input::new("REVISION", "the cluster's current revision");
+
+    pub(crate) const SAVED_HOST: Input =
+        Input::new("HOST", "the name under which the host saved its files");
+    pub(crate) const SNAPSHOT_FILE: Input =
+        Input::new("SNAPSHOT-FILE", "the path or URL of a snapshot");
 
     /// One of several hosts in one command, counted from 1.
     pub(crate) fn numbered_host(number: usize) -> Argument {
@@ -186,6 +195,15 @@ impl Action {
                 | Self::RecoverSnapshot
         )
     }
+}
+
+/// The remedy for a user whose command would interfere with an automatic recovery.
+pub(crate) fn do_not_intervene() -> Remedy {
+    remedy![
+        "do not intervene while the agents recover the cluster. Run ",
+        Action::Check,
+        " to see their progress and whether they need help"
+    ]
 }
 
 /// The host on which a command must run.

@@ -314,7 +314,7 @@ impl AlertEvaluator<'_> {
     }
 
     fn check_auto_recovery(&mut self, standing: &Standing) {
-        let Standing { phase, what, remedy, since } = standing;
+        let Standing { phase, what, remedy, since, .. } = standing;
         let severity = match phase {
             Phase::Ready => return,
             Phase::NotReady if self.elapsed_since(*since) < NOT_READY_GRACE_PERIOD => return,
@@ -664,7 +664,13 @@ mod tests {
         let with = |phase, since| {
             move |state: &mut ClusterState| {
                 let (what, remedy) = (String::new(), None);
-                state.auto_recovery = Some(Standing { phase, what, remedy, since: at(since) });
+                state.auto_recovery = Some(Standing {
+                    phase,
+                    what,
+                    remedy,
+                    since: at(since),
+                    suggestions: Vec::new(),
+                });
                 let decision = rekindle_protocol::health::Decision::Ask;
                 let command = Some("rekindle recover".to_owned());
                 let next =

@@ -23,7 +23,7 @@ use rekindle_archive::ArchiveCheck;
 use rekindle_config::risks::SetupRisk;
 use rekindle_config::schedule::Schedule;
 use rekindle_config::{Archive, Cluster, Http};
-use rekindle_os::command::ShellCommand;
+use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::capture::{ArchiveLine, CaptureLine};
 use rekindle_protocol::diagnostics::REMEDY_PREFIX;
 use rekindle_protocol::host_files::Certificate;
@@ -371,7 +371,7 @@ impl ClusterState {
         let (at, place) = (self.data_loss_since(archive)?, &archive.place);
         let until = at.checked_add(PRUNE_SUSPENSION_MAX).ok().filter(|until| now < *until)?;
         let repair = ShellCommand::rekindle("archive repair").location(place);
-        let repair = repair.flag("--from", "COPY").args(config_args);
+        let repair = repair.input_flag("--from", Input::COPY).args(config_args);
         let verify = ShellCommand::rekindle("archive verify").location(place);
         let verify = verify.flag("--level", "proven").args(config_args);
         Some(format!(

@@ -11,7 +11,7 @@ use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::{Store, StoreError};
 use rekindle_os::child::OnFreeze;
 use rekindle_os::fs::{Durability, write_atomic};
-use rekindle_protocol::diagnostics::split_remedy;
+use rekindle_protocol::diagnostics::CommandFailure;
 use rekindle_protocol::health::{Decision, HealthReport, Next, STATE_FILE, Step};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -84,8 +84,10 @@ fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next
     let mut path = history.path(context);
     let mut result = check_once(context, path.as_deref());
     let state_file = context.directory.join(STATE_FILE).display().to_string();
-    if let Some(cause) = result.as_ref().err().filter(|cause| cause.contains(&state_file)) {
-        let cause = split_remedy(cause).0.to_owned();
+    if let Err(failure) = &result
+        && failure.path.as_ref() == Some(&state_file)
+    {
+        let cause = failure.message.clone();
         context.with_state(|state| state.disk.record_failure(cause, now()));
         path = history.path(context);
         result = check_once(context, path.as_deref());
@@ -103,7 +105,8 @@ fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next
             history.contents = path.and_then(|path| std::fs::read(path).ok());
             Some(next)
         }
-        Err(cause) => {
+        Err(failure) => {
+            let cause = failure.reason();
             let before = context.with_state(|state| state.health.failure.clone());
             if before.is_none_or(|(_, before)| before != cause) {
                 context.log(Level::Warning, None, format!("health check failed: {cause}"));
@@ -114,19 +117,23 @@ fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next
     }
 }
 
-fn check_once(context: &ClusterContext, history: Option<&Path>) -> Result<HealthReport, String> {
+fn check_once(
+    context: &ClusterContext,
+    history: Option<&Path>,
+) -> Result<HealthReport, CommandFailure> {
     let check = &context.cluster.check;
     let mut args = vec!["check".to_owned()];
     args.extend(history.map(|path| format!("--state={}", path.display())));
     args.push(format!("--failure-threshold={}", check.fails_after));
     args.push(format!("--success-threshold={}", check.well_after));
     let ended = context.program.run(&args, &context.stop, CHECK_TIMEOUT, |_| ());
-    let ended = ended.map_err(|error| format!("cannot start `rekindle check`: {error}"))?;
+    let ended = ended
+        .map_err(|error| CommandFailure::new(format!("cannot start `rekindle check`: {error}")))?;
     serde_json::from_str(ended.stdout.trim()).map_err(|error| match &ended.failure {
-        _ if ended.timed_out => "`rekindle check` timed out".to_owned(),
-        Some(failure) => failure.reason(),
-        None if ended.code.is_none() => "the process was killed by a signal".to_owned(),
-        None => error.to_string(),
+        _ if ended.timed_out => CommandFailure::new("`rekindle check` timed out"),
+        Some(failure) => failure.clone(),
+        None if ended.code.is_none() => CommandFailure::new("the process was killed by a signal"),
+        None => CommandFailure::new(error.to_string()),
     })
 }
 

@@ -28,12 +28,15 @@ impl SupervisedProcess for AutoRecoveryProcess<'_> {
     }
 
     fn on_state_change(&self, _: bool, failure: Option<CommandFailure>) {
-        let Some(CommandFailure { message: what, remedy, .. }) = failure else { return };
+        let Some(CommandFailure { message: what, remedy, suggestions, .. }) = failure else {
+            return;
+        };
         self.0.with_state(|state| {
             // A recovery in progress keeps its status while the process restarts.
             let is_busy = |it: &Standing| [Phase::AtWork, Phase::Asks].contains(&it.phase);
             if !state.auto_recovery.as_ref().is_some_and(is_busy) {
-                let standing = Standing { phase: Phase::NotReady, what, remedy, since: now() };
+                let standing =
+                    Standing { phase: Phase::NotReady, what, remedy, since: now(), suggestions };
                 state.auto_recovery = Some(standing);
             }
         });

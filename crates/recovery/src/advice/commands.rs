@@ -1,8 +1,8 @@
 //! The complete command for each action.
 
 use super::flags::{
-    self, absolute, access_flags, config_flags, endpoints_flag, flag, host_flags, local_access,
-    member_flags, path_flag, value_flag,
+    self, absolute, access_flags, at_chosen_point, config_flags, endpoints_flag, flag, host_flags,
+    known_or, local_access, member_flags, path_flag, path_or, value_flag,
 };
 use super::{Advisor, Topic};
 use crate::deployment::named_endpoints;
@@ -330,26 +330,6 @@ impl Advisor<'_> {
         };
         flags.extend(fingerprint.map(|fingerprint| flag("fingerprint", fingerprint).into()));
         flags
-    }
-}
-
-fn known_or(value: Option<impl Into<Argument>>, input: Input) -> Argument {
-    value.map_or_else(|| input.into(), Into::into)
-}
-
-/// Like [`known_or`], for a path or URL that must not be read as a flag.
-fn path_or(path: Option<&str>, input: Input) -> Argument {
-    match path {
-        Some(path) if path.starts_with('-') => format!("./{path}").into(),
-        path => known_or(path, input),
-    }
-}
-
-/// The archive with a restore point that the user chooses. An argument holds at most one input.
-fn at_chosen_point(archive: Argument) -> Argument {
-    match archive {
-        Argument::Literal(location) => input::POINT.between(&format!("{location}@"), ""),
-        Argument::Input { .. } => input::ARCHIVE_AT_POINT.into(),
     }
 }
 

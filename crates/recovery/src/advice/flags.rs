@@ -8,7 +8,7 @@ use rekindle_ops::access::cluster::{env_var, etcdctl_var};
 use rekindle_ops::context::Context;
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::options::ConnectOptions;
-use rekindle_os::command::ShellCommand;
+use rekindle_os::command::{Input, ShellCommand};
 use rekindle_os::hosts::{LOCAL_HOST, MemberHost, destinations, is_loopback};
 use rekindle_protocol::diagnostics::ORIGINAL_CONFIG_VARIABLE;
 use rekindle_protocol::suggestion::Argument;
@@ -23,6 +23,27 @@ pub(crate) fn flag(name: &str, value: impl Display) -> String {
 /// Like [`flag`], for a value that may be an input.
 pub(crate) fn value_flag(name: &str, value: impl Into<Argument>) -> Argument {
     value.into().between(&format!("--{name}="), "")
+}
+
+/// The value if it is known, or else the input that stands for it.
+pub(crate) fn known_or(value: Option<impl Into<Argument>>, input: Input) -> Argument {
+    value.map_or_else(|| input.into(), Into::into)
+}
+
+/// Like [`known_or`], for a path or URL that must not be read as a flag.
+pub(crate) fn path_or(path: Option<&str>, input: Input) -> Argument {
+    match path {
+        Some(path) if path.starts_with('-') => format!("./{path}").into(),
+        path => known_or(path, input),
+    }
+}
+
+/// The archive with a restore point that the user chooses. An argument holds at most one input.
+pub(crate) fn at_chosen_point(archive: Argument) -> Argument {
+    match archive {
+        Argument::Literal(location) => input::POINT.between(&format!("{location}@"), ""),
+        Argument::Input { .. } => input::ARCHIVE_AT_POINT.into(),
+    }
 }
 
 /// A path that means the same in every working directory.
@@ -104,7 +125,7 @@ pub(crate) fn etcdctl(endpoints: Option<String>, access: &ConnectOptions) -> She
 }
 
 /// The flags that repeat the user's description of this host's member.
-pub(super) fn member_flags(member: &MemberOptions) -> Vec<String> {
+pub(crate) fn member_flags(member: &MemberOptions) -> Vec<String> {
     let values = [
         ("name", member.name.clone()),
         ("data-dir", member.data_dir.as_deref().map(absolute)),

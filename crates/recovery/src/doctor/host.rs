@@ -2,9 +2,9 @@
 
 use super::Corruption;
 use crate::health::{Finding, FindingKind};
-use crate::plan::reconfigure::describe_if_ahead;
+use crate::plan::reconfigure::{describe_if_ahead, keep_data_remedy};
 use crate::plan::unattended;
-use crate::remedy::{Action, Host, Remedy};
+use crate::remedy::{Action, Host, Remedy, do_not_intervene};
 use rekindle_client::Status;
 use rekindle_os::text::format_bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -223,13 +223,7 @@ fn check_membership(
         } else if let Some(why) =
             describe_if_ahead(dir.revision, serving).filter(|_| !dir.is_running)
         {
-            let remedy = remedy![
-                "do not replace or start this member. Copy its data directory to a safe location \
-                 (COPY), then run ",
-                Action::RecoverCopy,
-                " to restore the cluster from that copy"
-            ];
-            add(FindingKind::KnowsMore, format!("{path}: {why}"), remedy);
+            add(FindingKind::KnowsMore, format!("{path}: {why}"), keep_data_remedy());
         } else if !members.contains(&member) {
             let message = format!(
                 "the data in {path} belongs to member {member:x}, which was removed from the \
@@ -244,11 +238,7 @@ fn check_membership(
 fn fence_finding(path: &str, id: &str) -> Finding {
     let message = format!("{path} is fenced by operation {id}, so etcd cannot start");
     let remedy = if id.starts_with(unattended::FENCE_PREFIX) {
-        remedy![
-            "do not intervene while the agents recover the cluster. Run ",
-            Action::Check,
-            " to see their progress and whether they need help"
-        ]
+        do_not_intervene()
     } else if id.starts_with(REPLACE_FENCE_PREFIX) {
         remedy![
             "run ",

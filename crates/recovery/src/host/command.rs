@@ -32,7 +32,7 @@ pub(super) fn run(
     text: &str,
     timeout: Duration,
 ) -> Result<String, HostError> {
-    let fault = |why: String| HostError::Command { command: text.to_owned(), why };
+    let fault = |why: String| HostError::Command { command: text.to_owned(), why, exit_code: None };
     let failed = |error: std::io::Error| fault(error.to_string());
     // Capture the output in files. A background process would keep a pipe open and block the read.
     let (mut stderr, mut printed) =
@@ -59,7 +59,8 @@ pub(super) fn run(
     }
     let stderr = read_captured(&mut stderr, STDERR_BYTES_MAX).map_err(failed)?;
     let stderr = stderr.trim();
-    Err(fault(if stderr.is_empty() { status.to_string() } else { format!("{status}: {stderr}") }))
+    let why = if stderr.is_empty() { status.to_string() } else { format!("{status}: {stderr}") };
+    Err(HostError::Command { command: text.to_owned(), why, exit_code: status.code() })
 }
 
 fn read_captured(file: &mut std::fs::File, limit: u64) -> std::io::Result<String> {

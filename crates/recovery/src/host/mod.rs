@@ -18,6 +18,8 @@ pub(crate) use static_pod::{KubeletState, held_manifests, kubelet_state};
 pub(crate) use unit::is_missing;
 
 use rekindle_config::static_pod::held_path;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -69,6 +71,8 @@ pub enum HostError {
         command: String,
         /// The exit status and error output, or the reason why the command did not finish.
         why: String,
+        /// The exit code, if the command exited.
+        exit_code: Option<i32>,
     },
     /// A manifest or process is not in the expected state.
     #[error("{0}")]
@@ -298,9 +302,10 @@ impl ServiceManager {
 }
 
 /// A unit's state, if it is known, and the command that shows its log.
-pub(crate) fn log_advice(unit: &str, state: Option<String>) -> String {
+pub(crate) fn log_advice(unit: &str, state: Option<String>) -> Advice {
     let state = state.map(|state| state + "; ").unwrap_or_default();
-    format!("{state}for etcd's log, run `{}`", ShellCommand::new("journalctl").flag("-u", unit))
+    let log = ShellCommand::new("journalctl").flag("-u", unit).purpose("show etcd's log");
+    advice!(state, "for etcd's log, run ", log)
 }
 
 fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> HostError {

@@ -309,7 +309,7 @@ fn is_unknown_user(user: &str) -> bool {
     let mut id = Command::new("id");
     id.args(["-u", "--", user]);
     let result = command::run(id, "id", START_STOP_TIMEOUT);
-    matches!(result, Err(HostError::Command { why, .. }) if why.starts_with("exit status"))
+    matches!(result, Err(HostError::Command { exit_code: Some(_), .. }))
 }
 
 #[cfg(test)]

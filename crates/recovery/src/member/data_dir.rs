@@ -7,7 +7,7 @@ use rekindle_datadir::{Disk, Place, RealDisk, fence_at};
 use rekindle_etcd::raft::Metadata;
 use rekindle_etcd::wal::{Chain, Record, SegmentName, SegmentReader};
 use rekindle_etcd::{Backend, Changed, KeyCount, Revision, kind_of};
-use rekindle_ops::error::Failure;
+use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_ops::source::{Source, SourceKind};
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
@@ -175,12 +175,12 @@ impl MemberDataReport {
 }
 
 /// Inspects a stopped member's data directory. Returns its facts, including the changes after
-/// `since`, and a description of any corruption.
+/// `since`, and any corruption.
 pub fn facts(
     data: &Path,
     wal: Option<&Path>,
     since: Option<Revision>,
-) -> Result<(MemberDataReport, Option<String>), Failure> {
+) -> Result<(MemberDataReport, Option<Failure>), Failure> {
     inspect_source(Source::open(data, wal)?, since)
 }
 
@@ -190,7 +190,7 @@ pub(crate) fn inspect_running(
     data: &Path,
     wal: Option<&Path>,
     since: Option<Revision>,
-) -> Result<(MemberDataReport, Option<String>), Failure> {
+) -> Result<(MemberDataReport, Option<Failure>), Failure> {
     let inspect = || inspect_source(Source::open_unlocked(data, wal)?, since);
     let is_good = |result: &Result<_, Failure>| matches!(result, Ok((_, None)));
     let first = inspect();
@@ -203,21 +203,23 @@ pub(crate) fn inspect_running(
 fn inspect_source(
     source: Source,
     since: Option<Revision>,
-) -> Result<(MemberDataReport, Option<String>), Failure> {
+) -> Result<(MemberDataReport, Option<Failure>), Failure> {
     let source = source.with_read_ahead();
     let SourceKind::DataDir(log) = &source.kind else {
         return Err(Failure::new(Code::BadData, "the path is not an etcd data directory"));
     };
     let Some(metadata) = log.state.metadata else {
-        return Err(Failure::new(Code::BadData, "the WAL has no cluster ID or member ID"));
+        return Err(corrupt(FailureKind::CorruptWal, "the WAL has no cluster ID or member ID"));
     };
     let backend = Backend::open(&source).map_err(Failure::from)?;
     let status = backend.status(KeyCount::Reckoned).map_err(Failure::from)?;
     let facts = backend.facts().map_err(Failure::from)?;
     let (term, index) = log.state.last_entry.unwrap_or_default();
     let fault = match (status.is_sound(), log.corruption()) {
-        (false, _) => Some("the database is corrupt".to_owned()),
-        (true, Some(damage)) => Some(format!("the WAL is corrupt: {damage}")),
+        (false, _) => Some(corrupt(FailureKind::CorruptDatabase, "the database is corrupt")),
+        (true, Some(damage)) => {
+            Some(corrupt(FailureKind::CorruptWal, format!("the WAL is corrupt: {damage}")))
+        }
         (true, None) => None,
     };
     // A member that has never written to its database has applied no entries.
@@ -247,11 +249,15 @@ fn inspect_source(
     Ok((data, fault))
 }
 
+fn corrupt(kind: FailureKind, message: impl Into<String>) -> Failure {
+    Failure::new(Code::BadData, message).of_kind(kind)
+}
+
 /// Fails if the member's database or WAL is corrupt.
 pub(crate) fn verify_data(place: &Place) -> Result<(), Failure> {
     let wal = place.wal.as_ref().map(|wal| wal.wal_dir.as_path());
     match facts(&place.data_dir, wal, None)? {
-        (_, Some(fault)) => Err(Failure::new(Code::BadData, fault)),
+        (_, Some(fault)) => Err(fault),
         (_, None) => Ok(()),
     }
 }

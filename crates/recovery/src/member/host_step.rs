@@ -1,7 +1,7 @@
 //! The requests that a coordinating host sends to each host, and their execution.
 
 use super::MemberOptions;
-use super::report::{HostReport, InspectOptions, inspect_host, query_availability};
+use super::report::{InspectOptions, inspect_host, query_availability};
 use super::steps::{self, StateAfterUndo, existing_cluster_settings};
 use rekindle_etcd::Revision;
 use rekindle_ops::context::Context;
@@ -112,10 +112,10 @@ pub fn run_step(
     match step {
         HostStep::Look { id, since, allow_running } => {
             let (since, allow_running) = (since.and_then(Revision::new), *allow_running);
-            let report = inspect_host(&local, InspectOptions { id, since, allow_running })?;
+            let mut report = inspect_host(&local, InspectOptions { id, since, allow_running })?;
             let connect = &local.connect_options(context, connect);
-            let asked = report.runs.then(|| query_availability(context, connect)).transpose()?;
-            print_reply(context, &HostReport { asked, ..report })
+            report.asked = report.runs.then(|| query_availability(context, connect)).transpose()?;
+            print_reply(context, &report)
         }
         HostStep::Compare { initial_cluster } => {
             local.ensure_settings_match()?;
@@ -145,7 +145,7 @@ pub fn run_step(
             steps::activate(&local, id, initial_cluster, *ready_timeout)?;
             print_reply(context, &local.identity())
         }
-        HostStep::Start { ready_timeout } => steps::restart(&local, *ready_timeout),
+        HostStep::Start { ready_timeout } => steps::restart(context, &local, *ready_timeout),
         HostStep::Finish { id } => steps::finish(&local, id),
         HostStep::Undo { id, then } => steps::undo(context, &local, id, *then),
     }

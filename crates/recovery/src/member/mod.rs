@@ -28,6 +28,7 @@ use rekindle_ops::local_etcd::manifest::USE_COMMANDS_REMEDY;
 use rekindle_ops::local_etcd::process::etcd_processes;
 use rekindle_ops::local_etcd::{LocalEtcd, read_unit};
 use rekindle_ops::restore::real_path;
+use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::url::authority;
 use rekindle_protocol::exit::Code;
@@ -217,9 +218,12 @@ impl From<HostError> for Failure {
                 .remedy("fix the reported problem, then run the same command again to resume"),
             HostError::Unsupported(message) => Self::refused(message).remedy(USE_COMMANDS_REMEDY),
             HostError::CannotStart { ref unit, .. } => {
-                Self::refused(error.to_string()).remedy(format!(
-                    "fix the unit (see `{}`), or give --start-command and --stop-command",
-                    ShellCommand::new("systemctl").arg("cat").arg(unit)
+                let show =
+                    ShellCommand::new("systemctl").arg("cat").arg(unit).purpose("show the unit");
+                Self::refused(error.to_string()).remedy(advice!(
+                    "fix the unit (see ",
+                    show,
+                    "), or give --start-command and --stop-command"
                 ))
             }
             _ => failure,

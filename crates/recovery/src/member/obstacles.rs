@@ -2,10 +2,14 @@
 
 use super::LocalMember;
 use crate::host::{KubeletState, ServiceManager, StartSettings, is_missing, kubelet_state};
+use crate::remedy::Action;
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::local_etcd::manifest::{Manifest, stray_etcd_manifests, stray_manifests};
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
+use rekindle_protocol::suggestion::Suggestion;
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -35,9 +39,17 @@ pub struct Obstacle {
     pub remedy: String,
     /// Whether etcd certainly could not be restarted. Only a dry run then continues.
     pub is_blocking: bool,
+    /// The commands of `remedy`. Older releases report none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suggestions: Vec<Suggestion>,
 }
 
 impl Obstacle {
+    pub(super) fn new(message: String, remedy: &Advice, is_blocking: bool) -> Self {
+        let suggestions = remedy.suggestions().cloned().collect();
+        Self { message, remedy: remedy.to_string(), is_blocking, suggestions }
+    }
+
     /// The obstacle as a line of a plan.
     pub(crate) fn warning(&self) -> String {
         format!("  warning: {}; {}\n", self.message, self.remedy)
@@ -47,8 +59,11 @@ impl Obstacle {
     pub(crate) fn ensure_none_blocks<'a>(
         obstacles: impl IntoIterator<Item = &'a Self>,
     ) -> Result<(), Failure> {
-        let blocking = obstacles.into_iter().find(|obstacle| obstacle.is_blocking);
-        blocking.map_or(Ok(()), |it| Err(Failure::refused(&*it.message).remedy(&*it.remedy)))
+        let Some(blocking) = obstacles.into_iter().find(|obstacle| obstacle.is_blocking) else {
+            return Ok(());
+        };
+        let remedy = Advice::from(&blocking.remedy).describing(blocking.suggestions.clone());
+        Err(Failure::refused(&*blocking.message).remedy(remedy))
     }
 }
 
@@ -56,15 +71,18 @@ impl LocalMember {
     /// The obstacles to stopping etcd, replacing its data, and starting it with `settings`.
     pub(crate) fn obstacles(&self, settings: &StartSettings) -> Vec<Obstacle> {
         let mut found = Vec::new();
-        let mut add = |message: String, remedy: &str, is_blocking| {
-            let (message, remedy) = (format!("{}: {message}", self.name), remedy.to_owned());
-            found.push(Obstacle { message, remedy, is_blocking });
+        let mut add = |message: String, remedy: Advice, is_blocking| {
+            found.push(Obstacle::new(format!("{}: {message}", self.name), &remedy, is_blocking));
         };
         for directory in self.host.written_directories(settings) {
             let existing = directory.ancestors().find(|path| path.exists());
             if let Some(Err(error)) = existing.map(|path| access(path, Access::WRITE_OK)) {
                 let message = format!("cannot write to {}: {error}", directory.display());
-                add(message, "run this command as root, with that file system writable", true);
+                add(
+                    message,
+                    advice!("run this command as root, with that file system writable"),
+                    true,
+                );
             }
         }
         if let Some(etcd) = &self.etcd {
@@ -72,9 +90,10 @@ impl LocalMember {
             for (flag, path) in files.filter(|(_, path)| is_missing(path)) {
                 let message = format!("etcd's --{flag} {} does not exist", path.display());
                 let is_blocking = self.needs_from_host(etcd, flag, &path);
-                let remedy = match is_blocking {
-                    true => "restore that file; etcd cannot start without it",
-                    false => "restore that file if etcd needs it from this host",
+                let remedy = if is_blocking {
+                    advice!("restore that file; etcd cannot start without it")
+                } else {
+                    advice!("restore that file if etcd needs it from this host")
                 };
                 add(message, remedy, is_blocking);
             }
@@ -83,14 +102,18 @@ impl LocalMember {
             let of_etcd = stray_etcd_manifests(manifest);
             for path in stray_manifests(manifest) {
                 let message = format!("stray manifest: the kubelet also runs {}", path.display());
-                let remedy =
-                    format!("run `{} ~/`", ShellCommand::new("mv").location(path.display()));
-                add(message, &remedy, of_etcd.contains(&path));
+                let move_up = ShellCommand::new("mv")
+                    .arg("--backup=numbered")
+                    .location(path.display())
+                    .location(path.with_file_name("..").display())
+                    .purpose(Action::MoveManifest.purpose());
+                add(message, advice!("run ", move_up), of_etcd.contains(&path));
             }
             let state = kubelet_state();
             if state != KubeletState::Running {
                 let message = "no running kubelet was found, and only the kubelet can start etcd";
-                let remedy = "run `systemctl start kubelet`";
+                let start = ShellCommand::new("systemctl").args(["start", "kubelet"]);
+                let remedy = advice!("run ", start.purpose("start the kubelet"));
                 add(message.to_owned(), remedy, state == KubeletState::Stopped);
             }
         }

@@ -4,12 +4,12 @@ use super::data_dir::{self, MemberDataReport};
 use super::steps::{WAS_RUNNING, data_paths, source_label_path, was_running_path};
 use super::{LocalMember, Obstacle};
 use crate::health::{ObservedMember, observe};
-use crate::host::StartSettings;
+use crate::host::{ServiceManager, StartSettings};
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_etcd::Revision;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_ops::options::ConnectOptions;
 use rekindle_os::exec::find_in_path;
 use serde::{Deserialize, Serialize};
@@ -79,14 +79,37 @@ pub struct HostReport {
     /// A sentence with the state of etcd's unit. The first release reports none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unit_state: Option<String>,
+    /// etcd's systemd unit. Older releases report none: use [`Self::unit`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unit: Option<String>,
+    /// The kind of `fault`. Older releases report none: use [`Self::fault_kind`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fault_kind: Option<FailureKind>,
 }
 
 impl HostReport {
-    /// etcd's systemd unit. It is taken from the start action, which every release reports.
+    /// etcd's systemd unit. For an older release, it is taken from the start action.
     pub(crate) fn unit(&self) -> Option<&str> {
-        let unit = self.starts.strip_prefix("systemctl start ").filter(|unit| !unit.contains(' '));
-        // A name with a backslash is quoted.
-        unit.map(|unit| unit.trim_matches('\''))
+        self.unit.as_deref().or_else(|| {
+            let unit = self.starts.strip_prefix("systemctl start ")?;
+            // A name with a backslash is quoted.
+            (!unit.contains(' ')).then(|| unit.trim_matches('\''))
+        })
+    }
+
+    /// The kind of the member's fault. For an older release, it is taken from the wording.
+    pub(crate) fn fault_kind(&self) -> Option<FailureKind> {
+        const DATABASE_PHRASES: [&str; 3] =
+            ["the database is corrupt", " at offset ", "in database bucket"];
+        let fault = self.fault.as_deref()?;
+        Some(match self.fault_kind {
+            Some(kind) => kind,
+            None if fault.contains("the WAL ") => FailureKind::CorruptWal,
+            None if DATABASE_PHRASES.iter().any(|phrase| fault.contains(phrase)) => {
+                FailureKind::CorruptDatabase
+            }
+            None => FailureKind::Unknown,
+        })
     }
 }
 
@@ -113,11 +136,11 @@ pub(super) fn inspect_host(
     let fenced_by = fence_at(&RealDisk, &local.paths)?;
     let opened = restored_from.is_some() && fenced_by.is_none();
     let facts = if runs { data_dir::inspect_running } else { data_dir::facts };
-    let found = match runs && !opened && !allow_running {
-        true => Err("the data was not inspected, because etcd is running".to_owned()),
-        false => data_paths(local, &fence)
-            .and_then(|(data, wal)| facts(&data, wal.as_deref(), since))
-            .map_err(|failure| failure.message),
+    let found = if runs && !opened && !allow_running {
+        Err(Failure::refused("the data was not inspected, because etcd is running")
+            .of_kind(FailureKind::DataDirInUse))
+    } else {
+        data_paths(local, &fence).and_then(|(data, wal)| facts(&data, wal.as_deref(), since))
     };
     let (data, fault) = match found {
         Ok((data, fault)) => (Some(data), fault),
@@ -125,10 +148,9 @@ pub(super) fn inspect_host(
     };
     let unstartable =
         local.host.ensure_startable(&local.paths.data_dir).map_err(Failure::from).err();
-    let unstartable = unstartable.map(|failure| Obstacle {
-        message: format!("{}: {}", local.name, failure.message),
-        remedy: failure.remedy_text(),
-        is_blocking: true,
+    let unstartable = unstartable.map(|failure| {
+        let message = format!("{}: {}", local.name, failure.message);
+        Obstacle::new(message, &failure.remedy.unwrap_or_default(), true)
     });
     Ok(HostReport {
         name: local.name.clone(),
@@ -146,7 +168,12 @@ pub(super) fn inspect_host(
         unfit: local.ensure_settings_match().err().map(|failure| failure.message),
         flags: local.cluster_wide_flags(),
         etcd: find_in_path(Path::new("etcd")),
-        fault,
+        fault_kind: fault.as_ref().map(|fault| fault.kind),
+        fault: fault.map(|fault| fault.message),
+        unit: match &local.host {
+            ServiceManager::Systemd { unit } => Some(unit.clone()),
+            ServiceManager::Command { .. } | ServiceManager::StaticPod { .. } => None,
+        },
         compacts: true,
         unit_state: local.host.unit_state(),
         obstacles: unstartable.into_iter().chain(local.obstacles(&StartSettings::new())).collect(),

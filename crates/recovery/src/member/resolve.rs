@@ -3,11 +3,14 @@
 
 use super::{LocalMember, MemberOptions};
 use crate::host::ServiceManager;
+use crate::remedy::{Action, input};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::{self, LocalEtcd, Purpose, Selector, Supervisor};
 use rekindle_ops::options::ConnectOptions;
 use rekindle_ops::restore::{real_path, resolve_directories};
+use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
 use std::path::PathBuf;
 
 /// The unit that is assumed if a command only reads the member's data.
@@ -32,13 +35,7 @@ impl MemberOptions {
         given.ensure_not_owned(etcd.as_ref().ok().and_then(Option::as_ref), command)?;
         let etcd = etcd?;
         if etcd.as_ref().is_some_and(is_external) && !is_complete {
-            return Err(Failure::refused(
-                "etcd does not run on this host: kube-apiserver uses an external etcd",
-            )
-            .remedy(
-                "run `rekindle replace` or `rekindle recover` on the etcd hosts, or name them with \
-                 `rekindle recover --host HOST`",
-            ));
+            return Err(external_etcd_failure(context));
         }
         etcd.as_ref().map_or(Ok(()), LocalEtcd::ensure_matches_process)?;
         let host = given.service_manager(etcd.as_ref());
@@ -237,6 +234,21 @@ impl LocalMember {
             connect.key = connect.key.take().or_else(|| client.key.clone());
         }
     }
+}
+
+fn external_etcd_failure(context: &Context) -> Failure {
+    let replace = ShellCommand::rekindle("replace").purpose(Action::Replace.purpose());
+    let recover = ShellCommand::rekindle("recover").input_flag("--host", input::HOST);
+    let recover = context.suggest(recover).purpose(Action::Recover.purpose());
+    Failure::refused("etcd does not run on this host: kube-apiserver uses an external etcd").remedy(
+        advice!(
+            "run ",
+            replace.on_host(input::HOST),
+            " on a lost member's host. To recover the cluster, run ",
+            recover,
+            " with one --host for each member"
+        ),
+    )
 }
 
 fn is_external(etcd: &LocalEtcd) -> bool {

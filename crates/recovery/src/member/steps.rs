@@ -5,6 +5,7 @@ use super::wal_replay::replay;
 use super::{LocalMember, data_dir};
 use crate::host::StartSettings;
 use crate::plan::replace::DataDirState;
+use crate::remedy::Action;
 use rekindle_datadir::{Fence, Fenced, Place, RealDisk};
 use rekindle_etcd::digest::SnapshotDigest;
 use rekindle_etcd::restore::DEFAULT_QUOTA;
@@ -13,6 +14,8 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::restore::{RestoreOptions, restore};
 use rekindle_ops::source::Source;
+use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::remove_if_exists;
 use rekindle_protocol::exit::Code;
 use serde::{Deserialize, Serialize};
@@ -344,7 +347,7 @@ fn start_and_identify(
 }
 
 /// Starts etcd with its existing data, if that data is intact and belongs to the cluster.
-pub fn restart(local: &LocalMember, timeout: Duration) -> Result<(), Failure> {
+pub fn restart(context: &Context, local: &LocalMember, timeout: Duration) -> Result<(), Failure> {
     match data_dir::classify(&local.paths)? {
         DataDirState::Member(_) => {}
         DataDirState::Empty | DataDirState::Unreadable | DataDirState::Fenced => {
@@ -360,7 +363,9 @@ pub fn restart(local: &LocalMember, timeout: Duration) -> Result<(), Failure> {
              cluster's",
             local.name
         );
-        return Err(Failure::refused(message).remedy("run `rekindle replace` on this host"));
+        let replace = context.suggest(ShellCommand::rekindle("replace"));
+        let replace = replace.purpose(Action::Replace.purpose());
+        return Err(Failure::refused(message).remedy(advice!("run ", replace, " on this host")));
     }
     if !data_dir::is_running(&local.paths)? {
         data_dir::verify_data(&local.paths)?;

@@ -12,6 +12,7 @@ use super::messages::LedgerContents;
 use super::steps::{MARKER_FILE, read_mark};
 use super::{Participant, local_state, random_bytes, restore_point};
 use crate::member::data_dir;
+use crate::remedy::Action;
 use rekindle_archive::format::header::Moment;
 use rekindle_ops::error::Failure;
 use rekindle_ops::time::format_time;
@@ -114,10 +115,13 @@ impl Participant<'_> {
                 "etcd's data directory was replaced at {at}, and is not restored automatically \
                  because {why}"
             ),
-            Some(
-                "run `rekindle recover ARCHIVE@TIME` to restore the earlier data, or `rekindle \
-                  unattended --adopt` to keep the current data",
-            ),
+            Some(remedy![
+                "run ",
+                Action::RecoverPoint,
+                " with a time before then to restore the earlier data, or ",
+                Action::Adopt,
+                " to keep the current data"
+            ]),
         );
         Ok(true)
     }

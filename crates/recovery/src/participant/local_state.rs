@@ -1,8 +1,11 @@
 //! This host's settings, locks and durable state for automatic recovery.
 
+use crate::remedy::Action;
 use rekindle_config::{Cluster, Unattended};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -67,9 +70,13 @@ impl DurableState {
         let path = state_dir(context)?.join(STATE_FILE);
         match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
+                let doctor = context.suggest(ShellCommand::rekindle("doctor"));
                 Failure::refused(format!("cannot parse {}: {error}", path.display())).remedy(
-                    "restore this file from a backup of the host, or run `rekindle doctor`. The \
-                     file records whether etcd may start on this host",
+                    advice!(
+                        "restore this file from a backup of the host, or run ",
+                        doctor.purpose(Action::Doctor.purpose()),
+                        ". The file records whether etcd may start on this host"
+                    ),
                 )
             }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),

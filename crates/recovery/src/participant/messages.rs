@@ -20,7 +20,7 @@ use crate::plan::unattended::{
 use rekindle_config::UnattendedHost;
 use rekindle_etcd::Revision;
 use rekindle_etcd::restore::bump_above;
-use rekindle_ops::error::Failure;
+use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_protocol::exit::Code;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -324,10 +324,7 @@ pub(super) fn unknown_cluster(host: &str, cluster: u64) -> Failure {
         "the data of {host} belongs to unknown cluster {cluster:x}, which was created manually \
          after the last automatic recovery"
     ))
-    .remedy(
-        "run `rekindle unattended --adopt` when the cluster is healthy. Until then, recover \
-         manually with `rekindle recover`",
-    )
+    .of_kind(FailureKind::UnknownCluster)
 }
 
 impl EpochRecords {
@@ -404,9 +401,10 @@ fn parse_json<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
 pub(super) fn invalid_object(object: &str, why: &str) -> Failure {
     Failure::new(Code::BadData, format!("invalid automatic recovery state: {object}: {why}"))
         .remedy(
-            "find out who writes to this location. Automatic recovery is blocked until the invalid \
-         object is removed; use `rekindle recover` until then",
+            "find out who writes to this location. Automatic recovery is blocked until the \
+             invalid object is removed",
         )
+        .of_kind(FailureKind::InvalidLedger)
 }
 
 #[cfg(test)]

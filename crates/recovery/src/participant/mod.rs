@@ -14,6 +14,7 @@ mod observation;
 mod overrides;
 #[cfg(test)]
 mod released;
+mod remedies;
 mod restore_point;
 mod start_gate;
 mod status;
@@ -70,9 +71,6 @@ const LEDGER_READ_INTERVAL: Duration = Duration::from_secs(60);
 const REGISTRATION_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between steps during a recovery.
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
-/// Advice for a user whose command would interfere with an automatic recovery.
-pub(crate) const DO_NOT_INTERVENE: &str = "do not intervene while the agents recover the cluster. Run `rekindle check` to see their \
-     progress and whether they need help";
 
 /// Runs this host's part of automatic recovery until it is interrupted, or until the agent exits.
 ///
@@ -247,7 +245,7 @@ impl<'a> Participant<'a> {
             self.status.publish(
                 Phase::Asks,
                 &format!("this host's data directory is fenced by another operation ({id})"),
-                Some("finish or roll back that operation"),
+                Some(remedy!["finish or roll back that operation"]),
             );
             return Ok(false);
         }
@@ -303,7 +301,7 @@ impl<'a> Participant<'a> {
     fn resume_etcd(&mut self, open: Epoch) -> Result<(), Failure> {
         self.durable.resumed = Some(open.0);
         self.durable.save(self.context)?;
-        member_steps::restart(&self.local, START_TIMEOUT)?;
+        member_steps::restart(self.context, &self.local, START_TIMEOUT)?;
         self.observation.reset_leaderless();
         self.context
             .info(format!("recovery attempt {}: started etcd with its existing data", open.0));

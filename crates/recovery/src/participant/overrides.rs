@@ -6,8 +6,10 @@ use super::messages::{
     Adoption, ClusterOrigin, DeadDeclaration, DecisionRecord, LedgerContents, LivenessCall,
     Succession,
 };
+use super::remedies::advise;
 use super::{empty_start, local_member};
 use crate::plan::unattended::Epoch;
+use crate::remedy::{Action, Host, do_not_intervene};
 use rekindle_config::{Unattended, UnattendedHost};
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::context::Context;
@@ -147,9 +149,10 @@ pub(crate) fn adopt_or_warn(context: &Context, options: &ConnectOptions) {
         return;
     }
     if let Err(failure) = adopt(context, options) {
+        let adopt = advise(context, &Action::Adopt.into());
         context.warn(format!(
-            "cannot register the recovered cluster for automatic recovery: {}. Run \
-             `rekindle unattended --adopt` on a host with a healthy member",
+            "cannot register the recovered cluster for automatic recovery: {}. Run {adopt} on a \
+             host with a healthy member",
             failure.message
         ));
     }
@@ -179,13 +182,17 @@ pub fn adopt(context: &Context, options: &ConnectOptions) -> Result<(), Failure>
     let is_emptied = DurableState::load(context)?.emptied.is_some();
     let is_known = contents.origin(cluster) != ClusterOrigin::Unknown;
     if is_known && !is_emptied && contents.successions().next().is_some() {
+        let remedy = remedy![
+            "stop the members of the old cluster (",
+            Action::Check,
+            " lists them), then run ",
+            Action::ReplaceOther.on(Host::OfMember),
+            " on their hosts to join the current cluster"
+        ];
         return Err(Failure::refused(format!(
             "cannot adopt cluster {cluster:x}: a recovery has replaced it with a newer cluster"
         ))
-        .remedy(
-            "stop the members of the old cluster (`rekindle check` lists them), then run \
-                 `rekindle replace` on their hosts to join the current cluster",
-        ));
+        .remedy(advise(context, &remedy)));
     }
     let is_fenced = |host: &UnattendedHost| {
         contents.epoch(epoch).is_some_and(|records| records.has_voted(&host.name))
@@ -195,7 +202,7 @@ pub fn adopt(context: &Context, options: &ConnectOptions) -> Result<(), Failure>
             "cannot adopt the cluster: {} is already taking part in an automatic recovery attempt",
             host.name
         ))
-        .remedy(super::DO_NOT_INTERVENE));
+        .remedy(advise(context, &do_not_intervene())));
     }
     let mut replaces = contents.clusters();
     replaces.remove(&cluster);
@@ -214,6 +221,6 @@ pub fn adopt(context: &Context, options: &ConnectOptions) -> Result<(), Failure>
             "cannot adopt the cluster: another host has just recorded a different recovery \
              decision",
         )
-        .remedy("run `rekindle check` to see the current state")),
+        .remedy(advise(context, &remedy!["run ", Action::Check, " to see the current state"]))),
     }
 }

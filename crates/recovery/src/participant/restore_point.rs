@@ -1,7 +1,9 @@
 //! Finds the newest restore point for automatic recovery, and saves a member's data to an archive.
 
 use super::messages::{DiskSummary, LedgerContents, LedgerPoint};
+use super::remedies::advise;
 use crate::member::{LocalMember, data_dir, steps, wal_replay};
+use crate::remedy::Action;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{BaseComparison, BaseRequest, SnapshotOrigin, WriteProgress, prepare_base};
 use rekindle_config::Cluster;
@@ -159,10 +161,14 @@ pub(super) fn publish(
         let message = format!(
             "the history of the last intact member conflicts with the archive: {contradiction}"
         );
-        return Err(Failure::refused(message).remedy(
-            "compare the member's data with the archive. Then run `rekindle recover` with --from \
-             MEMBER, or with a restore point of the archive",
-        ));
+        let remedy = remedy![
+            "compare the member's data with the archive. Then run ",
+            Action::RecoverMember,
+            " to keep the member's data, or ",
+            Action::RecoverPoint,
+            " to restore the archive's"
+        ];
+        return Err(Failure::refused(message).remedy(advise(context, &remedy)));
     }
     Ok(LedgerPoint {
         place: archive.store().location().to_owned(),

@@ -7,8 +7,10 @@
 use super::ledger::Ledger;
 use super::local_state::{self, DurableState, FencePromise, auto_recovery};
 use super::messages::{BeginRecord, ClusterOrigin, origin_only, unknown_cluster};
+use super::remedies::{add_commands, advise};
 use crate::member::{LocalMember, data_dir};
 use crate::plan::unattended::{OwnState, RestoreMark, may_start};
+use crate::remedy::{Action, do_not_intervene};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_protocol::exit::Code;
@@ -26,7 +28,7 @@ pub(crate) fn ensure_may_start(context: &Context, local: &LocalMember) -> Result
                  recovery attempt {epoch}, and the hosts have not yet agreed on a plan",
                 local.name
             ))
-            .remedy(super::DO_NOT_INTERVENE));
+            .remedy(advise(context, &do_not_intervene())));
         }
         // The recovery process holds the lock and is starting etcd. If that process was killed, the
         // normal checks apply.
@@ -60,16 +62,19 @@ pub(crate) fn ensure_may_start(context: &Context, local: &LocalMember) -> Result
             is_late: false,
             has_served: true,
         };
-        if !may_start(&own, &contents.to_view(&settings.hosts, None)?) {
+        let view = contents.to_view(&settings.hosts, None);
+        if !may_start(&own, &view.map_err(|failure| add_commands(context, failure))?) {
+            let remedy = remedy![
+                "wait for the agent to fence this member, then run ",
+                Action::Replace,
+                " on this host"
+            ];
             return Err(Failure::refused(format!(
                 "{}: etcd must not start: the cluster was recovered without this member, or a \
                  recovery is in progress",
                 local.name
             ))
-            .remedy(
-                "wait for `rekindle agent` to fence this member, then run `rekindle replace` \
-                     on this host",
-            ));
+            .remedy(advise(context, &remedy)));
         }
     }
     local_state::write_durably(&boot_check_path, boot.as_bytes())
@@ -117,18 +122,20 @@ pub(crate) fn ensure_no_prior_cluster(
 ) -> Result<(), Failure> {
     let Some((cluster, settings)) = auto_recovery(context) else { return Ok(()) };
     let contents = Ledger::open(cluster, settings)?.read()?;
-    match contents.clusters().first() {
-        None => Ok(()),
-        Some(known) => Err(Failure::refused(format!(
-            "{}: refusing to start a new, empty cluster, because cluster {known:x} existed on \
-             these hosts",
-            local.name
-        ))
-        .remedy(
-            "run `rekindle check` to see the state of that cluster, and `rekindle recover` to \
-             recover it",
-        )),
-    }
+    let Some(known) = contents.clusters().first().copied() else { return Ok(()) };
+    let message = format!(
+        "{}: refusing to start a new, empty cluster, because cluster {known:x} existed on these \
+         hosts",
+        local.name
+    );
+    let remedy = remedy![
+        "run ",
+        Action::Check,
+        " to see the state of that cluster, and ",
+        Action::Recover,
+        " to recover it"
+    ];
+    Err(Failure::refused(message).remedy(advise(context, &remedy)))
 }
 
 /// Refuses a restore by `reconfigure` if automatic recovery is configured, because two restores
@@ -137,21 +144,19 @@ pub(crate) fn ensure_no_auto_recovery(
     context: &Context,
     local: &LocalMember,
 ) -> Result<(), Failure> {
-    match auto_recovery(context).is_some() {
-        true => Err(Failure::new(
-            Code::Transient,
-            format!(
-                "{}: the data of all hosts is lost, and the agents will recover the cluster \
-                 automatically",
-                local.name
-            ),
-        )
-        .remedy(
-            "make sure that `rekindle agent` is running on all hosts. `rekindle check` shows \
-                 what the agents are waiting for",
-        )),
-        false => Ok(()),
+    if auto_recovery(context).is_none() {
+        return Ok(());
     }
+    let message = format!(
+        "{}: the data of all hosts is lost, and the agents will recover the cluster automatically",
+        local.name
+    );
+    let remedy = remedy![
+        "make sure that the agent is running on all hosts. ",
+        Action::Check,
+        " shows what the agents are waiting for"
+    ];
+    Err(Failure::new(Code::Transient, message).remedy(advise(context, &remedy)))
 }
 
 fn start_deferred(local: &LocalMember, failure: Failure) -> Failure {

@@ -1,17 +1,17 @@
 //! Publishes the status of automatic recovery to the agent and to `rekindle check`.
 
 use super::local_state;
+use super::remedies::{add_commands, advise, advise_about};
 use crate::plan::unattended::{Escalation, LedgerView, OwnState, Step};
+use crate::remedy::{Action, Host, Remedy};
 use jiff::{SignedDuration, Timestamp};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_os::command::ShellCommand;
+use rekindle_os::advice::Advice;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::unattended::{Phase, STATUS_FILE, Standing};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-
-const REPLACE_ADVICE: &str = "run `rekindle replace` on this host";
 
 /// Time within which hosts that start together are expected to have registered.
 const REGISTRATION_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
@@ -49,15 +49,19 @@ impl StatusPublisher {
         self.last.as_ref().is_some_and(|last| last.phase == Phase::AtWork)
     }
 
-    pub(super) fn publish(&mut self, phase: Phase, message: &str, remedy: Option<&str>) {
-        let (message, remedy) = (message.to_owned(), remedy.map(str::to_owned));
+    pub(super) fn publish(&mut self, phase: Phase, message: &str, remedy: Option<Remedy>) {
+        let advice = remedy.map(|remedy| advise(&self.context, &remedy));
+        let message = message.to_owned();
+        let remedy = advice.as_ref().map(Advice::to_string);
         let is_same =
             |last: &Standing| (last.phase, &last.what, &last.remedy) == (phase, &message, &remedy);
         if self.last.as_ref().is_some_and(is_same) {
             return;
         }
         tracing::debug!(?phase, "{message}");
-        let standing = Standing { phase, what: message, remedy, since: Timestamp::now() };
+        let suggestions = advice.iter().flat_map(Advice::suggestions).cloned().collect();
+        let standing =
+            Standing { phase, what: message, remedy, since: Timestamp::now(), suggestions };
         let text = standing.to_json();
         // A closed pipe to the agent must not stop the recovery.
         let _ = self.context.print(&format!("{text}\n"));
@@ -77,7 +81,7 @@ impl StatusPublisher {
         self.publish(
             phase,
             &format!("the last step failed and will be retried: {}", failure.message),
-            failure.remedy.as_ref().map(ToString::to_string).as_deref(),
+            add_commands(&self.context, failure.clone()).remedy.map(Remedy::from),
         );
     }
 
@@ -94,10 +98,11 @@ impl StatusPublisher {
                 Phase::Asks,
                 "the cluster still has no leader, although a quorum of members has intact data \
                  and was restarted",
-                Some(
-                    "check certificates, addresses and the network: run `rekindle doctor` on \
-                      each host",
-                ),
+                Some(remedy![
+                    "check certificates, addresses and the network: run ",
+                    Action::Doctor.on(Host::Each),
+                    " on each host"
+                ]),
             ),
             Step::Escalate(Escalation::MissingHosts(missing)) => {
                 self.alert_missing_hosts(missing, own);
@@ -113,15 +118,20 @@ impl StatusPublisher {
                 Phase::Asks,
                 "no usable data or backup was found, or the cluster has members that are not in \
                  autoRecovery.hosts",
-                Some(
-                    "run `rekindle agent pause`, then `rekindle recover` with --from or with a \
-                      restore point of an archive",
-                ),
+                Some(remedy![
+                    "run ",
+                    Action::PauseAgent,
+                    ", then ",
+                    Action::RecoverMember,
+                    " to keep one member's data, or ",
+                    Action::RecoverPoint,
+                    " to restore a backup"
+                ]),
             ),
             Step::Join => self.publish(
                 Phase::Asks,
                 "the cluster was recovered without this host's member",
-                Some(REPLACE_ADVICE),
+                Some(remedy!["run ", Action::Replace, " on this host"]),
             ),
             Step::Wait if own.fenced_epoch.is_none() && !own.is_stuck => match blocker {
                 Some(why) => self.publish(Phase::NotReady, why, None),
@@ -152,23 +162,23 @@ impl StatusPublisher {
     /// either off, or serving without this host.
     fn alert_missing_hosts(&mut self, missing: &BTreeSet<String>, own: &OwnState<String>) {
         let names: Vec<_> = missing.iter().map(String::as_str).collect();
-        let declare = ShellCommand::rekindle("recover")
-            .flag("--declare-dead", names.join(","))
-            .flag("--reason", "TEXT");
-        let mut remedy = format!(
-            "make sure that `rekindle agent` is running on those hosts. If they are permanently \
-             off, run `{}`",
-            self.context.suggest(declare)
-        );
+        let mut remedy = remedy![
+            "make sure that the agent is running on those hosts. If they are permanently off, run ",
+            Action::DeclareDead
+        ];
         if own.data.is_none() {
-            remedy += &format!(
-                ". If they are healthy and only this host cannot reach them, {REPLACE_ADVICE}"
-            );
+            remedy = remedy![
+                remedy,
+                ". If they are healthy and only this host cannot reach them, run ",
+                Action::Replace,
+                " on this host"
+            ];
         }
+        let advice = advise_about(&self.context, &remedy, Some(&names.join(",")));
         let message = format!(
             "the cluster has no leader, and these hosts have not reported their state: {}",
             names.join(", ")
         );
-        self.publish(Phase::Asks, &message, Some(&remedy));
+        self.publish(Phase::Asks, &message, Some(advice.into()));
     }
 }

@@ -9,6 +9,7 @@ use super::messages::{
     BeginRecord, ClusterOrigin, DecisionRecord, DiskSummary, EpochRecords, LedgerContents,
     LedgerPoint, PlanRecord, Succession, Suspicion, Vote, invalid_object, origin_only,
 };
+use super::remedies::advise_about;
 use super::{Participant, empty_start, restore_point};
 use crate::member::steps::{self, StateAfterUndo};
 use crate::member::{StagedSummary, data_dir};
@@ -16,6 +17,7 @@ use crate::plan::recover::Voter;
 use crate::plan::unattended::{
     Decision, Epoch, FENCE_PREFIX, Plan, PlanSource, RestoreMark, Step, VoteData,
 };
+use crate::remedy::Action;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{MomentOptions, PointOptions};
@@ -89,7 +91,7 @@ impl Participant<'_> {
         let newest = contents.current_cluster();
         let own = self.data_cluster_id();
         if own.is_some() && (newest.is_none() || own == newest) {
-            steps::restart(&self.local, START_TIMEOUT)?;
+            steps::restart(self.context, &self.local, START_TIMEOUT)?;
             self.observation.reset_leaderless();
             self.durable.unfinished = Some(self.fence_id(epoch));
         }
@@ -269,7 +271,7 @@ impl Participant<'_> {
                 fault: Some("etcd was started on an empty data directory".to_owned()),
             },
             Ok((found, None)) => Vote { data: Some(self.disk_summary(&found)), fault: None },
-            Ok((_, Some(fault))) => Vote { data: None, fault: Some(fault) },
+            Ok((_, Some(fault))) => Vote { data: None, fault: Some(fault.message) },
             // A vote is final, so a disk with a temporary error must not be reported as lost.
             Err(failure) if is_transient(&failure) && !self.has_wait_expired() => {
                 return Err(failure);
@@ -478,14 +480,16 @@ impl Participant<'_> {
         let restored =
             self.stage(epoch, &planned.point, revision_bump, &planned.initial_cluster, true)?;
         if restored != planned.restored {
+            let remedy = remedy![
+                "run ",
+                Action::ArchiveVerify,
+                " to check the archive for corruption. etcd was not started on this host"
+            ];
             return Err(Failure::new(
                 Code::BadData,
                 "the data restored on this host differs from the data restored on the other hosts",
             )
-            .remedy(
-                "run `rekindle archive verify ARCHIVE` to check the archive for corruption. etcd \
-                     was not started on this host",
-            ));
+            .remedy(advise_about(self.context, &remedy, Some(&planned.point.place))));
         }
         let fence = self.fence_id(epoch);
         empty_start::write_marker(

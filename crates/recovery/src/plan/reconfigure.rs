@@ -4,6 +4,7 @@
 //! same flags, it would form a healthy, empty cluster with the same IDs.
 
 use super::replace::ListedMember;
+use crate::remedy::{Action, Host, Remedy};
 
 /// The contents of the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,15 +74,22 @@ pub(crate) enum StartDecision {
     /// Do not start yet, for the given reason.
     Wait(String),
     /// Do not start. Holds the reason and the remedy.
-    Refuse(String, &'static str),
+    Refuse(String, Remedy),
 }
 
-const REPLACE_REMEDY: &str = "run `rekindle replace` on this host";
-const RECOVER_REMEDY: &str = "run `rekindle recover` to recover the cluster";
-/// Remedy for data that is ahead of the running cluster, and so may be the only copy left.
-pub(crate) const KEEP_DATA_REMEDY: &str = "do not replace or start this member. Copy its data directory to a safe location, then run \
-     `rekindle recover COPY --allow-healthy-cluster` with all hosts to restore the cluster from \
-     that copy";
+fn replace_remedy() -> Remedy {
+    remedy!["run ", Action::Replace, " on this host"]
+}
+
+/// The remedy for data that is ahead of the running cluster, and so may be the only copy left.
+pub(crate) fn keep_data_remedy() -> Remedy {
+    remedy![
+        "do not replace or start this member. Copy its data directory to a safe location (COPY), \
+         then run ",
+        Action::RecoverCopy,
+        " to restore the cluster from that copy"
+    ]
+}
 
 /// Describes the problem if a member's data has a higher revision than the running cluster. The
 /// cluster was then started empty or from older data, and the member would stay inconsistent with
@@ -108,23 +116,23 @@ pub(crate) fn decide_start(
     match (local, answer) {
         (LocalData::Fenced(id), _) => StartDecision::Refuse(
             format!("the data directory is fenced by operation {id}"),
-            "finish or roll back that operation",
+            remedy!["finish or roll back that operation"],
         ),
         (
             LocalData::Member { cluster, id, revision },
             ClusterAnswer::Serving { cluster: theirs, revision: serving, members },
         ) => match describe_if_ahead(*revision, *serving).filter(|_| cluster == theirs) {
-            Some(why) => StartDecision::Refuse(why, KEEP_DATA_REMEDY),
+            Some(why) => StartDecision::Refuse(why, keep_data_remedy()),
             None => decide_with_data((*cluster, *id), *theirs, members),
         },
         (LocalData::Member { .. }, ClusterAnswer::Unavailable) => StartDecision::Restart,
         (LocalData::Unreadable, ClusterAnswer::Serving { .. }) => StartDecision::Refuse(
             "the data directory is unreadable, but the other members are available".to_owned(),
-            REPLACE_REMEDY,
+            replace_remedy(),
         ),
         (LocalData::Unreadable, ClusterAnswer::Unavailable) => StartDecision::Refuse(
             "the data directory is unreadable, and no other member is available".to_owned(),
-            RECOVER_REMEDY,
+            remedy!["run ", Action::Recover, " to recover the cluster"],
         ),
         (LocalData::Empty, ClusterAnswer::Serving { members, .. }) => {
             decide_without_data(members, peer_urls)
@@ -147,15 +155,18 @@ fn decide_with_data(
         );
         return StartDecision::Refuse(
             why,
-            "find out which cluster is correct, then run `rekindle replace` on the hosts of the \
-             other cluster",
+            remedy![
+                "find out which cluster is correct, then run ",
+                Action::ReplaceOther.on(Host::OfMember),
+                " on the hosts of the other cluster"
+            ],
         );
     }
     match members.iter().any(|member| member.id == id) {
         true => StartDecision::Restart,
         false => {
             let why = format!("member {id:x} was removed from the cluster");
-            StartDecision::Refuse(why, REPLACE_REMEDY)
+            StartDecision::Refuse(why, replace_remedy())
         }
     }
 }
@@ -168,11 +179,11 @@ fn decide_without_data(members: &[ListedMember], peer_urls: &[String]) -> StartD
             "the member's data is lost, but the member is still registered in the cluster and has \
              run before"
                 .to_owned(),
-            REPLACE_REMEDY,
+            replace_remedy(),
         ),
         None => StartDecision::Refuse(
             "the running cluster does not list this member".to_owned(),
-            "run `rekindle replace` on this host",
+            replace_remedy(),
         ),
     }
 }
@@ -185,12 +196,14 @@ fn decide_without_cluster(archives: &ArchiveState, allow_fresh: bool) -> StartDe
             "the data directory is empty, and no archive is configured to check whether a cluster \
              existed before"
                 .to_owned(),
-            "add --allow-new-cluster once if this is a new cluster. Otherwise, run `rekindle \
-             recover`",
+            remedy![
+                "add --allow-new-cluster once if this is a new cluster. Otherwise, run ",
+                Action::Recover
+            ],
         ),
         ArchiveState::Unreachable(why) => StartDecision::Wait(format!(
             "cannot read an archive that may have the newest data of the cluster: {why}. If that \
-             archive is permanently lost, select another with `rekindle reconfigure ARCHIVE`"
+             archive is permanently lost, give another archive as the argument of this command"
         )),
         ArchiveState::Cluster { gone, all } if gone >= all && *all > 0 => StartDecision::Restore,
         ArchiveState::Cluster { gone, all } => StartDecision::Wait(format!(
@@ -437,7 +450,7 @@ mod tests {
                 why.contains("at revision 41, but the running cluster is only at revision 11"),
                 "{why}"
             );
-            assert_eq!(remedy, KEEP_DATA_REMEDY);
+            assert_eq!(remedy, keep_data_remedy());
             assert_eq!(start(of(Some(11))), start(of(None)));
         }
     }

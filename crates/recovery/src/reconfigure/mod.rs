@@ -4,6 +4,7 @@ mod rendezvous;
 #[cfg(test)]
 mod tests;
 
+use crate::advice::{Topic, advise_unobserved};
 use crate::health::{ObservedCluster, ObservedMember, observe};
 use crate::host::env_var_name;
 use crate::member::restore_source::{exact_point, storage_for_restore};
@@ -15,6 +16,7 @@ use crate::plan::reconfigure::{
     describe_if_ahead,
 };
 use crate::plan::replace::ListedMember;
+use crate::remedy::{Action, Remedy};
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_etcd::InitialCluster;
 use rekindle_ops::access::cluster::connect;
@@ -123,6 +125,20 @@ pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<()
     };
     let start =
         decide_start(&local_data, &answer, &archive_state, &local.peer_urls, options.allow_fresh);
+    let advise = |remedy: &Remedy| {
+        let peers = cluster.iter().map(|(name, urls)| {
+            (name.to_owned(), urls.iter().map(|url| url.as_str().to_owned()).collect())
+        });
+        let topic = Topic::default();
+        advise_unobserved(
+            context,
+            &options.connect,
+            &options.member,
+            peers.collect(),
+            remedy,
+            topic,
+        )
+    };
     let (outcome, settings) = match start {
         StartDecision::Bootstrap => {
             participant::ensure_no_prior_cluster(context, &local)?;
@@ -148,13 +164,15 @@ pub fn reconfigure(context: &Context, options: &ReconfigureOptions) -> Result<()
         }
         StartDecision::Wait(why) => {
             let message = format!("{}: {why}", local.name);
-            return Err(Failure::new(Code::Transient, message).remedy(
-                "wait for the next start of etcd, which repeats this check. If the other \
-                         hosts will not return, run `rekindle recover`",
-            ));
+            let remedy = remedy![
+                "wait for the next start of etcd, which repeats this check. If the other hosts \
+                 will not return, run ",
+                Action::Recover
+            ];
+            return Err(Failure::new(Code::Transient, message).remedy(advise(&remedy)));
         }
         StartDecision::Refuse(why, remedy) => {
-            return Err(Failure::refused(format!("{}: {why}", local.name)).remedy(remedy));
+            return Err(Failure::refused(format!("{}: {why}", local.name)).remedy(advise(&remedy)));
         }
     };
     if let Some(path) = &options.environment {

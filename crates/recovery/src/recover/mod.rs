@@ -6,6 +6,7 @@ mod identities;
 mod offline;
 mod options;
 mod readiness;
+mod remedies;
 mod report;
 mod restore;
 mod source;
@@ -26,6 +27,7 @@ use crate::plan::recover::{
     HostFacts, NoSource, RecoverySource, Voter, choose_source, is_older_than_backup,
     startable_hosts,
 };
+use crate::remedy::{Action, do_not_intervene};
 pub use options::RecoverOptions;
 use parking_lot::Mutex;
 use rekindle_client::Client;
@@ -35,9 +37,9 @@ use rekindle_ops::calls::CallRunner;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::restore::{RESTART_ADVICE, RestoreOptions};
-use rekindle_ops::source::salvage_command;
 use rekindle_ops::time;
-use rekindle_os::command::{ShellCommand, quote_for_display};
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_os::hosts::LOCAL_HOST;
 use rekindle_protocol::exit::Code;
 use source::RecoveryBackup;
@@ -77,7 +79,11 @@ pub fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failur
             "{id} is an automatic recovery that the agents coordinate, so it cannot be resumed or \
              rolled back manually"
         );
-        return Err(Failure::refused(message).remedy(participant::DO_NOT_INTERVENE));
+        return Err(Failure::refused(message).remedy(remedies::advise(
+            context,
+            options,
+            &do_not_intervene(),
+        )));
     }
     let forwarded = options.connect.local_etcd.as_deref().filter(|it| it.parse::<u32>().is_err());
     let options = &with_local_member(context, options)?;
@@ -109,7 +115,7 @@ pub fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failur
         has_backup.then(|| options.store.source_path(options.source.as_deref())).transpose()?;
     let (backup, reports) = recovery.find_sources(source)?;
     let backup = backup.as_ref();
-    ensure_no_foreign_fence(&reports)?;
+    recovery.ensure_no_foreign_fence(&reports)?;
     ensure_hosts_can_start(&reports)?;
     if !options.dry_run {
         Obstacle::ensure_none_blocks(reports.iter().flat_map(|report| &report.obstacles))?;
@@ -226,7 +232,15 @@ impl Recovery<'_> {
     ) -> Result<Vec<HostReport>, Failure> {
         let since = backup.map(|backup| backup.revision);
         let step = HostStep::Look { id: self.id.clone(), since, allow_running };
-        let reports: Vec<HostReport> = self.run_on_all(|_, host| host.run_json(&step))?;
+        let reports: Vec<HostReport> = self.run_on_all(|_, host| {
+            let mut report: HostReport = host.run_json(&step)?;
+            for suggestion in
+                report.obstacles.iter_mut().flat_map(|obstacle| &mut obstacle.suggestions)
+            {
+                *suggestion = host.locate(suggestion.clone());
+            }
+            Ok(report)
+        })?;
         let mut names: Vec<_> = reports.iter().map(|it| &*it.name).collect();
         names.sort_unstable();
         names.dedup();
@@ -320,7 +334,7 @@ impl Recovery<'_> {
                 Some(self.restore(reports, &data, None)?)
             }
             RecoverySource::BackupFacts => {
-                let backup = backup.ok_or_else(no_backup_failure)?;
+                let backup = backup.ok_or_else(|| self.no_backup_failure())?;
                 Some(self.restore(reports, backup, unapplied.as_ref())?)
             }
         };
@@ -456,11 +470,11 @@ impl Recovery<'_> {
         }
         match self.options.from.as_deref() {
             None => choose_source(&host_facts(reports), backup.map(RecoveryBackup::facts))
-                .map_err(|reason| no_source_failure(reason, reports)),
+                .map_err(|reason| self.no_source_failure(reason, reports)),
             Some("start") => match choose_source(&host_facts(reports), None) {
                 Ok(RecoverySource::Restart) => Ok(RecoverySource::Restart),
                 Err(several @ NoSource::SeveralClusters) => {
-                    Err(no_source_failure(several, reports))
+                    Err(self.no_source_failure(several, reports))
                 }
                 // The data of running members is known only after they are stopped.
                 _ if reports.iter().any(|it| it.runs) => Ok(RecoverySource::Restart),
@@ -470,7 +484,7 @@ impl Recovery<'_> {
                 .remedy("remove --from to use the source that loses the least data")),
             },
             Some("backup") => {
-                backup.map(|_| RecoverySource::BackupFacts).ok_or_else(no_backup_failure)
+                backup.map(|_| RecoverySource::BackupFacts).ok_or_else(|| self.no_backup_failure())
             }
             Some(name) => {
                 let at = reports.iter().position(|it| it.name == name).ok_or_else(|| {
@@ -527,16 +541,17 @@ impl Recovery<'_> {
         &self,
         from: RecoverySource,
         reports: &[HostReport],
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Vec<Advice>, Failure> {
         let startable = startable_hosts(&host_facts(reports));
         let step = HostStep::Look { id: self.id.clone(), since: None, allow_running: false };
         self.run_on_all(|at, host| {
             let was_started = from != RecoverySource::Restart || startable.contains(&at);
             let Some(unit) = reports[at].unit().filter(|_| was_started) else {
-                return Ok(String::new());
+                return Ok(Advice::default());
             };
             let state = host.run_json::<HostReport>(&step).ok().and_then(|now| now.unit_state);
-            Ok(format!("\n{}: {}", host.name(), log_advice(unit, state)))
+            let log = log_advice(unit, state).map_suggestions(|suggestion| host.locate(suggestion));
+            Ok(advice!(format!("\n{}: ", host.name()), log))
         })
     }
 
@@ -563,41 +578,28 @@ impl Recovery<'_> {
             if Instant::now() >= deadline {
                 let worst = others.or_else(|| Some(health.findings.first()?.what.clone()));
                 let worst = worst.unwrap_or_default();
+                let units = self
+                    .unit_states(from, reports)?
+                    .into_iter()
+                    .fold(Advice::default(), Advice::then);
                 let message = format!(
                     "timed out waiting for the cluster: {} of {} members are healthy after {} s: \
-                     {worst}{}",
+                     {worst}{units}",
                     health.serving,
                     reports.len(),
                     self.options.ready_timeout.as_secs(),
-                    self.unit_states(from, reports)?.concat()
                 );
-                return Err(Failure::new(Code::Failed, message).remedy(
-                    "check etcd's log on the unhealthy members, and run `rekindle check` for \
-                     details",
-                ));
+                let remedy = self.advise(&remedy![
+                    "check etcd's log on the unhealthy members, and run ",
+                    Action::Check,
+                    " for details"
+                ]);
+                let remedy = remedy.describing(units.suggestions().cloned());
+                return Err(Failure::new(Code::Failed, message).remedy(remedy));
             }
             self.calls.sleep(POLL_INTERVAL)?;
         }
     }
-}
-
-/// Refuses if another operation has fenced a host, because the data that it moved aside would count
-/// as lost.
-fn ensure_no_foreign_fence(reports: &[HostReport]) -> Result<(), Failure> {
-    let fenced = |it: &HostReport| Some((it.name.clone(), it.fenced_by.clone()?));
-    let Some((name, id)) = reports.iter().find_map(fenced) else { return Ok(()) };
-    let message = format!("{name} is fenced by another operation that has not finished ({id})");
-    let remedy = match &*id {
-        id if id.starts_with("replace") => {
-            "finish the replacement first: run `rekindle replace` on that member's host".to_owned()
-        }
-        id if id.starts_with(participant::FENCE_PREFIX) => participant::DO_NOT_INTERVENE.to_owned(),
-        _ => format!(
-            "add `--resume {id}` to continue that recovery, or `--resume {id} --rollback` to roll \
-             it back"
-        ),
-    };
-    Err(Failure::refused(message).remedy(remedy))
 }
 
 /// Refuses, before anything is stopped, if etcd on a host would not start with the restored data.
@@ -618,71 +620,4 @@ fn host_facts(reports: &[HostReport]) -> Vec<HostFacts> {
         peer_urls: it.peer_urls.clone(),
     };
     reports.iter().map(facts).collect()
-}
-
-fn no_source_failure(reason: NoSource, reports: &[HostReport]) -> Failure {
-    match reason {
-        NoSource::SeveralClusters => {
-            let of = reports.iter().filter_map(|it| Some((&it.name, it.data.as_ref()?.to_facts())));
-            let of = of.map(|(name, data)| {
-                format!(
-                    "{name} has data of cluster {:x} up to revision {}",
-                    data.cluster, data.revision
-                )
-            });
-            let of = of.collect::<Vec<_>>().join(", ");
-            Failure::refused(format!("the hosts have data from different clusters: {of}")).remedy(
-                "select the member with the correct data with --from NAME, or omit the hosts of \
-                 the other clusters",
-            )
-        }
-        NoSource::WalMayBeNewer(at) => {
-            let host =
-                reports.get(at).map(|it| (&*it.name, it.data.as_ref().map_or(0, |it| it.beyond)));
-            let (name, entries) = host.unwrap_or_default();
-            Failure::refused(format!(
-                "cannot determine the newest source: the backup is newer than the database of \
-                 {name}, but that member's write-ahead log (WAL) has {entries} more entries, \
-                 which may be newer than the backup"
-            ))
-            .remedy(format!(
-                "add `--from {}` to restore that member's data including its WAL, or `--from \
-                 backup` to restore the backup",
-                quote_for_display(name)
-            ))
-        }
-        NoSource::NoData => Failure::refused(
-            "nothing to recover from: no host has intact data, and no backup was given",
-        )
-        .remedy(no_data_remedy(reports)),
-    }
-}
-
-fn no_data_remedy(reports: &[HostReport]) -> String {
-    let mut remedy = "give an archive or a snapshot file: `rekindle recover ARCHIVE`".to_owned();
-    // Hosts of all versions report a fault only as text.
-    let with_fault = |phrases: &[&str]| {
-        let matches = |fault: &String| phrases.iter().any(|phrase| fault.contains(phrase));
-        reports.iter().find(|host| host.fault.as_ref().is_some_and(matches))
-    };
-    if let Some(HostReport { name, data_dir, .. }) = with_fault(&["the WAL "]) {
-        let command = ShellCommand::rekindle("doctor").flag("--data-dir", data_dir.display());
-        remedy += &format!(
-            ". Only the WAL of {name} may be corrupt: `{command}` on its host shows how to restore \
-             from its database"
-        );
-    } else if let Some(HostReport { name, data_dir, .. }) =
-        with_fault(&["the database is corrupt", " at offset ", "in database bucket"])
-    {
-        remedy += &format!(
-            ". Without a backup, run `{}` on the host of {name}, and recover from that file",
-            salvage_command(data_dir)
-        );
-    }
-    remedy
-}
-
-fn no_backup_failure() -> Failure {
-    Failure::usage("no backup was given to recover from")
-        .remedy("give a backup: `rekindle recover ARCHIVE[@POINT]`")
 }

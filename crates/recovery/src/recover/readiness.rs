@@ -7,7 +7,9 @@ use super::Recovery;
 use super::source::RecoveryBackup;
 use crate::health::{ObservedCluster, ObservedMember};
 use crate::member::{Availability, HostReport};
+use crate::remedy::{Action, Host};
 use rekindle_ops::error::Failure;
+use rekindle_os::advice;
 
 impl Recovery<'_> {
     /// The highest revision at which any host sees the cluster serve. `None` only if it certainly
@@ -25,7 +27,7 @@ impl Recovery<'_> {
                  authentication",
             )
             .remedy("add --user and the correct password, or set both in the configuration")),
-            None => ensure_queries_allowed(reports, &observed).map(|()| None),
+            None => self.ensure_queries_allowed(reports, &observed).map(|()| None),
         }
     }
 
@@ -48,41 +50,47 @@ impl Recovery<'_> {
             .remedy("add --allow-healthy-cluster to restore the cluster from the backup"),
             None => {
                 Failure::refused(format!("the cluster is serving requests (revision {revision})"))
-                    .remedy(
-                        "run `rekindle replace` if only one member is lost. A replacement loses no \
-                     data. To restore from a backup anyway, add --allow-healthy-cluster",
-                    )
+                    .remedy(self.advise(&remedy![
+                        "run ",
+                        Action::ReplaceOther.on(Host::OfMember),
+                        " if only one member is lost. A replacement loses no data. To restore \
+                         from a backup anyway, add --allow-healthy-cluster"
+                    ]))
             }
         })
     }
-}
 
-/// Refuses if a running member rejects our queries, because it may still serve other clients.
-fn ensure_queries_allowed(
-    reports: &[HostReport],
-    observed: &ObservedCluster,
-) -> Result<(), Failure> {
-    let has_answered = |report: &HostReport| {
-        let mut members = observed.members.iter();
-        members.any(|member| {
-            let answers =
-                member.probes.iter().any(|probe| probe.status.is_ok() && !probe.is_rejected);
-            answers && member.peer_urls.iter().any(|url| report.peer_urls.contains(url))
-        })
-    };
-    for report in reports.iter().filter(|report| report.runs && !has_answered(report)) {
-        if let Some(Availability::Barred(why)) = &report.asked {
-            return Err(Failure::refused(format!(
+    /// Refuses if a running member rejects our queries, because it may still serve other clients.
+    fn ensure_queries_allowed(
+        &self,
+        reports: &[HostReport],
+        observed: &ObservedCluster,
+    ) -> Result<(), Failure> {
+        let has_answered = |report: &HostReport| {
+            let mut members = observed.members.iter();
+            members.any(|member| {
+                let answers =
+                    member.probes.iter().any(|probe| probe.status.is_ok() && !probe.is_rejected);
+                answers && member.peer_urls.iter().any(|url| report.peer_urls.contains(url))
+            })
+        };
+        for (host, report) in self.hosts.iter().zip(reports) {
+            if let Some(Availability::Barred(why)) = &report.asked
+                && report.runs
+                && !has_answered(report)
+            {
+                return Err(Failure::refused(format!(
                 "cannot determine whether the cluster is serving requests: etcd is running on {}, \
                  but the query failed: {why}",
                 report.name
             ))
             .remedy(
-                "check --cacert, --cert, --key and --user, here and in that host's \
-                     configuration (`rekindle doctor` gives details). If the cluster cannot be \
-                     queried at all, add --allow-healthy-cluster",
+                advice!("check --cacert, --cert, --key and --user, here and in that host's \
+                    configuration (", host.suggest("doctor", Action::Doctor.purpose()), " gives details). If the cluster cannot be queried at \
+                    all, add --allow-healthy-cluster")
             ));
+            }
         }
+        Ok(())
     }
-    Ok(())
 }

@@ -1,3 +1,5 @@
+use rekindle_protocol::diagnostics::CommandFailure;
+use serde_json::{Value, json};
 use super::{RecoverOptions, recover};
 use crate::member::data_dir;
 use crate::test_host::{TestHost, released};
@@ -13,7 +15,7 @@ set -- $2
 echo "$3" >> steps
 case "$3" in
     look) cat report.json ;;
-    compare) echo '[]' ;;
+    compare) [ -e refusal ] && cat refusal >&2 && exit 4; echo '[]' ;;
     stage) echo 'error: disk full' >&2; exit 1 ;;
 esac
 "#;
@@ -91,6 +93,72 @@ fn timeout_reports_the_unit_and_its_log() {
         let message = recover(&context, &options).unwrap_err().message;
         assert!(message.contains("`journalctl -u etcd.service`"), "{message}");
         assert!(message.contains(state.unwrap_or_default()), "{message}");
+    }
+}
+
+/// The suggestions of the failure with which a recovery ends, in JSON.
+fn suggestions(options: &RecoverOptions) -> Value {
+    let (_, context) = RecordingUi::with_context(Answer::Yes);
+    json!(CommandFailure::from(&recover(&context, options).unwrap_err()).suggestions)
+}
+
+fn change_report(host: &TestHost, changes: &Value) {
+    let mut report: Value = serde_json::from_slice(&fs::read(host.path("report.json")).unwrap()).unwrap();
+    report.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    fs::write(host.path("report.json"), report.to_string()).unwrap();
+}
+
+#[test]
+fn the_suggestions_of_another_host_name_that_host() {
+    let host = TestHost::new();
+    let options = remote_options(&host);
+    let suggested = json!([{"argv": ["systemctl", "start", "kubelet"], "purpose": "start"}]);
+    let refusal = json!({"rekindle": "failure", "message": "m", "remedy": "r", "suggestions": suggested});
+    fs::write(host.path("refusal"), format!("{refusal}\n")).unwrap();
+    let want = json!([{"argv": ["systemctl", "start", "kubelet"], "host": "h0", "purpose": "start"}]);
+    assert_eq!(suggestions(&options), want);
+
+    fs::remove_file(host.path("refusal")).unwrap();
+    let obstacle = json!({"message": "m", "remedy": "r", "isBlocking": true, "suggestions": suggested});
+    change_report(&host, &json!({"obstacles": [obstacle]}));
+    assert_eq!(suggestions(&options), want);
+}
+
+#[test]
+fn an_unfinished_operation_gets_the_commands_that_end_it() {
+    let host = TestHost::new();
+    let options = RecoverOptions { remote_command: "sudo rekindle".to_owned(), compact: true, ..remote_options(&host) };
+    change_report(&host, &json!({"fencedBy": "replace-1"}));
+    let replace = &suggestions(&options)[0];
+    assert_eq!(replace["argv"], json!(["sudo", "rekindle", "replace"]));
+    assert_eq!(replace["host"], "h0");
+
+    change_report(&host, &json!({"fencedBy": "r1"}));
+    let suggested = suggestions(&options);
+    for (index, words) in [(0, ["--compact", "m0"]), (1, ["--rollback", "--remote-command=sudo rekindle"])] {
+        let argv = suggested[index]["argv"].as_array().unwrap();
+        for word in words.into_iter().chain(["--host=h0", "--resume=r1"]) {
+            assert!(argv.contains(&word.into()), "{word}: {argv:?}");
+        }
+    }
+}
+
+#[test]
+fn the_kind_of_a_fault_chooses_the_advice_and_its_wording_only_for_older_hosts() {
+    for (fault, kind, want) in [
+        ("reworded", Some("CorruptWal"), Some("doctor")),
+        ("the WAL of it", Some("CorruptDatabase"), Some("salvage")),
+        ("reading the WAL failed", Some("PermissionDenied"), None),
+        ("the WAL is corrupt", None, Some("doctor")),
+        ("the database is corrupt", None, Some("salvage")),
+    ] {
+        let host = TestHost::new();
+        let options = RecoverOptions { from: None, ..remote_options(&host) };
+        change_report(&host, &json!({"data": null, "fault": fault, "faultKind": kind}));
+        let suggested = suggestions(&options);
+        assert_eq!(suggested[0]["argv"].as_array().unwrap().last().unwrap()["input"], "BACKUP");
+        assert_eq!(suggested[1]["argv"][1].as_str(), want, "{fault}");
+        assert_eq!(suggested[1]["host"].as_str(), want.map(|_| "h0"));
     }
 }
 

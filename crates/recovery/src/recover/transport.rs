@@ -7,14 +7,16 @@ use super::RecoverOptions;
 use crate::member::{HostStep, MemberOptions};
 use rekindle_archive::{RetentionMode, UsersSource};
 use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
 use rekindle_ops::restore::RestoreOptions;
+use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::exec::shell_quote;
 use rekindle_os::hosts::LOCAL_HOST;
 use rekindle_protocol::diagnostics::{Decoder, Diagnostic};
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::suggestion::Suggestion;
 use serde::de::DeserializeOwned;
 use std::ffi::{OsStr, OsString};
 use std::io::{BufRead, BufReader, Read};
@@ -85,6 +87,24 @@ impl Transport {
             Route::Local { .. } => "this host",
             Route::Ssh { target, .. } => target,
         }
+    }
+
+    /// Makes a suggestion that this transport's host has made valid on the coordinating host.
+    pub(super) fn locate(&self, suggestion: Suggestion) -> Suggestion {
+        match &self.route {
+            Route::Ssh { target, .. } if suggestion.host.is_none() => suggestion.on_host(&**target),
+            Route::Ssh { .. } | Route::Local { .. } => suggestion,
+        }
+    }
+
+    /// A suggestion to run `subcommand` for this host's member.
+    pub(super) fn suggest(&self, subcommand: &'static str, purpose: &str) -> Suggestion {
+        let (program, args) = match &self.route {
+            Route::Local { args, .. } => (ShellCommand::new("rekindle"), args),
+            Route::Ssh { command, args, .. } => (remote_program(command), args),
+        };
+        let command = program.arg(subcommand).args(args.iter().map(|arg| arg.to_string_lossy()));
+        self.locate(command.purpose(purpose))
     }
 
     /// Builds the `on-host` command with the arguments of a step.
@@ -165,6 +185,9 @@ impl Transport {
             let failure = Failure::of_child(Code::from_exit_code(status.code()), failure);
             return Err(Failure {
                 message: format!("{}: {}", self.name(), failure.message),
+                remedy: failure
+                    .remedy
+                    .map(|advice| advice.map_suggestions(|suggestion| self.locate(suggestion))),
                 ..failure
             });
         }
@@ -172,11 +195,13 @@ impl Transport {
         match (&self.route, status.code()) {
             // Exit code 255 means that ssh itself failed.
             (Route::Ssh { ssh, target, .. }, Some(255)) => {
-                Err(Failure { code: Code::Transient, ..failed(why) }.remedy(format!(
-                    "check that ssh can connect to {} without a password: {}",
-                    self.name(),
-                    ShellCommand::new(&ssh[0]).args(&ssh[1..]).arg(target).arg("true")
-                )))
+                let connect = ShellCommand::new(&ssh[0]).args(&ssh[1..]).arg(target).arg("true");
+                let remedy = advice!(
+                    format!("check that ssh can connect to {target} without a password: "),
+                    connect.purpose("test the connection to the host")
+                );
+                let failure = Failure::new(Code::Transient, format!("{target}: {why}"));
+                Err(failure.of_kind(FailureKind::HostUnreachable).remedy(remedy))
             }
             _ => Err(failed(why)),
         }
@@ -210,6 +235,19 @@ impl Transport {
             )
         })?;
         self.collect_output(child).map(drop)
+    }
+}
+
+/// The start of a command line that runs `--remote-command`, which is text for a shell.
+fn remote_program(command: &str) -> ShellCommand {
+    let words: Vec<_> = command.split(' ').collect();
+    let is_plain = words.iter().all(|word| shell_quote(word) == *word);
+    match &*words {
+        // A first word with an equals sign sets a variable.
+        [program, args @ ..] if is_plain && !program.contains('=') => {
+            ShellCommand::new(program).args(args)
+        }
+        _ => ShellCommand::new("sh").args(["-c", &format!("{command} \"$@\""), "sh"]),
     }
 }
 

@@ -126,8 +126,12 @@ impl Recovery<'_> {
         }
         let done = self.last_step.lock().clone();
         let done = done.map(|done| format!("last step completed on all hosts: {done}\n"));
-        let (done, id) = (done.unwrap_or_default(), &self.id);
-        failure.with_progress(&format!(
+        let done = done.unwrap_or_default();
+        let id = &self.id;
+        let commands = [self.resume_command(id), self.rollback_command(id)];
+        let remedy =
+            failure.remedy.clone().unwrap_or_else(|| "resume the recovery, or roll it back".into());
+        failure.remedy(remedy.describing(commands)).with_progress(&format!(
             "{done}To continue, run the same command with `--resume {id}`. To roll back, use \
              `--resume {id} --rollback`."
         ))

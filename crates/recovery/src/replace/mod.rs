@@ -6,12 +6,14 @@ mod recorded_peers;
 #[cfg(test)]
 mod tests;
 
+use crate::advice::{Topic, advise_unobserved};
 use crate::health::{ObservedCluster, ObservedMember, observe};
 use crate::host::{ServiceManager, StartSettings, is_plain_value};
 use crate::member::steps::{clear_excluded_marker, create_missing_dir};
 use crate::member::{LocalMember, MemberIdentity, MemberOptions, Obstacle, data_dir};
 use crate::participant;
 use crate::plan::replace::{ListedMember, Refusal, ReplaceInputs, ReplaceStep};
+use crate::remedy::{Action, Host, Remedy};
 use rekindle_client::{Client, Error, EtcdFault, MemberInfo, Role, Status};
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_ops::access::cluster::connect;
@@ -22,6 +24,7 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::ConnectOptions;
 use rekindle_ops::time;
+use rekindle_os::advice::Advice;
 use rekindle_protocol::exit::Code;
 use std::cell::{OnceCell, RefCell};
 use std::fmt::Write;
@@ -37,7 +40,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(700);
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Prefix of the fence IDs that this command creates.
 const FENCE_PREFIX: &str = "replace-";
-/// Advice for an administrator who finds an unfinished replacement.
+/// Advice in the fence, for an administrator who finds an unfinished replacement.
 const RESUME_ADVICE: &str = "To resume, run `rekindle replace` again on this host. While the cluster still lists the old \
      member, `rekindle replace --rollback` restarts it with its old data.";
 
@@ -96,7 +99,8 @@ pub fn replace(context: &Context, options: &ReplaceOptions) -> Result<(), Failur
              again.\n",
         );
     }
-    let plan = inputs.plan().map_err(|refusal| replacement.refusal_failure(refusal))?;
+    let plan =
+        inputs.plan().map_err(|refusal| replacement.refusal_failure(refusal, &inputs.members))?;
     context.print(&replacement.plan_text(&inputs, &plan)?)?;
     if options.dry_run {
         return Ok(());
@@ -106,7 +110,16 @@ pub fn replace(context: &Context, options: &ReplaceOptions) -> Result<(), Failur
     }
     replacement.execute().map_err(|failure| match &*replacement.last_step.borrow() {
         Some(step) if failure.code == Code::Interrupted => {
-            failure.with_progress(&format!("last step started: {step}\n{RESUME_ADVICE}"))
+            let remedy = remedy![
+                "run ",
+                Action::Replace,
+                " to resume. While the cluster still lists the old member, add --rollback to \
+                 restart it with its old data",
+                Action::ReplaceRollback.described(Host::Here)
+            ];
+            failure
+                .with_progress(&format!("last step started: {step}"))
+                .remedy(replacement.advise(&remedy))
         }
         _ => failure,
     })
@@ -125,6 +138,11 @@ struct Replacement<'a> {
 }
 
 impl Replacement<'_> {
+    fn advise(&self, remedy: &Remedy) -> Advice {
+        let ReplaceOptions { connect, member, .. } = self.options;
+        advise_unobserved(self.context, connect, member, Vec::new(), remedy, Topic::default())
+    }
+
     fn members(&self) -> Result<Vec<MemberInfo>, Failure> {
         let list = self.calls.wait(self.client.member_list())?;
         let (first, now) =
@@ -145,10 +163,12 @@ impl Replacement<'_> {
 
     fn inspect(&self) -> Result<ReplaceInputs, Failure> {
         let list = self.members().map_err(|failure| match failure.code {
-            Code::Transient => failure.remedy(
-                "run `rekindle check` to see whether the cluster has a quorum. A member cannot be \
-                 replaced without a quorum",
-            ),
+            Code::Transient => failure.remedy(self.advise(&remedy![
+                "run ",
+                Action::Check,
+                " to see whether the cluster has a quorum. A member cannot be replaced without a \
+                 quorum"
+            ])),
             _ => failure,
         })?;
         let observed = self.observe(OBSERVE_TIMEOUT)?;
@@ -180,7 +200,7 @@ impl Replacement<'_> {
             let inputs = self.inspect()?;
             let step = match inputs.next_step() {
                 Err(Refusal::Healthy) if done > 0 => break,
-                next => next.map_err(|refusal| self.refusal_failure(refusal))?,
+                next => next.map_err(|refusal| self.refusal_failure(refusal, &inputs.members))?,
             };
             self.announce_and_run(step, &inputs)?;
             done += 1;
@@ -403,21 +423,34 @@ impl Replacement<'_> {
         self.calls.sleep(POLL_INTERVAL)
     }
 
-    fn refusal_failure(&self, refusal: Refusal) -> Failure {
+    fn refusal_failure(&self, refusal: Refusal, members: &[ListedMember]) -> Failure {
         let name = &self.local.name;
         match refusal {
             Refusal::Healthy => Failure::refused(format!(
                 "member {name} is healthy and does not need to be replaced"
             ))
             .remedy("stop etcd on this host first if you want to replace the member anyway"),
-            Refusal::NoQuorum { serving, quorum } => Failure::refused(format!(
-                "no quorum: cannot replace a member while only {serving} other member(s) are \
-                 available (quorum: {quorum})"
-            ))
-            .remedy(
-                "restart the crashed members that have intact data first. If that is not \
-                 possible, run `rekindle recover`",
-            ),
+            Refusal::NoQuorum { serving, quorum } => {
+                let remedy = remedy![
+                    "restart the crashed members that have intact data first. If that is not \
+                     possible, run ",
+                    Action::Recover
+                ];
+                let peers =
+                    members.iter().map(|member| (member.name.clone(), member.peer_urls.clone()));
+                Failure::refused(format!(
+                    "no quorum: cannot replace a member while only {serving} other member(s) are \
+                     available (quorum: {quorum})"
+                ))
+                .remedy(advise_unobserved(
+                    self.context,
+                    &self.options.connect,
+                    &self.options.member,
+                    peers.collect(),
+                    &remedy,
+                    Topic::default(),
+                ))
+            }
         }
     }
 
@@ -431,7 +464,11 @@ impl Replacement<'_> {
                 Code::NotFound,
                 format!("{name}: no unfinished replacement was found on this host"),
             )
-            .remedy("run `rekindle check` to see the state of the member")
+            .remedy(self.advise(&remedy![
+                "run ",
+                Action::Check,
+                " to see the state of the member"
+            ]))
         })?;
         let fence = Fence::locate(&RealDisk, paths, &id)?;
         let (aside, log) = (fence.set_aside(), fence.set_aside_wal());
@@ -444,10 +481,11 @@ impl Replacement<'_> {
                  the cluster. Its data is in {}",
                 aside.display()
             );
-            return Err(Failure::refused(message).remedy(
-                "run `rekindle replace` to finish the replacement. The new member copies all data \
-                 from the other members",
-            ));
+            return Err(Failure::refused(message).remedy(self.advise(&remedy![
+                "run ",
+                Action::Replace,
+                " to finish the replacement. The new member copies all data from the other members"
+            ])));
         }
         self.context.print(&format!(
             "Will move {} back into place and restart {name} with that data.\n",

@@ -1,18 +1,20 @@
 //! The runbook's sections on `rekindle replace` and `rekindle recover`, and on what a distribution
 //! has in their place.
 
+use super::RunbookFacts;
 use super::markdown::{code, plain, script_line};
-use super::source::{ARCHIVE_PLACEHOLDER, ArchiveArgs};
-use super::{POINT_PLACEHOLDER, RunbookFacts};
+use super::source::ArchiveArgs;
 use crate::advice::flags::{
     access_flags, config_flags, effective_access, endpoints_flag, flag, host_flags, path_flag,
-    sole_member,
+    sole_member, value_flag,
 };
+use crate::remedy::input;
 use rekindle_client::{MemberInfo, Role};
 use rekindle_config::LocalMember;
 use rekindle_ops::local_etcd::procedure::Procedure;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::hosts::LOCAL_HOST;
+use rekindle_protocol::suggestion::Argument;
 use std::fmt::Write;
 
 /// Default name of etcd's systemd unit.
@@ -21,7 +23,7 @@ const DEFAULT_UNIT: &str = "etcd";
 impl RunbookFacts<'_> {
     /// The sections on replacing a member and on restoring, if a distribution owns etcd.
     pub(super) fn distribution_sections(&self, procedure: &Procedure) -> String {
-        let unknown = ArchiveArgs::at(ARCHIVE_PLACEHOLDER);
+        let unknown = ArchiveArgs::unknown();
         let first = self.sources.first().unwrap_or(&unknown);
         let values =
             first.procedure_values(self.point, self.etcd.as_ref(), self.version.as_deref());
@@ -46,7 +48,9 @@ impl RunbookFacts<'_> {
             procedure.restore_steps(&values)
         );
         for other in self.sources.iter().skip(1) {
-            let words = ShellCommand::new(&other.location).args(&other.store).args(&other.identity);
+            let words = ShellCommand::new(other.argument().text())
+                .args(&other.store)
+                .inputs(other.identity.clone());
             let (first, words) = (plain(&first.name), code(&words.to_string()));
             let _ = writeln!(text, "If archive {first} is unavailable, use {words}.");
         }
@@ -60,31 +64,28 @@ impl RunbookFacts<'_> {
              the other members have all the data. On the lost member's host, run the command with \
              its name. It shows a plan and asks for confirmation:\n\n"
                 .to_owned();
-        let mut add = |lost: &[String], flags: Vec<String>| {
+        let mut add = |lost: &[String], flags: Vec<Argument>| {
             let voters = self.members.iter().filter(|member| member.role == Role::Voter);
             let urls = voters.flat_map(|member| &member.client_urls);
             let command = ShellCommand::rekindle("replace")
                 .args(endpoints_flag(self.context, self.connect, urls, lost))
                 .args(access_flags(&effective_access(self.context, self.connect)));
-            let _ = writeln!(text, "    {}", command.args(flags));
+            let _ = writeln!(text, "    {}", command.inputs(flags));
         };
-        let described = |name: &str, urls: &str| {
-            let identity = vec![flag("name", name), flag("initial-advertise-peer-urls", urls)];
-            [identity, self.member_flags()].concat()
-        };
+        let described = |identity: Vec<Argument>| [identity, self.member_flags()].concat();
         match self.manifest() {
-            Some(path) => add(&[], vec![path_flag("from-manifest", path)]),
+            Some(path) => add(&[], vec![path_flag("from-manifest", path).into()]),
             None if self.discovered_unit().is_some() => {
-                add(&[], Vec::from_iter(self.selection_flag()));
+                add(&[], Vec::from_iter(self.selection_flag().map(Argument::from)));
             }
             None if self.members.is_empty() => {
                 for (name, urls) in self.assumed_members() {
-                    add(&[], described(&name, &urls.join(",")));
+                    add(&[], described(identity_flags(name, urls)));
                 }
             }
             None => {
                 for MemberInfo { name, peer_urls, client_urls, .. } in &self.members {
-                    add(client_urls, described(name, &peer_urls.join(",")));
+                    add(client_urls, described(identity_flags(&**name, peer_urls.join(","))));
                 }
             }
         }
@@ -92,7 +93,7 @@ impl RunbookFacts<'_> {
             text += "\nThe members are unknown: add the client URL of a healthy member to \
                  `--endpoints`.\n";
         }
-        let data_dir = code(&self.data_dir());
+        let data_dir = code(&self.data_dir().text());
         let _ = write!(
             text,
             "\nIf the command is interrupted, run it again to resume. To replace the member \
@@ -127,12 +128,19 @@ impl RunbookFacts<'_> {
              Each host needs {needs}. The command inspects every disk, shows what will be lost, \
              and asks for confirmation:\n\n"
         );
-        let point = Some(self.point).filter(|point| *point != POINT_PLACEHOLDER);
+
         for source in &self.sources {
-            let command = source.command("recover", point).args(&source.identity);
-            let command = command.args(self.connection_flags()).inputs(hosts.clone());
+            let command = match self.point {
+                Some(_) => source.command_at("recover", self.point),
+                None => source.command("recover"),
+            };
+            let command = command
+                .inputs(source.identity.clone())
+                .args(self.connection_flags())
+                .inputs(hosts.clone());
             let _ = writeln!(text, "    {command}");
         }
+        let point = input::POINT.name;
         if self.sources.iter().any(|source| source.identity.is_some()) {
             text += "\nEach host reads the archive itself, so the private key file must exist at the \
                  same path on every host.\n";
@@ -140,7 +148,7 @@ impl RunbookFacts<'_> {
         let _ = write!(
             text,
             "\nIf the cluster is healthy but its data is wrong, append the restore point to the \
-             archive as `@{POINT_PLACEHOLDER}`, and add `--allow-healthy-cluster`. If the command is \
+             archive as `@{point}`, and add `--allow-healthy-cluster`. If the command is \
              interrupted, it prints how to resume or roll back.\n\nIf you cannot use that \
              command, restore host by host:\n\n"
         );
@@ -148,10 +156,12 @@ impl RunbookFacts<'_> {
     }
 
     /// The names and peer URLs to print if the member list is unknown: the configured member, and
-    /// placeholders if there may be others.
-    pub(super) fn assumed_members(&self) -> Vec<(String, Vec<String>)> {
-        let own = self.member().map(|member| (member.name.clone(), member.peer_urls.clone()));
-        let others = ("NAME".to_owned(), vec!["PEER-URL".to_owned()]);
+    /// inputs if there may be others.
+    pub(super) fn assumed_members(&self) -> Vec<(Argument, Argument)> {
+        let own = self
+            .member()
+            .map(|member| (member.name.clone().into(), member.peer_urls.join(",").into()));
+        let others = (input::NAME.into(), input::PEER_URL.into());
         own.into_iter().chain(sole_member(self.context).is_none().then_some(others)).collect()
     }
 
@@ -193,15 +203,15 @@ impl RunbookFacts<'_> {
     }
 
     /// The flags for the data and WAL directories, taken from this host's configuration.
-    pub(super) fn directory_flags(&self) -> Vec<String> {
-        let mut flags = vec![flag("data-dir", self.data_dir())];
+    pub(super) fn directory_flags(&self) -> Vec<Argument> {
+        let mut flags = vec![value_flag("data-dir", self.data_dir())];
         let wal_dir = self.member().and_then(|member| member.wal_dir.as_deref());
-        flags.extend(wal_dir.map(|path| path_flag("wal-dir", path)));
+        flags.extend(wal_dir.map(|path| path_flag("wal-dir", path).into()));
         flags
     }
 
     /// The flags for the directories and for starting and stopping etcd.
-    fn member_flags(&self) -> Vec<String> {
+    fn member_flags(&self) -> Vec<Argument> {
         let service = match self.member() {
             Some(LocalMember { start: Some(start), stop: Some(stop), .. }) => {
                 vec![flag("start-command", start), flag("stop-command", stop)]
@@ -209,6 +219,10 @@ impl RunbookFacts<'_> {
             Some(LocalMember { unit: Some(unit), .. }) => vec![flag("unit", unit)],
             _ => vec![flag("unit", DEFAULT_UNIT)],
         };
-        [self.directory_flags(), service].concat()
+        self.directory_flags().into_iter().chain(service.into_iter().map(Argument::from)).collect()
     }
+}
+
+fn identity_flags(name: impl Into<Argument>, peer_urls: impl Into<Argument>) -> Vec<Argument> {
+    vec![value_flag("name", name), value_flag("initial-advertise-peer-urls", peer_urls)]
 }

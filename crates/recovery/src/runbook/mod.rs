@@ -9,10 +9,12 @@ mod tests;
 pub(crate) use source::default_procedure_values;
 
 use crate::advice::flags::{
-    absolute, config_flags, endpoints_flag, etcdctl, flag, local_access, sole_member,
+    absolute, config_flags, endpoints_flag, etcdctl, flag, known_or, local_access, sole_member,
+    value_flag,
 };
 use crate::deployment::{named_endpoints, owner, related_etcd};
 use clap::Args;
+use crate::remedy::input;
 use jiff::Timestamp;
 use markdown::{code, plain};
 use rekindle_archive::Archive;
@@ -30,20 +32,16 @@ use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
 use rekindle_ops::source::CurrentBackups;
 use rekindle_ops::text::group_digits;
 use rekindle_ops::time::format_time;
-use rekindle_os::command::ShellCommand;
+use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::exit::Code;
-use source::{ARCHIVE_PLACEHOLDER, ArchiveArgs, split_source};
+use rekindle_protocol::suggestion::Argument;
+use source::{ArchiveArgs, split_source};
 use std::fmt::Write;
 use std::io::Read;
 use std::path::Path;
 
 /// A blank for the reader to fill in.
 const BLANK: &str = "______________________________";
-/// Placeholders for values that are chosen during the recovery or differ between hosts.
-const DATA_DIR_PLACEHOLDER: &str = "DATA-DIR";
-const HOST_PLACEHOLDER: &str = "HOST";
-const POINT_PLACEHOLDER: &str = "POINT";
-const IDENTITY_PLACEHOLDER: &str = "IDENTITY-FILE";
 /// Directory that holds static pod manifests while their pods must not run.
 const STOPPED_MANIFESTS_DIR: &str = "/etc/kubernetes/stopped";
 
@@ -105,7 +103,7 @@ impl<'a> RunbookArchive<'a> {
     fn open_at(context: &Context, location: &str) -> Self {
         let opened = open_archive_at(context, location, &StorageOptions::default());
         let is_encrypted = opened.as_ref().is_ok_and(Archive::is_encrypted);
-        let identity = is_encrypted.then(|| flag("identity", IDENTITY_PLACEHOLDER));
+        let identity = is_encrypted.then(|| value_flag("identity", input::IDENTITY_FILE));
         Self {
             args: ArchiveArgs { identity, ..ArchiveArgs::at(location) },
             configured: None,
@@ -114,7 +112,7 @@ impl<'a> RunbookArchive<'a> {
     }
 
     fn location(&self) -> &str {
-        &self.args.location
+        self.args.location.as_deref().unwrap_or_default()
     }
 
     /// The section's heading, and its items on the storage.
@@ -220,8 +218,8 @@ struct RunbookFacts<'a> {
     archives: Vec<RunbookArchive<'a>>,
     /// The archives that the commands name. Empty if the cluster has only snapshot jobs.
     sources: Vec<ArchiveArgs>,
-    /// The chosen restore point, or its placeholder.
-    point: &'a str,
+    /// The chosen restore point. `None` if the reader chooses it.
+    point: Option<&'a str>,
     id: Option<u64>,
     members: Vec<MemberInfo>,
     version: Option<String>,
@@ -253,7 +251,7 @@ impl<'a> RunbookFacts<'a> {
         let mut sources: Vec<_> =
             archives.iter().filter(|it| is_chosen(it)).map(|it| it.args.clone()).collect();
         if sources.is_empty() && cluster.is_none() {
-            sources.push(ArchiveArgs::at(ARCHIVE_PLACEHOLDER));
+            sources.push(ArchiveArgs::unknown());
         }
         Ok(Self {
             context,
@@ -261,7 +259,7 @@ impl<'a> RunbookFacts<'a> {
             cluster,
             archives,
             sources,
-            point: point.unwrap_or(POINT_PLACEHOLDER),
+            point,
             id: None,
             members: Vec::new(),
             version: None,
@@ -338,10 +336,12 @@ impl<'a> RunbookFacts<'a> {
         }
         text += &self.snapshots_section();
         if self.cluster.is_none() && self.archives.is_empty() {
+            let archive = Input::ARCHIVE.name;
             let _ = write!(
                 text,
-                "\n## Archive\n\n- Path or URL ({ARCHIVE_PLACEHOLDER}): {BLANK}\n- If the archive is encrypted, add \
-                 `--identity=FILE` to the commands. The private key is kept at: {BLANK}\n"
+                "\n## Archive\n\n- Path or URL ({archive}): {BLANK}\n- If the archive is \
+                 encrypted, add `--identity=FILE` to the commands. The private key is kept at: \
+                 {BLANK}\n"
             );
         }
         match self.procedure {
@@ -354,7 +354,7 @@ impl<'a> RunbookFacts<'a> {
 
     fn post_recovery_section(&self) -> String {
         let records = match self.sources.first().filter(|_| self.cluster.is_none()) {
-            Some(source) => source.command("records", None),
+            Some(source) => source.command("records"),
             None => ShellCommand::rekindle("records").args(config_flags(self.context)),
         };
         let urls = self.members.iter().flat_map(|member| &member.client_urls);
@@ -416,11 +416,13 @@ impl<'a> RunbookFacts<'a> {
         if self.members.is_empty() {
             (0..3).for_each(|_| _ = writeln!(text, "| {BLANK} | | {BLANK} | {BLANK} |"));
         }
-        if self.procedure.is_none() && self.data_dir() == DATA_DIR_PLACEHOLDER {
+        if self.procedure.is_none()
+            && let Argument::Input { input, .. } = self.data_dir()
+        {
             let _ = writeln!(
                 text,
-                "\n{DATA_DIR_PLACEHOLDER} below is etcd's data directory (`--data-dir` or `ETCD_DATA_DIR` of \
-                 the running etcd): {BLANK}"
+                "\n{input} below is etcd's data directory (`--data-dir` or `ETCD_DATA_DIR` of the \
+                 running etcd): {BLANK}"
             );
         }
         text
@@ -443,10 +445,12 @@ impl<'a> RunbookFacts<'a> {
                 .for_each(|place| _ = writeln!(text, "- {}", code(place)));
         }
         if !encrypted.is_empty() {
+            let identity = input::IDENTITY_FILE.name;
             let _ = writeln!(
                 text,
-                "\n## Encrypted snapshots\n\nRestore with `rekindle restore --identity={IDENTITY_PLACEHOLDER}`. For `etcdutl`, first run \
-                 `age -d -i {IDENTITY_PLACEHOLDER}`.\nThe private key is kept at: {BLANK}\n"
+                "\n## Encrypted snapshots\n\nRestore with `rekindle restore \
+                 --identity={identity}`. For `etcdutl`, first run `age -d -i {identity}`.\nThe \
+                 private key is kept at: {BLANK}\n"
             );
         }
         for job in encrypted {
@@ -458,21 +462,21 @@ impl<'a> RunbookFacts<'a> {
         text
     }
 
-    fn initial_cluster_flag(&self) -> String {
-        let of_member = |member: &MemberInfo| {
-            let name = &member.name;
-            member.peer_urls.iter().map(move |url| format!("{name}={url}")).collect::<Vec<_>>()
-        };
-        let all: Vec<_> = self.members.iter().flat_map(of_member).collect();
-        if !all.is_empty() {
-            return flag("initial-cluster", all.join(","));
+    fn initial_cluster_flag(&self) -> Argument {
+        let mut peers: Vec<_> =
+            self.members.iter().map(|member| (&member.name, &member.peer_urls)).collect();
+        let is_complete = !peers.is_empty() || sole_member(self.context).is_some();
+        if peers.is_empty() {
+            peers.extend(self.member().map(|member| (&member.name, &member.peer_urls)));
         }
-        let mut assumed = Vec::new();
-        for (name, urls) in self.assumed_members() {
-            assumed.extend(urls.iter().map(|url| format!("{name}={url}")));
+        let mut known = String::new();
+        for (name, urls) in peers {
+            known.extend(urls.iter().map(|url| format!("{name}={url},")));
         }
-        assumed.extend(sole_member(self.context).is_none().then(|| format!("...{BLANK}")));
-        flag("initial-cluster", assumed.join(","))
+        if is_complete {
+            return flag("initial-cluster", known.trim_end_matches(',')).into();
+        }
+        value_flag("initial-cluster", input::OTHER_MEMBERS.between(&known, BLANK))
     }
 
     /// The configuration's description of this host's member.
@@ -495,25 +499,26 @@ impl<'a> RunbookFacts<'a> {
         }
     }
 
-    /// The data directory, or its placeholder.
-    fn data_dir(&self) -> String {
+    fn data_dir(&self) -> Argument {
         let path = self.member().map(|member| member.data_dir.clone());
         let path = path.or_else(|| self.etcd.as_ref()?.path_flag("data-dir"));
-        path.map_or_else(|| DATA_DIR_PLACEHOLDER.to_owned(), |path| absolute(&path))
+        known_or(path.as_deref().map(absolute), input::DATA_DIR)
     }
 
     /// The commands that list the restore points, and the choice among them.
     fn restore_point_choice(&self) -> String {
         let mut text = String::new();
         for source in &self.sources {
-            let _ = writeln!(text, "       {}", source.command("archive list", None));
+            let _ = writeln!(text, "       {}", source.command("archive list"));
         }
+        let placeholder = input::POINT.name;
         let _ = match self.point {
-            POINT_PLACEHOLDER => writeln!(
+            None => writeln!(
                 text,
-                "\n   {POINT_PLACEHOLDER} below is `latest`, a revision, or a time such as `2026-11-20T10:00:00Z`: {BLANK}"
+                "\n   {placeholder} below is `latest`, a revision, or a time such as \
+                 `2026-11-20T10:00:00Z`: {BLANK}"
             ),
-            point => {
+            Some(point) => {
                 writeln!(text, "\n   The commands below use the restore point {}.", code(point))
             }
         };
@@ -555,8 +560,10 @@ impl<'a> RunbookFacts<'a> {
             mv(api_server, &stopped(api_server)),
             mv(path, &stopped(path)),
         );
-        let flags =
-            vec![flag("from-manifest", stopped(path).display()), self.initial_cluster_flag()];
+        let flags = vec![
+            flag("from-manifest", stopped(path).display()).into(),
+            self.initial_cluster_flag(),
+        ];
         self.write_restore_commands(text, &[flags]);
         let _ = write!(
             text,
@@ -568,23 +575,23 @@ impl<'a> RunbookFacts<'a> {
 
     fn write_systemd_steps(&self, text: &mut String) {
         let (stop, start) = self.stop_start_commands();
-        let flags = |name: &str, urls: &str| {
-            let urls = flag("initial-advertise-peer-urls", urls);
-            [vec![flag("name", name), self.initial_cluster_flag(), urls], self.directory_flags()]
-                .concat()
+        let flags = |(name, urls): (Argument, Argument)| {
+            let urls = value_flag("initial-advertise-peer-urls", urls);
+            [
+                vec![value_flag("name", name), self.initial_cluster_flag(), urls],
+                self.directory_flags(),
+            ]
+            .concat()
         };
-        let mut all: Vec<_> = self
-            .members
-            .iter()
-            .map(|member| flags(&member.name, &member.peer_urls.join(",")))
-            .collect();
+        let identity =
+            |member: &MemberInfo| (member.name.clone().into(), member.peer_urls.join(",").into());
+        let mut all: Vec<_> = self.members.iter().map(identity).map(flags).collect();
         if all.is_empty() {
-            let assumed = self.assumed_members();
-            all.extend(assumed.iter().map(|(name, urls)| flags(name, &urls.join(","))));
+            all.extend(self.assumed_members().into_iter().map(flags));
         }
         let mut step = "On each host, run the command with that member's name";
         if let Some(unit) = self.discovered_unit() {
-            all = vec![vec![flag("local-etcd", unit), self.initial_cluster_flag()]];
+            all = vec![vec![flag("local-etcd", unit).into(), self.initial_cluster_flag()]];
             step = "Restore on every host";
         }
         let _ = write!(text, "       {stop}\n\n4. {step}:\n\n");
@@ -593,20 +600,21 @@ impl<'a> RunbookFacts<'a> {
     }
 
     /// Writes the restore commands for every archive, because any of them may be the only one left.
-    fn write_restore_commands(&self, text: &mut String, members: &[Vec<String>]) {
+    fn write_restore_commands(&self, text: &mut String, members: &[Vec<Argument>]) {
         let mut all: Vec<_> = self
             .sources
             .iter()
             .map(|source| {
-                let restore = source.command("restore", Some(self.point));
+                let restore = source.command_at("restore", self.point);
                 (format!("archive {}", plain(&source.name)), restore, source.identity.clone())
             })
             .collect();
         if all.is_empty() {
             for (name, is_plain) in [("a snapshot", true), ("an encrypted snapshot", false)] {
                 if self.snapshot_jobs().any(|job| job.recipients.is_empty() == is_plain) {
-                    let identity = (!is_plain).then(|| flag("identity", IDENTITY_PLACEHOLDER));
-                    let restore = ShellCommand::rekindle("restore").arg("SNAPSHOT-FILE");
+                    let identity =
+                        (!is_plain).then(|| value_flag("identity", input::IDENTITY_FILE));
+                    let restore = ShellCommand::rekindle("restore").input(input::SNAPSHOT_FILE);
                     all.push((name.to_owned(), restore, identity));
                 }
             }
@@ -616,7 +624,11 @@ impl<'a> RunbookFacts<'a> {
                 if number == 0 { "   From" } else { "\n   Or, if that is unavailable, from" };
             let _ = writeln!(text, "{intro} {name}:\n");
             for flags in members {
-                let _ = writeln!(text, "       {}", restore.clone().args(flags).args(identity));
+                let _ = writeln!(
+                    text,
+                    "       {}",
+                    restore.clone().inputs(flags.clone()).inputs(identity.clone())
+                );
             }
         }
     }
@@ -624,17 +636,20 @@ impl<'a> RunbookFacts<'a> {
     fn host_files_section(&self) -> String {
         let mut lines = String::new();
         for source in self.sources.iter().filter(|source| source.has_host_files) {
-            let command = source.command("restore-files", None).arg(flag("host", HOST_PLACEHOLDER));
-            let _ = writeln!(lines, "    {}", command.arg("--to=/").args(&source.identity));
+            let command =
+                source.command("restore-files").input(value_flag("host", input::SAVED_HOST));
+            let _ =
+                writeln!(lines, "    {}", command.arg("--to=/").inputs(source.identity.clone()));
         }
         if lines.is_empty() {
             return String::new();
         }
+        let host = input::SAVED_HOST.name;
         format!(
-            "\n## A host is lost: restore certificates, manifests and configuration\n\n{lines}\n\
-             {HOST_PLACEHOLDER} is the name under which the host saved its files. Omit `--host` and \
-             `--to` to list the hosts that have backups. Use `--diff` instead of `--to` to show \
-             the differences.\n"
+            "\n## A host is lost: restore certificates, manifests and \
+             configuration\n\n{lines}\n{host} is the name under which the host saved its files. \
+             Omit `--host` and `--to` to list the hosts that have backups. Use `--diff` instead \
+             of `--to` to show the differences.\n"
         )
     }
 }

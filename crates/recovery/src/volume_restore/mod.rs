@@ -8,36 +8,21 @@ mod plan;
 mod verify;
 mod volume;
 
+use crate::remedy::input;
 use rekindle_client::{Client, Error, EtcdFault};
 use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::context::Context;
-use rekindle_ops::error::Failure;
+use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_ops::options::{ConnectOptions, SpoolOptions};
 use rekindle_ops::restore::RestoreOptions;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::restore_job::{Outcome, Request, Task};
 use std::path::Path;
 use std::time::Duration;
 use volume::Volume;
-
-/// Remedies for the errors whose usual advice names flags that an EtcdRestore does not have.
-const REMEDIES: [(&str, &str); 4] = [
-    ("this restore would reinstate users", AUTH_REMEDY),
-    ("cannot check whether this restore would grant access", AUTH_REMEDY),
-    (
-        "database space exceeded",
-        "raise etcd's --quota-backend-bytes in the StatefulSet's pod template",
-    ),
-    (
-        "not enough free space",
-        "expand that volume, or delete the data that earlier restores left on it (*.fenced-ID and \
-         *.undone-ID)",
-    ),
-];
-
-const AUTH_REMEDY: &str = "write this restore point to the storage as a snapshot with `rekindle \
-                           archive export --accept-auth-from`, and create a new EtcdRestore with \
-                           spec.source.snapshot set to it";
 
 /// The remedy for credentials that cannot verify the restored members. The spec is immutable.
 const USER_REMEDY: &str = "create a new EtcdRestore with spec.etcd.userSecretRef set to a user that \
@@ -50,10 +35,34 @@ const USER_REMEDY: &str = "create a new EtcdRestore with spec.etcd.userSecretRef
 /// The request is invalid, or the task failed.
 pub fn run(context: &Context, request: &Request) -> Result<Outcome, Failure> {
     run_task(context, request).map_err(|failure| {
-        match REMEDIES.iter().find(|(error, _)| failure.message.starts_with(error)) {
-            Some((_, remedy)) => failure.remedy(*remedy),
-            None => context.name_archive(failure),
+        let remedy = resource_remedy(failure.kind).or(failure.remedy);
+        context.name_archive(Failure { remedy, ..failure })
+    })
+}
+
+/// The remedy for a failure whose usual advice names flags that an EtcdRestore does not have.
+fn resource_remedy(kind: FailureKind) -> Option<Advice> {
+    Some(match kind {
+        FailureKind::RevokedAccess => {
+            let export = ShellCommand::rekindle("archive export")
+                .input(input::ARCHIVE_AT_POINT)
+                .input(Input::FILE)
+                .input_flag("--accept-auth-from", input::AUTH_SOURCE)
+                .purpose("write the restore point as a snapshot");
+            advice!(
+                "write this restore point to the storage as a snapshot with ",
+                export,
+                ", and create a new EtcdRestore with spec.source.snapshot set to it"
+            )
         }
+        FailureKind::QuotaExceeded => {
+            advice!("raise etcd's --quota-backend-bytes in the StatefulSet's pod template")
+        }
+        FailureKind::NoSpace => advice!(
+            "expand that volume, or delete the data that earlier restores left on it (*.fenced-ID \
+             and *.undone-ID)"
+        ),
+        _ => return None,
     })
 }
 

@@ -13,7 +13,7 @@ use crate::text::group_digits;
 use jiff::Timestamp;
 use maud::{Markup, html};
 use rekindle_os::command::ShellCommand;
-use rekindle_protocol::health::{Decision, FindingKind};
+use rekindle_protocol::health::{Decision, FindingKind, Step};
 use rekindle_protocol::unattended::Phase;
 
 /// Renders the card. Returns `None` if the cluster is not known to be down.
@@ -64,8 +64,8 @@ fn next_action(server: &Server, state: &ClusterState, view: &ClusterView) -> Mar
     }
     let next = state.health.report.next.as_ref();
     // The health check may advise something else, such as a distribution's own procedure.
-    let advised = next.and_then(|next| next.command.as_deref());
-    if let Some(other) = advised.filter(|text| !text.contains("rekindle recover")) {
+    let other = next.filter(|next| next.step != Some(Step::Recover) || next.by_distribution);
+    if let Some(other) = other.and_then(|next| next.command.as_deref()) {
         return html! { p { (advice(&capitalize(other))) } };
     }
     html! {

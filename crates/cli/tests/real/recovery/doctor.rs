@@ -2,7 +2,7 @@
 //! backups has no findings.
 
 use crate::harness::{BINARY, done, rekindle, told};
-use crate::recovery::harness::pasted;
+use crate::recovery::harness::{member, pasted};
 use rekindle_archive::format::witness::WitnessBody;
 use rekindle_archive::{Archive, MemberHash, Store};
 use rekindle_etcd::MemberId;
@@ -56,6 +56,47 @@ fn advice_clears(words: &[String], name: &str, more: &str) {
     let line = remedy.split('`').nth(1).unwrap();
     done(pasted(&format!("{line} {more}"), tempfile::tempdir().unwrap().path()));
     assert!(!doctor(words).1.iter().any(|it| it == name), "{name} remains after {line}");
+}
+
+/// The command of a suggestion for this host, as a program would run it. `inputs` has the values
+/// that only the user knows.
+#[track_caller]
+fn suggested(suggestion: &Value, inputs: &[(&str, &str)], directory: &Path) -> Command {
+    assert!(suggestion["host"].is_null() && suggestion["purpose"].is_string(), "{suggestion}");
+    let word = |argument: &Value| {
+        if let Some(literal) = argument.as_str() {
+            return literal.to_owned();
+        }
+        let (_, value) = inputs.iter().find(|(name, _)| argument["input"] == *name).unwrap();
+        let [prefix, suffix] = ["prefix", "suffix"].map(|key| argument[key].as_str().unwrap_or(""));
+        format!("{prefix}{value}{suffix}")
+    };
+    let mut command = pasted(r#"exec "$0" "$@""#, directory);
+    command.args(suggestion["argv"].as_array().unwrap().iter().map(word));
+    command
+}
+
+#[test]
+fn a_program_can_run_the_suggestions() {
+    let hosts = Hosts::start(Version::LATEST, Members(1), false);
+    hosts.etcdctl(&["put", "/a", "1"]);
+    let host = hosts.host(0);
+    let scratch = tempfile::tempdir().unwrap();
+    let own = member(&hosts, host);
+    let suggestions = |kind: &str| {
+        let output = rekindle(["doctor", "-w=json", "--timeout=3s"]).args(&own).output().unwrap();
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let mut findings = report["findings"].as_array().unwrap().iter();
+        let finding = findings.find(|finding| finding["kind"] == kind);
+        finding.unwrap_or_else(|| panic!("{kind}: {report}"))["suggestions"].clone()
+    };
+    let backup = scratch.path().join("a backup.db");
+    hosts.etcdctl(&["snapshot", "save", backup.to_str().unwrap()]);
+    host.end();
+    fs::remove_dir_all(host.data_dir.join("member")).unwrap();
+    let recover = &suggestions("NoData")[2];
+    done(suggested(recover, &[("ARCHIVE", backup.to_str().unwrap())], scratch.path()).arg("--yes"));
+    assert_eq!(hosts.etcdctl_json(&["get", "/a"])["count"], 1);
 }
 
 /// Replaces the certificate file while etcd is running.

@@ -80,13 +80,9 @@ pub(super) fn truncate(text: &str, max: usize) -> String {
     kept.chain(ELLIPSIS.chars()).collect()
 }
 
-/// Splits a remedy, which is either one command or text with code between backticks.
+/// Splits a remedy, in which code is between backticks.
 pub(super) fn split_remedy(remedy: &str) -> Vec<Part> {
     let remedy = escape_controls_in_lines(remedy);
-    let is_command = ["rekindle ", "etcdctl ", "sudo "].iter().any(|it| remedy.starts_with(it));
-    if is_command && split_code(&remedy).is_none() {
-        return vec![Part::Code(remedy.into_owned())];
-    }
     let mut parts = Vec::new();
     let mut rest = &*remedy;
     while let Some((text, after)) = rest.split_once('`')

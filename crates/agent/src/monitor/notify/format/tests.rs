@@ -163,7 +163,7 @@ fn markup_in_names_is_escaped_where_it_would_be_parsed() {
 #[test]
 fn commands_are_shown_intact_as_code() {
     let command = ShellCommand::rekindle("replace").arg("it's `a` *b* <c> & \\").to_string();
-    assert_eq!(split_remedy(&command), [Part::Code(command.clone())]);
+    assert_eq!(split_remedy(&format!("`{command}`")), [Part::Code(command.clone())]);
     let alarm = alarm("", "down", &format!("run `{command}`, then wait"));
     let slack = firing(WebhookFormat::Slack, &alarm);
     let code = json!({ "type": "text", "text": command, "style": { "code": true } });
@@ -180,7 +180,8 @@ fn commands_are_shown_intact_as_code() {
 fn a_command_is_omitted_rather_than_altered() {
     for argument in ["a".repeat(5000), "``` @everyone".to_owned()] {
         let command = ShellCommand::rekindle("replace").arg(argument).to_string();
-        let discord = firing(WebhookFormat::Discord, &alarm("", "down", &command));
+        let discord =
+            firing(WebhookFormat::Discord, &alarm("", "down", &format!("run `{command}`")));
         assert!(discord["embeds"][1]["description"].as_str().unwrap().contains("dashboard"));
         assert!(!discord.to_string().contains("rekindle replace"), "{discord}");
     }

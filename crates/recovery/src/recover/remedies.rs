@@ -1,0 +1,204 @@
+//! The failures of a recovery that suggest another command.
+
+use super::{RecoverOptions, Recovery};
+use crate::advice::flags::{flag, member_flags, path_flag};
+use crate::advice::{Topic, advise_unobserved};
+use crate::doctor::REPLACE_FENCE_PREFIX;
+use crate::member::HostReport;
+use crate::participant;
+use crate::plan::recover::NoSource;
+use crate::remedy::{Action, Remedy, do_not_intervene, input};
+use rekindle_archive::UsersSource;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_ops::source::salvage_command;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+use rekindle_os::command::{Input, ShellCommand, quote_for_display};
+use rekindle_os::hosts::LOCAL_HOST;
+use rekindle_protocol::suggestion::Suggestion;
+
+/// Completes a remedy with the connection flags of a recovery.
+pub(super) fn advise(context: &Context, options: &RecoverOptions, remedy: &Remedy) -> Advice {
+    advise_unobserved(
+        context,
+        &options.connect,
+        &options.member,
+        Vec::new(),
+        remedy,
+        Topic::default(),
+    )
+}
+
+impl Recovery<'_> {
+    pub(super) fn advise(&self, remedy: &Remedy) -> Advice {
+        advise(self.context, self.options, remedy)
+    }
+
+    /// A `recover` command for the same hosts, without a source.
+    fn same_hosts(&self) -> ShellCommand {
+        let RecoverOptions { hosts, ssh, remote_command, member, .. } = self.options;
+        let uses_ssh = hosts.iter().any(|host| host != LOCAL_HOST);
+        self.context
+            .suggest(ShellCommand::rekindle("recover"))
+            .args(hosts.iter().map(|host| flag("host", host)))
+            .args(uses_ssh.then(|| flag("ssh", ssh)))
+            .args(uses_ssh.then(|| flag("remote-command", remote_command)))
+            .args(member_flags(member))
+    }
+
+    /// The current command, without `--from`, `--resume` and `--yes`.
+    fn same_command(&self) -> ShellCommand {
+        let options = self.options;
+        let moment = &options.point.moment;
+        let users = options.accept_auth_from.map(|source| match source {
+            UsersSource::Point => "point",
+            UsersSource::Latest => "latest",
+        });
+        let paths = [
+            ("etcd", &options.etcd),
+            ("source-wal-dir", &options.source_wal_dir),
+            ("spool", &options.spool),
+        ];
+        let switches = [
+            ("--latest", moment.latest),
+            ("--allow-wal-loss", options.allow_lost_log),
+            ("--skip-hash-check", options.skip_hash_check),
+            ("--allow-healthy-cluster", options.although_it_serves),
+            ("--compact", options.compact),
+            ("--dry-run", options.dry_run),
+        ];
+        let sources = options.source.iter().map(|source| source.display());
+        sources
+            .fold(self.same_hosts(), ShellCommand::location)
+            .optional_flag("--to-revision", moment.to_revision.as_ref())
+            .optional_flag("--to-time", moment.to_time.as_ref())
+            .optional_flag("--timeline", options.point.timeline.as_ref())
+            .optional_flag("--accept-auth-from", users)
+            .optional_flag("--quota-backend-bytes", options.quota_backend_bytes)
+            .flag("--ready-timeout", format!("{}s", options.ready_timeout.as_secs()))
+            .args(options.without.iter().map(|member| flag("exclude-member", member)))
+            .args(paths.iter().filter_map(|(name, path)| Some(path_flag(name, path.as_ref()?))))
+            .args(switches.iter().filter_map(|(name, is_set)| is_set.then_some(name)))
+    }
+
+    fn recover_from_backup(&self) -> Suggestion {
+        self.same_hosts().input(Input::BACKUP).purpose("recover the cluster from a backup")
+    }
+
+    /// The command that continues the recovery `id`.
+    pub(super) fn resume_command(&self, id: &str) -> Suggestion {
+        let command = self.same_command().optional_flag("--from", self.options.from.as_ref());
+        command.arg(flag("resume", id)).purpose(Action::RecoverResume.purpose())
+    }
+
+    /// The command that rolls back the recovery `id`.
+    pub(super) fn rollback_command(&self, id: &str) -> Suggestion {
+        let command = self.same_hosts().arg(flag("resume", id)).arg("--rollback");
+        command.purpose(Action::RecoverRollback.purpose())
+    }
+
+    /// Refuses if another operation has fenced a host, because the data that it moved aside would
+    /// count as lost.
+    pub(super) fn ensure_no_foreign_fence(&self, reports: &[HostReport]) -> Result<(), Failure> {
+        for (host, HostReport { name, fenced_by, .. }) in self.hosts.iter().zip(reports) {
+            let Some(id) = fenced_by else { continue };
+            let remedy = if id.starts_with(REPLACE_FENCE_PREFIX) {
+                let replace = host.suggest("replace", Action::Replace.purpose());
+                advice!("finish the replacement first: run ", replace, " on that member's host")
+            } else if id.starts_with(participant::FENCE_PREFIX) {
+                self.advise(&do_not_intervene())
+            } else {
+                let text = format!(
+                    "add `--resume {id}` to continue that recovery, or `--resume {id} --rollback` \
+                     to roll it back"
+                );
+                Advice::from(text).describing([self.resume_command(id), self.rollback_command(id)])
+            };
+            let message =
+                format!("{name} is fenced by another operation that has not finished ({id})");
+            return Err(Failure::refused(message).remedy(remedy));
+        }
+        Ok(())
+    }
+
+    pub(super) fn no_source_failure(&self, reason: NoSource, reports: &[HostReport]) -> Failure {
+        match reason {
+            NoSource::SeveralClusters => {
+                let describe = |report: &HostReport| {
+                    let data = report.data.as_ref()?.to_facts();
+                    Some(format!(
+                        "{} has data of cluster {:x} up to revision {}",
+                        report.name, data.cluster, data.revision
+                    ))
+                };
+                let found = reports.iter().filter_map(describe).collect::<Vec<_>>().join(", ");
+                let choose = self.same_command().input_flag("--from", input::MEMBER);
+                let remedy = advice!(
+                    "select the member with the correct data with --from NAME, or omit the hosts \
+                     of the other clusters"
+                );
+                Failure::refused(format!("the hosts have data from different clusters: {found}"))
+                    .remedy(remedy.describing([choose.purpose(Action::RecoverMember.purpose())]))
+            }
+            NoSource::WalMayBeNewer(at) => {
+                let name = reports.get(at).map_or("", |report| &report.name);
+                let data = reports.get(at).and_then(|report| report.data.as_ref());
+                let entries = data.map_or(0, |data| data.beyond);
+                let text = format!(
+                    "add `--from {}` to restore that member's data including its WAL, or `--from \
+                     backup` to restore the backup",
+                    quote_for_display(name)
+                );
+                let from = |source| self.same_command().arg(flag("from", source));
+                let choices = [
+                    from(name).purpose(Action::RecoverMember.purpose()),
+                    from("backup").purpose("recover the cluster from the backup"),
+                ];
+                Failure::refused(format!(
+                    "cannot determine the newest source: the backup is newer than the database of \
+                     {name}, but that member's write-ahead log (WAL) has {entries} more entries, \
+                     which may be newer than the backup"
+                ))
+                .remedy(Advice::from(text).describing(choices))
+            }
+            NoSource::NoData => Failure::refused(
+                "nothing to recover from: no host has intact data, and no backup was given",
+            )
+            .remedy(self.no_data_remedy(reports)),
+        }
+    }
+
+    fn no_data_remedy(&self, reports: &[HostReport]) -> Advice {
+        let remedy = advice!("give an archive or a snapshot file: ", self.recover_from_backup());
+        let with_fault = |kind| {
+            self.hosts.iter().zip(reports).find(|(_, report)| report.fault_kind() == Some(kind))
+        };
+        if let Some((host, HostReport { name, data_dir, .. })) = with_fault(FailureKind::CorruptWal)
+        {
+            let doctor = ShellCommand::rekindle("doctor").flag("--data-dir", data_dir.display());
+            return advice!(
+                remedy,
+                format!(". Only the WAL of {name} may be corrupt: "),
+                host.locate(doctor.purpose(Action::Doctor.purpose())),
+                " on its host shows how to restore from its database"
+            );
+        }
+        if let Some((host, HostReport { name, data_dir, .. })) =
+            with_fault(FailureKind::CorruptDatabase)
+        {
+            return advice!(
+                remedy,
+                ". Without a backup, run ",
+                host.locate(salvage_command(data_dir).purpose(Action::Salvage.purpose())),
+                format!(" on the host of {name}, and recover from that file")
+            );
+        }
+        remedy
+    }
+
+    pub(super) fn no_backup_failure(&self) -> Failure {
+        Failure::usage("no backup was given to recover from")
+            .remedy(advice!("give a backup: ", self.recover_from_backup()))
+    }
+}
