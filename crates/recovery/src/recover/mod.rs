@@ -392,7 +392,9 @@ impl Recovery<'_> {
         let took = began.elapsed().as_secs_f64();
         let verification =
             staged.map(|staged| self.verify_hashes(staged, &observed)).transpose()?;
-        self.context.print(&report::format_result(&observed, &health, took, &self.id))?;
+        let findings = self.report_findings(&observed, &health);
+        self.context
+            .print(&report::format_result(&observed, &health, &findings, took, &self.id))?;
         if let Some((staged, verification)) = staged.zip(verification) {
             self.context.print(&report::format_restored(staged, &verification))?;
         }

@@ -2,8 +2,9 @@
 
 use super::{RecoverOptions, Recovery};
 use crate::advice::flags::{flag, member_flags, path_flag};
-use crate::advice::{Topic, advise_unobserved};
+use crate::advice::{Advisor, Topic, UnknownIdentity, advise_unobserved};
 use crate::doctor::REPLACE_FENCE_PREFIX;
+use crate::health::{Health, ObservedCluster};
 use crate::member::HostReport;
 use crate::participant;
 use crate::plan::recover::NoSource;
@@ -16,6 +17,7 @@ use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::{Input, ShellCommand, quote_for_display};
 use rekindle_os::hosts::LOCAL_HOST;
+use rekindle_protocol::health::Finding;
 use rekindle_protocol::suggestion::Suggestion;
 
 /// Completes a remedy with the connection flags of a recovery.
@@ -33,6 +35,26 @@ pub(super) fn advise(context: &Context, options: &RecoverOptions, remedy: &Remed
 impl Recovery<'_> {
     pub(super) fn advise(&self, remedy: &Remedy) -> Advice {
         advise(self.context, self.options, remedy)
+    }
+
+    /// The findings about the recovered cluster, with complete remedies.
+    pub(super) fn report_findings(
+        &self,
+        observed: &ObservedCluster,
+        health: &Health,
+    ) -> Vec<Finding> {
+        let RecoverOptions { connect, member, keys, .. } = self.options;
+        let advisor = Advisor {
+            context: self.context,
+            connect,
+            observed,
+            etcd: None,
+            local: None,
+            member,
+            unknown: UnknownIdentity::default(),
+            keys,
+        };
+        advisor.report(&health.findings, false)
     }
 
     /// A `recover` command for the same hosts, without a source.

@@ -13,6 +13,7 @@ use rekindle_ops::text;
 use rekindle_ops::text::group_digits;
 use rekindle_ops::time::now;
 use rekindle_os::text::escape_controls;
+use rekindle_protocol::health::Finding;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -311,11 +312,12 @@ fn format_host_state(report: &HostReport) -> String {
 pub(super) fn format_result(
     observed: &ObservedCluster,
     health: &Health,
+    findings: &[Finding],
     took: f64,
     id: &str,
 ) -> String {
     let Health { serving, voters, .. } = health;
-    let text = health_report(observed, health, None).text;
+    let text = health_report(observed, health, findings, None).text;
     format!(
         "{text}Recovered in {took:.1} s: {serving} of {voters} members are available. Any \
              replaced data was moved to *.fenced-{id}\n"

@@ -1,11 +1,11 @@
-use rekindle_protocol::diagnostics::CommandFailure;
-use serde_json::{Value, json};
 use super::{RecoverOptions, recover};
 use crate::member::data_dir;
 use crate::test_host::{TestHost, released};
 use rekindle_ops::error::Failure;
 use rekindle_ops::recording::{Answer, RecordingUi, UiEvent};
+use rekindle_protocol::diagnostics::CommandFailure;
 use rekindle_protocol::exit::Code;
+use serde_json::{Value, json};
 use std::fs;
 
 /// Stands in for ssh and the other host. It logs each step, and fails to restore.
@@ -23,7 +23,7 @@ esac
 /// Options that restore a single-member cluster from its own data, through [`FAKE_SSH`].
 fn remote_options(host: &TestHost) -> RecoverOptions {
     let replies = fs::read(released("host-answers.json")).unwrap();
-    let replies: serde_json::Value = serde_json::from_slice(&replies).unwrap();
+    let replies: Value = serde_json::from_slice(&replies).unwrap();
     fs::write(host.path("report.json"), replies[0].to_string()).unwrap();
     fs::write(host.path("ssh"), FAKE_SSH).unwrap();
     RecoverOptions {
@@ -85,7 +85,7 @@ fn timeout_reports_the_unit_and_its_log() {
             ..remote_options(&host)
         };
         let report = fs::read(host.path("report.json")).unwrap();
-        let mut report: serde_json::Value = serde_json::from_slice(&report).unwrap();
+        let mut report: Value = serde_json::from_slice(&report).unwrap();
         report["starts"] = "systemctl start etcd.service".into();
         report["unitState"] = state.into();
         fs::write(host.path("report.json"), report.to_string()).unwrap();
@@ -103,7 +103,8 @@ fn suggestions(options: &RecoverOptions) -> Value {
 }
 
 fn change_report(host: &TestHost, changes: &Value) {
-    let mut report: Value = serde_json::from_slice(&fs::read(host.path("report.json")).unwrap()).unwrap();
+    let mut report: Value =
+        serde_json::from_slice(&fs::read(host.path("report.json")).unwrap()).unwrap();
     report.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
     fs::write(host.path("report.json"), report.to_string()).unwrap();
 }
@@ -113,13 +114,16 @@ fn the_suggestions_of_another_host_name_that_host() {
     let host = TestHost::new();
     let options = remote_options(&host);
     let suggested = json!([{"argv": ["systemctl", "start", "kubelet"], "purpose": "start"}]);
-    let refusal = json!({"rekindle": "failure", "message": "m", "remedy": "r", "suggestions": suggested});
+    let refusal =
+        json!({"rekindle": "failure", "message": "m", "remedy": "r", "suggestions": suggested});
     fs::write(host.path("refusal"), format!("{refusal}\n")).unwrap();
-    let want = json!([{"argv": ["systemctl", "start", "kubelet"], "host": "h0", "purpose": "start"}]);
+    let want =
+        json!([{"argv": ["systemctl", "start", "kubelet"], "host": "h0", "purpose": "start"}]);
     assert_eq!(suggestions(&options), want);
 
     fs::remove_file(host.path("refusal")).unwrap();
-    let obstacle = json!({"message": "m", "remedy": "r", "isBlocking": true, "suggestions": suggested});
+    let obstacle =
+        json!({"message": "m", "remedy": "r", "isBlocking": true, "suggestions": suggested});
     change_report(&host, &json!({"obstacles": [obstacle]}));
     assert_eq!(suggestions(&options), want);
 }
@@ -127,7 +131,11 @@ fn the_suggestions_of_another_host_name_that_host() {
 #[test]
 fn an_unfinished_operation_gets_the_commands_that_end_it() {
     let host = TestHost::new();
-    let options = RecoverOptions { remote_command: "sudo rekindle".to_owned(), compact: true, ..remote_options(&host) };
+    let options = RecoverOptions {
+        remote_command: "sudo rekindle".to_owned(),
+        compact: true,
+        ..remote_options(&host)
+    };
     change_report(&host, &json!({"fencedBy": "replace-1"}));
     let replace = &suggestions(&options)[0];
     assert_eq!(replace["argv"], json!(["sudo", "rekindle", "replace"]));
@@ -135,7 +143,9 @@ fn an_unfinished_operation_gets_the_commands_that_end_it() {
 
     change_report(&host, &json!({"fencedBy": "r1"}));
     let suggested = suggestions(&options);
-    for (index, words) in [(0, ["--compact", "m0"]), (1, ["--rollback", "--remote-command=sudo rekindle"])] {
+    for (index, words) in
+        [(0, ["--compact", "m0"]), (1, ["--rollback", "--remote-command=sudo rekindle"])]
+    {
         let argv = suggested[index]["argv"].as_array().unwrap();
         for word in words.into_iter().chain(["--host=h0", "--resume=r1"]) {
             assert!(argv.contains(&word.into()), "{word}: {argv:?}");

@@ -13,8 +13,8 @@ use crate::advice::flags::{
     value_flag,
 };
 use crate::deployment::{named_endpoints, owner, related_etcd};
-use clap::Args;
 use crate::remedy::input;
+use clap::Args;
 use jiff::Timestamp;
 use markdown::{code, plain};
 use rekindle_archive::Archive;
