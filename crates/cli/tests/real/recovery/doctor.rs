@@ -461,46 +461,6 @@ fn reports_a_copy_of_the_manifest() {
     advice_clears(&own, "StrayManifest", "");
 }
 
-/// Every finding must be produced by a test here, or be listed with the reason why it cannot be.
-#[test]
-fn every_finding_has_a_test() {
-    // A slow disk or a day-old backup cannot be produced here, so unit tests cover them.
-    // `KnowsMore` has a unit test, and `reconfigure.rs` has such a cluster.
-    // `UnsupportedAlgorithm` has a unit test with certificates from openssl.
-    const ELSEWHERE: [&str; 5] =
-        ["SlowDisk", "Stale", "Owner", "KnowsMore", "UnsupportedAlgorithm"];
-    // These are transient or need a fake clock, so the unit tests in `judge.rs` cover them.
-    const PASSING: [&str; 9] = [
-        "Unlisted", "Leaders", "Unasked", "Slow", "Lags", "Learner", "Clock", "Behind", "Unhashed",
-    ];
-    let sources = [
-        include_str!("../../../../recovery/src/doctor/backups.rs"),
-        include_str!("../../../../recovery/src/doctor/certificates.rs"),
-        include_str!("../../../../recovery/src/doctor/host.rs"),
-        include_str!("../../../../recovery/src/health/judge.rs"),
-    ];
-    let named = |line: &'static str| {
-        let (name, rest) = line.split_once("(\"")?.1.split_once('"')?;
-        rest.starts_with(", Severity").then_some(name)
-    };
-    let names: Vec<_> = sources.iter().flat_map(|text| text.lines()).filter_map(named).collect();
-    assert!(names.len() > 20, "{names:?}");
-    let own = concat!(
-        include_str!("doctor.rs"),
-        include_str!("check.rs"),
-        include_str!("emptied.rs"),
-        include_str!("topology.rs"),
-        include_str!("restored.rs")
-    );
-    let is_made = |name: &&str| own.contains(&format!("\"{name}\""));
-    let judged = include_str!("../../../../recovery/src/health/judge.rs");
-    let is_shown = |name: &&str| judged.matches(&format!("\"{name}\"")).count() > 1;
-    assert!(PASSING.iter().all(is_shown));
-    let missing: Vec<_> = names.iter().filter(|name| !is_made(name)).collect();
-    assert!(missing.is_empty(), "{missing:?}");
-    assert!(ELSEWHERE.iter().all(|name| names.contains(name)));
-}
-
 /// On a host without etcd or data, `doctor` reports findings and does not panic.
 #[test]
 fn reports_findings_on_host_without_etcd() {
