@@ -122,7 +122,7 @@ impl Host {
         let mut etcdctl = self.enter(true, "etcdctl");
         etcdctl.arg(format!("--endpoints=https://{endpoint}")).arg("--cacert").arg(self.ca.path());
         etcdctl.arg("--cert").arg(&self.admin.cert).arg("--key").arg(&self.admin.key);
-        etcdctl.args(["--dial-timeout=500ms"]).args(args).output().unwrap()
+        etcdctl.args(args).output().unwrap()
     }
 
     /// Runs etcdctl against the etcd at `endpoint`, once that etcd is healthy.
