@@ -259,6 +259,27 @@ fn an_outage_is_one_card_with_the_cause_and_a_command() {
     }
 }
 
+#[test]
+fn an_outage_offers_a_recovery_unless_another_step_is_advised() {
+    for (step, by_distribution, offers_recovery) in
+        [("recover", false, true), ("recover", true, false), ("restart", false, false)]
+    {
+        let served = serve("{}");
+        let report = serde_json::json!({
+            "findings": [{"name": "NoQuorum"}],
+            "next": {"step": step, "command": "do the advised thing", "byDistribution": by_distribution},
+        });
+        let thresholds = crate::state::health::HealthThresholds { failure: 1, success: 1 };
+        served.shared.with_cluster("prod", |state| {
+            state.health.apply_report(serde_json::from_value(report).unwrap(), now(), thresholds);
+        });
+        let page = send_request(&served, "GET", "/clusters/prod", &[], "").2;
+        let card = page.split("<section").nth(1).unwrap();
+        assert_eq!(card.contains("--dry-run"), offers_recovery, "{card}");
+        assert_eq!(card.contains("the advised thing"), !offers_recovery, "{card}");
+    }
+}
+
 /// Invalid parameters return a 4xx status, never a server error.
 #[test]
 fn invalid_parameters_return_client_errors() {

@@ -3,7 +3,7 @@
 
 use super::agent::is_agent_job;
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::{Failure, FailureKind};
 use crate::text;
 use rekindle_config::Cluster;
 use std::os::unix::fs::MetadataExt;
@@ -72,6 +72,7 @@ impl Spool {
             text::format_bytes(need)
         );
         Err(Failure::refused(message)
+            .of_kind(FailureKind::NoSpace)
             .remedy(format!("free some space, or {} to choose another disk", how_to_move())))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::history::CompactedSource;
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::{Failure, FailureKind};
 use crate::local_etcd::{Selector, selected};
 use crate::source::{Source, SourceKind};
 use crate::text;
@@ -89,7 +89,8 @@ impl Quota {
             "set etcd's own --quota-backend-bytes to {larger} or more on every member, and add \
              --quota-backend-bytes={larger} to this command"
         );
-        Err(Failure::refused(message).remedy(match history.is_live_only() {
+        let failure = Failure::refused(message).of_kind(FailureKind::QuotaExceeded);
+        Err(failure.remedy(match history.is_live_only() {
             true => raise,
             false => format!(
                 "add --compact to restore only the current version of each key. To keep the \

@@ -2,7 +2,7 @@
 
 use crate::access::spool::{Spool, free_space};
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::{Failure, FailureKind};
 use crate::options::StorageOptions;
 use crate::source::download::unnamed_file;
 use crate::text;
@@ -137,6 +137,7 @@ pub(crate) fn too_large_error(name: &str, max_bytes: u64) -> Failure {
         text::format_bytes(max_bytes)
     );
     Failure::refused(message)
+        .of_kind(FailureKind::NoSpace)
         .remedy("use --spool to choose a staging directory with more free space")
 }
 
