@@ -67,10 +67,10 @@ pub(crate) fn run(context: &Context, args: &RecordsArgs) -> Result<(), Failure> 
     let jobs: BTreeSet<_> = found.iter().map(|record| record.job.clone()).collect();
     if let Some(job) = args.job.as_ref().filter(|job| !jobs.contains(*job)) {
         let jobs = jobs.into_iter().collect::<Vec<_>>().join(", ");
-        eprintln!(
-            "warning: no runs of job {job} were recorded in this period; jobs with recorded runs: \
+        context.warn(format!(
+            "no runs of job {job} were recorded in this period; jobs with recorded runs: \
              {jobs}"
-        );
+        ));
     }
     found.retain(|record| {
         args.job.as_ref().is_none_or(|job| *job == record.job)
@@ -135,7 +135,7 @@ fn configured_records(
         None => Err(Failure::new(Code::NotFound, format!("{} is not an archive", archive.place))),
     };
     let warned = |found: Result<Vec<Record>, Failure>| {
-        found.inspect_err(|failure| eprintln!("warning: {}", failure.message)).ok()
+        found.inspect_err(|failure| context.warn(&failure.message)).ok()
     };
     let archived = cluster.archives.iter().find_map(|archive| warned(of_archive(archive)));
     let state = context.state_dir().filter(|state| state.is_dir());

@@ -145,10 +145,14 @@ pub(crate) fn run(
             args.strict,
             |config, cluster| schedule::describe(&path, config, cluster),
         ),
-        Some(AgentCommand::Pause(args)) => pause(&load_effective_config(&path)?, cluster, args),
-        Some(AgentCommand::Resume(_)) => resume(&path, &load_effective_config(&path)?, cluster),
+        Some(AgentCommand::Pause(args)) => {
+            pause(context, &load_effective_config(context, &path)?, cluster, args)
+        }
+        Some(AgentCommand::Resume(_)) => {
+            resume(context, &path, &load_effective_config(context, &path)?, cluster)
+        }
         Some(AgentCommand::BackupNow(args)) => {
-            backup_now(&load_effective_config(&path)?, cluster, args)
+            backup_now(&load_effective_config(context, &path)?, cluster, args)
         }
         Some(AgentCommand::TestAlert(args)) => test_alert::run(&configured::read(&path)?, args),
         None => run_daemon(path.clone(), &configured::read(&path)?, args.log_format),
@@ -167,15 +171,15 @@ pub(crate) fn config_reference() -> String {
 
 /// The configuration that the agent uses. If the file has become invalid while an agent runs, this
 /// is the agent's copy of the last valid one.
-fn load_effective_config(path: &Path) -> Result<Config, Failure> {
+fn load_effective_config(context: &Context, path: &Path) -> Result<Config, Failure> {
     configured::read(path).or_else(|failure| {
         let text = rekindle_os::fs::read_small_text(path).unwrap_or_default();
         let kept = supervisor::saved_config_path(&Config::state_dir_from_text(&text));
         let before = configured::read(&kept).ok().filter(is_agent_running).ok_or(failure)?;
-        eprintln!(
-            "warning: {} is invalid; the running agent still uses its previous configuration",
+        context.warn(format!(
+            "{} is invalid; the running agent still uses its previous configuration",
             path.display()
-        );
+        ));
         Ok(before)
     })
 }
@@ -191,7 +195,12 @@ fn unknown_cluster_error(name: &str) -> Failure {
     Failure::usage(format!("cluster {name} is not in the configuration"))
 }
 
-fn pause(config: &Config, cluster: Option<&str>, args: &PauseArgs) -> Result<(), Failure> {
+fn pause(
+    context: &Context,
+    config: &Config,
+    cluster: Option<&str>,
+    args: &PauseArgs,
+) -> Result<(), Failure> {
     let state = state_dir_for(config, cluster)?;
     if args.reason.trim().is_empty() {
         return Err(Failure::usage("the reason for the pause is empty")
@@ -209,26 +218,32 @@ fn pause(config: &Config, cluster: Option<&str>, args: &PauseArgs) -> Result<(),
     supervisor::pause(&state, &pause).map_err(|error| Failure::io("writing to", &state, &error))?;
     print(&format!("Paused scheduled jobs: {pause}\n"))?;
     if !is_agent_running(config) {
-        eprintln!(
-            "warning: no agent is running with state directory {}; the pause takes effect when an \
+        context.warn(format!(
+            "no agent is running with state directory {}; the pause takes effect when an \
              agent starts",
             config.state.display()
-        );
+        ));
     }
     Ok(())
 }
 
-fn resume(path: &Path, config: &Config, cluster: Option<&str>) -> Result<(), Failure> {
+fn resume(
+    context: &Context,
+    path: &Path,
+    config: &Config,
+    cluster: Option<&str>,
+) -> Result<(), Failure> {
     let state = state_dir_for(config, cluster)?;
     let resumed =
         supervisor::resume(&state).map_err(|error| Failure::io("writing to", &state, &error))?;
-    let named = |it: &&rekindle_config::Cluster| cluster.is_none_or(|name| it.name == name);
+    let named =
+        |candidate: &&rekindle_config::Cluster| cluster.is_none_or(|name| candidate.name == name);
     for cluster in config.clusters.iter().filter(named) {
         if let Some((why, remedy)) = pause_reason(path, config, cluster) {
-            eprintln!(
-                "warning: cluster {} is still paused: {why}; to resume it: {remedy}",
+            context.warn(format!(
+                "cluster {} is still paused: {why}; to resume it: {remedy}",
                 cluster.name
-            );
+            ));
         }
     }
     print(if resumed { "Resumed scheduled jobs.\n" } else { "There was no pause to end.\n" })

@@ -132,12 +132,12 @@ pub(crate) fn run(context: &Context, args: &CaptureArgs) -> Result<(), Failure> 
     reporter.finish();
     let ended = ended?;
     if !ended.is_complete {
-        eprintln!(
-            "warning: no member responded during shutdown, so the cluster may have newer \
-             revisions that were not backed up"
+        context.warn(
+            "no member responded during shutdown, so the cluster may have newer \
+             revisions that were not backed up",
         );
     }
-    eprintln!("continuous backup stopped: {}", reporter.format_status(&ended.status));
+    context.info(format!("continuous backup stopped: {}", reporter.format_status(&ended.status)));
     let incomplete: Vec<_> =
         ended.incomplete_archives.iter().map(|archive| reporter.location(*archive)).collect();
     if incomplete.is_empty() {
