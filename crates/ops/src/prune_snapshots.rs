@@ -1,5 +1,6 @@
 //! Deletes old plain snapshots that have a date in their names.
 
+use crate::archive::prune::RetentionOptions;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::StorageOptions;
@@ -22,19 +23,25 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 /// The inputs of [`prune_snapshots`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub struct PruneSnapshotsOptions {
-    /// The path or URL, with date fields, to which the snapshots were saved.
+    /// Path or URL pattern as given to rekindle save, for example /backup/etcd-%Y%m%dT%H%M%SZ.db
     pub pattern: String,
-    /// The retention rules. `None` means that no rule was given, which is refused.
-    pub rules: Option<RetentionPolicy>,
-    /// Applies the rules even to the last snapshot before a rollback of the cluster.
+    /// The retention rules. At least one is required.
+    #[command(flatten)]
+    pub rules: RetentionOptions,
+    /// Apply the rules without reading the snapshots, even if that deletes the last snapshot before
+    /// a cluster rollback
+    #[arg(long)]
     pub allow_history_loss: bool,
-    /// Reports the plan and deletes nothing.
+    /// Print the plan without deleting anything
+    #[arg(long)]
     pub dry_run: bool,
-    /// Skips the confirmation.
+    /// Skip the confirmation prompt
+    #[arg(long)]
     pub yes: bool,
-    /// Settings for snapshots in object storage.
+    /// Object storage settings.
+    #[command(flatten)]
     pub store: StorageOptions,
 }
 
@@ -79,7 +86,7 @@ fn lock_abandoned(path: &Path) -> Option<(File, u64)> {
 }
 
 /// Validates the options, and returns their retention rules.
-fn check_usage(options: &PruneSnapshotsOptions) -> Result<&RetentionPolicy, Failure> {
+fn check_usage(options: &PruneSnapshotsOptions) -> Result<RetentionPolicy, Failure> {
     if !rekindle_config::units::is_dated(&options.pattern) {
         return Err(Failure::usage(format!(
             "pattern {} contains no date placeholder",
@@ -96,16 +103,16 @@ fn check_usage(options: &PruneSnapshotsOptions) -> Result<&RetentionPolicy, Fail
         return Err(Failure::usage(message)
             .remedy("include the year, month and day in the pattern, for example %Y%m%d"));
     }
-    let Some(policy) = &options.rules else {
+    if options.rules == RetentionOptions::default() {
         return Err(Failure::usage("no retention rule was specified")
             .remedy("add at least one rule, such as --keep-daily or --ttl"));
-    };
-    if policy.pitr_window.is_some() {
+    }
+    if options.rules.keep_log.is_some() {
         return Err(Failure::usage(
             "--pitr-window applies only to archives, because snapshots have no change log",
         ));
     }
-    Ok(policy)
+    Ok(options.rules.policy())
 }
 
 /// Deletes the snapshots that the rules do not keep, and abandoned partial files. The status is an
@@ -320,7 +327,7 @@ mod tests {
         let written = make("a-20261105.db.part", old);
         written.lock().unwrap();
         let pattern = path("a-%Y%m%d.db").display().to_string();
-        let rules = Some(RetentionPolicy { last: 1, ..RetentionPolicy::default() });
+        let rules = RetentionOptions { keep_last: Some(1), ..RetentionOptions::default() };
         let options = PruneSnapshotsOptions { pattern, rules, ..PruneSnapshotsOptions::default() };
         let (_, context) = RecordingUi::with_context(Answer::Yes);
         let prune = |dry_run| {

@@ -3,10 +3,8 @@
 use crate::args::OutputArgs;
 use crate::output::print_report;
 use clap::Args as ClapArgs;
-use rekindle_ops::archive::prune::RetentionOptions;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::StorageOptions;
 use rekindle_ops::prune_snapshots::{PruneSnapshotsOptions, prune_snapshots};
 
 /// Delete old snapshot files that rekindle save wrote with a date in the name
@@ -21,50 +19,14 @@ use rekindle_ops::prune_snapshots::{PruneSnapshotsOptions, prune_snapshots};
 /// reaches its revision. Encrypted snapshots need no private key.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct PruneSnapshotsArgs {
-    /// Path or URL pattern as given to rekindle save, for example /backup/etcd-%Y%m%dT%H%M%SZ.db
-    pub pattern: String,
     #[command(flatten)]
-    pub rules: RetentionOptions,
-    /// Apply the rules without reading the snapshots, even if that deletes the last snapshot before
-    /// a cluster rollback
-    #[arg(long)]
-    pub allow_history_loss: bool,
-    /// Print the plan without deleting anything
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Skip the confirmation prompt
-    #[arg(long)]
-    pub yes: bool,
-    #[command(flatten)]
-    pub store: StorageOptions,
+    pub options: PruneSnapshotsOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
-impl From<&PruneSnapshotsArgs> for PruneSnapshotsOptions {
-    fn from(args: &PruneSnapshotsArgs) -> Self {
-        let PruneSnapshotsArgs {
-            pattern,
-            rules,
-            allow_history_loss,
-            dry_run,
-            yes,
-            store,
-            output: _,
-        } = args;
-        Self {
-            pattern: pattern.clone(),
-            rules: (*rules != RetentionOptions::default()).then(|| rules.policy()),
-            allow_history_loss: *allow_history_loss,
-            dry_run: *dry_run,
-            yes: *yes,
-            store: store.clone(),
-        }
-    }
-}
-
 pub(crate) fn run(context: &Context, args: &PruneSnapshotsArgs) -> Result<(), Failure> {
-    let outcome = prune_snapshots(context, &args.into())?;
+    let outcome = prune_snapshots(context, &args.options)?;
     print_report(&outcome.report, args.output.format())?;
     outcome.status
 }
