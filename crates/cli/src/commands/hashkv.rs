@@ -20,12 +20,27 @@ use std::path::PathBuf;
 /// equal hashes mean equal data. The source is never modified.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct HashkvArgs {
+    #[command(flatten)]
+    pub options: HashkvOptions,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+pub(crate) fn run(context: &Context, args: &HashkvArgs) -> Result<(), Failure> {
+    print_report(&hashkv(context, &args.options)?, args.output.format())
+}
+
+/// The options of [`hashkv`].
+#[derive(Clone, Debug, clap::Args)]
+pub struct HashkvOptions {
     /// Snapshot file (- for standard input), db file, backup folder, data directory of a stopped
     /// member, or ARCHIVE[@POINT].
     #[arg(required_unless_present = "storage_provider")]
     pub source: Option<PathBuf>,
+    /// The directory for a downloaded snapshot.
     #[command(flatten)]
     pub spool: SpoolOptions,
+    /// Object storage settings.
     #[command(flatten)]
     pub store: StorageOptions,
     /// Hash the keys up to this revision; 0 means the latest.
@@ -38,36 +53,37 @@ pub(crate) struct HashkvArgs {
     /// exactly the compact revision.
     #[arg(long)]
     pub old_tombstone_rule: bool,
+    /// Private keys and the expected fingerprint.
     #[command(flatten)]
     pub keys: ReadKeyOptions,
-    #[command(flatten)]
-    pub output: OutputArgs,
 }
 
-pub(crate) fn run(context: &Context, args: &HashkvArgs) -> Result<(), Failure> {
+/// Opens the source and computes its hash.
+pub fn hashkv(context: &Context, options: &HashkvOptions) -> Result<HashReport, Failure> {
     let revision = |flag: &str, number: i64| {
         Revision::new(number).ok_or_else(|| {
             Failure::usage(format!("invalid {flag} {number}: the revision must not be negative"))
         })
     };
     let request = HashRequest {
-        revision: Some(revision("--rev", args.rev)?).filter(|revision| revision.get() > 0),
-        compact_revision: args
+        revision: Some(revision("--rev", options.rev)?).filter(|revision| revision.get() > 0),
+        compact_revision: options
             .compact_rev
             // etcd reports -1 for a database that was never compacted.
             .map(|number| revision("--compact-rev", if number == -1 { 0 } else { number }))
             .transpose()?,
-        tombstones: match args.old_tombstone_rule {
-            true => TombstonesAtCompaction::Hashed,
-            false => TombstonesAtCompaction::Skipped,
+        tombstones: if options.old_tombstone_rule {
+            TombstonesAtCompaction::Hashed
+        } else {
+            TombstonesAtCompaction::Skipped
         },
     };
-    let store = &args.store;
-    let path = store.source_path(args.source.as_deref())?;
+    let store = &options.store;
+    let path = store.source_path(options.source.as_deref())?;
     let access = SourceOptions {
-        store: &store,
-        spool: args.spool.spool.as_deref(),
-        keys: &args.keys,
+        store,
+        spool: options.spool.spool.as_deref(),
+        keys: &options.keys,
         point: None,
         auth_policy: AuthPolicy::Unchecked,
     };
@@ -79,17 +95,17 @@ pub(crate) fn run(context: &Context, args: &HashkvArgs) -> Result<(), Failure> {
         Code::NotFound => failure.remedy("run rekindle status to see the available revisions"),
         _ => failure,
     })?;
-    let report = HashReport {
+    Ok(HashReport {
         hash: hash.hash,
         hash_revision: hash.revision.get(),
         compact_revision: hash.compact_revision.map_or(-1, Revision::get),
-    };
-    print_report(&report, args.output.format())
+    })
 }
 
-#[derive(Serialize)]
+/// The HashKV of a source, as `etcdutl hashkv` reports it.
+#[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct HashReport {
+pub struct HashReport {
     hash: u32,
     hash_revision: i64,
     compact_revision: i64,
