@@ -13,6 +13,7 @@ pub mod error;
 pub mod etcdctl;
 #[cfg(test)]
 mod fixtures;
+pub mod hashkv;
 pub mod host_files;
 pub mod import;
 pub mod init;
