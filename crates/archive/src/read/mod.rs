@@ -14,6 +14,7 @@ pub(crate) mod lookup;
 pub(crate) mod past_revision;
 mod scan;
 pub(crate) mod survey;
+mod times;
 
 use crate::buffer_pool::BufferPool;
 use crate::catalog::Archive;

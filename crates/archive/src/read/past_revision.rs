@@ -6,17 +6,16 @@
 
 use super::fallback::open_piece;
 use super::frame::Frame;
-use super::log_tail::{ErasedObjects, TailSlice, resolve_time};
+use super::log_tail::TailSlice;
 use super::{object_matches_part, read_base};
 use crate::catalog::Archive;
 use crate::catalog::object::{self, OpenedRun};
 use crate::error::Error;
 use crate::format::base::{Base, Part, PartKind};
 use crate::format::header::{Header, Moment, ObjectFacts};
-use crate::format::segment::{RevisionAtTime, RevisionTime};
+use crate::format::segment::RevisionTime;
 use crate::format::{FormatError, ObjectKind};
 use crate::names;
-use crate::plan::cover::SegmentEntry;
 use crate::plan::entry::BaseEntry;
 use rekindle_etcd::{RecordKey, Revision, schema};
 
@@ -124,49 +123,6 @@ impl Archive {
             entry: BaseEntry { header, ..entry.clone() },
             base,
             is_estimated: at.is_estimated,
-        })
-    }
-
-    /// Finds the cluster's revision at `moment` from the segments that a base backup refers to.
-    /// Only revisions that the base backup can restore are considered.
-    ///
-    /// # Errors
-    /// [`Error::LogMissing`]. Also fails if an object cannot be read.
-    pub fn revision_at_time(
-        &self,
-        entry: &BaseEntry,
-        moment: Moment,
-    ) -> Result<RevisionAtTime, Error> {
-        let (base, facts) = (read_base(self, entry)?, &entry.header.facts);
-        let mut segments: Vec<SegmentEntry> = Vec::new();
-        for part in base.parts.iter().filter(|it| matches!(it.kind, PartKind::Log { .. })) {
-            let inventory = self.inventory(std::iter::once(part.timeline))?;
-            let missing =
-                |missing| Error::LogMissing { base: self.store().full_name(&entry.name), missing };
-            let pieces = inventory.cover(part).map_err(missing)?;
-            segments.extend(pieces.into_iter().map(|piece| piece.segment.clone()));
-        }
-        segments.dedup();
-        let timeline = facts.timeline;
-        let erased = ErasedObjects::read(self)?;
-        let log = erased.live_segments(&self.inventory(std::iter::once(timeline))?, timeline);
-        let RevisionAtTime { certain: seen, possible: perhaps } =
-            resolve_time(self, (&segments, &log), moment)?;
-        let has_all =
-            |it: &RevisionTime| it.revision <= facts.last && Some(it.revision) >= facts.compact;
-        let seen = seen.filter(has_all);
-        // Packs have no timestamps, so any revision in a pack that follows may also precede the
-        // moment.
-        let next = seen.and_then(|seen| seen.revision.later(1));
-        let is_next = |part: &&Part| {
-            matches!(part.kind, PartKind::Pack { .. })
-                && Some(part.first.revision) <= next
-                && Some(part.last.revision) >= next
-        };
-        let unseen = base.parts.iter().find(is_next).map(|part| part.last.revision);
-        Ok(RevisionAtTime {
-            certain: seen,
-            possible: perhaps.max(unseen.filter(|_| next.is_some())),
         })
     }
 
