@@ -28,8 +28,7 @@ pub fn has_restored_revisions(revision: i64, raft_index: u64, member_entries: u6
 }
 
 /// Whether a base backup proves that its cluster was restored.
-#[must_use]
-pub fn shows_restore(archive: &Archive, base: &BaseEntry) -> bool {
+pub(crate) fn shows_restore(archive: &Archive, base: &BaseEntry) -> bool {
     let facts = &base.header.facts;
     let proves = |entries| has_restored_revisions(facts.last.get(), facts.index.0, entries);
     // etcd 3.4, whose database has no term, may add a member without saving the index.
@@ -49,8 +48,7 @@ fn member_entries(archive: &Archive, base: &BaseEntry) -> Option<u64> {
 
 /// Whether the records prove that the cluster of `later` does not descend from that of `earlier`.
 /// False if either cannot be read, or if compaction has removed the evidence.
-#[must_use]
-pub fn is_unrelated(archive: &Archive, later: &BaseEntry, earlier: &BaseEntry) -> bool {
+pub(crate) fn is_unrelated(archive: &Archive, later: &BaseEntry, earlier: &BaseEntry) -> bool {
     let facts = &later.header.facts;
     let inherited = last_inherited(later);
     let Ok(own) = oldest_records(archive, later, |_| true) else { return false };

@@ -384,7 +384,8 @@ pub enum Error {
 
 impl Error {
     /// The full path or URL of the object that the error is about, if any.
-    pub(crate) fn object(&self) -> Option<&str> {
+    #[must_use]
+    pub fn object(&self) -> Option<&str> {
         match self {
             Self::Store(StoreError { object, .. })
             | Self::Corrupt { object, .. }

@@ -107,7 +107,7 @@ impl Archive {
     ///
     /// # Errors
     /// [`Error::Store`]. Corrupt objects only leave a link unconfirmed.
-    pub fn histories(&self, listing: &Listing) -> Result<Histories, Error> {
+    pub(crate) fn histories(&self, listing: &Listing) -> Result<Histories, Error> {
         let mut by_cluster: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for facts in listing.bases.iter().map(|base| &base.header.facts) {
             by_cluster.entry(facts.cluster.0).or_default().insert(facts.timeline);

@@ -1,24 +1,25 @@
-//! Reads key versions, changes and restorable ranges across the timelines of a history.
+//! Reads key versions and changes across the timelines of a history.
 
-use crate::catalog::{Archive, Listing};
+use crate::catalog::Archive;
 use crate::error::Error;
 use crate::format::base::Base;
 use crate::format::{FormatError, TimelineId};
 use crate::history::Histories;
-use crate::plan::cover::{cover_from, merge_ranges, subtract_ranges};
+use crate::plan::cover::cover_from;
 use crate::plan::entry::BaseEntry;
-use crate::read::log_tail::{ErasedObjects, LogRange, TailSlice};
+use crate::points::Catalog;
+use crate::read::log_tail::{ErasedObjects, TailSlice};
 use crate::read::lookup::KeyVersions;
 use crate::read::{ReadRange, read_base, sources};
 use rekindle_etcd::{Changed, Changes, KeyValue, RecordKey, Revision};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// The base backups of an archive, with their timelines joined into histories.
+/// Reads records from timelines that are joined into histories.
 #[derive(Debug)]
 pub struct HistoryReader<'a> {
     archive: &'a Archive,
-    listing: &'a Listing,
-    histories: Histories,
+    catalog: &'a Catalog<'a>,
+    histories: &'a Histories,
 }
 
 /// Consecutive revisions that are read from one timeline's log or from one base backup.
@@ -37,33 +38,9 @@ impl Stretch {
 }
 
 impl<'a> HistoryReader<'a> {
-    /// Joins the timelines of the listed base backups.
-    pub fn new(archive: &'a Archive, listing: &'a Listing) -> Result<Self, Error> {
-        Ok(Self { archive, listing, histories: archive.histories(listing)? })
-    }
-
-    /// The relations between the timelines.
-    #[must_use]
-    pub fn histories(&self) -> &Histories {
-        &self.histories
-    }
-
-    /// The newest base backup of each history, oldest first.
-    #[must_use]
-    pub fn newest_bases(&self) -> Vec<&'a BaseEntry> {
-        let mut seen = BTreeSet::new();
-        let is_newest = |base: &&BaseEntry| {
-            let timeline = base.header.facts.timeline;
-            seen.insert(timeline) && self.histories.newest_of(timeline) == timeline
-        };
-        let mut newest: Vec<_> = self.listing.bases.iter().rev().filter(is_newest).collect();
-        newest.reverse();
-        newest
-    }
-
-    /// The first base backup of a timeline.
-    fn first_base(&self, timeline: TimelineId) -> Option<&'a BaseEntry> {
-        self.listing.bases.iter().find(|base| base.header.facts.timeline == timeline)
+    /// A reader of the timelines in a catalogue.
+    pub fn new(catalog: &'a Catalog<'a>) -> Result<Self, Error> {
+        Ok(Self { archive: catalog.archive(), catalog, histories: catalog.histories()? })
     }
 
     /// Finds all versions of a key up to revision `to`: in `timeline`, in the timelines that it
@@ -193,7 +170,10 @@ impl<'a> HistoryReader<'a> {
         first: Revision,
         to: Revision,
     ) -> Result<Vec<TailSlice>, Error> {
-        let entry = self.histories.link(timeline).and_then(|_| self.first_base(timeline));
+        let entry = self
+            .histories
+            .link(timeline)
+            .and_then(|_| self.catalog.bases_of_timeline(timeline).next());
         let has_first = |entry: &&BaseEntry| {
             let facts = &entry.header.facts;
             !facts.has_erased && facts.compact < Some(first) && first <= facts.last
@@ -209,54 +189,5 @@ impl<'a> HistoryReader<'a> {
             (from <= to).then_some(TailSlice { name: source.name, bytes: source.bytes, from, to })
         });
         Ok(slices.collect())
-    }
-
-    /// The revisions that cannot be restored, within timelines and between linked ones. `log` is
-    /// the result of [`Archive::restorable_log_ranges`].
-    #[must_use]
-    pub fn gaps(&self, log: &[LogRange]) -> Vec<LogRange> {
-        let mut gaps = Vec::new();
-        for gap in self.listing.gaps(log).into_iter().chain(self.histories.gaps()) {
-            let restorable = self.restorable(gap.timeline, log);
-            let missing = subtract_ranges(&[(gap.first, gap.last)], &restorable).into_iter();
-            gaps.extend(missing.map(|(first, last)| LogRange { first, last, ..gap }));
-        }
-        gaps
-    }
-
-    /// The ranges of `log` in a timeline's history, joined where base backups provide the revisions
-    /// between them. Each range names the history's newest timeline.
-    #[must_use]
-    pub fn continuous_ranges(&self, timeline: TimelineId, log: &[LogRange]) -> Vec<LogRange> {
-        let timelines = self.histories.timelines_of(timeline);
-        let newest = self.histories.newest_of(timeline);
-        let from_first_logged = |(first, last): (Revision, Revision)| {
-            let starts =
-                log.iter().filter(|it| timelines.contains(&it.timeline)).map(|it| it.first);
-            let first = starts.filter(|start| (first..=last).contains(start)).min()?;
-            Some(LogRange { timeline: newest, first, last })
-        };
-        self.restorable(timeline, log).into_iter().filter_map(from_first_logged).collect()
-    }
-
-    /// The number of revisions in `range` that no change log of its history has. Only base backups
-    /// provide them, so they have no timestamps.
-    #[must_use]
-    pub fn count_unlogged(&self, range: &LogRange, log: &[LogRange]) -> u64 {
-        let timelines = self.histories.timelines_of(range.timeline);
-        let logged = log.iter().filter(|it| timelines.contains(&it.timeline));
-        let logged = merge_ranges(logged.map(|it| (it.first, it.last)).collect());
-        let unlogged = subtract_ranges(&[(range.first, range.last)], &logged).into_iter();
-        unlogged.map(|(first, last)| last.get().abs_diff(first.get()) + 1).sum()
-    }
-
-    /// The revisions that the change logs and base backups of a timeline's history can restore.
-    fn restorable(&self, timeline: TimelineId, log: &[LogRange]) -> Vec<(Revision, Revision)> {
-        let timelines = self.histories.timelines_of(timeline);
-        let logged = log.iter().filter(|range| timelines.contains(&range.timeline));
-        let bases = self.listing.bases.iter().map(|base| &base.header.facts);
-        let bases = bases.filter(|facts| timelines.contains(&facts.timeline));
-        let saved = bases.map(|facts| (facts.compact.unwrap_or_default(), facts.last));
-        merge_ranges(logged.map(|range| (range.first, range.last)).chain(saved).collect())
     }
 }

@@ -4,6 +4,7 @@
 //! - [`Store`]: the storage backend. Objects are created once and never modified.
 //! - [`Protection`]: encryption and signing. An [`Identity`] decrypts, a [`SigningKey`] signs.
 //! - [`Archive`]: the layout of objects in a store, and the listing of base backups.
+//! - [`points`]: the catalogue of restore points, and the choice of one.
 //! - [`prepare_base`] writes a snapshot as a base backup, and [`BaseRecords`] reads one.
 //! - [`Verification`] reports which base backups are restorable, and why the others are not.
 //!
@@ -26,6 +27,7 @@ mod locks;
 mod log;
 mod names;
 mod plan;
+pub mod points;
 mod prune;
 mod read;
 pub mod stats;

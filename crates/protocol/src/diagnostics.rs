@@ -93,6 +93,21 @@ pub struct CommandFailure {
     pub path: Option<String>,
     /// The commands that `remedy` suggests, best first.
     pub suggestions: Vec<Suggestion>,
+    /// The restore points among which the user must choose.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub candidates: Vec<PointCandidate>,
+}
+
+/// A restore point that an ambiguous request may mean.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PointCandidate {
+    /// The text that selects this restore point after the `@`.
+    pub point: String,
+    /// What distinguishes it from the other candidates.
+    pub description: String,
+    /// Whether the user most likely means this one.
+    pub recommended: bool,
 }
 
 impl CommandFailure {

@@ -2,6 +2,7 @@
 
 use crate::state::restore_points::{BasePoint, Span};
 use rekindle_archive::format::TimelineId;
+use rekindle_archive::points::Catalog;
 use rekindle_archive::{Archive, Error, Histories, ListedObject};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +47,8 @@ impl Restarts {
         let ends = timelines.values().flat_map(|bases| [bases.first(), bases.last()]).flatten();
         let ends: BTreeSet<_> = ends.map(|base| base.id).collect();
         let ends = ends.iter().filter_map(|id| objects.get(id)).cloned().collect();
-        let histories = archive.histories(&archive.read_base_headers(ends)?)?;
+        let histories =
+            Catalog::new(archive, archive.read_base_headers(ends)?).histories()?.clone();
         *self = Self { first_bases, histories };
         Ok(())
     }

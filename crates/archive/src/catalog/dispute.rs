@@ -39,7 +39,7 @@ impl fmt::Display for Dispute {
 
 impl Archive {
     /// Finds the disputed logs among the timelines of the listed base backups.
-    pub fn disputes(&self, listing: &Listing) -> Result<Vec<Dispute>, Error> {
+    pub(crate) fn disputes(&self, listing: &Listing) -> Result<Vec<Dispute>, Error> {
         let timelines: BTreeSet<_> =
             listing.bases.iter().map(|it| it.header.facts.timeline).collect();
         let mut disputes = Vec::new();

@@ -104,7 +104,7 @@ impl Archive {
 
     /// The start time of a timeline's first base backup, even if that backup was pruned. `None` if
     /// unknown.
-    pub fn timeline_start(&self, timeline: TimelineId) -> Result<Option<Moment>, Error> {
+    pub(crate) fn timeline_start(&self, timeline: TimelineId) -> Result<Option<Moment>, Error> {
         let file = self.timeline_file(timeline)?;
         let began = file.and_then(|file| file.began.parse::<jiff::Timestamp>().ok());
         Ok(began.map(|began| Moment(began.as_millisecond())))

@@ -15,7 +15,7 @@ use crate::format::{FormatError, ObjectKind, TimelineId};
 use crate::names::{self, Epoch};
 use crate::plan::cover::{
     SegmentEntry, SegmentSlice, consistent_version, contiguous_ranges, cover, cover_from,
-    merge_ranges, subtract_ranges, superseded,
+    subtract_ranges, superseded,
 };
 use crate::plan::entry::BaseEntry;
 use crate::plan::log_needs::restorable_revisions;
@@ -35,34 +35,6 @@ pub struct LogRange {
     pub first: Revision,
     /// The last revision of the range.
     pub last: Revision,
-}
-
-impl Listing {
-    /// The ranges before, between and after the ranges of `log` that neither the log nor a base
-    /// backup can restore, up to the next restore point. Two base backups with no log between them
-    /// are not a gap, because nothing was being captured.
-    #[must_use]
-    pub fn gaps(&self, log: &[LogRange]) -> Vec<LogRange> {
-        let mut gaps = Vec::new();
-        for timeline in log.iter().map(|range| range.timeline).collect::<BTreeSet<_>>() {
-            let own = log.iter().filter(|it| it.timeline == timeline).map(|it| (it.first, it.last));
-            let bases = self
-                .bases
-                .iter()
-                .map(|base| &base.header.facts)
-                .filter(|it| it.timeline == timeline);
-            let bases = bases.map(|it| (it.compact.unwrap_or_default(), it.last));
-            for pair in merge_ranges(bases.chain(own.clone()).collect()).windows(2) {
-                if let [before, after] = pair
-                    && own.clone().any(|(first, _)| (before.0..=after.1).contains(&first))
-                {
-                    let between = subtract_ranges(&[(before.1, after.0)], pair).into_iter();
-                    gaps.extend(between.map(|(first, last)| LogRange { timeline, first, last }));
-                }
-            }
-        }
-        gaps
-    }
 }
 
 /// The revisions of the change log that a restore applies after a base backup.
@@ -161,7 +133,7 @@ impl Archive {
 
     /// Like [`Self::log_ranges`], but only the ranges restorable from the listed base backups. After a
     /// prune, some segments are marked for deletion or have no base backup.
-    pub fn restorable_log_ranges(&self, listing: &Listing) -> Result<Vec<LogRange>, Error> {
+    pub(crate) fn restorable_log_ranges(&self, listing: &Listing) -> Result<Vec<LogRange>, Error> {
         let going = match marks::marked_objects(self) {
             Err(
                 Error::Json { .. }
@@ -198,7 +170,7 @@ impl Archive {
 
     /// The latest time at which the range's last revision is known to have been current, if a
     /// segment records it.
-    pub fn log_end_time(&self, range: &LogRange) -> Result<Option<Moment>, Error> {
+    pub(crate) fn log_end_time(&self, range: &LogRange) -> Result<Option<Moment>, Error> {
         let erased = ErasedObjects::read(self)?;
         let inventory = self.inventory(std::iter::once(range.timeline))?;
         Ok(last_current_time(self, &erased.live_segments(&inventory, range.timeline), range.last))
@@ -206,10 +178,14 @@ impl Archive {
 
     /// Lists the change log after a base backup.
     pub fn log_after<'a>(&'a self, entry: &'a BaseEntry) -> Result<LogAfterBase<'a>, Error> {
-        let facts = &entry.header.facts;
+        Ok(LogAfterBase::new(self, entry, self.readable_log(entry.timeline())?))
+    }
+
+    /// Lists the segments of a timeline that are not erased and can be read together consistently.
+    pub(crate) fn readable_log(&self, timeline: TimelineId) -> Result<Vec<SegmentEntry>, Error> {
         let erased = ErasedObjects::read(self)?;
-        let inventory = self.inventory(std::iter::once(facts.timeline))?;
-        Ok(LogAfterBase::new(self, entry, erased.readable_segments(&inventory, facts.timeline)))
+        let inventory = self.inventory(std::iter::once(timeline))?;
+        Ok(erased.readable_segments(&inventory, timeline))
     }
 }
 
@@ -308,7 +284,7 @@ pub(crate) fn last_current_time(
 }
 
 impl<'a> LogAfterBase<'a> {
-    fn new(archive: &'a Archive, entry: &'a BaseEntry, log: Vec<SegmentEntry>) -> Self {
+    pub(crate) fn new(archive: &'a Archive, entry: &'a BaseEntry, log: Vec<SegmentEntry>) -> Self {
         let next = entry.header.facts.last.later(1);
         let reached = next.map(|next| cover_from(&log, next)).unwrap_or_default();
         let segments = reached.into_iter().map(|piece| piece.segment.clone()).collect();
@@ -380,11 +356,13 @@ impl<'a> LogAfterBase<'a> {
         })
     }
 
-    /// The last revision before the first segment whose object name occurs in `text`, such as an
-    /// error message.
+    /// The last revision before the segment with this full object name. `None` if the change log
+    /// after the base backup does not need that object.
     #[must_use]
-    pub fn last_before_named_segment(&self, text: &str) -> Option<Revision> {
-        let named = self.segments.iter().find(|segment| text.contains(&segment.name))?;
+    pub fn last_before_segment(&self, object: &str) -> Option<Revision> {
+        let store = self.archive.store();
+        let named =
+            self.segments.iter().find(|segment| store.full_name(&segment.name) == object)?;
         let before = Revision::new(named.first.get().checked_sub(1)?);
         before.max(Some(self.entry.header.facts.last))
     }

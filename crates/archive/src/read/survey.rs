@@ -64,7 +64,7 @@ impl Survey<'_> {
         super::log_tail::ranges_of(&self.inventory)
     }
 
-    /// As [`Archive::log_end_time`], without another listing.
+    /// The latest time at which the range's last revision is known to have been current.
     #[must_use]
     pub fn log_end_time(&self, range: &LogRange) -> Option<Moment> {
         last_current_time(self.archive, self.inventory.log(range.timeline), range.last)

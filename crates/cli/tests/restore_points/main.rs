@@ -14,16 +14,15 @@ mod scripts;
 
 use generator::{Contents, Event, START, generate};
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::{Catalog, CurrentBackups, LiveCluster};
 use rekindle_archive::{Archive, EncryptionMode, Protection, Store};
 use rekindle_ops::access::key_files::generate_identity;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
 use rekindle_ops::recording::{Answer, RecordingUi};
-use rekindle_ops::source::{
-    AuthPolicy, CurrentBackups, LiveCluster, Source, SourceKind, SourceOptions,
-};
-use rekindle_ops::time::format_time;
+use rekindle_ops::source::{AuthPolicy, Source, SourceKind, SourceOptions, ambiguity_failure};
+use rekindle_ops::time::{format_time, now};
 use rekindle_protocol::exit::Code;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -136,18 +135,21 @@ impl Case {
                 is_restored: false,
             })
         });
-        let listing = self.archive.list().unwrap();
+        let catalog = Catalog::read(&self.archive).unwrap();
         let mut lines = Vec::new();
         for live in [None].into_iter().chain(running) {
-            let read = CurrentBackups::read(&self.context, &self.archive, &listing, live);
-            let Some(current) = read.unwrap() else { continue };
+            let Some(current) = CurrentBackups::of(&catalog, live, now()).unwrap() else {
+                continue;
+            };
+            let refusal =
+                current.ambiguity.map(|why| ambiguity_failure(&self.context, &self.location, &why));
             lines.push(format!(
                 "doctor, running {}: {}:{}, expects {}, {}",
                 live.map_or("none".to_owned(), |live| live.id.to_string()),
                 current.cluster,
                 current.newest.0,
                 current.expected_revision.unwrap_or_default(),
-                current.ambiguity.map_or("unique".to_owned(), |why| self.describe_failure(&why)),
+                refusal.map_or("unique".to_owned(), |why| self.describe_failure(&why)),
             ));
         }
         lines

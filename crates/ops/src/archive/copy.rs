@@ -9,11 +9,11 @@ use crate::old_versions::ensure_no_deleted_archive;
 use crate::options::{OtherStorageOptions, ReadKeyOptions, StorageOptions};
 use crate::outcome::Outcome;
 use crate::report::{Field, Report};
-use crate::source::point::PointSpec;
 use crate::storage_check::check_for_copy;
 use crate::text;
 use crate::text::group_digits;
 use crate::time::now;
+use rekindle_archive::points::Selector;
 use rekindle_archive::{
     Archive, Error, Location, SkippedObject, Store, Traffic, Transfer, TransferSummary,
     VerificationLevel, VerifyProgress, VerifyRequest,
@@ -59,7 +59,7 @@ pub fn run(context: &Context, options: &CopyOptions) -> Result<Outcome, Failure>
     let storage = &options.store;
     let (from, point) = open_with_point(context, &options.from, &storage.for_first().read_only())?;
     let from = unlock(context, from, &options.keys)?;
-    let point = if options.latest { Some(PointSpec::Latest) } else { point };
+    let point = if options.latest { Some(Selector::default()) } else { point };
     let only = point.map(|point| required_objects(context, &from, &point)).transpose()?;
     set_private_umask();
     let store = create_store(

@@ -11,9 +11,9 @@ use crate::report::{Field, Report};
 use crate::text;
 use crate::text::group_digits;
 use crate::time::format_time;
-use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::Catalog;
 use rekindle_archive::{
-    Archive, BaseEntry, Dispute, Histories, HistoryReader, Listing, LogRange, VerificationRecord,
+    Archive, BaseEntry, Dispute, Histories, Listing, LogRange, VerificationRecord,
 };
 use rekindle_etcd::Revision;
 use rekindle_protocol::exit::Code;
@@ -59,19 +59,25 @@ pub fn run(context: &Context, options: &ListOptions) -> Result<Outcome, Failure>
         context.warn(format!("cannot show the verification results: {error}"));
         VerificationResults::new()
     });
-    let first_timeline = listing.bases.first().map(|base| base.header.facts.timeline);
-    let is_split = listing.bases.iter().any(|it| Some(it.header.facts.timeline) != first_timeline);
+    let is_split =
+        listing.bases.array_windows().any(|[one, next]| one.timeline() != next.timeline());
     // A missing or unusable private key must not prevent the listing.
     let unlocked = (is_split && archive.is_encrypted())
         .then(|| unlock(context, archive.clone(), &options.keys));
-    let reader = unlocked.as_ref().and_then(|it| it.as_ref().ok()).unwrap_or(&archive);
-    let history = HistoryReader::new(reader, &listing)?;
-    let mut log = summarize_log(&archive, &listing, &history)?;
-    log.rows.extend(restart_rows(&history, unlocked.as_ref().and_then(|it| it.as_ref().err())));
+    let (readable, locked) = match &unlocked {
+        Some(Ok(unlocked)) => (unlocked, None),
+        Some(Err(failure)) => (&archive, Some(failure)),
+        None => (&archive, None),
+    };
+    let catalog = Catalog::new(readable, listing);
+    let listing = catalog.listing();
+    let mut log = summarize_log(&catalog)?;
+    log.rows.extend(restart_rows(&catalog, locked)?);
     let report = ListReport {
         archive: &archive,
-        listing: &listing,
-        reader: &history,
+        listing,
+        histories: catalog.histories()?,
+        has_several_histories: catalog.newest_bases()?.len() > 1,
         verified: &verified,
         log: &log,
     };
@@ -104,56 +110,43 @@ pub(super) struct LogSummary {
     pub rows: Vec<(&'static str, String)>,
 }
 
-/// The latest time at which the range's last revision was current. An idle capture writes no
-/// heartbeat for a while after a base backup, so the base backups count too.
-fn last_current_time(
-    archive: &Archive,
-    listing: &Listing,
-    range: &LogRange,
-) -> Result<Option<Moment>, Failure> {
-    let bases = listing.bases.iter().map(|base| &base.header.facts);
-    let at_end = bases.filter(|facts| (facts.timeline, facts.last) == (range.timeline, range.last));
-    Ok(archive.log_end_time(range)?.max(at_end.map(|facts| facts.state_at).max()))
-}
-
-pub(super) fn summarize_log(
-    archive: &Archive,
-    listing: &Listing,
-    reader: &HistoryReader<'_>,
-) -> Result<LogSummary, Failure> {
-    let history_of = |timeline| reader.histories().newest_of(timeline).to_string();
-    let (mut ranges, log) = (Vec::new(), archive.restorable_log_ranges(listing)?);
+pub(super) fn summarize_log(catalog: &Catalog<'_>) -> Result<LogSummary, Failure> {
+    let histories = catalog.histories()?;
+    let history_of = |timeline| histories.newest_of(timeline).to_string();
+    let mut ranges = Vec::new();
+    let log = catalog.restorable_ranges()?;
     for of_timeline in log.chunk_by(|one, next| one.timeline == next.timeline) {
-        for (index, range) in of_timeline.iter().enumerate() {
+        for range in of_timeline {
             // Only a timeline's last range needs an end time: a later range shows that the others
             // ended.
-            let until = match index + 1 == of_timeline.len() {
-                true => last_current_time(archive, listing, range)?.map(format_time),
-                false => None,
-            };
-            let (timeline, history) = (range.timeline.to_string(), history_of(range.timeline));
-            let (first, last) = (range.first.get(), range.last.get());
-            ranges.push(LogSpan { timeline, history, first, last, until });
+            let is_last = of_timeline.last() == Some(range);
+            let until = if is_last { catalog.last_current_time(range)? } else { None };
+            ranges.push(LogSpan {
+                timeline: range.timeline.to_string(),
+                history: history_of(range.timeline),
+                first: range.first.get(),
+                last: range.last.get(),
+                until: until.map(format_time),
+            });
         }
     }
     let mut rows = Vec::new();
-    for newest in reader.newest_bases() {
-        let joined = reader.continuous_ranges(newest.header.facts.timeline, &log);
+    for newest in catalog.newest_bases()? {
+        let joined = catalog.continuous_ranges(newest.timeline())?;
         for range in &joined {
-            let until = match joined.last() == Some(range) {
-                true => end_time(archive, range, newest, &ranges)?,
-                false => None,
-            };
-            rows.push(("change log", range_text(range, until, reader.count_unlogged(range, &log))));
+            let is_last = joined.last() == Some(range);
+            let until = if is_last { end_time(catalog, range, &ranges)? } else { None };
+            rows.push(("change log", range_text(range, until, catalog.count_unlogged(range)?)));
         }
     }
-    let (mut gaps, mut disputes) = (Vec::new(), Vec::new());
-    for LogRange { timeline, first, last } in reader.gaps(&log) {
+    let mut gaps = Vec::new();
+    for LogRange { timeline, first, last } in catalog.gaps()? {
         let history = history_of(timeline);
         let revisions = format_revisions(first, last);
-        let reason = match first == last {
-            true => "it was not captured, or was pruned",
-            false => "they were not captured, or were pruned",
+        let reason = if first == last {
+            "it was not captured, or was pruned"
+        } else {
+            "they were not captured, or were pruned"
         };
         rows.push((
             "gap",
@@ -166,7 +159,8 @@ pub(super) fn summarize_log(
             last: last.get(),
         });
     }
-    for dispute @ Dispute { timeline, first, disputed_by: by } in archive.disputes(listing)? {
+    let mut disputes = Vec::new();
+    for dispute @ Dispute { timeline, first, disputed_by: by } in catalog.disputes()? {
         rows.push(("disputed", dispute.to_string()));
         disputes.push(LogDispute {
             timeline: timeline.to_string(),
@@ -196,34 +190,33 @@ fn range_text(range: &LogRange, until: Option<String>, unlogged: u64) -> String 
     format!("{revisions}{as_of} (timeline {}){untimed}", range.timeline)
 }
 
-/// The last time at which the end of a history's `range` is known to have been current. `newest` is
-/// the history's newest base backup, and `spans` has the ranges of the individual timelines.
+/// The last time at which the end of a history's `range` is known to have been current. `spans` has
+/// the ranges of the individual timelines.
 fn end_time(
-    archive: &Archive,
+    catalog: &Catalog<'_>,
     range: &LogRange,
-    newest: &BaseEntry,
     spans: &[LogSpan],
 ) -> Result<Option<String>, Failure> {
-    let (history, facts) = (range.timeline.to_string(), &newest.header.facts);
-    let at_end = spans.iter().filter(|it| it.history == history && it.last == range.last.get());
+    let history = range.timeline.to_string();
+    let at_end =
+        spans.iter().filter(|span| span.history == history && span.last == range.last.get());
     if let Some(own) = at_end.clone().find(|span| span.timeline == history) {
         return Ok(own.until.clone());
     }
     // The newest timeline has no changes of its own, but it may have heartbeats.
-    let idle =
-        archive.log_end_time(range)?.max((facts.last == range.last).then_some(facts.state_at));
+    let idle = catalog.last_current_time(range)?;
     Ok(idle.map(format_time).or_else(|| at_end.filter_map(|span| span.until.clone()).max()))
 }
 
 /// A row for each history whose timelines were joined without proof. `locked` is the reason why the
 /// archive could not be decrypted, if any.
 fn restart_rows(
-    reader: &HistoryReader<'_>,
+    catalog: &Catalog<'_>,
     locked: Option<&Failure>,
-) -> Vec<(&'static str, String)> {
-    let histories = reader.histories();
+) -> Result<Vec<(&'static str, String)>, Failure> {
+    let histories = catalog.histories()?;
     let row = |newest: &BaseEntry| {
-        let newest = newest.header.facts.timeline;
+        let newest = newest.timeline();
         let links = histories.back_from(newest).filter_map(|timeline| histories.link(timeline));
         let count = links.filter(|link| !link.is_confirmed).count();
         let text = match locked {
@@ -238,14 +231,15 @@ fn restart_rows(
         };
         (count > 0).then_some(("continuity", text))
     };
-    reader.newest_bases().into_iter().filter_map(row).collect()
+    Ok(catalog.newest_bases()?.into_iter().filter_map(row).collect())
 }
 
 /// The base backups and the change log of an archive.
 struct ListReport<'a> {
     archive: &'a Archive,
     listing: &'a Listing,
-    reader: &'a HistoryReader<'a>,
+    histories: &'a Histories,
+    has_several_histories: bool,
     verified: &'a VerificationResults,
     log: &'a LogSummary,
 }
@@ -299,9 +293,8 @@ impl Report for ListReport<'_> {
     ];
 
     fn json(&self) -> impl Serialize {
-        let base = |base: &BaseEntry| {
-            base_json(base, self.reader.histories(), self.verified.get(&base.name))
-        };
+        let base =
+            |base: &BaseEntry| base_json(base, self.histories, self.verified.get(&base.name));
         ListJson {
             restore_points: self.listing.bases.iter().map(base).collect(),
             unreadable: self.listing.unreadable.len(),
@@ -317,8 +310,7 @@ impl Report for ListReport<'_> {
     fn text(&self) -> String {
         let mut head =
             vec!["TIME", "REVISION", "RECORDS", "SIZE", "NEW", "LEVEL", "ETCD", "CLUSTER"];
-        let has_several_histories = self.reader.newest_bases().len() > 1;
-        head.extend(has_several_histories.then_some("TIMELINE"));
+        head.extend(self.has_several_histories.then_some("TIMELINE"));
         let mut rows = Vec::new();
         for base in &self.listing.bases {
             let facts = &base.header.facts;
@@ -332,8 +324,8 @@ impl Report for ListReport<'_> {
                 facts.etcd_version.clone(),
                 facts.cluster.to_string(),
             ];
-            if has_several_histories {
-                row.push(self.reader.histories().newest_of(facts.timeline).to_string());
+            if self.has_several_histories {
+                row.push(self.histories.newest_of(facts.timeline).to_string());
             }
             rows.push(row);
         }

@@ -7,13 +7,15 @@ use crate::error::Failure;
 use crate::options::{ReadKeyOptions, StorageOptions};
 use crate::outcome::Outcome;
 use crate::report::{Field, Report, Tone};
-use crate::source::point::{PointSpec, ResolvedPoint, parse_source};
+use crate::source::point::parse_source;
+use crate::source::resolve_point;
 use crate::text::{self, group_digits};
 use crate::time::{format_time, now};
 use clap::ValueEnum;
+use rekindle_archive::points::{Catalog, ResolvedPoint, Selector};
 use rekindle_archive::{
-    Archive, ArchiveCheck, Finding, FindingKind, HistoryReader, PointResult as RestorePoint,
-    Traffic, Verdict, Verification, VerificationLevel, VerifyProgress, VerifyRequest,
+    Archive, ArchiveCheck, Finding, FindingKind, PointResult as RestorePoint, Traffic, Verdict,
+    Verification, VerificationLevel, VerifyProgress, VerifyRequest,
 };
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{SkippedComparison, VerifiedPoint, VerifyFinding, VerifyOutput};
@@ -61,7 +63,7 @@ pub fn run(context: &Context, options: &VerifyOptions) -> Result<Outcome, Failur
             ));
         }
         (point, false) => point,
-        (None, true) => Some(PointSpec::Latest),
+        (None, true) => Some(Selector::default()),
     };
     let level = level_from_flag(options.level);
     let only =
@@ -77,10 +79,11 @@ pub fn run(context: &Context, options: &VerifyOptions) -> Result<Outcome, Failur
     let mut verdict =
         context.with_progress("verifying", Some(total), position, || verification.run(progress))?;
     if let Some(point) = point.filter(|_| level >= VerificationLevel::Read) {
-        let listing = archive.list()?;
-        let ResolvedPoint { entry, target: to, .. } = point.resolve(context, &archive, &listing)?;
-        let to = to.unwrap_or(entry.header.facts.last);
-        verdict.add_consistency(archive.check_point(&listing, &entry, to)?);
+        let catalog = Catalog::read(&archive)?;
+        let resolved = resolve_point(context, &catalog, &point)?;
+        let report =
+            archive.check_point(catalog.listing(), &resolved.entry, resolved.revision())?;
+        verdict.add_consistency(report);
     }
     if !archive.store().is_read_only()
         && let Err(error) = save_result(&archive, &request, &verdict)
@@ -89,10 +92,7 @@ pub fn run(context: &Context, options: &VerifyOptions) -> Result<Outcome, Failur
     }
 
     let log = match request.only {
-        None => {
-            let listing = archive.list()?;
-            Some(summarize_log(&archive, &listing, &HistoryReader::new(&archive, &listing)?)?)
-        }
+        None => Some(summarize_log(&Catalog::read(&archive)?)?),
         Some(_) => None,
     };
 
@@ -140,11 +140,11 @@ pub(super) fn level_from_flag(level: VerifyLevel) -> VerificationLevel {
 pub(super) fn required_objects(
     context: &Context,
     archive: &Archive,
-    point: &PointSpec,
+    point: &Selector,
 ) -> Result<Vec<String>, Failure> {
-    let ResolvedPoint { entry, target: to, .. } =
-        point.resolve(context, archive, &archive.list()?)?;
-    let following = archive.log_after(&entry)?;
+    let catalog = Catalog::read(archive)?;
+    let ResolvedPoint { entry, target: to, .. } = resolve_point(context, &catalog, point)?;
+    let following = catalog.log_after(&entry)?;
     let log = to.into_iter().flat_map(|to| following.segment_names(to)).map(str::to_owned);
     Ok(log.chain([entry.name.clone()]).collect())
 }
@@ -154,11 +154,13 @@ pub(super) fn open_with_point(
     context: &Context,
     text: &str,
     store: &StorageOptions,
-) -> Result<(Archive, Option<PointSpec>), Failure> {
+) -> Result<(Archive, Option<Selector>), Failure> {
     let text = &store.location(Some(text))?;
     match parse_source(context, text, store)? {
         // `Latest` is only the parser's default here, not the user's choice.
-        Some((archive, PointSpec::Latest)) if !text.ends_with("@latest") => Ok((archive, None)),
+        Some((archive, point)) if point == Selector::default() && !text.ends_with("@latest") => {
+            Ok((archive, None))
+        }
         Some((archive, point)) => Ok((archive, Some(point))),
         None => Ok((crate::access::archive::open_archive_at(context, text, store)?, None)),
     }

@@ -106,9 +106,9 @@ fn diff_from_log(
     let [timeline, last_timeline] = [earlier, later].map(|it| it.entry.header.facts.timeline);
     let (first, last) = (earlier.revision(), later.revision());
     let others = if timeline == last_timeline { 0 } else { usize::MAX };
-    let listing = earlier.bases_up_to(later.base_revision.unwrap_or(last), others)?;
-    let history = HistoryReader::new(&earlier.archive, &listing)?;
-    if !history.histories().is_confirmed(timeline, last_timeline) {
+    let catalog = earlier.catalog_up_to(later.base_revision.unwrap_or(last), others)?;
+    let history = HistoryReader::new(&catalog)?;
+    if !catalog.histories()?.is_confirmed(timeline, last_timeline) {
         return Ok(None);
     }
     let mut between = RevisionDiff::since(first, key_filter.clone());

@@ -15,7 +15,8 @@ use crate::text::format_bytes;
 use crate::time::format_time;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::ObjectFacts;
-use rekindle_archive::{HistoryReader, Listing, LogRange, WriteTime};
+use rekindle_archive::points::Catalog;
+use rekindle_archive::{HistoryReader, LogRange, WriteTime};
 use rekindle_browse::{
     FieldChange, KeyHistory, KeyVersion, StoredValue, printable, printable_json,
 };
@@ -248,9 +249,9 @@ fn read_history(source: &BrowseSource, key: &[u8]) -> Result<HistoryReport, Fail
     let mut key_history = HistoryReport::default();
     if let Some(point) = source.archived() {
         let timeline = point.entry.header.facts.timeline;
-        let listing = point.archive.list()?;
-        let reader = HistoryReader::new(&point.archive, &listing)?;
-        key_history = HistoryReport::of_point(point, &reader, &listing)?;
+        let catalog = Catalog::read(&point.archive)?;
+        let reader = HistoryReader::new(&catalog)?;
+        key_history = HistoryReport::of_point(point, &catalog)?;
         let versions = reader.versions(timeline, &point.base, point.revision(), key)?;
         for (record, when) in &versions.found {
             // The record was already parsed during the search.
@@ -270,17 +271,14 @@ fn read_history(source: &BrowseSource, key: &[u8]) -> Result<HistoryReport, Fail
 
 impl HistoryReport {
     /// A report without versions, which says what the history of `point` does not cover.
-    pub(super) fn of_point(
-        point: &ArchivePoint,
-        reader: &HistoryReader<'_>,
-        listing: &Listing,
-    ) -> Result<Self, Failure> {
-        let (histories, own) = (reader.histories(), point.entry.header.facts.timeline);
+    pub(super) fn of_point(point: &ArchivePoint, catalog: &Catalog<'_>) -> Result<Self, Failure> {
+        let histories = catalog.histories()?;
+        let own = point.entry.timeline();
         let timelines: Vec<_> = histories.back_from(own).collect();
-        let mut gaps = reader.gaps(&point.archive.restorable_log_ranges(listing)?);
+        let mut gaps = catalog.gaps()?;
         gaps.retain(|gap| timelines.contains(&gap.timeline) && gap.first <= point.revision());
         gaps.sort_by_key(|gap| gap.first);
-        let newest = reader.newest_bases().into_iter().rev().map(|base| &base.header.facts);
+        let newest = catalog.newest_bases()?.into_iter().rev().map(|base| &base.header.facts);
         let others = newest.filter(|facts| facts.timeline != histories.newest_of(own));
         let others = others.map(|facts| OtherHistory {
             source: format!("{}@{}", point.archive.store().location(), facts.timeline),
@@ -289,8 +287,9 @@ impl HistoryReport {
         let links = timelines.iter().rev().filter_map(|timeline| histories.link(*timeline));
         let unconfirmed = links.filter(|link| !link.is_confirmed).map(|link| link.previous_end);
         let (others, unconfirmed_after) = (others.collect(), unconfirmed.collect());
-        let timelines = reader.ancestry(own, &point.base, point.revision())?;
-        let bases = listing.bases.iter().map(|base| &base.header.facts);
+        let timelines =
+            HistoryReader::new(catalog)?.ancestry(own, &point.base, point.revision())?;
+        let bases = catalog.bases().iter().map(|base| &base.header.facts);
         let bases = bases.filter(|facts| timelines.iter().any(|(id, _)| *id == facts.timeline));
         let (bases, location) = (bases.cloned().collect(), point.archive.store().location().into());
         Ok(Self { gaps, timelines, bases, location, others, unconfirmed_after, ..Self::default() })

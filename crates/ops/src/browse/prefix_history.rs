@@ -13,7 +13,8 @@ use crate::context::Context;
 use crate::error::Failure;
 use crate::report::Format;
 use crate::text::group_digits;
-use rekindle_archive::{HistoryReader, LogRange};
+use rekindle_archive::LogRange;
+use rekindle_archive::points::Catalog;
 use rekindle_browse::{KeyFilter, Selection, printable, printable_json};
 use rekindle_etcd::Revision;
 use rekindle_os::command::ShellCommand;
@@ -45,9 +46,7 @@ pub(super) fn run(
     };
     let (mut activity, mut coverage) = (Activity::default(), HistoryReport::default());
     if let Some(point) = source.archived() {
-        let listing = point.archive.list()?;
-        let reader = HistoryReader::new(&point.archive, &listing)?;
-        coverage = HistoryReport::of_point(point, &reader, &listing)?;
+        coverage = HistoryReport::of_point(point, &Catalog::read(&point.archive)?)?;
         coverage.errors =
             point.archive.scan_versions(&coverage.timelines, is_wanted, |key, kv, when| {
                 activity.add(key, kv, Some(when));

@@ -1,10 +1,12 @@
 //! Selects the restore point that a drill tests.
 
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::{Failure, FailureKind};
 use crate::options::StorageOptions;
-use crate::source::point::{PointSpec, parse_source};
+use crate::source::point::parse_source;
+use crate::source::resolve_point;
 use rekindle_archive::BaseEntry;
+use rekindle_archive::points::{Catalog, Position, Selector};
 use rekindle_protocol::exit::Code;
 use std::path::{Path, PathBuf};
 
@@ -17,22 +19,18 @@ pub(super) fn resolve_latest(
     store: &StorageOptions,
 ) -> Result<PathBuf, Failure> {
     let source = parse_source(context, &path.display().to_string(), store)?;
-    let Some((archive, PointSpec::Latest)) = source else { return Ok(path) };
-    let bases = archive.list()?.bases;
-    let newest = bases.iter().map(|base| &base.header.facts).max_by_key(|facts| facts.state_at);
-    let Some(last) =
-        newest.filter(|last| bases.iter().any(|base| base.header.facts.cluster != last.cluster))
-    else {
+    let Some((archive, _)) = source.filter(|(_, selector)| *selector == Selector::default()) else {
         return Ok(path);
     };
-    let cluster = match PointSpec::Latest.find_base(context, &archive) {
-        Ok(base) => base.header.facts.cluster,
-        Err(failure) if failure.code == Code::Refused => {
-            context.info(format!(
-                "testing cluster {}, which has the most recent backup",
-                last.cluster
-            ));
-            last.cluster
+    let catalog = Catalog::read(&archive)?;
+    let newest = catalog.bases().iter().max_by_key(|base| base.time());
+    let Some(newest) = newest.filter(|_| catalog.clusters().len() > 1) else { return Ok(path) };
+    let cluster = match resolve_point(context, &catalog, &Position::Base.into()) {
+        Ok(point) => point.entry.cluster(),
+        Err(failure) if failure.kind == FailureKind::Ambiguous => {
+            let cluster = newest.cluster();
+            context.info(format!("testing cluster {cluster}, which has the most recent backup"));
+            cluster
         }
         Err(failure) => return Err(failure),
     };
@@ -80,7 +78,7 @@ pub(super) fn pick_random(
     Ok(match facts.last.later(offset).filter(|_| offset > 0) {
         Some(revision) => PathBuf::from(format!("{place}@{}:{revision}", facts.timeline)),
         None => {
-            let name = base.name.rsplit('/').next().unwrap_or_default();
+            let name = base.file_name();
             PathBuf::from(format!("{place}@{name}"))
         }
     })

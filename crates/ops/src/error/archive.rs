@@ -204,6 +204,12 @@ pub(crate) fn host_files_failure(error: &Error) -> Option<Failure> {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
+        Self { object: error.object().map(Box::from), ..Self::of_archive(error) }
+    }
+}
+
+impl Failure {
+    fn of_archive(error: Error) -> Self {
         if let Some(refused) = host_files_failure(&error) {
             return refused;
         }

@@ -11,7 +11,7 @@ use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::diagnostics::{
-    CommandFailure, ERROR_PREFIX, REMEDY_PREFIX, TRANSIENT_LINE, UNCHANGED_SUFFIX,
+    CommandFailure, ERROR_PREFIX, PointCandidate, REMEDY_PREFIX, TRANSIENT_LINE, UNCHANGED_SUFFIX,
 };
 use rekindle_protocol::exit::Code;
 pub use rekindle_protocol::failure_kind::FailureKind;
@@ -32,6 +32,10 @@ pub struct Failure {
     pub kind: FailureKind,
     /// The file or directory that the failure concerns.
     pub path: Option<PathBuf>,
+    /// The full name of the archive object that the failure concerns.
+    pub object: Option<Box<str>>,
+    /// The restore points among which the user must choose.
+    pub candidates: Vec<PointCandidate>,
     /// The operation that failed, and the cause.
     pub message: String,
     /// Advice for the administrator.
@@ -44,7 +48,16 @@ impl Failure {
     /// A failure without a remedy.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         let message = message.into();
-        Self { code, kind: code.into(), path: None, message, remedy: None, unchanged: false }
+        Self {
+            code,
+            kind: code.into(),
+            path: None,
+            object: None,
+            candidates: Vec::new(),
+            message,
+            remedy: None,
+            unchanged: false,
+        }
     }
 
     /// The user interrupted the command before it changed anything.
@@ -82,9 +95,20 @@ impl Failure {
 
     /// The failure that a child process reported before it exited with `code`.
     pub fn of_child(code: Code, failure: CommandFailure) -> Self {
-        let CommandFailure { kind, path, message, remedy, suggestions, unchanged, .. } = failure;
+        let CommandFailure {
+            kind, path, message, remedy, suggestions, candidates, unchanged, ..
+        } = failure;
         let remedy = remedy.map(|text| Advice::from(text).describing(suggestions));
-        Self { code, kind, path: path.map(PathBuf::from), message, remedy, unchanged }
+        Self {
+            code,
+            kind,
+            path: path.map(PathBuf::from),
+            object: None,
+            candidates,
+            message,
+            remedy,
+            unchanged,
+        }
     }
 
     /// The remedy as people read it. Empty if there is none.
@@ -178,6 +202,7 @@ impl From<&Failure> for CommandFailure {
             remedy: remedy.map(Advice::to_string),
             unchanged: failure.unchanged,
             kind: failure.kind,
+            candidates: failure.candidates.clone(),
             path: failure.path.as_ref().map(|path| path.display().to_string()),
             suggestions: remedy.into_iter().flat_map(Advice::suggestions).cloned().collect(),
         }

@@ -113,7 +113,7 @@ fn remedy(found: &AtPeerUrl, source: &Source) -> String {
     match (found, &source.kind) {
         (AtPeerUrl::Cluster { id, .. }, SourceKind::Base(base))
             if ClusterId(*id) == base.entry.header.facts.cluster
-                && let Some(before) = base.predecessor() =>
+                && let Some(before) = base.predecessor =>
         {
             format!(
                 "{remedy}. If the running members were just restored from this archive, \

@@ -1,14 +1,18 @@
 //! Suggests intact restore points after a restore fails on corrupt archive data.
 
+use super::point::source_argument;
+use super::staleness::repair_command;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::text::group_digits;
 use crate::time::{format_time, now};
+use rekindle_archive::points::{Position, Selector};
 use rekindle_archive::{
     Archive, BaseEntry, FindingKind, PointResult as RestorePoint, Verdict, Verification,
     VerificationLevel, VerifyProgress, VerifyRequest,
 };
-use rekindle_os::command::{ShellCommand, quote_for_display};
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_protocol::exit::Code;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -33,6 +37,26 @@ pub fn suggest_intact_point(
     }
 }
 
+/// A remedy that names the last restore point before a corrupt change log segment; `None` if
+/// `failure` concerns something else.
+pub(super) fn remedy_before_corruption(
+    context: &Context,
+    failure: &Failure,
+    archive: &Archive,
+    entry: &BaseEntry,
+) -> Option<Advice> {
+    let object = failure.object.as_deref().filter(|_| failure.code == Code::BadData)?;
+    let before = archive.log_after(entry).ok()?.last_before_segment(object)?;
+    let before = Selector::in_timeline(entry.timeline(), Position::Revision(before));
+    Some(advice!(
+        format!(
+            "use {}, the newest restore point before the corrupt data, or repair the archive with ",
+            source_argument(archive.store().location(), &before)
+        ),
+        repair_command(context, archive)
+    ))
+}
+
 fn verify_listed(
     context: &Context,
     archive: &Archive,
@@ -51,26 +75,23 @@ fn intact_point_remedy(
     verdict: &Verdict,
     base: &BaseEntry,
     archive: &Archive,
-) -> String {
+) -> Advice {
     let location = archive.store().location();
-    let cluster = base.header.facts.cluster;
+    let cluster = base.cluster();
     let of_cluster = || {
         let others = verdict.points.iter().filter(|point| point.entry.name != base.name);
-        others.filter(|point| point.entry.header.facts.cluster == cluster)
+        others.filter(|point| point.entry.cluster() == cluster)
     };
     let intact: Vec<_> = of_cluster().filter(|point| point.level.is_some()).collect();
-    let repair =
-        ShellCommand::rekindle("archive repair").location(location).flag("--from", "OTHER");
-    let repair = format!("repair the archive from a copy: {}", context.suggest(repair));
+    let repair = advice!("repair the archive from a copy: ", repair_command(context, archive));
     // Prefer an earlier restore point: a later one may contain the mistake that the user wants to
     // undo.
-    let is_before =
-        |point: &&&RestorePoint| point.entry.header.facts.last <= base.header.facts.last;
+    let is_before = |point: &&&RestorePoint| point.entry.revision() <= base.revision();
     let Some(nearest) = intact.iter().rfind(is_before).or(intact.last()) else {
-        return format!("{repair}; cluster {cluster} has no other intact restore point");
+        return repair.then(format!("; cluster {cluster} has no other intact restore point"));
     };
-    let (facts, name) = (&nearest.entry.header.facts, nearest.entry.name.rsplit('/').next());
-    let point = quote_for_display(&format!("{location}@{}", name.unwrap_or_default()));
+    let facts = &nearest.entry.header.facts;
+    let point = source_argument(location, &Selector::in_base(&nearest.entry, Position::Base));
     let following = archive.log_after(&nearest.entry).map(|following| following.last());
     let later_hint = match following.ok().filter(|last| *last > facts.last) {
         Some(last) => {
@@ -78,13 +99,13 @@ fn intact_point_remedy(
         }
         None => String::new(),
     };
-    format!(
+    let restore = format!(
         "restore {point}, the nearest intact restore point: {} of the cluster's {} other \
-         restore points are intact, and this one is revision {} from {}{later_hint}. Alternatively, \
-         {repair}",
+         restore points are intact, and this one is revision {} from {}{later_hint}. Alternatively, ",
         group_digits(intact.len()),
         group_digits(of_cluster().count()),
         facts.last,
         format_time(facts.state_at),
-    )
+    );
+    advice!(restore, repair)
 }

@@ -1,22 +1,19 @@
 //! Opens a restore point of an archive: a base backup, the change log after it, and the users and
 //! roles to restore.
 
-use super::alternatives::suggest_intact_point;
+use super::alternatives::{remedy_before_corruption, suggest_intact_point};
 use super::auth::{AuthPolicy, apply_policy, base_before, newer_bases};
-use super::candidates::ClusterSpan;
 use super::conflicts::check_one_history;
 use super::disputes::{check_auth_changes_in_log, ensure_undisputed};
 use super::idle::describe_idle_capture;
-use super::lineage::{predecessor_of, successors_of};
-use super::point::{PointSpec, ResolvedPoint};
-use super::restarts::histories_among;
-use super::staleness::{
-    check_no_longer_timeline, ensure_no_later_data_missing, point_argument,
-    remedy_before_corruption,
-};
-use crate::context::Context;
+use super::point::{explain_time, point_text};
+use super::resolution::resolve_point;
+use super::staleness::{check_no_longer_timeline, ensure_no_later_data_missing};
+use crate::access::key_files::unlock;
+use crate::context::{ArchiveUse, Context};
 use crate::error::Failure;
 use crate::old_versions::warn_of_deleted_newer_backups;
+use crate::options::ReadKeyOptions;
 use crate::text;
 use crate::text::group_digits;
 use crate::time::{format_time, now};
@@ -24,9 +21,10 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use rekindle_archive::format::base::Base;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::{Catalog, ClusterSpan, Position, ResolvedPoint, Selector};
 use rekindle_archive::{
-    Archive, BaseEntry, Error, HistoryReader, Listing, StoreErrorKind, Tail, TruncatedBase,
-    objects_to_read, read_base,
+    Archive, BaseEntry, Error, HistoryReader, StoreErrorKind, Tail, TruncatedBase, objects_to_read,
+    read_base,
 };
 use rekindle_etcd::{Changed, ClusterId, Revision};
 use rekindle_protocol::exit::Code;
@@ -66,6 +64,9 @@ pub struct ArchivePoint {
     is_newest_history: bool,
     /// The clusters that succeeded this one in the archive.
     successors: Vec<ClusterSpan>,
+    /// The cluster that preceded this one in the archive. A host that is restored after the other
+    /// hosts must use the predecessor's backup, as they did.
+    pub(crate) predecessor: Option<ClusterId>,
     /// The time of the restored users, roles and passwords, if they may differ from those at the
     /// restore point.
     pub auth_time: Option<Moment>,
@@ -73,34 +74,11 @@ pub struct ArchivePoint {
     pub pinned_spec: Option<String>,
 }
 
-/// The newest base backup of the cluster that `base` belongs to, on any timeline.
-fn newest_base<'a>(listing: &'a Listing, base: &'a BaseEntry) -> &'a BaseEntry {
-    let same = |other: &&BaseEntry| other.header.facts.cluster == base.header.facts.cluster;
-    // The listing is already in chronological order, and that order does not depend on a clock that
-    // was once wrong.
-    listing.bases.iter().rfind(same).unwrap_or(base)
-}
-
 /// Whether nothing shows a restore or a rollback between two base backups. Only messages depend on
 /// the result, so unreadable later data does not block an earlier restore point.
-fn is_one_history(
-    archive: &Archive,
-    listing: &Listing,
-    one: &BaseEntry,
-    other: &BaseEntry,
-) -> bool {
-    let [one, other] = [one, other].map(|base| base.header.facts.timeline);
-    let histories = histories_among(archive, listing, &[one, other]).unwrap_or_default();
-    histories.newest_of(one) == histories.newest_of(other)
-}
-
-/// If `failure` concerns a corrupt change log segment, adds a remedy that names the last restore
-/// point before it.
-fn suggest_earlier_point(failure: Failure, archive: &Archive, entry: &BaseEntry) -> Failure {
-    match remedy_before_corruption(&failure, archive, entry) {
-        Some(remedy) => failure.remedy(remedy),
-        None => failure,
-    }
+fn is_one_history(catalog: &Catalog<'_>, one: &BaseEntry, other: &BaseEntry) -> bool {
+    let histories = catalog.histories_among([one.timeline(), other.timeline()]).unwrap_or_default();
+    histories.newest_of(one.timeline()) == histories.newest_of(other.timeline())
 }
 
 /// Warns if `archive forget` erased data from the restore point.
@@ -133,25 +111,16 @@ fn known_corrupt_bases(archive: &Archive) -> BTreeSet<String> {
 /// revision.
 fn find_fallback_base(
     context: &Context,
-    archive: &Archive,
-    (listing, lost): (&Listing, &BTreeSet<String>),
-    point: &PointSpec,
+    catalog: &Catalog<'_>,
+    lost: &BTreeSet<String>,
     resolved: &ResolvedPoint,
 ) -> Option<(ResolvedPoint, Base)> {
-    if matches!(point, PointSpec::FromBase(..))
-        || matches!(point.unscoped(), PointSpec::BaseName(_))
-    {
-        return None;
-    }
-    let facts = &resolved.entry.header.facts;
-    let revision = resolved.target.unwrap_or(facts.last);
-    let is_good =
-        |base: &&BaseEntry| base.name != resolved.entry.name && !lost.contains(&base.name);
-    let bases = listing.bases.iter().filter(is_good).cloned().collect();
-    let others = Listing { bases, unreadable: Vec::new() };
-    let same = PointSpec::InTimeline(facts.timeline, Box::new(PointSpec::Revision(revision)));
-    let other = same.resolve(context, archive, &others).ok()?;
-    let base = read_base(archive, &other.entry).ok()?;
+    let revision = resolved.revision();
+    let others =
+        catalog.filtered(|base| base.name != resolved.entry.name && !lost.contains(&base.name));
+    let same = Selector::in_timeline(resolved.timeline(), Position::Revision(revision));
+    let other = resolve_point(context, &others, &same).ok()?;
+    let base = read_base(catalog.archive(), &other.entry).ok()?;
     context.warn(format!(
         "base backup {} is corrupt; using {} instead, which also provides revision \
          {revision}",
@@ -160,18 +129,19 @@ fn find_fallback_base(
     Some((ResolvedPoint { uncertain_until: resolved.uncertain_until, ..other }, base))
 }
 
-/// Resolves `point` and reads its base backup. Also returns the listing that was used.
-fn resolve_and_read(
+/// Resolves a selector and reads its base backup. Also returns the catalogue that was used.
+fn resolve_and_read<'a>(
     context: &Context,
-    archive: &Archive,
-    point: &PointSpec,
-) -> Result<(Listing, ResolvedPoint, Base), Failure> {
+    archive: &'a Archive,
+    selector: &Selector,
+) -> Result<(Catalog<'a>, ResolvedPoint, Base), Failure> {
     let lost = known_corrupt_bases(archive);
     loop {
-        let listing = archive.list()?;
-        let resolved = point.resolve(context, archive, &listing)?;
+        let catalog = Catalog::read(archive)?;
+        let resolved = resolve_point(context, &catalog, selector)?;
         let entry = &resolved.entry;
-        let (resolved, base) = match read_base(archive, entry) {
+        let read = read_base(archive, entry);
+        let is_corrupt = match &read {
             // A concurrent prune deleted the base backup, so resolve the restore point again.
             Err(Error::Store(error))
                 if error.kind == StoreErrorKind::NotFound
@@ -179,26 +149,20 @@ fn resolve_and_read(
             {
                 continue;
             }
-            // A storage error does not mean that the base backup is corrupt, so do not substitute
-            // another.
-            Err(error @ Error::Store(_)) => {
-                return Err(suggest_intact_point(context, error.into(), archive, entry));
-            }
-            Ok(base) if !lost.contains(&entry.name) => (resolved, base),
-            read => {
-                match (
-                    find_fallback_base(context, archive, (&listing, &lost), point, &resolved),
-                    read,
-                ) {
-                    (Some(other), _) => other,
-                    (None, Ok(base)) => (resolved, base),
-                    (None, Err(error)) => {
-                        return Err(suggest_intact_point(context, error.into(), archive, entry));
-                    }
-                }
-            }
+            // A storage error does not mean that the base backup is corrupt.
+            Err(Error::Store(_)) => false,
+            Err(_) => true,
+            Ok(_) => lost.contains(&entry.name),
         };
-        return Ok((listing, resolved, base));
+        if is_corrupt
+            && selector.base.is_none()
+            && let Some((other, base)) = find_fallback_base(context, &catalog, &lost, &resolved)
+        {
+            return Ok((catalog, other, base));
+        }
+        let base =
+            read.map_err(|error| suggest_intact_point(context, error.into(), archive, entry))?;
+        return Ok((catalog, resolved, base));
     }
 }
 
@@ -219,13 +183,13 @@ impl AdjustedBase {
     /// Extends or cuts back `base` to revision `to`. With `None`, uses the base backup unchanged.
     fn at_revision(
         context: &Context,
-        archive: &Archive,
-        listing: &Listing,
+        catalog: &Catalog<'_>,
         entry: BaseEntry,
         base: Base,
         to: Option<Revision>,
     ) -> Result<Self, Failure> {
-        let own_revision = entry.header.facts.last;
+        let archive = catalog.archive();
+        let own_revision = entry.revision();
         let Some(to) = to else {
             return Ok(Self {
                 entry,
@@ -238,9 +202,11 @@ impl AdjustedBase {
             });
         };
         if to >= own_revision {
+            // List the log again, so that no segment is restored that has been erased meanwhile.
             let (base, tail) = archive.log_after(&entry)?.plan_restore(base, to)?;
-            let (is_time_estimated, unknown_leases_from) = (tail.is_estimated, Some(tail.from));
-            let auth_time = Some(entry.header.facts.state_at);
+            let is_time_estimated = tail.is_estimated;
+            let unknown_leases_from = Some(tail.from);
+            let auth_time = Some(entry.time());
             return Ok(Self {
                 entry,
                 base,
@@ -251,16 +217,17 @@ impl AdjustedBase {
                 auth_time,
             });
         }
-        let before = base_before(context, archive, listing, &entry, to)?;
+        let before = base_before(context, catalog, &entry, to)?;
         if before.is_none() {
             context.warn(format!(
                 "users, roles and passwords are taken from the later revision \
                        {own_revision}, because there is no earlier base backup"
             ));
         }
-        let unknown_leases_from = before.and_then(|before| before.header.facts.last.later(1));
-        let (compact, own_state) = (entry.header.facts.compact, entry.header.facts.state_at);
-        let auth_time = Some(before.map_or(own_state, |before| before.header.facts.state_at));
+        let unknown_leases_from = before.and_then(|before| before.revision().later(1));
+        let compact = entry.header.facts.compact;
+        let own_state = entry.time();
+        let auth_time = Some(before.map_or(own_state, |before| before.time()));
         let earlier =
             archive.truncate_base(&entry, base, to, before).map_err(|error| match error {
                 // Some etcd versions keep no trace of the compacted revision if it was a deletion.
@@ -275,8 +242,7 @@ impl AdjustedBase {
                 error => error.into(),
             });
         let TruncatedBase { entry, base, is_estimated: is_time_estimated } = earlier?;
-        let is_before =
-            is_time_estimated && before.is_none() && entry.header.facts.state_at == own_state;
+        let is_before = is_time_estimated && before.is_none() && entry.time() == own_state;
         Ok(Self {
             entry,
             base,
@@ -290,50 +256,58 @@ impl AdjustedBase {
 }
 
 impl ArchivePoint {
-    /// Resolves `point` in the archive, and checks that it is safe to use.
-    pub(super) fn open(
+    /// Unlocks the archive, resolves the selector, and checks that the point is safe to use.
+    pub fn open(
         context: &Context,
         archive: Archive,
-        point: &PointSpec,
+        keys: &ReadKeyOptions,
+        selector: &Selector,
         policy: AuthPolicy,
     ) -> Result<Self, Failure> {
-        if let PointSpec::Time(requested) = point.unscoped()
+        let archive = &unlock(context, archive, keys)?;
+        if let Position::Time(requested) = selector.at
             && requested.0 > now().0.saturating_add(MAX_CLOCK_SKEW_MS)
         {
-            let message =
-                format!("the requested time {} is in the future", format_time(*requested));
+            let message = format!("the requested time {} is in the future", format_time(requested));
             let remedy = "use --latest to select the newest restore point";
-            return Err(point.explain_time(Failure::usage(message).remedy(remedy)));
+            return Err(explain_time(selector, Failure::usage(message).remedy(remedy)));
         }
-        let (listing, resolved, base) = resolve_and_read(context, &archive, point)?;
-        let pinned_spec = check_one_history(context, &archive, &listing, point, &resolved)?;
-        let ResolvedPoint { entry, target: to, uncertain_until } = resolved;
-        let own_revision = entry.header.facts.last;
-        let adjusted =
-            AdjustedBase::at_revision(context, &archive, &listing, entry.clone(), base, to)
-                .map_err(|failure| suggest_earlier_point(failure, &archive, &entry))?;
+        let (catalog, resolved, base) = resolve_and_read(context, archive, selector)?;
+        let catalog = &catalog;
+        let pinned_spec = check_one_history(context, catalog, selector, &resolved)?;
+        let ResolvedPoint { entry, target, uncertain_until } = resolved;
+        let own_revision = entry.revision();
+        let adjusted = AdjustedBase::at_revision(context, catalog, entry.clone(), base, target)
+            .map_err(|failure| {
+                match remedy_before_corruption(context, &failure, archive, &entry) {
+                    Some(remedy) => failure.remedy(remedy),
+                    None => failure,
+                }
+            })?;
         let AdjustedBase { entry, base, tail, .. } = adjusted;
-        let base_revision = Some(own_revision).filter(|own| *own > entry.header.facts.last);
-        warn_of_erased_data(context, &base, tail.as_ref(), entry.header.facts.last);
-        if *point.unscoped() == PointSpec::Latest && !point.selects_timeline() {
-            let last = tail.as_ref().map_or(entry.header.facts.last, |tail| tail.to);
-            ensure_no_later_data_missing(context, &archive, &entry, last)?;
-            check_no_longer_timeline(context, &archive, &listing, (&entry, last), point, policy)?;
+        let base_revision = Some(own_revision).filter(|own| *own > entry.revision());
+        warn_of_erased_data(context, &base, tail.as_ref(), entry.revision());
+        if selector.at == Position::Latest && !selector.names_timeline() {
+            let last = tail.as_ref().map_or(entry.revision(), |tail| tail.to);
+            ensure_no_later_data_missing(context, archive, &entry, last)?;
+            check_no_longer_timeline(context, catalog, selector, &entry, last, policy)?;
             if matches!(policy, AuthPolicy::Enforce(_)) {
                 warn_of_deleted_newer_backups(context, archive.store(), &entry, last);
             }
         }
         if let Some(tail) = &tail {
-            ensure_undisputed(context, &archive, &listing, tail, point, policy)?;
+            ensure_undisputed(context, catalog, tail, selector, policy)?;
         }
-        let newest = newest_base(&listing, &entry).clone();
-        let is_newest_history = is_one_history(&archive, &listing, &entry, &newest);
-        let successors = successors_of(&listing, entry.header.facts.cluster);
-        let newer = newer_bases(&listing, &entry, base_revision.is_some(), &successors);
-        let (base, later_auth_time) = apply_policy(context, &archive, base, &entry, newer, policy)?;
-        check_auth_changes_in_log(context, &archive, &listing, &entry, &base, policy)?;
+        let newest =
+            catalog.bases_of_cluster(entry.cluster()).next_back().unwrap_or(&entry).clone();
+        let successors = catalog.successors_of(entry.cluster());
+        let newer = newer_bases(catalog, &entry, base_revision.is_some(), &successors);
+        let (base, later_auth_time) = apply_policy(context, catalog, base, &entry, newer, policy)?;
+        check_auth_changes_in_log(context, catalog, &entry, &base, policy)?;
         let opened = Self {
-            archive,
+            archive: archive.clone(),
+            is_newest_history: is_one_history(catalog, &entry, &newest),
+            predecessor: catalog.predecessor_of(entry.cluster()),
             entry,
             base,
             tail,
@@ -342,15 +316,15 @@ impl ArchivePoint {
             is_before_base_time: adjusted.is_before_base_time,
             unknown_leases_from: adjusted.unknown_leases_from,
             newest,
-            is_newest_history,
             successors,
             auth_time: later_auth_time.or(adjusted.auth_time),
             pinned_spec,
         };
-        if let PointSpec::Time(requested) = point.unscoped() {
-            opened.report_time_match(context, *requested, uncertain_until, &listing)?;
-            opened.warn_of_longer_timeline(context, &listing)?;
+        if let Position::Time(requested) = selector.at {
+            opened.report_time_match(context, requested, uncertain_until, catalog)?;
+            opened.warn_of_longer_timeline(context, catalog)?;
         }
+        context.record_store(archive.store(), ArchiveUse::PointOpened);
         Ok(opened)
     }
 
@@ -360,11 +334,11 @@ impl ArchivePoint {
         context: &Context,
         requested: Moment,
         uncertain_until: Option<Revision>,
-        listing: &Listing,
+        catalog: &Catalog<'_>,
     ) -> Result<(), Error> {
         let uncertain_until =
             uncertain_until.filter(|uncertain_until| *uncertain_until > self.revision());
-        let unknown = self.unknown_revision_warning(requested, listing)?;
+        let unknown = self.unknown_revision_warning(requested, catalog)?;
         let is_certain = uncertain_until.is_none() && unknown.is_none() && !self.is_time_estimated;
         context.info(self.describe_time_gap(requested, is_certain));
         if let Some(uncertain_until) = uncertain_until {
@@ -372,7 +346,7 @@ impl ArchivePoint {
         }
         let Some(warning) = unknown else { return Ok(()) };
         let is_newest = self.entry.name == self.newest.name && self.successors.is_empty();
-        let idle = is_newest.then(|| describe_idle_capture(&self.archive, &self.entry, now()));
+        let idle = is_newest.then(|| describe_idle_capture(catalog, &self.entry, now()));
         match idle.and_then(Result::ok).flatten() {
             Some(note) => context.info(note),
             None => context.warn(warning),
@@ -382,34 +356,30 @@ impl ArchivePoint {
 
     /// Warns if the restore point is on the newest timeline and an older timeline reached a higher
     /// revision. At the requested time, etcd may already have been empty.
-    fn warn_of_longer_timeline(&self, context: &Context, listing: &Listing) -> Result<(), Failure> {
-        if self.newest.header.facts.timeline != self.entry.header.facts.timeline {
+    fn warn_of_longer_timeline(
+        &self,
+        context: &Context,
+        catalog: &Catalog<'_>,
+    ) -> Result<(), Failure> {
+        if self.newest.timeline() != self.entry.timeline() {
             return Ok(());
         }
-        let last = self.archive.log_after(&self.newest)?.last();
-        check_no_longer_timeline(
-            context,
-            &self.archive,
-            listing,
-            (&self.entry, last),
-            &PointSpec::Latest,
-            AuthPolicy::Warn,
-        )
+        let last = catalog.log_after(&self.newest)?.last();
+        let anywhere = &Selector::default();
+        check_no_longer_timeline(context, catalog, anywhere, &self.entry, last, AuthPolicy::Warn)
     }
 
     /// The `ARCHIVE@POINT` argument that selects exactly this data on another host. A bare revision
     /// or a time could resolve differently there.
     pub(crate) fn exact_argument(&self) -> String {
-        match self.base_revision {
+        let at = Position::Revision(self.revision());
+        let selector = if self.base_revision.is_some() && self.pinned_spec.is_none() {
             // Every host resolves this timeline and revision to the same later base backup.
-            Some(_) if self.pinned_spec.is_none() => {
-                point_argument(&self.archive, &self.entry, self.revision())
-            }
-            _ => {
-                let base = self.entry.name.rsplit('/').next().unwrap_or_default();
-                format!("{}@{base}:{}", self.archive.store().location(), self.revision())
-            }
-        }
+            Selector::in_timeline(self.entry.timeline(), at)
+        } else {
+            Selector::in_base(&self.entry, at)
+        };
+        format!("{}@{}", self.archive.store().location(), point_text(&selector))
     }
 
     /// Describes the cluster's changes after this restore point; `None` if the archive has none.
@@ -451,12 +421,6 @@ impl ArchivePoint {
         })
     }
 
-    /// The ID of the cluster that preceded this one in the archive. A host that is restored after
-    /// the other hosts must use the predecessor's backup, as they did.
-    pub(crate) fn predecessor(&self) -> Option<ClusterId> {
-        predecessor_of(&self.archive.list().ok()?, self.entry.header.facts.cluster)
-    }
-
     /// Formats the restore point's time, with a qualifier if it is not exact.
     pub fn describe_time(&self) -> String {
         let certainty = match (self.is_before_base_time, self.is_time_estimated) {
@@ -482,30 +446,29 @@ impl ArchivePoint {
     /// The keys that changed after this restore point; `None` if more than [`MAX_CHANGE_SCAN_BYTES`]
     /// would have to be read.
     pub fn changed_since(&self) -> Result<Option<Changed>, Error> {
-        let (timeline, revision) = (self.entry.header.facts.timeline, self.revision());
-        if self.newest.header.facts.timeline == timeline {
+        let timeline = self.entry.timeline();
+        let revision = self.revision();
+        if self.newest.timeline() == timeline {
             let following = self.archive.log_after(&self.entry)?;
             return following.changes_after(revision, MAX_CHANGE_SCAN_BYTES);
         }
-        let listing = self.bases_up_to(Revision::MAX, MAX_CHANGE_SCAN_TIMELINES)?;
-        let history = HistoryReader::new(&self.archive, &listing)?;
+        let catalog = self.catalog_up_to(Revision::MAX, MAX_CHANGE_SCAN_TIMELINES)?;
+        let history = HistoryReader::new(&catalog)?;
         history.changes_after(timeline, revision, MAX_CHANGE_SCAN_BYTES)
     }
 
-    /// The base backups of this restore point's timeline, and of at most `max_timelines` others of
-    /// its cluster that have a base backup between this point and revision `to`.
-    pub fn bases_up_to(&self, to: Revision, max_timelines: usize) -> Result<Listing, Error> {
-        let own = &self.entry.header.facts;
-        let mut listing = self.archive.list()?;
-        let mut timelines = BTreeSet::from([own.timeline]);
-        for facts in listing.bases.iter().map(|base| &base.header.facts) {
-            let is_between = (self.revision()..=to).contains(&facts.last);
-            if facts.cluster == own.cluster && is_between && timelines.len() <= max_timelines {
-                timelines.insert(facts.timeline);
+    /// The catalogue of this restore point's timeline, and of at most `max_timelines` others of its
+    /// cluster that have a base backup between this point and revision `to`.
+    pub fn catalog_up_to(&self, to: Revision, max_timelines: usize) -> Result<Catalog<'_>, Error> {
+        let catalog = Catalog::read(&self.archive)?;
+        let mut timelines = BTreeSet::from([self.entry.timeline()]);
+        for base in catalog.bases_of_cluster(self.entry.cluster()) {
+            if (self.revision()..=to).contains(&base.revision()) && timelines.len() <= max_timelines
+            {
+                timelines.insert(base.timeline());
             }
         }
-        listing.bases.retain(|base| timelines.contains(&base.header.facts.timeline));
-        Ok(listing)
+        Ok(catalog.filtered(|base| timelines.contains(&base.timeline())))
     }
 
     /// Whether the restore point is exactly the base backup, neither extended nor cut back.
@@ -515,12 +478,12 @@ impl ArchivePoint {
 
     /// The revision of the restore point.
     pub fn revision(&self) -> Revision {
-        self.tail.as_ref().map_or(self.entry.header.facts.last, |tail| tail.to)
+        self.tail.as_ref().map_or(self.entry.revision(), |tail| tail.to)
     }
 
     /// The time at which the cluster was at this restore point.
     pub fn time(&self) -> Moment {
-        self.tail.as_ref().map_or(self.entry.header.facts.state_at, |tail| tail.at)
+        self.tail.as_ref().map_or(self.entry.time(), |tail| tail.at)
     }
 
     /// Upper bounds of the number of key versions and of their total size in bytes.
@@ -534,9 +497,9 @@ impl ArchivePoint {
     fn unknown_revision_warning(
         &self,
         requested: Moment,
-        listing: &Listing,
+        catalog: &Catalog<'_>,
     ) -> Result<Option<String>, Error> {
-        let following = self.archive.log_after(&self.entry)?;
+        let following = catalog.log_after(&self.entry)?;
         let revision = self.revision();
         // Later data already shows when this revision was current and when it was superseded.
         if self.base_revision.is_some() || following.last() > revision {
@@ -546,17 +509,16 @@ impl ArchivePoint {
         if until.is_some_and(|until| requested <= until) || requested <= self.time() {
             return Ok(None);
         }
-        let timeline = self.entry.header.facts.timeline;
+        let timeline = self.entry.timeline();
         // After a restart of `capture`, the next base backup starts another timeline.
-        let resumed = listing.bases.iter().find(|base| base.header.facts.state_at > requested);
+        let resumed = catalog.bases().iter().find(|base| base.time() > requested);
         let resumed = resumed
-            .filter(|base| is_one_history(&self.archive, listing, &self.entry, base))
+            .filter(|base| is_one_history(catalog, &self.entry, base))
             .map(|base| &base.header.facts);
         if resumed.is_some_and(|facts| facts.last == revision) {
             return Ok(None);
         }
-        let bases = listing.bases.iter().map(|base| &base.header.facts);
-        let own = bases.filter(|facts| facts.timeline == timeline);
+        let own = catalog.bases_of_timeline(timeline).map(|base| &base.header.facts);
         let later = own.chain(resumed).filter(|facts| facts.last > revision);
         let next = later.map(|facts| facts.last).chain(in_log).min();
         Ok(Some(match next {
@@ -569,23 +531,22 @@ impl ArchivePoint {
             ),
             None => {
                 let until = format_time(until.unwrap_or(self.time()).max(self.time()));
-                let next = self.successor_overlap_note(requested, listing).unwrap_or_default();
+                let next = self.successor_overlap_note(requested, catalog).unwrap_or_default();
                 format!("the archive has no data for this timeline after {until}{next}")
             }
         }))
     }
 
     /// A note that the successor cluster may have revisions from before the requested time.
-    fn successor_overlap_note(&self, requested: Moment, listing: &Listing) -> Option<String> {
+    fn successor_overlap_note(&self, requested: Moment, catalog: &Catalog<'_>) -> Option<String> {
         let next = self.successors.iter().find(|span| span.first_seen > requested)?.cluster;
-        let bases = listing.bases.iter().map(|base| &base.header.facts);
-        let first = bases.filter(|it| it.cluster == next).min_by_key(|it| it.state_at)?;
+        let first = catalog.bases_of_cluster(next).min_by_key(|base| base.time())?;
         Some(format!(
             "; the next cluster is {next}, and its first base backup is at revision {} ({}). The \
              earlier revisions of that cluster have no timestamps, and some may be older than the \
              requested time. Use @{next}:REVISION to select any of them that was not compacted",
-            first.last,
-            format_time(first.state_at)
+            first.revision(),
+            format_time(first.time())
         ))
     }
 

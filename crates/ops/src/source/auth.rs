@@ -1,16 +1,15 @@
 //! Chooses the users, roles and passwords of a restore point, so that a restore does not bring back
 //! access that was revoked.
 
-use super::candidates::ClusterSpan;
-use super::restarts::histories_among;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::time::format_time;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::base::Base;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::{Catalog, ClusterSpan};
 use rekindle_archive::{
-    Archive, BaseEntry, Error, Listing, StoreErrorKind, UsersDrift, UsersSource, read_base,
+    Archive, BaseEntry, Error, StoreErrorKind, UsersDrift, UsersSource, read_base,
 };
 use rekindle_etcd::{ClusterId, Revision};
 use rekindle_protocol::exit::Code;
@@ -33,7 +32,7 @@ pub enum AuthPolicy {
 /// later backup.
 pub(super) fn apply_policy(
     context: &Context,
-    archive: &Archive,
+    catalog: &Catalog<'_>,
     base: Base,
     entry: &BaseEntry,
     newer: Vec<&BaseEntry>,
@@ -42,11 +41,11 @@ pub(super) fn apply_policy(
     match policy {
         AuthPolicy::Unchecked => Ok((base, None)),
         AuthPolicy::Warn => {
-            warn_of_revoked_access(context, archive, base.clone(), entry, newer)?;
+            warn_of_revoked_access(context, catalog, base.clone(), entry, newer)?;
             Ok((base, None))
         }
         AuthPolicy::Enforce(accepted) => {
-            apply_auth_choice(context, archive, base, entry, newer, accepted)
+            apply_auth_choice(context, catalog, base, entry, newer, accepted)
         }
     }
 }
@@ -54,12 +53,12 @@ pub(super) fn apply_policy(
 /// Warns if the restore point's users grant access that was later revoked.
 fn warn_of_revoked_access(
     context: &Context,
-    archive: &Archive,
+    catalog: &Catalog<'_>,
     base: Base,
     entry: &BaseEntry,
     newer: Vec<&BaseEntry>,
 ) -> Result<(), Failure> {
-    match apply_auth_choice(context, archive, base, entry, newer, None) {
+    match apply_auth_choice(context, catalog, base, entry, newer, None) {
         Err(Failure { code: Code::Refused, message, remedy, .. }) => {
             context.warn(format!("{message}; {}", remedy.unwrap_or_default()));
             Ok(())
@@ -71,40 +70,38 @@ fn warn_of_revoked_access(
 /// The base backups after a restore point, from its cluster and from successor clusters, newest
 /// first. Includes `base` itself if the restore point is earlier than it (`is_before`).
 pub(super) fn newer_bases<'a>(
-    listing: &'a Listing,
+    catalog: &'a Catalog<'_>,
     base: &BaseEntry,
     is_before: bool,
     after: &[ClusterSpan],
 ) -> Vec<&'a BaseEntry> {
-    let position = listing.bases.iter().position(|other| other.name == base.name);
+    let position = catalog.bases().iter().position(|other| other.name == base.name);
     let is_newer = |(at, other): &(usize, &BaseEntry)| {
-        let cluster = other.header.facts.cluster;
+        let cluster = other.cluster();
         after.iter().any(|span| span.cluster == cluster)
-            || cluster == base.header.facts.cluster
+            || cluster == base.cluster()
                 && (Some(*at) > position || is_before && Some(*at) == position)
     };
-    let newer = listing.bases.iter().enumerate().rev().filter(is_newer);
+    let newer = catalog.bases().iter().enumerate().rev().filter(is_newer);
     newer.map(|(_, other)| other).collect()
 }
 
 /// The newest readable base backup at or before revision `to` in the history of `base`.
 pub(super) fn base_before<'a>(
     context: &Context,
-    archive: &Archive,
-    listing: &'a Listing,
+    catalog: &'a Catalog<'_>,
     base: &BaseEntry,
     to: Revision,
 ) -> Result<Option<&'a BaseEntry>, Failure> {
-    let timeline = base.header.facts.timeline;
-    let position = |base: &&BaseEntry| (base.header.facts.last, base.header.facts.index);
-    let own = listing.bases.iter().filter(|it| it.header.facts.timeline == timeline);
-    let mut before: Vec<_> = own.filter(|it| it.header.facts.last <= to).collect();
+    let position = |base: &&BaseEntry| (base.revision(), base.header.facts.index);
+    let own = catalog.bases_of_timeline(base.timeline());
+    let mut before: Vec<_> = own.filter(|other| other.revision() <= to).collect();
     before.sort_by_key(position);
     if before.is_empty() {
-        before.extend(base_before_restart(archive, listing, base, to)?);
+        before.extend(base_before_restart(catalog, base, to)?);
     }
     for base in before.into_iter().rev() {
-        match read_base(archive, base) {
+        match read_base(catalog.archive(), base) {
             Ok(_) => return Ok(Some(base)),
             Err(Error::Store(error)) if error.kind != StoreErrorKind::NotFound => {
                 return Err(error.into());
@@ -122,17 +119,16 @@ pub(super) fn base_before<'a>(
 /// The last base backup of the timeline that `base` is confirmed to continue, unless it is after
 /// revision `to`.
 fn base_before_restart<'a>(
-    archive: &Archive,
-    listing: &'a Listing,
+    catalog: &'a Catalog<'_>,
     base: &BaseEntry,
     to: Revision,
 ) -> Result<Option<&'a BaseEntry>, Error> {
     let own = &base.header.facts;
-    let earlier = listing.bases.iter().take_while(|it| it.header.facts.timeline != own.timeline);
-    let last = earlier.filter(|it| it.header.facts.cluster == own.cluster).last();
-    let Some(last) = last.filter(|it| it.header.facts.last <= to) else { return Ok(None) };
-    let previous = last.header.facts.timeline;
-    let histories = histories_among(archive, listing, &[previous, own.timeline])?;
+    let earlier = catalog.bases().iter().take_while(|other| other.timeline() != own.timeline);
+    let last = earlier.filter(|other| other.cluster() == own.cluster).last();
+    let Some(last) = last.filter(|other| other.revision() <= to) else { return Ok(None) };
+    let previous = last.timeline();
+    let histories = catalog.histories_among([previous, own.timeline])?;
     Ok(histories.is_confirmed(previous, own.timeline).then_some(last))
 }
 
@@ -140,11 +136,12 @@ fn base_before_restart<'a>(
 /// timeline is confirmed to continue the restore point's. Authentication was then really disabled.
 fn newest_auth_base<'a>(
     context: &Context,
-    archive: &Archive,
+    catalog: &Catalog<'_>,
     (base, own): (&Base, TimelineId),
     newer: Vec<&'a BaseEntry>,
     accepted: Option<UsersSource>,
 ) -> Result<Option<(&'a BaseEntry, Base)>, Failure> {
+    let archive = catalog.archive();
     let mut without_auth = Vec::new();
     let found =
         newest_comparable_base(context, archive, (base, own), newer, accepted, &mut without_auth)?;
@@ -154,9 +151,8 @@ fn newest_auth_base<'a>(
     if without_auth.is_empty() || !matters {
         return Ok(found);
     }
-    let histories = archive.histories(&archive.list()?)?;
-    match without_auth.into_iter().find(|it| histories.is_confirmed(own, it.header.facts.timeline))
-    {
+    let histories = catalog.histories()?;
+    match without_auth.into_iter().find(|other| histories.is_confirmed(own, other.timeline())) {
         Some(entry) => Ok(Some((entry, read_base(archive, entry)?))),
         None => Ok(found),
     }
@@ -174,8 +170,8 @@ fn newest_comparable_base<'a>(
 ) -> Result<Option<(&'a BaseEntry, Base)>, Failure> {
     let mut unread = None;
     for entry in newer {
-        let timeline = entry.header.facts.timeline;
-        if without_auth.iter().any(|it| it.header.facts.timeline == timeline) {
+        let timeline = entry.timeline();
+        if without_auth.iter().any(|other| other.timeline() == timeline) {
             continue;
         }
         match read_base(archive, entry) {
@@ -219,7 +215,7 @@ fn newest_comparable_base<'a>(
 /// of the users if they come from a later backup.
 fn apply_auth_choice(
     context: &Context,
-    archive: &Archive,
+    catalog: &Catalog<'_>,
     base: Base,
     entry: &BaseEntry,
     newer: Vec<&BaseEntry>,
@@ -227,13 +223,13 @@ fn apply_auth_choice(
 ) -> Result<(Base, Option<Moment>), Failure> {
     let own = &entry.header.facts;
     let Some((newest, later)) =
-        newest_auth_base(context, archive, (&base, own.timeline), newer, accepted)?
+        newest_auth_base(context, catalog, (&base, own.timeline), newer, accepted)?
     else {
         return Ok((base, None));
     };
     match (base.users_drift(&later)?, accepted) {
         (_, Some(UsersSource::Latest)) => {
-            let auth_time = newest.header.facts.state_at;
+            let auth_time = newest.time();
             Ok((base.with_users(UsersSource::Latest, &later)?, Some(auth_time)))
         }
         (_, Some(UsersSource::Point)) | (None, None) => {

@@ -1,10 +1,10 @@
 //! Refuses a restore point whose timeline holds two histories.
 
-use super::point::{PointSpec, ResolvedPoint};
+use super::point::{point_text, source_argument};
+use super::resolution::refuse_with_candidates;
 use crate::context::Context;
 use crate::error::Failure;
-use rekindle_archive::{Archive, BaseEntry, Listing};
-use rekindle_os::command::quote_for_display;
+use rekindle_archive::points::{Catalog, Position, ResolvedPoint, Selector};
 
 /// Compares a restore point with the base backups of its timeline.
 ///
@@ -12,13 +12,12 @@ use rekindle_os::command::quote_for_display;
 /// result is then `BASE:REVISION`, with which other hosts select the same data.
 pub(super) fn check_one_history(
     context: &Context,
-    archive: &Archive,
-    listing: &Listing,
-    point: &PointSpec,
+    catalog: &Catalog<'_>,
+    selector: &Selector,
     resolved: &ResolvedPoint,
 ) -> Result<Option<String>, Failure> {
-    let to = resolved.target.unwrap_or(resolved.entry.header.facts.last);
-    let found = archive.check_point(listing, &resolved.entry, to)?;
+    let to = resolved.revision();
+    let found = catalog.archive().check_point(catalog.listing(), &resolved.entry, to)?;
     if let Some(error) = found.not_compared.iter().find_map(|skipped| skipped.error.as_ref()) {
         context.warn(format!(
             "revision {to} could not be compared with the other backups of its timeline: {error}"
@@ -27,25 +26,27 @@ pub(super) fn check_one_history(
     let Some(conflict) = found.conflicts.last() else { return Ok(None) };
     let message = format!(
         "conflicting histories in timeline {}: {conflict}. etcd's data was probably rolled back",
-        resolved.entry.header.facts.timeline
+        resolved.timeline()
     );
-    let pinned = format!("{}:{to}", file_name(&resolved.entry));
-    if point.selects_base() {
+    let selected = Selector::in_base(&resolved.entry, Position::Revision(to));
+    if selector.base.is_some() {
         context.warn(message);
-        return Ok(Some(pinned));
+        return Ok(Some(point_text(&selected)));
     }
-    let (location, facts) = (archive.store().location(), &conflict.base.header.facts);
+    let facts = &conflict.base.header.facts;
     let revision = if facts.compact < Some(to) { to.min(facts.last) } else { facts.last };
-    let conflicting =
-        quote_for_display(&format!("{location}@{}:{revision}", file_name(&conflict.base)));
-    let selected = quote_for_display(&format!("{location}@{pinned}"));
-    Err(Failure::refused(message).remedy(format!(
-        "choose which history to restore, and remove other restore point flags. Use \
-         {conflicting} to restore revision {revision} from the conflicting base backup. \
-         Use {selected} to restore the originally selected data despite the conflict"
-    )))
-}
-
-fn file_name(base: &BaseEntry) -> &str {
-    base.name.rsplit('/').next().unwrap_or_default()
+    let conflicting = Selector::in_base(&conflict.base, Position::Revision(revision));
+    let location = catalog.archive().store().location();
+    let remedy = format!(
+        "choose which history to restore, and remove other restore point flags. Use {} to restore \
+         revision {revision} from the conflicting base backup. Use {} to restore the originally \
+         selected data despite the conflict",
+        source_argument(location, &conflicting),
+        source_argument(location, &selected)
+    );
+    let candidates = [
+        (conflicting, format!("revision {revision} from the conflicting base backup")),
+        (selected, "the originally selected data, despite the conflict".to_owned()),
+    ];
+    Err(refuse_with_candidates(message, candidates).remedy(remedy))
 }

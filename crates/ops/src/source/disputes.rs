@@ -1,35 +1,43 @@
 //! Checks a restore point in the change log against problems that continuous backup recorded.
 
 use super::AuthPolicy;
-use super::point::PointSpec;
-use super::restarts::histories_among;
+use super::resolution::refuse_with_candidates;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::time::format_time;
 use rekindle_archive::format::base::Base;
-use rekindle_archive::{
-    Archive, BaseEntry, Dispute, Error, Listing, StoreErrorKind, Tail, UsersSource,
-};
+use rekindle_archive::points::{Catalog, Position, Selector};
+use rekindle_archive::{BaseEntry, Dispute, Error, StoreErrorKind, Tail, UsersSource};
+use rekindle_etcd::Revision;
 
 /// Refuses to restore a part of the change log that the next snapshot contradicted. Naming the
 /// timeline overrides this, because the member's disk may be at fault instead.
 pub(super) fn ensure_undisputed(
     context: &Context,
-    archive: &Archive,
-    listing: &Listing,
+    catalog: &Catalog<'_>,
     tail: &Tail,
-    point: &PointSpec,
+    selector: &Selector,
     policy: AuthPolicy,
 ) -> Result<(), Failure> {
-    let mut disputes = archive.disputes(listing)?.into_iter();
-    let found = disputes.find(|it| it.timeline == tail.timeline && it.first <= tail.to);
+    let mut disputes = catalog.disputes()?.into_iter();
+    let found =
+        disputes.find(|dispute| dispute.timeline == tail.timeline && dispute.first <= tail.to);
     let Some(dispute @ Dispute { timeline, first, disputed_by: by }) = found else { return Ok(()) };
-    if point.selects_timeline() || !matches!(policy, AuthPolicy::Enforce(_)) {
+    if selector.names_timeline() || !matches!(policy, AuthPolicy::Enforce(_)) {
         context.warn(dispute);
         return Ok(());
     }
-    let (to, before) = (tail.to, first.get() - 1);
-    Err(Failure::refused(dispute.to_string()).remedy(format!(
+    let to = tail.to;
+    let before = Revision::new(first.get() - 1).unwrap_or_default();
+    let candidates = [
+        (by, to, "the data from the later snapshot"),
+        (timeline, before, "the last revision before the conflict"),
+        (timeline, to, "the data from the change log, despite the conflict"),
+    ];
+    let candidates = candidates.map(|(timeline, revision, description)| {
+        (Selector::in_timeline(timeline, Position::Revision(revision)), description.to_owned())
+    });
+    Err(refuse_with_candidates(dispute.to_string(), candidates).remedy(format!(
         "append one of these to the archive name. @{by}:{to} restores the data from the later \
          snapshot (unless that revision was compacted). @{timeline}:{before} restores the last \
          revision before the conflict. @{timeline}:{to} restores from the change log despite the \
@@ -40,26 +48,25 @@ pub(super) fn ensure_undisputed(
 /// The last base backup before a change of users or roles that no base backup of the history of
 /// `entry` contains. `None` if there is no such change.
 fn base_before_lost_auth_change<'a>(
-    archive: &Archive,
-    listing: &'a Listing,
+    catalog: &'a Catalog<'_>,
     entry: &'a BaseEntry,
 ) -> Result<Option<&'a BaseEntry>, Error> {
-    let (own, cluster) = (entry.header.facts.timeline, entry.header.facts.cluster);
-    let timeline = |base: &BaseEntry| base.header.facts.timeline;
-    let newest_first = listing.bases.iter().rev().filter(|it| it.header.facts.cluster == cluster);
-    let last = newest_first.clone().find(|it| timeline(it) == own).unwrap_or(entry);
-    let later: Vec<_> = newest_first.take_while(|it| timeline(it) != own).collect();
-    let histories = |other| histories_among(archive, listing, &[own, other]);
+    let archive = catalog.archive();
+    let own = entry.timeline();
+    let last = catalog.bases_of_timeline(own).next_back().unwrap_or(entry);
+    let newest_first = catalog.bases_of_cluster(entry.cluster()).rev();
+    let later: Vec<_> = newest_first.take_while(|base| base.timeline() != own).collect();
+    let histories = |other| catalog.histories_among([own, other]);
     if archive.users_changed_after(last)? {
         // After a restart of `capture`, the next timeline's first base backup has the change.
-        match later.last().map(|it| timeline(it)) {
+        match later.last().map(|base| base.timeline()) {
             Some(next) if histories(next)?.is_confirmed(own, next) => {}
             _ => return Ok(Some(last)),
         }
     }
     let Some(&newest) = later.first() else { return Ok(None) };
     let is_lost = archive.users_changed_after(newest)?
-        && histories(timeline(newest))?.newest_of(own) == timeline(newest);
+        && histories(newest.timeline())?.newest_of(own) == newest.timeline();
     Ok(is_lost.then_some(newest))
 }
 
@@ -67,8 +74,7 @@ fn base_before_lost_auth_change<'a>(
 /// records that they changed, but not how. `base` holds the users that would be restored.
 pub(super) fn check_auth_changes_in_log(
     context: &Context,
-    archive: &Archive,
-    listing: &Listing,
+    catalog: &Catalog<'_>,
     entry: &BaseEntry,
     base: &Base,
     policy: AuthPolicy,
@@ -76,7 +82,7 @@ pub(super) fn check_auth_changes_in_log(
     if matches!(policy, AuthPolicy::Unchecked | AuthPolicy::Enforce(Some(UsersSource::Point))) {
         return Ok(());
     }
-    let last = match base_before_lost_auth_change(archive, listing, entry) {
+    let last = match base_before_lost_auth_change(catalog, entry) {
         Ok(Some(last)) => last,
         Ok(None) => return Ok(()),
         Err(Error::Store(error)) if error.kind != StoreErrorKind::NotFound => {
@@ -92,7 +98,7 @@ pub(super) fn check_auth_changes_in_log(
             return Ok(());
         }
     };
-    let since = format_time(last.header.facts.state_at);
+    let since = format_time(last.time());
     if base.is_auth_enabled()? {
         context.warn(format!(
             "users or roles were changed after the base backup of {since}, and no \

@@ -2,7 +2,8 @@
 
 use crate::time::format_time;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, BaseEntry, Error, IDLE_HEARTBEAT_INTERVAL};
+use rekindle_archive::points::Catalog;
+use rekindle_archive::{BaseEntry, Error, IDLE_HEARTBEAT_INTERVAL};
 use std::time::Duration;
 
 /// Allowance for the upload of a heartbeat and for clock skew.
@@ -14,17 +15,21 @@ const STEADY_FLUSHES: usize = 12;
 /// Describes the time since the log after `newest` was last known to be current. Returns `None` if
 /// an idle capture does not explain that silence.
 pub(super) fn describe_idle_capture(
-    archive: &Archive,
+    catalog: &Catalog<'_>,
     newest: &BaseEntry,
     now: Moment,
 ) -> Result<Option<String>, Error> {
-    let (facts, log) = (&newest.header.facts, archive.log_after(newest)?);
+    let log = catalog.log_after(newest)?;
     let (until, after_gap) = log.end_time_and_gap()?;
-    let until = until.unwrap_or_default().max(facts.state_at);
+    let until = until.unwrap_or_default().max(newest.time());
     let is_idle = after_gap.is_none()
         && until >= before(now, IDLE_HEARTBEAT_INTERVAL + HEARTBEAT_GRACE)
         && !log.ends_with_writes(STEADY_FLUSHES, before(until, IDLE_HEARTBEAT_INTERVAL))
-        && archive.activity(facts.timeline)?.claim.is_some_and(|claim| !claim.is_released);
+        && catalog
+            .archive()
+            .activity(newest.timeline())?
+            .claim
+            .is_some_and(|claim| !claim.is_released);
     Ok(is_idle.then(|| {
         format!(
             "revision {} was last confirmed as current at {}. An idle capture confirms it every \

@@ -1,28 +1,26 @@
 //! The input of a command: a snapshot, a db file, a stopped member's data directory, or a restore
 //! point in an archive.
 
-use crate::access::key_files::unlock;
-use crate::context::{ArchiveUse, Context};
+use crate::context::Context;
 use crate::error::{CORRUPT_REMEDY, Failure};
 use crate::old_versions::explain_snapshot;
 use crate::options::{PointOptions, ReadKeyOptions, StorageOptions};
 use crate::time::{format_time, now};
 use crate::ui::STANDARD_STREAM;
-use alternatives::suggest_intact_point;
+use alternatives::{remedy_before_corruption, suggest_intact_point};
 use bundle::{ExtractedDatabase, Strictness, Unpacker};
 use download::fetch;
 use foreign::objects::BrctlBackups;
 use foreign::{TemporaryArchive, import_for_restore};
-pub use point::PointSpec;
-use point::parse_source;
+use point::{narrow, parse_source, selector_from_options};
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::{Position, Selector};
 use rekindle_archive::{BaseEntry, BaseRecords, Location};
 use rekindle_bolt::{Piece, ReadAt};
 use rekindle_datadir::FileSource;
 use rekindle_etcd::digest::{self, DIGEST_BYTES, DigestFault, Sha256Digest, SnapshotDigest};
 use rekindle_etcd::{Backend, Crc32c, HashKv, HashRequest, Revision};
 use rekindle_protocol::exit::Code;
-use staleness::remedy_before_corruption;
 use std::fs::{File, TryLockError};
 use std::io;
 use std::os::unix::fs::FileTypeExt;
@@ -35,7 +33,6 @@ mod alternatives;
 mod archive;
 mod auth;
 mod bundle;
-mod candidates;
 mod conflicts;
 mod corrupt;
 mod disputes;
@@ -43,12 +40,9 @@ mod download;
 pub(crate) mod folder;
 pub mod foreign;
 mod idle;
-mod latest;
 mod length;
-mod lineage;
 pub mod point;
-mod resolve;
-mod restarts;
+mod resolution;
 mod staleness;
 mod wal;
 
@@ -57,8 +51,8 @@ pub(crate) use archive::MAX_CHANGE_SCAN_BYTES;
 pub use auth::AuthPolicy;
 pub(crate) use bundle::split_entry;
 pub use corrupt::{SALVAGED_FILE, salvage_command, suggest_salvage};
-pub use latest::{CurrentBackups, LiveCluster};
 pub use length::LengthFault;
+pub use resolution::{ambiguity_failure, resolve_point};
 pub use wal::{WalFault, WalSummary, newest_valid_snapshot, read_wal};
 pub(crate) use wal::{read_required_wal, visit_wal};
 
@@ -128,8 +122,8 @@ pub struct SourceOptions<'a> {
 
 impl SourceOptions<'_> {
     /// The restore point that the options select, if any.
-    fn selected_point(&self) -> Result<Option<PointSpec>, Failure> {
-        self.point.map_or(Ok(None), |point| PointSpec::from_options(point, now()))
+    fn selected_point(&self) -> Result<Option<Selector>, Failure> {
+        self.point.map_or(Ok(None), |point| selector_from_options(point, now()))
     }
 }
 
@@ -175,10 +169,8 @@ impl Source {
         if let Some((archive, point)) = parse_source(context, text, options.store)? {
             refuse_wal_dir()?;
             let point = merge_point(text, point, options)?;
-            let archive = unlock(context, archive, options.keys)?;
-            let store = archive.store().clone();
-            let opened = ArchivePoint::open(context, archive, &point, options.auth_policy)?;
-            context.record_store(&store, ArchiveUse::PointOpened);
+            let opened =
+                ArchivePoint::open(context, archive, options.keys, &point, options.auth_policy)?;
             return Ok(Self::from_archive(path, opened));
         }
         let (text, entry) = split_entry(text);
@@ -266,10 +258,16 @@ impl Source {
         objects: &BrctlBackups,
         options: &SourceOptions<'_>,
     ) -> Result<Self, Failure> {
-        let point = options.selected_point()?.unwrap_or(PointSpec::Latest);
+        let point = options.selected_point()?.unwrap_or_default();
         let TemporaryArchive { archive, directory, lacks_hash } =
             import_for_restore(context, objects, &point, options.spool)?;
-        let base = ArchivePoint::open(context, archive, &point, options.auth_policy)?;
+        let base = ArchivePoint::open(
+            context,
+            archive,
+            &ReadKeyOptions::default(),
+            &point,
+            options.auth_policy,
+        )?;
         Ok(Self { lacks_hash, _temporary: Some(directory), ..Self::from_archive(path, base) })
     }
 
@@ -363,7 +361,7 @@ impl Source {
     pub fn suggest_intact_point(&self, context: &Context, failure: Failure) -> Failure {
         match &self.kind {
             SourceKind::Base(base) => {
-                match remedy_before_corruption(&failure, &base.archive, &base.entry) {
+                match remedy_before_corruption(context, &failure, &base.archive, &base.entry) {
                     Some(remedy) => failure.remedy(remedy),
                     None => suggest_intact_point(context, failure, &base.archive, &base.entry),
                 }
@@ -476,7 +474,7 @@ impl Source {
             SourceKind::Base(base) => base,
         };
         let facts = &base.entry.header.facts;
-        let name = base.entry.name.rsplit('/').next().unwrap_or_default();
+        let name = base.entry.file_name();
         let (revision, when) = (base.revision(), base.describe_time());
         let extent = match (base.base_revision, &base.tail) {
             (Some(own), _) => {
@@ -501,7 +499,7 @@ impl Source {
             SourceKind::DataDir(_) => "data directory of a stopped member".to_owned(),
             SourceKind::Base(base) => {
                 let facts = &base.entry.header.facts;
-                let name = base.entry.name.rsplit('/').next().unwrap_or_default();
+                let name = base.entry.file_name();
                 let (cluster, time) = (facts.cluster, format_time(facts.state_at));
                 if let Some(own) = base.base_revision {
                     return format!(
@@ -592,16 +590,16 @@ impl Source {
 /// Combines the restore point in `argument` with the one that the options select.
 fn merge_point(
     argument: &str,
-    point: PointSpec,
+    point: Selector,
     options: &SourceOptions<'_>,
-) -> Result<PointSpec, Failure> {
+) -> Result<Selector, Failure> {
     let Some(selected) = options.selected_point()? else { return Ok(point) };
     let names_latest = ["@latest", ":latest"].iter().any(|latest| argument.ends_with(latest));
-    if names_latest || *point.unscoped() != PointSpec::Latest {
+    if names_latest || point.at != Position::Latest {
         let message = format!("the restore point is specified twice: in {argument} and by a flag");
         return Err(Failure::usage(message).remedy("remove either the @POINT suffix or the flag"));
     }
-    Ok(point.with_point(selected))
+    narrow(point, selected)
 }
 
 fn wal_dir_error() -> Failure {

@@ -1,4 +1,4 @@
-//! Parses `ARCHIVE@POINT` and the options that select a restore point.
+//! Parses and formats `ARCHIVE@POINT`, and reads the options that select a restore point.
 
 use super::split_entry;
 use crate::access::archive::{open_archive_at, try_open_archive, try_open_archive_or_snapshot};
@@ -11,171 +11,180 @@ use jiff::Timestamp;
 use rekindle_archive::Archive;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::{Position, Selector};
 use rekindle_etcd::{ClusterId, Revision};
+use rekindle_os::advice;
+use rekindle_os::command::{Input, ShellCommand, quote_for_display};
 use rekindle_protocol::exit::Code;
+use std::fmt::Display;
 use std::path::Path;
-
-pub use super::resolve::ResolvedPoint;
-
-/// A restore point, as written after the last `@` of an argument.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PointSpec {
-    /// The newest restore point.
-    Latest,
-    /// An exact revision.
-    Revision(Revision),
-    /// The state at a time.
-    Time(Moment),
-    /// A base backup, by the last part of its object name.
-    BaseName(String),
-    /// A point reached from the named base backup. Useful if newer base backups are corrupt.
-    FromBase(String, Box<Self>),
-    /// A point within one cluster.
-    InCluster(ClusterId, Box<Self>),
-    /// A point within one timeline.
-    InTimeline(TimelineId, Box<Self>),
-}
 
 /// Hexadecimal digits of a cluster ID. No revision has this many digits, and few IDs have fewer.
 const CLUSTER_ID_DIGITS: std::ops::RangeInclusive<usize> = 14..=16;
+/// The largest cluster ID that may be a misread hour. A time without a date, such as `23:59`, is
+/// parsed as `CLUSTER:REVISION` with a hexadecimal cluster ID.
+const LAST_HOUR: u64 = 0x23;
 
-impl PointSpec {
-    /// Parses `latest`, a revision, a time (see [`parse_time`]) or a base backup's
-    /// name. A cluster ID or timeline ID and a colon may precede it. An ID alone means its newest
-    /// restore point.
-    pub fn parse(text: &str, now: Moment) -> Result<Self, Failure> {
-        if text == "latest" {
-            return Ok(Self::Latest);
-        }
-        let id =
-            u64::from_str_radix(text, 16).ok().filter(|_| CLUSTER_ID_DIGITS.contains(&text.len()));
-        if let Some(cluster) = id {
-            return Ok(Self::InCluster(ClusterId(cluster), Box::new(Self::Latest)));
-        }
-        if let Some(timeline) = TimelineId::parse(text) {
-            return Ok(Self::InTimeline(timeline, Box::new(Self::Latest)));
-        }
-        if let Some((cluster, rest)) = text.split_once(':')
-            && let Ok(cluster) = u64::from_str_radix(cluster, 16)
-        {
-            let point = Box::new(Self::parse(rest, now)?);
-            return Ok(Self::InCluster(ClusterId(cluster), point));
-        }
-        if let Some((timeline, rest)) = text.split_once(':')
-            && let Some(timeline) = TimelineId::parse(timeline)
-        {
-            return Ok(Self::InTimeline(timeline, Box::new(Self::parse(rest, now)?)));
-        }
-        if let Some((name, rest)) = text.split_once(".base:") {
-            let name = name.rsplit('/').next().unwrap_or(name);
-            return Ok(Self::FromBase(format!("{name}.base"), Box::new(Self::parse(rest, now)?)));
-        }
-        if text.ends_with(".base") {
-            let name = text.rsplit('/').next().unwrap_or(text);
-            return Ok(Self::BaseName(name.to_owned()));
-        }
-        // Accept revisions with commas, as they are printed.
-        let shown = text.replace(',', "").parse().ok().filter(|it: &i64| group_digits(*it) == text);
-        if let Some(revision) = text.parse().ok().or(shown).and_then(Revision::new) {
-            return Ok(Self::Revision(revision));
-        }
-        let now = Timestamp::from_millisecond(now.0).unwrap_or_default();
-        let time = parse_time(text, now).map_err(|failure| {
-            let remedy = failure.remedy_text();
-            failure.remedy(format!("{remedy}; after @ you can also give latest or a revision"))
-        })?;
-        Ok(Self::Time(Moment(time.as_millisecond())))
+/// Parses the text after the `@`: `latest`, a revision, a time (see [`parse_time`]) or a base
+/// backup's name. A cluster ID, a timeline ID or a base backup's name and a colon may precede it. An
+/// ID alone means its newest restore point.
+pub fn parse_selector(text: &str, now: Moment) -> Result<Selector, Failure> {
+    let parse_cluster = |id| u64::from_str_radix(id, 16).ok().map(ClusterId);
+    let named = |name: &str| {
+        let name = name.rsplit('/').next().unwrap_or(name);
+        Selector { base: Some(format!("{name}.base")), ..Position::Base.into() }
+    };
+    if let Some(cluster) = parse_cluster(text).filter(|_| CLUSTER_ID_DIGITS.contains(&text.len())) {
+        return Ok(Selector::in_cluster(cluster, Position::Latest));
     }
-
-    /// The restore point that the flags select, if any.
-    pub fn from_options(options: &PointOptions, now: Moment) -> Result<Option<Self>, Failure> {
-        let point = Self::from_moment(&options.moment, now)?;
-        let Some(timeline) = &options.timeline else { return Ok(point) };
-        let timeline = TimelineId::parse(timeline).ok_or_else(|| {
-            Failure::usage(format!("invalid timeline ID for --timeline: {timeline}"))
-                .remedy("use an ID of 32 hexadecimal digits from rekindle archive list ARCHIVE")
-        })?;
-        Ok(Some(Self::InTimeline(timeline, Box::new(point.unwrap_or(Self::Latest)))))
+    if let Some(timeline) = TimelineId::parse(text) {
+        return Ok(Selector::in_timeline(timeline, Position::Latest));
     }
-
-    /// Replaces the point but keeps the selected cluster and timeline.
-    pub(crate) fn with_point(self, point: Self) -> Self {
-        match self {
-            Self::InCluster(cluster, in_scope) => {
-                Self::InCluster(cluster, Box::new(in_scope.with_point(point)))
-            }
-            Self::InTimeline(timeline, in_scope) => {
-                Self::InTimeline(timeline, Box::new(in_scope.with_point(point)))
-            }
-            _ => point,
-        }
-    }
-
-    fn from_moment(options: &MomentOptions, now: Moment) -> Result<Option<Self>, Failure> {
-        let of_kind = |text: &str, want: fn(&Self) -> bool| {
-            Self::parse(text, now).ok().filter(|point| want(point.unscoped()))
+    if let Some((id, rest)) = text.split_once(':') {
+        let scope = Selector {
+            cluster: parse_cluster(id),
+            timeline: TimelineId::parse(id),
+            ..Selector::default()
         };
-        match options {
-            MomentOptions { to_revision: Some(text), .. } => {
-                let point = of_kind(text, |point| matches!(point, Self::Revision(_)));
-                point.map(Some).ok_or_else(|| {
-                    Failure::usage(format!("invalid revision for --to-revision: {text:?}"))
-                        .remedy("use a number such as 4711; for a time, use --to-time")
-                })
-            }
-            MomentOptions { to_time: Some(text), .. } => {
-                let now = Timestamp::from_millisecond(now.0).unwrap_or_default();
-                let time =
-                    || parse_time(text, now).map(|it| Self::Time(Moment(it.as_millisecond())));
-                of_kind(text, |point| matches!(point, Self::Time(_)))
-                    .map_or_else(time, Ok)
-                    .map(Some)
-            }
-            MomentOptions { latest, .. } => Ok(latest.then_some(Self::Latest)),
+        if scope.has_scope() {
+            return narrow(scope, parse_selector(rest, now)?);
         }
     }
+    if let Some((name, rest)) = text.split_once(".base:") {
+        return narrow(named(name), parse_selector(rest, now)?);
+    }
+    match text.strip_suffix(".base") {
+        Some(name) => Ok(named(name)),
+        None => parse_position(text, now).map(Selector::from),
+    }
+}
 
-    /// The point without its cluster, timeline or base backup.
-    pub(crate) fn unscoped(&self) -> &Self {
-        match self {
-            Self::InCluster(_, point) | Self::InTimeline(_, point) | Self::FromBase(_, point) => {
-                point.unscoped()
+fn parse_position(text: &str, now: Moment) -> Result<Position, Failure> {
+    if text == "latest" {
+        return Ok(Position::Latest);
+    }
+    // Accept revisions with commas, as they are printed.
+    let ungrouped = text.replace(',', "").parse().ok();
+    let ungrouped = ungrouped.filter(|number: &i64| group_digits(*number) == text);
+    if let Some(revision) = text.parse().ok().or(ungrouped).and_then(Revision::new) {
+        return Ok(Position::Revision(revision));
+    }
+    parse_time_position(text, now).map_err(|failure| {
+        let remedy = failure.remedy.clone().unwrap_or_default();
+        failure.remedy(remedy.then("; after @ you can also give latest or a revision"))
+    })
+}
+
+fn parse_time_position(text: &str, now: Moment) -> Result<Position, Failure> {
+    let time = parse_time(text, Timestamp::from_millisecond(now.0).unwrap_or_default())?;
+    Ok(Position::Time(Moment(time.as_millisecond())))
+}
+
+/// Restricts `selector` to the cluster, timeline and base backup that `scope` names.
+///
+/// # Errors
+/// Both name a cluster, a timeline or a base backup, and they differ.
+pub(super) fn narrow(scope: Selector, selector: Selector) -> Result<Selector, Failure> {
+    fn merge<T: PartialEq + Display>(
+        what: &str,
+        one: Option<T>,
+        other: Option<T>,
+    ) -> Result<Option<T>, Failure> {
+        match (one, other) {
+            (Some(one), Some(other)) if one != other => {
+                let message =
+                    format!("no restore point is in both {what} {one} and {what} {other}");
+                Err(Failure::new(Code::NotFound, message).remedy(format!("name only one {what}")))
             }
-            point => point,
+            (one, other) => Ok(one.or(other)),
         }
     }
+    let cluster = merge("cluster", scope.cluster, selector.cluster).map_err(|failure| {
+        scope.cluster.and_then(|hour| time_without_date(hour, &failure.message)).unwrap_or(failure)
+    })?;
+    Ok(Selector {
+        cluster,
+        timeline: merge("timeline", scope.timeline, selector.timeline)?,
+        base: merge("base backup", scope.base, selector.base)?,
+        at: selector.at,
+    })
+}
 
-    /// Whether the point selects a timeline.
-    pub(crate) fn selects_timeline(&self) -> bool {
-        match self {
-            Self::InTimeline(..) | Self::FromBase(..) => true,
-            Self::InCluster(_, point) => point.selects_timeline(),
-            _ => false,
-        }
+/// The failure for a cluster ID that is probably the hour of a time. `problem` says why the ID
+/// selects nothing.
+pub(super) fn time_without_date(cluster: ClusterId, problem: &str) -> Option<Failure> {
+    (cluster.0 <= LAST_HOUR).then(|| {
+        let message = format!(
+            "a time must include the date: without a date, the value after @ is read as \
+             CLUSTER:REVISION, and {problem}"
+        );
+        Failure::new(Code::NotFound, message)
+            .remedy("include the date, for example ARCHIVE@2026-11-20T10:00")
+    })
+}
+
+/// The restore point that the flags select, if any.
+pub fn selector_from_options(
+    options: &PointOptions,
+    now: Moment,
+) -> Result<Option<Selector>, Failure> {
+    let selector = selector_from_moment(&options.moment, now)?;
+    let Some(timeline) = &options.timeline else { return Ok(selector) };
+    let timeline = TimelineId::parse(timeline).ok_or_else(|| {
+        let list = ShellCommand::rekindle("archive list").input(Input::ARCHIVE);
+        Failure::usage(format!("invalid timeline ID for --timeline: {timeline}")).remedy(advice!(
+            "use an ID of 32 hexadecimal digits from ",
+            list.purpose("list the timelines")
+        ))
+    })?;
+    narrow(Selector::in_timeline(timeline, Position::Latest), selector.unwrap_or_default())
+        .map(Some)
+}
+
+fn selector_from_moment(options: &MomentOptions, now: Moment) -> Result<Option<Selector>, Failure> {
+    if let Some(text) = &options.to_revision {
+        return match parse_selector(text, now) {
+            Ok(selector @ Selector { at: Position::Revision(_), .. }) => Ok(Some(selector)),
+            _ => Err(Failure::usage(format!("invalid revision for --to-revision: {text:?}"))
+                .remedy("use a number such as 4711; for a time, use --to-time")),
+        };
     }
-
-    /// Whether the point selects one base backup by name.
-    pub(crate) fn selects_base(&self) -> bool {
-        match self {
-            Self::FromBase(..) | Self::BaseName(_) => true,
-            Self::InCluster(_, point) | Self::InTimeline(_, point) => point.selects_base(),
-            _ => false,
-        }
+    if let Some(text) = &options.to_time {
+        return match parse_selector(text, now) {
+            Ok(selector @ Selector { at: Position::Time(_), .. }) => Ok(Some(selector)),
+            _ => Ok(Some(parse_time_position(text, now)?.into())),
+        };
     }
+    Ok(options.latest.then(Selector::default))
+}
 
-    /// Adds the assumed time zone to an error about this point, if the point is a time.
-    pub(crate) fn explain_time(&self, failure: Failure) -> Failure {
-        match (self.unscoped(), failure.code) {
-            (Self::Time(time), Code::NotFound | Code::Refused | Code::Usage) => {
-                let at = Timestamp::from_millisecond(time.0).unwrap_or_default();
-                failure.append(&format!(
-                    "requested time: {}; {}",
-                    format_time(*time),
-                    assumed_zone(at)
-                ))
-            }
-            _ => failure,
+/// Formats a selector as [`parse_selector`] reads it.
+pub fn point_text(selector: &Selector) -> String {
+    let position = match selector.at {
+        Position::Base if selector.base.is_some() => None,
+        Position::Latest | Position::Base => Some("latest".to_owned()),
+        Position::Revision(revision) => Some(revision.to_string()),
+        Position::Time(time) => Some(format_time(time)),
+    };
+    let cluster = selector.cluster.map(|id| id.to_string());
+    let timeline = selector.timeline.map(|id| id.to_string());
+    let parts = [cluster, timeline, selector.base.clone(), position];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(":")
+}
+
+/// Formats `ARCHIVE@POINT` as one shell word.
+pub(super) fn source_argument(location: &str, selector: &Selector) -> String {
+    quote_for_display(&format!("{location}@{}", point_text(selector)))
+}
+
+/// Adds the assumed time zone to an error about a selector, if it is a time.
+pub(super) fn explain_time(selector: &Selector, failure: Failure) -> Failure {
+    match (selector.at, failure.code) {
+        (Position::Time(time), Code::NotFound | Code::Refused | Code::Usage) => {
+            let zone = assumed_zone(Timestamp::from_millisecond(time.0).unwrap_or_default());
+            failure.append(&format!("requested time: {}; {zone}", format_time(time)))
         }
+        _ => failure,
     }
 }
 
@@ -184,7 +193,7 @@ pub fn parse_source(
     context: &Context,
     text: &str,
     store: &StorageOptions,
-) -> Result<Option<(Archive, PointSpec)>, Failure> {
+) -> Result<Option<(Archive, Selector)>, Failure> {
     if text == crate::ui::STANDARD_STREAM || split_entry(text).1.is_some() {
         return Ok(None);
     }
@@ -193,7 +202,7 @@ pub fn parse_source(
     if !(is_url && text.contains('@'))
         && let Some(archive) = try_open_archive_or_snapshot(context, text, store)?
     {
-        return Ok(Some((archive, PointSpec::Latest)));
+        return Ok(Some((archive, Selector::default())));
     }
     // An existing file with the full name takes precedence.
     let exists = || !is_url && Path::new(text).exists();
@@ -201,8 +210,10 @@ pub fn parse_source(
         return Ok(None);
     };
     match try_open_archive(context, location, store)? {
-        Some(archive) => Ok(Some((archive, PointSpec::parse(point, now())?))),
-        None if is_url => Ok(Some((open_archive_at(context, location, store)?, PointSpec::Latest))),
+        Some(archive) => Ok(Some((archive, parse_selector(point, now())?))),
+        None if is_url => {
+            Ok(Some((open_archive_at(context, location, store)?, Selector::default())))
+        }
         None => Ok(None),
     }
 }
@@ -212,28 +223,49 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_cluster_and_timeline() {
+    fn parses_and_formats_scopes() {
         let timeline = TimelineId([3; 16]);
-        let names = |text: &str| PointSpec::parse(text, Moment(0)).unwrap().selects_timeline();
-        assert!(names(&format!("0123456789abcdef:{timeline}")) && names(&timeline.to_string()));
-        assert!(!names("0123456789abcdef") && !names("latest"));
+        for (text, want) in [
+            ("0000000000000001", "1:latest".to_owned()),
+            ("0000000000000002:5", "2:5".to_owned()),
+            ("2:2:5", "2:5".to_owned()),
+            ("1:1970-01-01T00:00:09Z", "1:1970-01-01T00:00:09.000Z".to_owned()),
+            (&timeline.to_string(), format!("{timeline}:latest")),
+            (&format!("0123456789abcdef:{timeline}"), format!("123456789abcdef:{timeline}:latest")),
+            ("timelines/1/bases/x.base", "x.base".to_owned()),
+            ("a/x.base:latest", "x.base:latest".to_owned()),
+            ("x.base:10s", "x.base:1970-01-01T00:16:30.000Z".to_owned()),
+        ] {
+            let selector = parse_selector(text, Moment(1_000_000)).unwrap();
+            assert_eq!(point_text(&selector), want);
+            assert_eq!(parse_selector(&want, Moment(0)), Ok(selector));
+        }
+    }
+
+    #[test]
+    fn contradicting_scopes_select_nothing() {
+        let timelines = format!("{}:{}", TimelineId([3; 16]), TimelineId([4; 16]));
+        for text in ["a1:b2:5", &timelines, "x.base:y.base", "10:15:00"] {
+            let failure = parse_selector(text, Moment(0)).unwrap_err();
+            assert_eq!(failure.code, Code::NotFound, "{text}");
+            assert_eq!(failure.message.contains("include the date"), text == "10:15:00");
+        }
     }
 
     /// Revisions can be pasted from `archive list`.
     #[test]
     fn parses_revision_as_listed() {
-        let parsed = |text| PointSpec::parse(text, Moment(0)).ok();
-        assert_eq!(parsed("1,004,711"), Revision::new(1_004_711).map(PointSpec::Revision));
+        let parsed = |text| parse_position(text, Moment(0)).ok();
+        assert_eq!(parsed("1,004,711"), Revision::new(1_004_711).map(Position::Revision));
         assert_eq!(parsed("47,11"), None);
     }
 
     #[test]
     fn parses_time_with_zone() {
-        let then =
-            |text: &str| match PointSpec::parse(text, Moment(0)).map(|it| it.unscoped().clone()) {
-                Ok(PointSpec::Time(time)) => format_time(time),
-                other => format!("{other:?}"),
-            };
+        let then = |text: &str| match parse_selector(text, Moment(0)).map(|selector| selector.at) {
+            Ok(Position::Time(time)) => format_time(time),
+            other => format!("{other:?}"),
+        };
         let noon = format_time(Moment(
             "2026-07-20T12:00:00Z".parse::<Timestamp>().unwrap().as_millisecond(),
         ));
@@ -247,15 +279,12 @@ mod tests {
     #[test]
     fn points_in_time() {
         let now = Moment(1_000_000);
-        let parse = |text| PointSpec::parse(text, now).ok();
-        assert_eq!(parse("latest"), Some(PointSpec::Latest));
-        assert_eq!(parse("42"), Revision::new(42).map(PointSpec::Revision));
-        assert_eq!(parse("10s"), Some(PointSpec::Time(Moment(990_000))));
-        assert_eq!(parse("1970-01-01T00:00:02Z"), Some(PointSpec::Time(Moment(2000))));
-        assert_eq!(parse("x.base"), Some(PointSpec::BaseName("x.base".to_owned())));
-        let from_base = |point| Some(PointSpec::FromBase("x.base".to_owned(), Box::new(point)));
-        assert_eq!(parse("a/x.base:latest"), from_base(PointSpec::Latest));
-        assert_eq!(parse("x.base:10s"), from_base(PointSpec::Time(Moment(990_000))));
+        let parse = |text| parse_selector(text, now).ok().map(|selector| selector.at);
+        assert_eq!(parse("latest"), Some(Position::Latest));
+        assert_eq!(parse("42"), Revision::new(42).map(Position::Revision));
+        assert_eq!(parse("10s"), Some(Position::Time(Moment(990_000))));
+        assert_eq!(parse("1970-01-01T00:00:02Z"), Some(Position::Time(Moment(2000))));
+        assert_eq!(parse("x.base"), Some(Position::Base));
         for bad in ["", "-5", "newest", "0s", "-10m"] {
             assert_eq!(parse(bad), None, "{bad}");
         }

@@ -6,17 +6,16 @@ use crate::health::{Finding, FindingKind, ObservedCluster};
 use crate::remedy::Action;
 use jiff::Timestamp;
 use rekindle_archive::format::header::Moment;
-use rekindle_archive::{Archive, VerificationLevel};
+use rekindle_archive::points::{Catalog, CurrentBackups, LiveCluster, Position, Selector};
+use rekindle_archive::{Archive, BaseEntry, VerificationLevel};
 use rekindle_config::risks::{HostInfo, RiskKind, SetupRisk, find_risks, other_recipients};
 use rekindle_etcd::{ClusterId, Revision};
 use rekindle_ops::access::archive::open_configured;
 use rekindle_ops::access::key_files::unlock;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::source::{
-    AuthPolicy, CurrentBackups, LiveCluster, Source, SourceKind, SourceOptions,
-};
+use rekindle_ops::options::ReadKeyOptions;
+use rekindle_ops::source::{ArchivePoint, AuthPolicy, ambiguity_failure};
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -116,8 +115,8 @@ fn inspect_archive(
         Some(Ok(unlocked)) => unlocked,
         None => opened,
     };
-    let listing = opened.list()?;
-    let Some(current) = CurrentBackups::read(context, &opened, &listing, live)? else {
+    let catalog = Catalog::read(&opened)?;
+    let Some(current) = CurrentBackups::of(&catalog, live, rekindle_ops::time::now())? else {
         return Ok(facts);
     };
     let dated = |revision: Revision, time: Moment| {
@@ -125,7 +124,9 @@ fn inspect_archive(
     };
     facts.newest = dated(current.newest.0, current.newest.1);
     facts.expected_revision = current.expected_revision.map(Revision::get);
-    facts.ambiguity = current.ambiguity.map(|refusal| refusal.message);
+    let location = opened.store().location();
+    facts.ambiguity =
+        current.ambiguity.map(|why| ambiguity_failure(context, location, &why).message);
     let without_backup = live.filter(|live| live.id != current.cluster);
     facts.other_cluster = without_backup.map(|live| (live.id, current.cluster));
     let by_job = context.cluster().and_then(|cluster| last_verified(opened.store(), &cluster.name));
@@ -133,14 +134,10 @@ fn inspect_archive(
     if facts.decrypt_error.is_some() {
         return Ok(facts);
     }
-    let store = StorageOptions::default();
+    let latest = Selector::in_cluster(current.cluster, Position::Latest);
     // The point is only reported, not restored, so revoked access does not matter.
-    let auth_policy = AuthPolicy::Unchecked;
-    let access = SourceOptions { store: &store, spool: None, keys, point: None, auth_policy };
-    let latest = format!("{}@{}:latest", archive.place, current.cluster);
-    match Source::open_any(context, Path::new(&latest), None, &access).map(|source| source.kind) {
-        Ok(SourceKind::Base(base)) => facts.newest = dated(base.revision(), base.time()),
-        Ok(_) => {}
+    match ArchivePoint::open(context, opened.clone(), keys, &latest, AuthPolicy::Unchecked) {
+        Ok(point) => facts.newest = dated(point.revision(), point.time()),
         // For example, two histories conflict within one timeline.
         Err(Failure { code: Code::Refused, message, remedy, .. }) => {
             let choices = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
@@ -148,7 +145,7 @@ fn inspect_archive(
         }
         Err(failure) => return Err(failure),
     }
-    let last_saved = listing.bases.iter().map(|base| base.header.facts.state_at).max();
+    let last_saved = catalog.bases().iter().map(BaseEntry::time).max();
     let is_replaced = |id: u64, at: Moment| {
         let is_listed = observed.members.iter().any(|member| member.id == Some(id));
         live.is_some() && observed.list_error.is_none() && !is_listed && last_saved > Some(at)

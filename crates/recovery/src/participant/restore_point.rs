@@ -5,6 +5,7 @@ use super::remedies::advise;
 use crate::member::{LocalMember, data_dir, steps, wal_replay};
 use crate::remedy::Action;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::{Catalog, Position, Selector};
 use rekindle_archive::{BaseComparison, BaseRequest, SnapshotOrigin, WriteProgress, prepare_base};
 use rekindle_config::Cluster;
 use rekindle_datadir::{Fence, RealDisk};
@@ -14,10 +15,9 @@ use rekindle_ops::access::key_files::with_signing_key;
 use rekindle_ops::access::spool::Spool;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::{ReadKeyOptions, StorageOptions, WriteKeyOptions};
-use rekindle_ops::source::{AuthPolicy, Source, SourceKind, SourceOptions};
-use rekindle_ops::time::{format_time, now};
-use rekindle_protocol::exit::Code;
+use rekindle_ops::options::{ReadKeyOptions, WriteKeyOptions};
+use rekindle_ops::source::{ArchivePoint, AuthPolicy, Source};
+use rekindle_ops::time::now;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -49,12 +49,13 @@ fn newest_point_in(
     contents: &LedgerContents,
     before: Option<Moment>,
 ) -> Result<Option<LedgerPoint>, Failure> {
-    let listing = open_configured(archive)?.list()?;
-    if let (true, Some(error)) = (listing.bases.is_empty(), listing.unreadable.into_iter().next()) {
-        return Err(error.into());
+    let opened = open_configured(archive)?;
+    let mut listing = opened.list()?;
+    if listing.bases.is_empty() && !listing.unreadable.is_empty() {
+        return Err(listing.unreadable.remove(0).into());
     }
-    let archived: BTreeSet<u64> =
-        listing.bases.iter().map(|base| base.header.facts.cluster.0).collect();
+    let catalog = Catalog::new(&opened, listing);
+    let archived: BTreeSet<u64> = catalog.clusters().iter().map(|span| span.cluster.0).collect();
     let wanted = match contents.successions().next() {
         Some((_, succession)) if archived.contains(&succession.cluster) => Some(succession.cluster),
         // The current cluster has no backup yet, so use the point that it was restored from.
@@ -72,50 +73,36 @@ fn newest_point_in(
     if archived.is_empty() {
         return Ok(None);
     }
-    let at = before.map_or_else(|| "latest".to_owned(), format_time);
-    let of_cluster = wanted.map(|cluster| format!("{}:", ClusterId(cluster))).unwrap_or_default();
-    let prefixes = match wanted.filter(|_| before.is_none() && is_created_by_plan(contents)) {
+    let cluster = wanted.map(ClusterId);
+    let at = before.map_or(Position::Latest, Position::Time);
+    let selectors = match cluster {
         // Only a plan creates this cluster ID, so several timelines can only come from agents that
         // began continuous backup at once. All are valid, and the longest contains the others.
-        Some(cluster) => {
-            let facts = listing.bases.iter().map(|base| &base.header.facts);
-            let own = facts.filter(|facts| facts.cluster.0 == cluster);
-            own.map(|facts| format!("{}:", facts.timeline)).collect()
+        Some(cluster) if before.is_none() && is_created_by_plan(contents) => {
+            // Of equally long timelines, all hosts must choose the same one: that with the highest ID.
+            let timelines = BTreeSet::from_iter(catalog.timelines_of(cluster));
+            timelines.into_iter().map(|timeline| Selector::in_timeline(timeline, at)).collect()
         }
-        None => BTreeSet::from([of_cluster]),
+        _ => vec![Selector { cluster, ..at.into() }],
     };
-    let points =
-        prefixes.iter().map(|prefix| resolve_point(context, archive, &format!("{prefix}{at}")));
-    let points = points.collect::<Result<Vec<_>, _>>()?;
+    let mut points = Vec::new();
+    for selector in &selectors {
+        let keys = &ReadKeyOptions::default();
+        let point =
+            ArchivePoint::open(context, opened.clone(), keys, selector, AuthPolicy::Enforce(None))?;
+        points.push(LedgerPoint {
+            place: archive.place.clone(),
+            timeline: point.entry.timeline().to_string(),
+            revision: point.revision().get(),
+            cluster: point.entry.cluster().0,
+        });
+    }
     Ok(points.into_iter().max_by_key(|point| point.revision))
 }
 
 /// Whether the current cluster was created by an automatic recovery plan, and not adopted.
 fn is_created_by_plan(contents: &LedgerContents) -> bool {
     contents.successions().next().is_some_and(|(epoch, _)| contents.plan(epoch).is_some())
-}
-
-fn resolve_point(
-    context: &Context,
-    archive: &rekindle_config::Archive,
-    point: &str,
-) -> Result<LedgerPoint, Failure> {
-    let place = &archive.place;
-    let (store, keys) = (StorageOptions::default(), ReadKeyOptions::default());
-    let auth_policy = AuthPolicy::Enforce(None);
-    let access =
-        SourceOptions { store: &store, spool: None, keys: &keys, point: None, auth_policy };
-    let source = Source::open_any(context, Path::new(&format!("{place}@{point}")), None, &access)?;
-    let SourceKind::Base(base) = source.kind else {
-        return Err(Failure::new(Code::BadData, format!("{place} is not an archive")));
-    };
-    let facts = &base.entry.header.facts;
-    Ok(LedgerPoint {
-        place: place.clone(),
-        timeline: facts.timeline.to_string(),
-        revision: base.revision().get(),
-        cluster: facts.cluster.0,
-    })
 }
 
 /// Saves this host's fenced data to the archive as a base backup, and returns its restore point.

@@ -7,14 +7,14 @@ use crate::plan::reconfigure::{
 };
 use jiff::Timestamp;
 use rekindle_archive::format::TimelineId;
+use rekindle_archive::points::{Catalog, Selector};
 use rekindle_archive::{Archive, StoreError, StoreErrorKind};
 use rekindle_etcd::{ClusterFault, ClusterId, InitialCluster};
 use rekindle_ops::access::archive::try_open_archive;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ReadKeyOptions, StorageOptions};
-use rekindle_ops::source::{AuthPolicy, Source, SourceKind, SourceOptions};
-use std::path::Path;
+use rekindle_ops::source::{ArchivePoint, AuthPolicy};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
@@ -144,9 +144,9 @@ impl CandidateArchives {
         let archive = try_open_archive(&self.context, location, &self.store)
             .map_err(|failure| failure.message)?;
         let archive = archive.ok_or_else(|| format!("no archive found at {location}"))?;
-        let listing = archive.list().map_err(|error| error.to_string())?;
-        if listing.bases.is_empty() {
-            if let Some(error) = listing.unreadable.first() {
+        let catalog = Catalog::read(&archive).map_err(|error| error.to_string())?;
+        if catalog.bases().is_empty() {
+            if let Some(error) = catalog.listing().unreadable.first() {
                 return Err(format!("cannot read the base backups in {location}: {error}"));
             }
             let others =
@@ -161,26 +161,15 @@ impl CandidateArchives {
         }
         let notes = self.rendezvous.read_notes(&archive).map_err(|error| error.to_string())?;
         let last = last_cluster(&notes, &self.rendezvous.members).map(ClusterId);
-        let last =
-            last.filter(|last| listing.bases.iter().any(|it| it.header.facts.cluster == *last));
-        let point =
-            last.map_or_else(|| location.to_owned(), |last| format!("{location}@{last}:latest"));
-        let access = SourceOptions {
-            store: &self.store,
-            spool: None,
-            keys: &self.keys,
-            point: None,
-            auth_policy: AuthPolicy::Enforce(None),
-        };
-        let source = Source::open_any(&self.context, Path::new(&point), None, &access)
+        let last = last.filter(|last| catalog.has_cluster(*last));
+        let latest = Selector { cluster: last, ..Selector::default() };
+        let policy = AuthPolicy::Enforce(None);
+        let point = ArchivePoint::open(&self.context, archive.clone(), &self.keys, &latest, policy)
             .map_err(|failure| failure.message)?;
-        let SourceKind::Base(base) = source.kind else {
-            return Err(format!("{location} is not an archive"));
-        };
         Ok(Some(NewestPoint {
             archive,
-            revision: base.revision().get(),
-            timeline: base.entry.header.facts.timeline,
+            revision: point.revision().get(),
+            timeline: point.entry.timeline(),
             is_from_last_cluster: last.is_some(),
         }))
     }

@@ -18,6 +18,7 @@ use clap::Args;
 use jiff::Timestamp;
 use markdown::{code, plain};
 use rekindle_archive::Archive;
+use rekindle_archive::points::{Catalog, CurrentBackups};
 use rekindle_client::MemberInfo;
 use rekindle_config::Cluster;
 use rekindle_etcd::digest::SnapshotDigest;
@@ -29,7 +30,7 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::procedure::{self, Procedure};
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
-use rekindle_ops::source::CurrentBackups;
+use rekindle_ops::source::ambiguity_failure;
 use rekindle_ops::text::group_digits;
 use rekindle_ops::time::format_time;
 use rekindle_os::command::{Input, ShellCommand};
@@ -141,9 +142,9 @@ impl<'a> RunbookArchive<'a> {
         let keys = ReadKeyOptions::default();
         let unlocked = opened.is_encrypted().then(|| unlock(context, opened.clone(), &keys).ok());
         let archive = unlocked.flatten().unwrap_or_else(|| opened.clone());
-        let current =
-            CurrentBackups::read(context, &archive, &archive.list().ok()?, None).ok()??;
-        current.ambiguity.map(|refusal| refusal.message)
+        let catalog = Catalog::read(&archive).ok()?;
+        let current = CurrentBackups::of(&catalog, None, rekindle_ops::time::now()).ok()??;
+        Some(ambiguity_failure(context, archive.store().location(), &current.ambiguity?).message)
     }
 
     /// The newest base backup, as an item of the archive's section.

@@ -9,7 +9,7 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::host_files::local_hostname;
 use rekindle_ops::local_etcd::procedure::ProcedureValues;
 use rekindle_ops::local_etcd::{LocalEtcd, distributions_on_host};
-use rekindle_ops::source::PointSpec;
+use rekindle_ops::source::point::parse_selector;
 use rekindle_ops::time::now;
 use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::suggestion::Argument;
@@ -139,10 +139,10 @@ pub(super) fn split_source(text: &str) -> Result<(Option<&str>, Option<&str>), F
     }
     match text.rsplit_once('@') {
         Some((archive, point)) => {
-            PointSpec::parse(point, now())?;
+            parse_selector(point, now())?;
             Ok((Some(archive).filter(|archive| !archive.is_empty()), Some(point)))
         }
-        None if PointSpec::parse(text, now()).is_ok() && !text.contains('/') => {
+        None if parse_selector(text, now()).is_ok() && !text.contains('/') => {
             Ok((None, Some(text)))
         }
         None => Ok((Some(text), None)),

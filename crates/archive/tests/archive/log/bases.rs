@@ -4,6 +4,7 @@ use super::following::{Following, again, agreed, save, save_as, save_plainly, se
 use crate::keyspaces::{CLUSTER, cut, cut_at, now, revision, witness};
 use crate::keyspaces::{Keyspace, Saving, a_spool, advance, now_is, seeds, verdict};
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::Catalog;
 use rekindle_archive::{
     Archive, BaseComparison, BaseRequest, EncryptionMode, FindingKind, Identity, Journal,
     PendingSegment, Protection, SegmentBuilder, SnapshotOrigin, SourceMember, Store,
@@ -265,7 +266,7 @@ fn a_log_with_a_lie() -> (Following, i64, Keyspace) {
 
 #[track_caller]
 fn check_is_disputed(archive: &Archive, first: i64) {
-    let disputes = archive.disputes(&archive.list().unwrap()).unwrap();
+    let disputes = Catalog::read(&archive).unwrap().disputes().unwrap();
     assert_eq!(disputes.iter().map(|it| it.first.get()).collect::<Vec<_>>(), [first]);
 }
 

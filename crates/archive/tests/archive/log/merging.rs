@@ -7,6 +7,7 @@ use crate::keyspaces::{CLUSTER, cut, cut_at, revision};
 use crate::keyspaces::{a_spool, advance, all_of, forget, now, now_is, verdict};
 use rekindle_archive::format::ObjectId;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::Catalog;
 use rekindle_archive::{
     BaseRecords, Error, ForgetRequest, GRACE_PERIOD_MS, Journal, KeySelector, MergeScheduler,
     PruneRequest, RetentionPolicy, VerificationLevel, VerifyProgress, plan_forget, plan_prune,
@@ -397,7 +398,7 @@ fn segment_merged_after_prune_plan_is_kept() {
     }
     following.try_save(&following.keyspace, Some(&following.view())).unwrap();
     advance(600_000);
-    let log = || archive.restorable_log_ranges(&archive.list().unwrap()).unwrap();
+    let log = || Catalog::read(&archive).unwrap().restorable_ranges().unwrap().to_vec();
     let before = log();
     let policy = RetentionPolicy { last: 10, ..RetentionPolicy::default() };
     let request =

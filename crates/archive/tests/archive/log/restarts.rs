@@ -4,6 +4,7 @@
 use super::following::{Following, save_as};
 use crate::keyspaces::{HOST, Keyspace, Saving, a_spool, advance, now_is, revision};
 use rekindle_archive::format::TimelineId;
+use rekindle_archive::points::Catalog;
 use rekindle_archive::{
     Archive, EncryptionMode, Histories, Identity, Protection, PruneRequest, RetentionPolicy,
     RetentionReason, Store, plan_prune,
@@ -27,7 +28,7 @@ fn write_up_to(keyspace: &mut Keyspace, prefix: &str, last: i64) {
 }
 
 fn histories(archive: &Archive) -> Histories {
-    archive.histories(&archive.list().unwrap()).unwrap()
+    Catalog::read(archive).unwrap().histories().unwrap().clone()
 }
 
 impl Scene {

@@ -6,6 +6,7 @@ use crate::keyspaces::{
 };
 use parking_lot::Mutex;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::Catalog;
 use rekindle_archive::{
     Archive, BaseComparison, BaseRequest, ContinuityNotice, ContinuityOptions, EncryptionMode,
     FindingKind, HistoryReader, Identity, Protection, PublishedBase, SegmentBuilder,
@@ -243,8 +244,8 @@ fn a_log_that_a_later_base_backup_contradicts_is_found() {
             let doubts = scene.reader.versions(&[(timeline, last)], b"/old/30").unwrap().warnings;
             assert_eq!(doubts.len(), usize::from(is_rolled_back));
             let show = |_, _: &[u8]| Ok::<_, rekindle_archive::Error>(());
-            let listing = scene.reader.list().unwrap();
-            let history = HistoryReader::new(&scene.reader, &listing).unwrap();
+            let catalog = Catalog::read(&scene.reader).unwrap();
+            let history = HistoryReader::new(&catalog).unwrap();
             let shown = history.for_each_change(timeline, revision(BASE), revision(LOGGED), show);
             assert_eq!(shown.unwrap(), !is_rolled_back);
         }

@@ -2,6 +2,7 @@
 
 use super::following::{Following, a_place, follow_and_merge, segments};
 use crate::keyspaces::{HOST, cut, now, now_is, read_back, read_up_to, revision, unwatched};
+use rekindle_archive::points::Catalog;
 use rekindle_archive::{
     Archive, Error, FindingKind, HistoryReader, PruneRequest, RetentionPolicy, Store, Transfer,
     Verdict, Verification, VerificationLevel, VerifyRequest, plan_prune, read_base,
@@ -155,8 +156,8 @@ fn key_lookup_uses_substitute_segments() {
             between.push((key, value.to_vec()));
             Ok::<_, Error>(())
         };
-        let listing = archive.list().unwrap();
-        let history = HistoryReader::new(&archive, &listing).unwrap();
+        let catalog = Catalog::read(&archive).unwrap();
+        let history = HistoryReader::new(&catalog).unwrap();
         assert!(history.for_each_change(timeline, entry.header.facts.last, end, show).unwrap());
         (found, between)
     };
@@ -183,8 +184,7 @@ fn gap_between_log_and_base_is_reported() {
         following.keyspace.compact(following.keyspace.revision - 1);
         let base = following.try_save(&following.keyspace, Some(&following.view())).unwrap();
         assert_eq!(base.comparison.is_fully_verified(), is_followed, "{:?}", base.comparison);
-        let listing = archive.list().unwrap();
-        let gaps = listing.gaps(&archive.restorable_log_ranges(&listing).unwrap()).into_iter();
+        let gaps = Catalog::read(&archive).unwrap().gaps().unwrap().into_iter();
         gaps.map(|it| [it.first, it.last].map(|end| end.get() - following.end)).collect::<Vec<_>>()
     };
     assert!(check(true).is_empty());

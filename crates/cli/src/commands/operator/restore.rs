@@ -9,6 +9,7 @@ use clap::Args as ClapArgs;
 use jiff::Timestamp;
 use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
+use rekindle_archive::points::Position;
 use rekindle_config::parse_duration;
 use rekindle_operator::resources::{
     EtcdRestore, EtcdRestoreSpec, RestorePhase, RestorePlan, RestorePoint, RestoreSource,
@@ -18,7 +19,7 @@ use rekindle_ops::calls::CallRunner;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::PointOptions;
-use rekindle_ops::source::PointSpec;
+use rekindle_ops::source::point::selector_from_options;
 use rekindle_ops::time::now;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::text::escape_controls;
@@ -111,19 +112,20 @@ pub(super) fn run(context: &Context, args: &RestoreArgs) -> Result<(), Failure> 
 
 fn restore_spec(args: &RestoreArgs) -> Result<EtcdRestoreSpec, Failure> {
     let options = PointOptions { moment: (&args.moment).into(), timeline: None };
-    let point = match PointSpec::from_options(&options, now())? {
-        None | Some(PointSpec::Latest) => None,
-        Some(PointSpec::Revision(revision)) => {
+    let selector = selector_from_options(&options, now())?.unwrap_or_default();
+    if selector.has_scope() {
+        return Err(Failure::usage("an EtcdRestore cannot select a cluster, timeline or base")
+            .remedy("pass only a time or a revision"));
+    }
+    let point = match selector.at {
+        Position::Latest | Position::Base => None,
+        Position::Revision(revision) => {
             Some(RestorePoint { time: None, revision: Some(revision.get()) })
         }
-        Some(PointSpec::Time(moment)) => {
+        Position::Time(moment) => {
             let time = Timestamp::from_millisecond(moment.0)
                 .map_err(|error| Failure::usage(format!("invalid time for --to-time: {error}")))?;
             Some(RestorePoint { time: Some(time.to_string()), revision: None })
-        }
-        Some(_) => {
-            return Err(Failure::usage("an EtcdRestore cannot select a cluster, timeline or base")
-                .remedy("pass only a time or a revision"));
         }
     };
     Ok(EtcdRestoreSpec {

@@ -3,7 +3,7 @@
 pub mod ingest;
 pub mod objects;
 
-use super::point::PointSpec;
+use super::point::explain_time;
 use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
@@ -12,6 +12,7 @@ use crate::time::{format_time, now};
 use ingest::{ImportedSet, Importer};
 use objects::BrctlBackups;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::{Position, Selector};
 use rekindle_archive::{Archive, Store};
 use rekindle_etcd::ClusterId;
 use rekindle_etcd::restore::UNKNOWN_LEASE_S;
@@ -34,7 +35,7 @@ pub(super) struct TemporaryArchive {
 pub(super) fn import_for_restore(
     context: &Context,
     objects: &BrctlBackups,
-    point: &PointSpec,
+    point: &Selector,
     spool: Option<&Path>,
 ) -> Result<TemporaryArchive, Failure> {
     let set = choose_chain(context, objects, point)?;
@@ -118,14 +119,21 @@ pub(crate) fn set_failure(store: &Store, error: &ChainError) -> Failure {
 fn choose_chain(
     context: &Context,
     objects: &BrctlBackups,
-    point: &PointSpec,
+    point: &Selector,
 ) -> Result<SnapshotChain, Failure> {
-    let (mut names, mut to) = (objects.names.clone(), None);
-    match point {
-        PointSpec::Latest => {}
-        PointSpec::Revision(revision) => to = Some(*revision),
+    if point.has_scope() {
+        return Err(Failure::usage(
+            "a cluster ID or timeline cannot be selected in etcdbrctl backups",
+        )
+        .remedy("select the restore point by revision, by time, or with --latest"));
+    }
+    let mut names = objects.names.clone();
+    let mut to = None;
+    match point.at {
+        Position::Latest | Position::Base => {}
+        Position::Revision(revision) => to = Some(revision),
         // Each change has its own timestamp. A full snapshot has only the time in its name.
-        PointSpec::Time(time) => {
+        Position::Time(time) => {
             let made = |it: &SnapshotName| it.created_secs.saturating_mul(1000);
             let fulls = names.iter().filter(|it| it.kind == SnapshotKind::Full);
             let first = fulls.map(made).min().filter(|first| *first > time.0);
@@ -134,17 +142,11 @@ fn choose_chain(
                     "no backup exists at the requested time: the oldest full snapshot is from {}",
                     format_time(Moment(first))
                 );
-                return Err(point.explain_time(Failure::new(Code::NotFound, message).remedy(
+                return Err(explain_time(point, Failure::new(Code::NotFound, message).remedy(
                     "choose a later time, or specify a location that also contains older snapshots",
                 )));
             }
             names.retain(|it| it.kind == SnapshotKind::Delta || made(it) <= time.0);
-        }
-        _ => {
-            return Err(Failure::usage(
-                "a cluster ID or timeline cannot be selected in etcdbrctl backups",
-            )
-            .remedy("select the restore point by revision, by time, or with --latest"));
         }
     }
     let set =

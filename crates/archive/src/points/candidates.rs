@@ -1,0 +1,255 @@
+//! The histories of an archive that a selector may mean, and the one to recommend.
+
+use super::catalog::{Catalog, ClusterSpan};
+use super::resolution::Choice;
+use super::selector::{Position, Selector};
+use crate::error::Error;
+use crate::format::TimelineId;
+use crate::format::header::Moment;
+use crate::plan::entry::BaseEntry;
+use rekindle_etcd::{ClusterId, Revision};
+use std::collections::BTreeMap;
+
+/// Minimum time without a backup, in milliseconds, after which a recommendation assumes that a
+/// cluster has stopped.
+const PROBABLY_STOPPED_AFTER_MS: i64 = 3_600_000;
+/// Maximum bytes of a candidate's change log that are read to count its keys.
+const MAX_COUNT_SCAN_BYTES: u64 = 16 << 20;
+
+/// One history, or all histories of one cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Candidate {
+    pub span: ClusterSpan,
+    /// The newest timeline, which identifies a history.
+    pub id: TimelineId,
+    /// Whether it is proven to have started with a restore.
+    pub is_restored: bool,
+    /// Time of the newest change or base backup. Unlike `span.last_seen`, it may be in the future.
+    pub last_written: Moment,
+}
+
+/// The candidates of an archive.
+pub(super) struct Candidates<'a> {
+    catalog: &'a Catalog<'a>,
+    /// The base backups of each candidate, oldest first.
+    bases: BTreeMap<TimelineId, Vec<&'a BaseEntry>>,
+    /// The candidates in the order in which they started.
+    pub all: Vec<Candidate>,
+}
+
+impl<'a> Candidates<'a> {
+    /// One candidate for each history.
+    pub(super) fn of_histories(catalog: &'a Catalog<'a>, now: Moment) -> Result<Self, Error> {
+        let histories = catalog.histories()?;
+        Self::read(catalog, now, |base| histories.newest_of(base.timeline()))
+    }
+
+    /// One candidate for each cluster, which saves comparing timelines.
+    pub(super) fn of_clusters(catalog: &'a Catalog<'a>, now: Moment) -> Result<Self, Error> {
+        let newest = |base: &'a BaseEntry| catalog.bases_of_cluster(base.cluster()).next_back();
+        Self::read(catalog, now, |base| newest(base).unwrap_or(base).timeline())
+    }
+
+    fn read(
+        catalog: &'a Catalog<'a>,
+        now: Moment,
+        id_of: impl Fn(&'a BaseEntry) -> TimelineId,
+    ) -> Result<Self, Error> {
+        let mut bases: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for base in catalog.bases() {
+            bases.entry(id_of(base)).or_default().push(base);
+        }
+        let mut all = Vec::new();
+        for (id, bases) in &bases {
+            all.extend(read_candidate(catalog, *id, bases, now)?);
+        }
+        all.sort_by_key(|candidate| (candidate.span.first_seen, candidate.span.cluster));
+        let mut candidates = Self { catalog, bases, all };
+        let reverted: Vec<_> =
+            candidates.all.iter().map(|candidate| candidates.is_reverted(candidate)).collect();
+        for (candidate, is_reverted) in candidates.all.iter_mut().zip(reverted) {
+            candidate.is_restored &= !is_reverted;
+        }
+        Ok(candidates)
+    }
+
+    fn bases_of(&self, candidate: &Candidate) -> &[&'a BaseEntry] {
+        self.bases.get(&candidate.id).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// The candidates of one cluster, oldest first.
+    pub(super) fn of_cluster(&self, cluster: ClusterId) -> impl Iterator<Item = &Candidate> {
+        self.all.iter().filter(move |candidate| candidate.span.cluster == cluster)
+    }
+
+    /// Whether a history may have inherited the signs of a restore from the cluster's previous
+    /// history. Repeating a restore gives the same cluster ID and starts the raft term again,
+    /// whereas etcd holds another election on a reverted disk.
+    fn is_reverted(&self, candidate: &Candidate) -> bool {
+        let earlier =
+            self.of_cluster(candidate.span.cluster).take_while(|other| *other != candidate);
+        let Some(previous) = earlier.last().filter(|other| other.is_restored) else { return false };
+        let first = |history| self.bases_of(history).first().map(|base| &base.header.facts);
+        let is_repeated = first(candidate).zip(first(previous)).is_some_and(|(own, other)| {
+            (1..=other.term.0).contains(&own.term.0) && own.last <= previous.span.last_revision
+        });
+        !(is_repeated && previous.span.last_seen < candidate.span.first_seen)
+    }
+
+    /// The histories of a cluster that no later restore has replaced. A restore that reuses the ID of
+    /// the original cluster replaces none: it is a rollback of that cluster.
+    pub(super) fn not_replaced(&self, cluster: ClusterId) -> Vec<&Candidate> {
+        let own: Vec<_> = self.of_cluster(cluster).collect();
+        let is_id_from_restore = own.first().is_some_and(|first| first.is_restored);
+        let last_restore =
+            own.iter().rposition(|history| history.is_restored && is_id_from_restore);
+        own.into_iter().skip(last_restore.unwrap_or_default()).collect()
+    }
+
+    /// Whether the records prove that `later` does not descend from `earlier`.
+    pub(super) fn is_unrelated(&self, later: &Candidate, earlier: &Candidate) -> bool {
+        // The first base backup of a cluster may be from before its first write.
+        let with_records = self.bases_of(later).iter().find(|base| base.header.facts.records > 0);
+        let pair = with_records.zip(self.bases_of(earlier).last());
+        pair.is_some_and(|(later, earlier)| self.catalog.is_unrelated(later, earlier))
+    }
+
+    /// The candidates in the selector's scope. For a revision, only those that have it.
+    pub(super) fn matching(&self, selector: &Selector) -> Result<Vec<&Candidate>, Error> {
+        let mut found: Vec<_> = self.all.iter().collect();
+        found.retain(|candidate| {
+            self.bases_of(candidate).iter().any(|base| selector.is_in_scope(base))
+        });
+        let Position::Revision(revision) = selector.at else { return Ok(found) };
+        let log = self.catalog.log_ranges()?;
+        let is_logged = |timeline| {
+            let mut own = log.iter().filter(|range| range.timeline == timeline);
+            own.any(|range| (range.first..=range.last).contains(&revision))
+        };
+        let has_revision = |base: &&BaseEntry| {
+            base.revision() == revision
+                || base.holds_earlier(revision)
+                || base.revision() < revision && is_logged(base.timeline())
+        };
+        found.retain(|candidate| self.bases_of(candidate).iter().any(has_revision));
+        Ok(found)
+    }
+
+    /// A candidate's number of keys, and the revision at which they were counted. That is the last
+    /// revision, unless the change log is too long or cannot be read.
+    fn count_keys(&self, candidate: &Candidate) -> (u64, Revision) {
+        let newest = self.bases_of(candidate).iter().max_by_key(|base| base.revision());
+        let Some(base) = newest else { return Default::default() };
+        let facts = &base.header.facts;
+        let log = self.catalog.log_after(base);
+        match log.and_then(|log| log.changes_after(facts.last, MAX_COUNT_SCAN_BYTES)) {
+            Ok(Some(changed)) => {
+                let keys = facts.keys.saturating_add(changed.created.len() as u64);
+                (keys.saturating_sub(changed.deleted.len() as u64), changed.to)
+            }
+            Ok(None) | Err(_) => (facts.keys, facts.last),
+        }
+    }
+
+    /// The candidate among `choices` that the user most likely wants.
+    pub(super) fn recommend<'c>(&self, choices: &[&'c Candidate]) -> Option<&'c Candidate> {
+        if let [only] = choices {
+            return Some(only);
+        }
+        let counted = choices.iter().map(|candidate| (*candidate, self.count_keys(candidate).0));
+        last_with_data(counted, |later, earlier| {
+            // etcd on an emptied directory computes the ID of the original cluster again.
+            self.of_cluster(later.span.cluster).next() != Some(later)
+                || self.is_unrelated(later, earlier)
+        })
+    }
+
+    /// The selector of a position in a candidate. It names the timeline only if the cluster has
+    /// several histories.
+    pub(super) fn selector(&self, candidate: &Candidate, at: Position) -> Selector {
+        let at = match at {
+            Position::Revision(_) => at,
+            Position::Time(time) if candidate.span.first_seen <= time => at,
+            _ => Position::Latest,
+        };
+        match self.of_cluster(candidate.span.cluster).count() {
+            1 => Selector::in_cluster(candidate.span.cluster, at),
+            _ => Selector::in_timeline(candidate.id, at),
+        }
+    }
+
+    /// The choices for an ambiguous selector, with one recommended.
+    pub(super) fn choices(&self, selector: &Selector) -> Result<Vec<Choice>, Error> {
+        let matching = self.matching(selector)?;
+        let mut begun = matching.clone();
+        if let Position::Time(time) = selector.at {
+            begun.retain(|candidate| candidate.span.first_seen <= time);
+        }
+        let recommended = self.recommend(&begun);
+        let choice = |candidate: &Candidate| {
+            let (keys, counted_at) = self.count_keys(candidate);
+            Choice {
+                selector: self.selector(candidate, selector.at),
+                span: candidate.span,
+                is_restored: candidate.is_restored,
+                keys,
+                counted_at,
+                is_recommended: Some(candidate) == recommended,
+            }
+        };
+        Ok(matching.into_iter().map(choice).collect())
+    }
+}
+
+/// Summarises base backups, given oldest first, and the change logs after them.
+fn read_candidate(
+    catalog: &Catalog<'_>,
+    id: TimelineId,
+    bases: &[&BaseEntry],
+    now: Moment,
+) -> Result<Option<Candidate>, Error> {
+    let Some(mut span) = ClusterSpan::of_bases(bases.iter().copied()) else { return Ok(None) };
+    let mut by_revision = bases.to_vec();
+    by_revision.sort_by_key(|base| base.revision());
+    let newest: BTreeMap<_, _> =
+        by_revision.into_iter().map(|base| (base.timeline(), base)).collect();
+    let mut last_written = span.last_seen;
+    for (timeline, base) in newest {
+        let log = catalog.log_after(base)?;
+        let newest = match log.newest() {
+            Err(error @ Error::Store(_)) => return Err(error),
+            // Corrupt data of one cluster must not block the restore of another.
+            newest => newest.ok().flatten(),
+        };
+        last_written = last_written.max(newest.map(|newest| newest.at).unwrap_or_default());
+        span.last_seen = span.last_seen.max(log.end_time_and_gap()?.0.unwrap_or_default());
+        span.last_revision = span.last_revision.max(log.last());
+        // A prune may have deleted the first base backups, so use the timeline's recorded start.
+        let began = catalog.timeline_start(timeline)?;
+        span.first_seen = began.map_or(span.first_seen, |began| span.first_seen.min(began));
+    }
+    // Clamp future timestamps: one clock that ran ahead would make all other clusters look retired.
+    span.last_seen = span.last_seen.max(last_written).min(now);
+    let is_restored = bases.first().is_some_and(|first| catalog.shows_restore(first));
+    Ok(Some(Candidate { span, id, is_restored, last_written }))
+}
+
+/// The last candidate that does not appear to have lost data. Of clusters that still run side by
+/// side, the first: the others may be its copies. `counted` has each candidate's number of keys.
+pub(super) fn last_with_data<'c>(
+    counted: impl Iterator<Item = (&'c Candidate, u64)>,
+    started_over: impl Fn(&Candidate, &Candidate) -> bool,
+) -> Option<&'c Candidate> {
+    let chosen = counted.reduce(|(best, best_keys), (next, keys)| {
+        let is_best_running = best.span.runs_beside(&next.span)
+            && !best.span.is_silent(next.span.last_seen, PROBABLY_STOPPED_AFTER_MS);
+        let has_data = || {
+            let went_back = next.span.last_revision < best.span.last_revision;
+            keys.saturating_mul(2) >= best_keys && !(went_back && started_over(next, best))
+        };
+        let replaces =
+            best_keys == 0 && keys > 0 || !is_best_running && (next.is_restored || has_data());
+        if replaces { (next, keys) } else { (best, best_keys) }
+    });
+    chosen.map(|(candidate, _)| candidate)
+}

@@ -1,0 +1,30 @@
+//! What an archive can restore, and which restore point the user means.
+//!
+//! A [`Catalog`] holds the facts, and [`resolve()`] chooses the point that a [`Selector`] names. The
+//! rules print nothing, read no clock, and reach the storage only through the catalogue.
+//!
+//! Three rules choose among the clusters of an archive, and they differ on purpose:
+//!
+//! | Rule | Chooses | Where |
+//! |---|---|---|
+//! | `current_at` | The cluster to restore, only if the evidence is conclusive. | `resolve.rs` |
+//! | `recommend` | The likeliest candidate of an ambiguity. Nothing is restored from it unasked. | `candidates.rs` |
+//! | [`CurrentBackups`] | The cluster to report on: the running one, else one of the above. | `newest.rs` |
+
+mod candidates;
+mod catalog;
+mod newest;
+mod ranges;
+mod resolution;
+mod resolve;
+mod selector;
+#[cfg(test)]
+mod tests;
+
+pub use catalog::{Catalog, ClusterSpan};
+pub use newest::{CurrentBackups, LiveCluster, longer_timeline};
+pub use resolution::{
+    Ambiguity, AmbiguityCause, Choice, Note, Outcome, Reason, Resolution, ResolvedPoint,
+};
+pub use resolve::resolve;
+pub use selector::{Position, Selector};

@@ -1,0 +1,135 @@
+//! Whether the newest restore point can be trusted, and which cluster an archive stands for.
+
+use super::candidates::{Candidate, Candidates};
+use super::catalog::Catalog;
+use super::resolution::{Ambiguity, AmbiguityCause, Outcome};
+use super::resolve::resolve;
+use super::selector::Selector;
+use crate::error::Error;
+use crate::format::header::Moment;
+use crate::plan::entry::BaseEntry;
+use rekindle_etcd::{ClusterId, Revision};
+
+/// Returns an ambiguity if another timeline of the cluster of `base` reached a higher revision than
+/// `last`. etcd started on an empty directory creates a nearly empty timeline, which is unlikely to
+/// be the one to restore. The choices are those in the scope of `selector`.
+///
+/// This is not part of [`resolve`], because a command that only reads still uses the newest timeline.
+pub fn longer_timeline(
+    catalog: &Catalog<'_>,
+    selector: &Selector,
+    base: &BaseEntry,
+    last: Revision,
+    now: Moment,
+) -> Result<Option<Ambiguity>, Error> {
+    let own = base.timeline();
+    let mut longer = Vec::new();
+    for timeline in catalog.timelines_of(base.cluster()).into_iter().filter(|other| *other != own) {
+        let highest = catalog.bases_of_timeline(timeline).max_by_key(|base| base.revision());
+        let Some(highest) = highest else { continue };
+        let reached = catalog.log_after(highest)?.last();
+        if reached > last {
+            longer.push((reached, timeline));
+        }
+    }
+    if longer.is_empty() {
+        return Ok(None);
+    }
+    let histories = catalog.histories()?;
+    let candidates = Candidates::of_histories(catalog, now)?;
+    let rivals = candidates.not_replaced(base.cluster());
+    longer.retain(|(_, timeline)| {
+        !histories.is_confirmed(*timeline, own)
+            && rivals.iter().any(|rival| rival.id == histories.newest_of(*timeline))
+    });
+    let Some((reached, older)) = longer.into_iter().max() else { return Ok(None) };
+    let started = catalog.bases_of_timeline(own).map(BaseEntry::time).min().unwrap_or(base.time());
+    let may_be_one_history = histories.newest_of(older) == histories.newest_of(own);
+    let cause =
+        AmbiguityCause::LongerTimeline { started, last, older, reached, may_be_one_history };
+    let choices = if may_be_one_history { Vec::new() } else { candidates.choices(selector)? };
+    Ok(Some(Ambiguity { cause, choices }))
+}
+
+/// A running cluster that is compared with an archive.
+#[derive(Clone, Copy, Debug)]
+pub struct LiveCluster {
+    /// The cluster's ID.
+    pub id: ClusterId,
+    /// The highest revision that a member reported.
+    pub revision: i64,
+    /// A time just before the members were queried.
+    pub observed_at: Moment,
+    /// Whether the cluster is proven to have started with a restore.
+    pub is_restored: bool,
+}
+
+/// The backups of the cluster that an archive stands for, for commands that report on the archive
+/// and restore nothing.
+#[derive(Clone, Debug)]
+pub struct CurrentBackups {
+    /// The running cluster if it has backups. Otherwise the one that `latest` selects or recommends.
+    pub cluster: ClusterId,
+    /// The last revision of that cluster's newest history, and when it was last seen.
+    pub newest: (Revision, Moment),
+    /// The revision that the running cluster must have reached, unless it was emptied or rolled back.
+    pub expected_revision: Option<Revision>,
+    /// Why a restore of `latest` would be refused.
+    pub ambiguity: Option<Ambiguity>,
+}
+
+impl CurrentBackups {
+    /// Returns `None` if the archive has no base backup. Needs no private key.
+    ///
+    /// # Errors
+    /// A storage request fails.
+    pub fn of(
+        catalog: &Catalog<'_>,
+        live: Option<LiveCluster>,
+        now: Moment,
+    ) -> Result<Option<Self>, Error> {
+        let candidates = Candidates::of_histories(catalog, now)?;
+        let all: Vec<_> = candidates.all.iter().collect();
+        let Some(recommended) = candidates.recommend(&all) else { return Ok(None) };
+        let latest = &Selector::default();
+        let mut selected = None;
+        let ambiguity = match resolve(catalog, latest, now).map(|resolution| resolution.outcome) {
+            Ok(Outcome::Point(point)) => {
+                let longer = longer_timeline(catalog, latest, &point.entry, point.revision(), now)?;
+                selected = longer.is_none().then_some(point.entry.cluster());
+                longer
+            }
+            Ok(Outcome::Ambiguous(ambiguity)) => Some(ambiguity),
+            // Corrupt data is not a matter of choice, and reading the restore point reports it.
+            Ok(Outcome::Unavailable(_)) | Err(_) => None,
+        };
+        let newest_of = |cluster| candidates.of_cluster(cluster).last();
+        let current = live.and_then(|live| newest_of(live.id));
+        let current = current.or_else(|| newest_of(selected?)).unwrap_or(recommended).span;
+        Ok(Some(Self {
+            cluster: current.cluster,
+            newest: (current.last_revision, current.last_seen),
+            expected_revision: live.and_then(|live| expected(&candidates, recommended, live, now)),
+            ambiguity,
+        }))
+    }
+}
+
+/// The highest revision of the cluster's own histories, and of the history that it has displaced
+/// without a restore.
+fn expected(
+    candidates: &Candidates<'_>,
+    recommended: &Candidate,
+    live: LiveCluster,
+    now: Moment,
+) -> Option<Revision> {
+    let own = candidates.not_replaced(live.id);
+    let is_displaced = recommended.span.cluster != live.id
+        && !live.is_restored
+        && !own.iter().any(|own| own.is_restored || own.span.runs_beside(&recommended.span));
+    let compared = own.into_iter().chain(is_displaced.then_some(recommended));
+    // Changes may have reached the archive since the members were queried.
+    let settled =
+        compared.filter(|history| !(live.observed_at..=now).contains(&history.last_written));
+    settled.map(|history| history.span.last_revision).max()
+}

@@ -1,0 +1,271 @@
+//! Turns the answers of [`rekindle_archive::points`] into notes and failures.
+
+use super::point::{explain_time, point_text, source_argument, time_without_date};
+use crate::context::Context;
+use crate::error::{Failure, FailureKind};
+use crate::text::group_digits;
+use crate::time::{format_time, now};
+use rekindle_archive::points::{
+    Ambiguity, AmbiguityCause, Catalog, Choice, ClusterSpan, Note, Outcome, Position, Reason,
+    Resolution, ResolvedPoint, Selector, resolve,
+};
+use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
+use rekindle_protocol::diagnostics::PointCandidate;
+use rekindle_protocol::exit::Code;
+use rekindle_protocol::suggestion::Suggestion;
+
+/// Resolves a selector, and tells the user how it was understood.
+///
+/// # Errors
+/// The selector names no restore point or several, or the archive cannot be read.
+pub fn resolve_point(
+    context: &Context,
+    catalog: &Catalog<'_>,
+    selector: &Selector,
+) -> Result<ResolvedPoint, Failure> {
+    let location = catalog.archive().store().location();
+    let Resolution { outcome, notes } = resolve(catalog, selector, now())?;
+    for note in notes {
+        report_note(context, location, note);
+    }
+    let failure = match outcome {
+        Outcome::Point(point) => return Ok(*point),
+        Outcome::Ambiguous(ambiguity) => ambiguity_failure(context, location, &ambiguity),
+        Outcome::Unavailable(reason) => unavailable_failure(context, location, reason),
+    };
+    Err(explain_time(selector, failure))
+}
+
+fn report_note(context: &Context, location: &str, note: Note) {
+    match note {
+        Note::ClusterChosen { cluster, others } => {
+            let describe = |span: &ClusterSpan| {
+                let last_seen = format_time(span.last_seen);
+                format!(
+                    "{} (last seen {last_seen}, at revision {})",
+                    span.cluster, span.last_revision
+                )
+            };
+            let others = others.iter().map(describe).collect::<Vec<_>>().join(", ");
+            context.info(format!(
+                "using cluster {cluster}; the archive also contains backups of {others}"
+            ));
+        }
+        Note::RevisionAfterRestore { cluster, revision, earlier } => {
+            let earlier: Vec<_> =
+                earlier.iter().map(|selector| source_argument(location, selector)).collect();
+            context.warn(format!(
+                "using revision {revision} of the restored cluster {cluster}. For that revision as \
+                 it was before the restore, use {}",
+                earlier.join(" or ")
+            ));
+        }
+        Note::LaterBaseUnreadable(error) => {
+            context.warn(format!("cannot read a later restore point: {error}"));
+        }
+    }
+}
+
+fn list_command(context: &Context, location: &str) -> Suggestion {
+    let list = ShellCommand::rekindle("archive list").location(location);
+    context.suggest(list).purpose("list the restore points")
+}
+
+fn unavailable_failure(context: &Context, location: &str, reason: Reason) -> Failure {
+    let list = list_command(context, location);
+    let not_found = |message| Failure::new(Code::NotFound, message);
+    match reason {
+        Reason::NoCluster(cluster) => {
+            let message = format!("the archive has no backups of cluster {cluster}");
+            time_without_date(cluster, &message).unwrap_or_else(|| {
+                not_found(message).remedy(advice!("run ", list, " to see the cluster IDs"))
+            })
+        }
+        Reason::NoBase(selector) => not_found(no_base_message(&selector)).remedy(advice!(
+            "run ",
+            list,
+            " to see the restore points"
+        )),
+        Reason::TooEarly { selector, first } => {
+            not_found(no_base_message(&selector)).remedy(advice!(
+                format!("choose a time after the first base backup ({}); ", format_time(first)),
+                list,
+                " shows the restore points"
+            ))
+        }
+        Reason::NoRevision { revision, nearest } => {
+            let nearest = nearest.map(|last| format!("; the nearest earlier revision is {last}"));
+            let nearest = nearest.unwrap_or_default();
+            not_found(format!("revision {revision} is not in the archive{nearest}")).remedy(
+                advice!(
+                    "run ",
+                    list,
+                    " to see the restore points; a base backup also contains the earlier revisions \
+                 that etcd had not compacted"
+                ),
+            )
+        }
+        Reason::OutsideBase { first, last } => {
+            let message = format!(
+                "restore point not found: the selected base backup and its change log cover only \
+                 revisions {first} to {last}"
+            );
+            not_found(message).remedy(advice!("run ", list, " to see the restore points"))
+        }
+        Reason::Unreadable { count, first_error, readable } => {
+            let message = format!(
+                "cannot read {count} archive object(s) that may hold the requested restore point; \
+                 first error: {first_error}"
+            );
+            let names = ShellCommand::from(&list).flag("-w", "json");
+            Failure::new(Code::BadData, message).of_kind(FailureKind::CorruptArchive).remedy(advice!(
+                format!(
+                    "select a base backup by name, for example ARCHIVE@{readable}; to include its \
+                     change log, add :latest, :REVISION or :TIME. "
+                ),
+                names.purpose("list the names of the base backups"),
+                " shows the names"
+            ))
+        }
+    }
+}
+
+fn no_base_message(selector: &Selector) -> String {
+    let wanted = match (&selector.base, selector.at) {
+        (Some(name), _) => format!(" named {name}"),
+        (None, Position::Revision(revision)) => format!(" at revision {revision}"),
+        (None, Position::Time(time)) => format!(" from before {}", format_time(time)),
+        (None, Position::Latest | Position::Base) => String::new(),
+    };
+    let timeline = selector.timeline.map(|id| format!(" on timeline {id}")).unwrap_or_default();
+    let cluster = selector.cluster.map(|id| format!(" for cluster {id}")).unwrap_or_default();
+    format!("the archive has no base backup{wanted}{timeline}{cluster}")
+}
+
+/// A refusal that offers restore points, each with a description, of which the user must choose one.
+pub(super) fn refuse_with_candidates(
+    message: String,
+    candidates: impl IntoIterator<Item = (Selector, String)>,
+) -> Failure {
+    let candidate = |(selector, description)| PointCandidate {
+        point: point_text(&selector),
+        description,
+        recommended: false,
+    };
+    let candidates = candidates.into_iter().map(candidate).collect();
+    Failure { candidates, ..Failure::refused(message).of_kind(FailureKind::Ambiguous) }
+}
+
+/// The refusal of an ambiguous selector for the archive at `location`.
+pub fn ambiguity_failure(context: &Context, location: &str, ambiguity: &Ambiguity) -> Failure {
+    let message = match ambiguity.cause {
+        AmbiguityCause::Clusters => {
+            "the archive has matching backups of several cluster IDs".to_owned()
+        }
+        AmbiguityCause::BasesAtRevision(revision) => format!(
+            "revision {revision} exists on several timelines, because the cluster was restored"
+        ),
+        AmbiguityCause::Revision(revision) => {
+            format!("revision {revision} exists in several clusters or timelines")
+        }
+        AmbiguityCause::Overlap { timeline, saved_at, revision, other, later } => {
+            let message = format!(
+                "two timelines cover the requested time: {timeline} has revision {revision}, and \
+                 {other} has revision {} from {}",
+                later.revision,
+                format_time(later.at)
+            );
+            let with_changes = Selector::in_timeline(other, Position::Revision(later.revision));
+            let without = Selector::in_timeline(timeline, Position::Revision(revision));
+            let rollback = format!("If etcd was rolled back before {}", format_time(saved_at));
+            let remedy = format!(
+                "use @{} to get the later changes. {rollback}, use @{} instead",
+                point_text(&with_changes),
+                point_text(&without)
+            );
+            let candidates = [
+                (with_changes, "the timeline with the later changes".to_owned()),
+                (without, "the newer timeline, which is right if etcd was rolled back".to_owned()),
+            ];
+            return refuse_with_candidates(message, candidates).remedy(remedy);
+        }
+        AmbiguityCause::LongerTimeline { started, last, older, reached, may_be_one_history } => {
+            let message = format!(
+                "the cluster's newest timeline (started {}) reached only revision {last}, but an \
+                 older timeline reached revision {reached}: etcd was started empty, or restored \
+                 from older data",
+                format_time(started)
+            );
+            if may_be_one_history {
+                let longer = Selector::in_timeline(older, Position::Latest);
+                let remedy =
+                    format!("use {} to get the later changes", source_argument(location, &longer));
+                let candidates = [(longer, "the timeline with the later changes".to_owned())];
+                return refuse_with_candidates(message, candidates).remedy(remedy);
+            }
+            message
+        }
+    };
+    refuse_with_choices(context, location, message, &ambiguity.choices)
+}
+
+/// A refusal that lists the histories, and recommends one if possible.
+fn refuse_with_choices(
+    context: &Context,
+    location: &str,
+    message: String,
+    choices: &[Choice],
+) -> Failure {
+    let mut failure = refuse_with_candidates(message, []);
+    for choice in choices {
+        let description = describe_choice(choice);
+        let mark = if choice.is_recommended { " (recommended)" } else { "" };
+        let argument = source_argument(location, &choice.selector);
+        failure = failure.append(&format!("  {argument}  {description}{mark}"));
+        failure.candidates.push(PointCandidate {
+            point: point_text(&choice.selector),
+            description,
+            recommended: choice.is_recommended,
+        });
+    }
+    let Some(best) = choices.iter().find(|choice| choice.is_recommended) else {
+        return failure.remedy(advice!(
+            "select a restore point with ARCHIVE@CLUSTER:POINT or ARCHIVE@TIMELINE:POINT; ",
+            list_command(context, location),
+            " shows the IDs"
+        ));
+    };
+    let caution = if choices.iter().any(|other| other.span.runs_beside(&best.span)) {
+        "Check its cluster ID first: another cluster was backed up at the same time"
+    } else {
+        "Check its times first: the recommendation is an estimate from the order, last revisions \
+         and key counts of the candidates"
+    };
+    let flag = match best.selector.timeline {
+        Some(_) => ". restore also accepts the timeline ID as --timeline",
+        None => "",
+    };
+    failure.remedy(format!(
+        "run the command again with {} in place of the archive and the restore point. \
+         {caution}{flag}",
+        source_argument(location, &best.selector)
+    ))
+}
+
+fn describe_choice(choice: &Choice) -> String {
+    let ClusterSpan { cluster, first_seen, last_seen, last_revision, .. } = choice.span;
+    let noun = if choice.keys == 1 { "key" } else { "keys" };
+    let counted = if choice.counted_at == last_revision {
+        String::new()
+    } else {
+        format!(" at revision {}", choice.counted_at)
+    };
+    format!(
+        "{}cluster {cluster}, {} to {}, last revision {last_revision}, {} {noun}{counted}",
+        if choice.is_restored { "restored " } else { "" },
+        format_time(first_seen),
+        format_time(last_seen),
+        group_digits(choice.keys)
+    )
+}
