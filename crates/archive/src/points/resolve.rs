@@ -147,7 +147,12 @@ pub(super) fn current_at<'a>(
     };
     let mut active = all.iter().copied().filter(is_active);
     let selected = active.clone().rfind(|candidate| candidate.span.first_seen <= at)?;
-    if active.any(|other| other.span.runs_beside(&selected.span)) {
+    // A cluster that was restored from the selected one later did not exist at that time. Any other
+    // cluster may have been running long before its first backup.
+    let is_later_restore = |other: &Candidate| {
+        other.span.first_seen > at && other.is_restored && !is_unrelated(other, selected)
+    };
+    if active.any(|other| other.span.runs_beside(&selected.span) && !is_later_restore(other)) {
         return None;
     }
     let is_other = |other: &&Candidate| other.span.cluster != selected.span.cluster;

@@ -290,3 +290,15 @@ fn ignores_retired_cluster() {
     weekly.iter_mut().for_each(|candidate| candidate.span.max_interval_ms = 7 * DAY);
     check_current(&weekly, i64::MAX, None);
 }
+
+#[test]
+fn time_before_a_rolled_back_restore_selects_the_original() {
+    let original = born(1, 10, 50, 500);
+    let rolled_back = [original.clone(), restored(2, 30, 40, 90)];
+    for (at, want) in [(20, Some(1)), (29, Some(1)), (30, None), (45, None), (i64::MAX, None)] {
+        check_current(&rolled_back, at, want);
+    }
+    // Neither of these is proven to come from the original, so it may have existed at the time.
+    check_current(&[original.clone(), born(2, 30, 40, 90)], 20, None);
+    check_current(&[original, restored(100, 30, 40, 90)], 20, None);
+}
