@@ -30,6 +30,29 @@ const KUBERNETES_PREFIX: &str = "/registry";
 
 type BrowseResult = Result<Reply, Reply>;
 
+/// The two parameters that select a restore point.
+#[derive(Clone, Copy)]
+pub(super) struct PointFields {
+    /// The parameter with a time.
+    pub time: &'static str,
+    /// The parameter with the candidate that the user chose, which overrides the time.
+    pub point: &'static str,
+}
+
+/// The restore point to show.
+pub(super) const AT: PointFields = PointFields { time: "at", point: "point" };
+/// The start of a comparison.
+pub(super) const FROM: PointFields = PointFields { time: "from", point: "fromPoint" };
+/// The end of a comparison.
+pub(super) const TO: PointFields = PointFields { time: "to", point: "toPoint" };
+
+/// Another position in the cluster, timeline or base backup that the request has chosen, if any.
+pub(super) fn in_chosen_history(request: &ApiRequest, position: &str) -> Option<String> {
+    let point = request.point(AT.point).ok()??;
+    let (history, _) = point.split_once(':')?;
+    Some(format!("{history}:{position}"))
+}
+
 /// An archive that is being inspected for one request.
 pub(super) struct ArchiveBrowser<'a> {
     server: &'a Server,
@@ -44,35 +67,37 @@ impl<'a> ArchiveBrowser<'a> {
         Ok(Self { server, request, archive })
     }
 
-    /// Returns `ARCHIVE@TIME` for the time in the parameter `field`, or `ARCHIVE@latest` if it is
-    /// not set.
-    pub(super) fn source(&self, field: &str) -> Result<String, Reply> {
-        let at = self.request.time(field)?.map_or_else(|| "latest".to_owned(), format_rfc3339);
+    /// Returns `ARCHIVE@POINT` for the chosen candidate, else for the time, else for `latest`.
+    pub(super) fn source(&self, fields: PointFields) -> Result<String, Reply> {
+        let time = self.request.time(fields.time)?.map(format_rfc3339);
+        let at = self.request.point(fields.point)?.or(time).unwrap_or_else(|| "latest".to_owned());
         Ok(format!("{}@{at}", self.archive.place))
     }
 
     pub(super) fn prefixes(&self, prefix: &str) -> Result<String, Reply> {
         let args = ["keys", "--tree", "--depth=1", "--write-out=json"];
-        self.run_command(&args, &[&self.source("at")?, prefix])
+        self.run_command(&args, &[&self.source(AT)?, prefix])
     }
 
     pub(super) fn keys(&self, prefix: &str) -> Result<String, Reply> {
         let limit = self.request.number("limit", KEYS_MAX)?.unwrap_or(KEYS_DEFAULT);
         let args = ["keys", &format!("--limit={limit}"), "--write-out=json"];
-        self.run_command(&args, &[&self.source("at")?, prefix])
+        self.run_command(&args, &[&self.source(AT)?, prefix])
     }
 
     /// Returns a Kubernetes object as redacted YAML, or any raw value if the user may see secrets
     /// and requested them.
     pub(super) fn value(&self, key: &str) -> Result<String, Reply> {
         let shown = if self.may_show_secrets(key)? { "--show-secrets" } else { "-oyaml" };
-        self.run_command(&["get", shown], &[&self.source("at")?, key])
+        self.run_command(&["get", shown], &[&self.source(AT)?, key])
     }
 
     pub(super) fn history(&self, key: &str) -> Result<String, Reply> {
         let mut args = vec!["history", "--write-out=json"];
         args.extend(self.may_show_secrets(key)?.then_some("--show-secrets"));
-        self.run_command(&args, &[&format!("{}@latest", self.archive.place), key])
+        let latest = in_chosen_history(self.request, "latest");
+        let source = format!("{}@{}", self.archive.place, latest.as_deref().unwrap_or("latest"));
+        self.run_command(&args, &[&source, key])
     }
 
     pub(super) fn differences(&self, prefix: &str) -> Result<String, Reply> {
@@ -83,7 +108,7 @@ impl<'a> ArchiveBrowser<'a> {
                 "set `from` to the start time of the comparison",
             ));
         }
-        let (from, to) = (self.source("from")?, self.source("to")?);
+        let (from, to) = (self.source(FROM)?, self.source(TO)?);
         self.run_command(&["diff", "--write-out=json"], &[&from, &to, prefix])
     }
 
@@ -94,7 +119,7 @@ impl<'a> ArchiveBrowser<'a> {
         let args = ["restore", "--dry-run", "--allow-live-peers", "--skip-space-check"];
         self.run_command(
             &[&args[..], &["--name=restored", &directory]].concat(),
-            &[&self.source("at")?],
+            &[&self.source(AT)?],
         )
     }
 
@@ -165,7 +190,7 @@ impl<'a> ArchiveBrowser<'a> {
                 ))
             }
             Ok(ended) if ended.code == Some(0) => Ok(ended.stdout),
-            Ok(ended) => Err(error_reply(&ended)),
+            Ok(ended) => Err(error_reply(&ended).with_candidates(ended.failure.as_ref())),
             Err(error) => {
                 let message =
                     format!("cannot start a rekindle process to read the archive: {error}");

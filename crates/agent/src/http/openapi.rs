@@ -18,6 +18,14 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ),
     ("at", "Point in time. Default: the newest restore point.", "date-time"),
     (
+        "point",
+        "A restore point as it follows the `@` on the command line, such as `CLUSTER:latest`. It \
+         overrides `at`, and selects one of the candidates of an ambiguous time.",
+        "string",
+    ),
+    ("fromPoint", "Like `point`, in place of the time in `from`.", "string"),
+    ("toPoint", "Like `point`, in place of the time in `to`.", "string"),
+    (
         "deletion",
         "The `revisionBefore` of a deletion. If `at` is the second before that deletion began, the \
          commands select that revision where the archive allows it.",

@@ -81,6 +81,13 @@ impl ApiRequest {
         self.parse_field(name, time, want)
     }
 
+    /// Parses an optional restore point as it follows the `@`. It cannot name another location.
+    pub(super) fn point(&self, name: &str) -> Result<Option<String>, Reply> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || ":.-".contains(c);
+        let parse = |text: &str| text.chars().all(is_allowed).then(|| text.to_owned());
+        self.parse_field(name, parse, "a restore point such as CLUSTER:latest")
+    }
+
     /// Parses an optional integer parameter from 1 to `max`.
     pub(super) fn number(&self, name: &str, max: usize) -> Result<Option<usize>, Reply> {
         let parse = |text: &str| text.parse().ok().filter(|it| (1..=max).contains(it));

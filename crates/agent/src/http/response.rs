@@ -6,6 +6,7 @@ use axum::body::Body;
 use axum::http::header::{self, HeaderName, HeaderValue};
 use axum::http::{Response, StatusCode};
 use maud::Markup;
+use rekindle_protocol::diagnostics::CommandFailure;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
@@ -41,6 +42,9 @@ pub(super) struct Fault {
     pub error: String,
     /// Recommended action.
     pub remedy: String,
+    /// The failure of a command, if it offers restore points to choose from.
+    #[serde(skip)]
+    pub ambiguity: Option<Box<CommandFailure>>,
 }
 
 impl Reply {
@@ -74,8 +78,17 @@ impl Reply {
     }
 
     pub(super) fn error(status: u16, error: impl Into<String>, remedy: &str) -> Self {
-        let fault = Fault { error: error.into(), remedy: remedy.to_owned() };
+        let fault = Fault { error: error.into(), remedy: remedy.to_owned(), ambiguity: None };
         Self { status, content_type: "", headers: Vec::new(), body: Content::Error(fault) }
+    }
+
+    /// Attaches a command's failure to an error response, if it offers restore points.
+    pub(super) fn with_candidates(mut self, failure: Option<&CommandFailure>) -> Self {
+        if let Content::Error(fault) = &mut self.body {
+            let ambiguity = failure.filter(|failure| !failure.candidates.is_empty());
+            fault.ambiguity = ambiguity.cloned().map(Box::new);
+        }
+        self
     }
 
     pub(super) fn internal_error() -> Self {

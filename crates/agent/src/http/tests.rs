@@ -2,6 +2,7 @@
 //! automatically.
 
 use super::auth::AccessLevel;
+use super::browse::CommandRunner;
 use super::routes::{ROUTES, Route, Verb};
 use super::{ForwardError, ForwardFuture, RemoteAgents, ServerSettings, start};
 use crate::jobs::records::{AgentIdentity, JobRun, Outcome, Record, now, put};
@@ -20,6 +21,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
 
+mod candidates;
 #[path = "../../examples/fleet/inside.rs"]
 mod inside;
 mod timeline;
@@ -85,6 +87,15 @@ fn serve_with_tls(
     others: Option<Arc<dyn RemoteAgents>>,
     tls: Option<ServerTls>,
 ) -> TestServer {
+    serve_with_runner(access, others, tls, Arc::new(inside::run))
+}
+
+fn serve_with_runner(
+    access: &str,
+    others: Option<Arc<dyn RemoteAgents>>,
+    tls: Option<ServerTls>,
+    runner: CommandRunner,
+) -> TestServer {
     let state = tempfile::tempdir().unwrap();
     let own = state.path().join("clusters/prod");
     std::fs::create_dir_all(&own).unwrap();
@@ -110,7 +121,7 @@ fn serve_with_tls(
         state: state.path().to_owned(),
         host: "node-1".to_owned(),
         log: Arc::new(move |line| heard.lock().push(line)),
-        run: Arc::new(inside::run),
+        run: runner,
         remote_agents: others,
     };
     let address = start(settings, shared.clone()).unwrap();

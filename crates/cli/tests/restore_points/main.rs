@@ -25,6 +25,7 @@ use rekindle_ops::source::{AuthPolicy, Source, SourceKind, SourceOptions, ambigu
 use rekindle_ops::time::{format_time, now};
 use rekindle_protocol::exit::Code;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -121,6 +122,10 @@ impl Case {
                 answer += " ";
                 answer += word.trim_end_matches(['.', ',', '\'', '`']);
             }
+            // The dashboard offers the same restore points as links.
+            let offered: BTreeSet<_> = answer.split(" @").skip(1).collect();
+            let linked = failure.candidates.iter().map(|candidate| &*candidate.point).collect();
+            assert_eq!(offered, linked, "{failure}");
         }
         answer
     }

@@ -2,7 +2,7 @@
 //! point in an archive.
 
 use crate::context::Context;
-use crate::error::{CORRUPT_REMEDY, Failure};
+use crate::error::{CORRUPT_REMEDY, Failure, FailureKind};
 use crate::old_versions::explain_snapshot;
 use crate::options::{PointOptions, ReadKeyOptions, StorageOptions};
 use crate::time::{format_time, now};
@@ -170,7 +170,12 @@ impl Source {
             refuse_wal_dir()?;
             let point = merge_point(text, point, options)?;
             let opened =
-                ArchivePoint::open(context, archive, options.keys, &point, options.auth_policy)?;
+                ArchivePoint::open(context, archive, options.keys, &point, options.auth_policy);
+            // A command may have two sources, so name the one that is ambiguous.
+            let opened = opened.map_err(|failure| match failure.kind {
+                FailureKind::Ambiguous => Failure { path: Some(path.to_owned()), ..failure },
+                _ => failure,
+            })?;
             return Ok(Self::from_archive(path, opened));
         }
         let (text, entry) = split_entry(text);

@@ -1,10 +1,13 @@
 //! Pages for browsing a backup: its keys, their values and history, and the differences between two
 //! times.
 
+use super::candidates::candidate_links;
 use super::parts::{absolute_time, command, table};
 use super::{Page, Part};
 use crate::http::Server;
-use crate::http::browse::{ArchiveBrowser, parse_object_key, parse_output};
+use crate::http::browse::{
+    AT, ArchiveBrowser, FROM, PointFields, TO, in_chosen_history, parse_object_key, parse_output,
+};
 use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
 use crate::text::{bytes, format_rfc3339, group_digits};
@@ -13,6 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use maud::{Markup, html};
 use rekindle_config::Role;
 use rekindle_os::command::ShellCommand;
+use rekindle_protocol::diagnostics::CommandFailure;
 use rekindle_protocol::jobs::browse::{
     Change, Difference, Differences, History, Key, Keys, Prefix, Prefixes, Sum, Version,
 };
@@ -32,7 +36,7 @@ pub(in crate::http) fn browse(server: &Server, request: &ApiRequest) -> Result<P
         h1 { "Backup contents" }
         (time_form(request, "inside", ("prefix", prefix)))
         (breadcrumbs(request, prefix))
-        (found.or_else(inline_error)?)
+        (found.or_else(|reply| inline_error(request, AT, reply))?)
     };
     Ok(page(request, "Backup contents", html))
 }
@@ -46,6 +50,7 @@ pub(in crate::http) fn value(server: &Server, request: &ApiRequest) -> Result<Pa
     let may = request.principal.has_role(Role::SeeSecrets);
     let is_shown = request.field("secrets") == Some("shown");
     let value = browser.value(key).map(|value| html! { pre tabindex="0" { (value) } });
+    let is_ambiguous = value.as_ref().is_err_and(|reply| ambiguity(reply).is_some());
     let history = browser.history(key).and_then(|it| parse_output::<History>(&it));
     let history = history.map(|history| versions(request, key, &history));
     let name = parse_object_key(key).map(|it| match it.namespace {
@@ -56,12 +61,12 @@ pub(in crate::http) fn value(server: &Server, request: &ApiRequest) -> Result<Pa
         h1 { (name.as_deref().unwrap_or(key)) }
         (time_form(request, "value", ("key", key)))
         (breadcrumbs(request, key))
-        (value.or_else(inline_error)?)
+        (value.or_else(|reply| inline_error(request, AT, reply))?)
         @if may && !is_shown {
             p { a .button href=(link(request, "value", &[("key", key), ("secrets", "shown")])) { "Show secret values" } }
         }
-        (put_back_command(server, &browser, key)?)
-        (history.or_else(inline_error)?)
+        @if !is_ambiguous { (put_back_command(server, &browser, key)?) }
+        @if !is_ambiguous { (history.or_else(|reply| inline_error(request, AT, reply))?) }
     };
     Ok(page(request, "Backup contents", html))
 }
@@ -85,7 +90,7 @@ pub(in crate::http) fn differences(server: &Server, request: &ApiRequest) -> Res
             div { label for="prefix" { "Key prefix" } input #prefix name="prefix" value=(prefix); }
             button { "Compare" }
         }
-        @if from.is_some() { (found.or_else(inline_error)?) } @else { p { "Choose the start time of the comparison." } }
+        @if from.is_some() { (found.or_else(|reply| inline_error(request, ambiguous_end(server, request, &reply), reply))?) } @else { p { "Choose the start time of the comparison." } }
     };
     Ok(page(request, "Changes", html))
 }
@@ -126,8 +131,16 @@ fn page(request: &ApiRequest, what: &str, html: Markup) -> Page {
 }
 
 /// Renders an error inside the page, so that the user can still change the selection. A bad request
-/// is passed on as a separate error page.
-pub(super) fn inline_error(reply: Reply) -> Result<Markup, Reply> {
+/// is passed on as a separate error page. If the restore point in `fields` is ambiguous, renders
+/// links to the candidates instead.
+pub(super) fn inline_error(
+    request: &ApiRequest,
+    fields: PointFields,
+    reply: Reply,
+) -> Result<Markup, Reply> {
+    if let Some(failure) = ambiguity(&reply) {
+        return Ok(candidate_links(request, fields.point, &failure.candidates));
+    }
     match reply.as_error() {
         Some(fault) if !reply.is_bad_request() => Ok(html! {
             section .verdict .unknown { h2 { (super::parts::capitalize(&fault.error)) } p { (fault.remedy) } }
@@ -136,11 +149,24 @@ pub(super) fn inline_error(reply: Reply) -> Result<Markup, Reply> {
     }
 }
 
-/// Builds a link to another contents page, keeping the selected archive and time.
+fn ambiguity(reply: &Reply) -> Option<&CommandFailure> {
+    reply.as_error()?.ambiguity.as_deref()
+}
+
+/// The end of a comparison that an error concerns.
+fn ambiguous_end(server: &Server, request: &ApiRequest, reply: &Reply) -> PointFields {
+    let from = ArchiveBrowser::new(server, request).and_then(|browser| browser.source(FROM)).ok();
+    if ambiguity(reply).is_some_and(|failure| failure.path == from) { FROM } else { TO }
+}
+
+/// Builds a link to another contents page. It keeps the selected archive, and the selected restore
+/// point unless `fields` has a time.
 fn link(request: &ApiRequest, page: &str, fields: &[(&str, &str)]) -> String {
     let mut link = form_urlencoded::Serializer::new(format!("{page}?"));
-    for name in ["archive", "at"] {
-        if let Some(value) = request.field(name).filter(|_| fields.iter().all(|it| it.0 != name)) {
+    let has_time = fields.iter().any(|(name, _)| *name == AT.time);
+    let kept: &[&str] = if has_time { &["archive"] } else { &["archive", AT.time, AT.point] };
+    for name in kept {
+        if let Some(value) = request.field(name) {
             link.append_pair(name, value);
         }
     }
@@ -155,6 +181,7 @@ fn archive(request: &ApiRequest) -> Markup {
 /// Renders the form for selecting a point in time.
 fn time_form(request: &ApiRequest, page: &str, kept: (&str, &str)) -> Markup {
     let at = request.time("at").ok().flatten();
+    let chosen = request.field(AT.point);
     let value = at.map(|at| at.strftime("%Y-%m-%dT%H:%M:%S").to_string());
     html! {
         form method="get" {
@@ -162,9 +189,10 @@ fn time_form(request: &ApiRequest, page: &str, kept: (&str, &str)) -> Markup {
             input type="hidden" name=(kept.0) value=(kept.1);
             div { label for="at" { "Time (UTC)" } input #at type="datetime-local" step="1" name="at" value=[value]; }
             button { "Show" }
+            @if let Some(chosen) = chosen { span .quiet { "Showing " code { (chosen) } } }
             @if let Some(at) = at {
                 a .button href=(link(request, page, &[kept, ("at", "")])) { "Show newest" }
-                a .button href=(link(request, "changes", &[("at", ""), ("from", &format_rfc3339(at))])) { "Show changes since this time" }
+                a .button href=(link(request, "changes", &[("at", ""), ("from", &format_rfc3339(at)), (FROM.point, chosen.unwrap_or_default())])) { "Show changes since this time" }
             }
         }
     }
@@ -264,7 +292,7 @@ fn put_back_command(
     let Some(object) = parse_object_key(key) else { return Ok(html! {}) };
     let group = object.group.map(|group| format!(".{group}")).unwrap_or_default();
     let name = format!("{}{group}/{}", object.resource, object.name);
-    let source = browser.source("at")?;
+    let source = browser.source(AT)?;
     let put_back = ShellCommand::rekindle("put-back").location(source).location(name);
     let put_back = put_back.optional_flag("-n", object.namespace);
     let typed =
@@ -303,7 +331,7 @@ fn versions(request: &ApiRequest, key: &str, history: &History) -> Markup {
             then(version),
             html! { (group_digits(version.revision)) },
             what(version),
-            html! { @if let Some(at) = at { a href=(link(request, "value", &[("key", key), ("at", &at)])) { "View this version" } } },
+            html! { @if let Some(at) = at { a href=(link(request, "value", &[("key", key), ("at", &at), (AT.point, &in_chosen_history(request, &at).unwrap_or_default())])) { "View this version" } } },
         ]
     };
     let rows = history.versions.iter().rev().map(row).collect();
@@ -364,12 +392,11 @@ fn differences_section(request: &ApiRequest, found: &Differences) -> Markup {
         ]
     };
     let row = |it: &Difference| {
-        let fields =
-            [("key", &*it.key), ("at", if it.change == "removed" { "from" } else { "to" })];
-        let at = request.field(fields[1].1).unwrap_or_default();
+        let end = if it.change == "removed" { FROM } else { TO };
+        let [at, point] = [end.time, end.point].map(|name| request.field(name).unwrap_or_default());
         vec![
             html! { (change_label(&it.change)) },
-            html! { a href=(link(request, "value", &[("key", &it.key), ("at", at)])) { (it.key) } },
+            html! { a href=(link(request, "value", &[("key", &it.key), ("at", at), (AT.point, point)])) { (it.key) } },
         ]
     };
     let [from, to] = found.revisions.map(group_digits);

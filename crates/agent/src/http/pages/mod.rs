@@ -3,6 +3,7 @@
 
 mod activity;
 mod browse;
+mod candidates;
 mod chart;
 mod cluster;
 mod fleet;

@@ -4,7 +4,7 @@ use super::super::Server;
 use super::browse::inline_error;
 use super::parts::{absolute_time, table};
 use super::{Page, Part};
-use crate::http::browse::{ArchiveBrowser, parse_output};
+use crate::http::browse::{AT, ArchiveBrowser, parse_output};
 use crate::http::request::ApiRequest;
 use crate::http::response::Reply;
 use crate::text::group_digits;
@@ -22,7 +22,7 @@ pub(in super::super) fn restore_plan(server: &Server, request: &ApiRequest) -> R
         p { "This is a preview of a restore into a new single-member cluster. Nothing was \
              restored. To restore, run a command from the Restore points page. That command first \
              prints the plan for your own members." }
-        (plan.or_else(inline_error)?)
+        (plan.or_else(|reply| inline_error(request, AT, reply))?)
     };
     Ok(page(request, "Restore plan", "/points", html))
 }
@@ -32,7 +32,7 @@ pub(in super::super) fn prune_plan(server: &Server, request: &ApiRequest) -> Res
         .and_then(|browser| parse_output(&browser.prune_plan()?));
     let html = html! {
         h1 { "Plan of the next prune" }
-        (plan.map(|plan: PrunePlanOutput| prune_decisions(&plan)).or_else(inline_error)?)
+        (plan.map(|plan: PrunePlanOutput| prune_decisions(&plan)).or_else(|reply| inline_error(request, AT, reply))?)
     };
     Ok(page(request, "Prune plan", "/storage", html))
 }
