@@ -10,6 +10,7 @@
 mod generator;
 #[path = "../../../archive/tests/keyspaces/mod.rs"]
 mod keyspaces;
+mod private_keys;
 mod scripts;
 
 use generator::{Contents, Event, START, generate};

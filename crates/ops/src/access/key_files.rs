@@ -4,20 +4,30 @@
 //! accessible to other users, even briefly. Secret files that other users can access are refused.
 
 use super::cluster::env_var;
+use crate::configured;
 use crate::context::Context;
 use crate::error::Failure;
 use crate::options::{ReadKeyOptions, WriteKeyOptions};
 use rekindle_archive::{Archive, Identity, KeyError, Recipient, Signer, SigningKey, Store};
+use rekindle_config::Cluster;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
+use rustix::fs::MemfdFlags;
+use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 use zeroize::Zeroizing;
 
 /// Maximum number of bytes read from a key file.
 const MAX_KEY_FILE_BYTES: usize = 1 << 20;
+
+/// The text of each pipe that a key was read from, by device and inode. A pipe can be read only
+/// once, but a command may need its key several times.
+static PIPED_KEYS: Mutex<BTreeMap<(u64, u64), Zeroizing<String>>> = Mutex::new(BTreeMap::new());
 
 /// Unlocks an archive with the given private keys. An unencrypted archive is returned unchanged.
 pub fn unlock(
@@ -90,6 +100,42 @@ pub(crate) fn optional_identities(
         Some(_) => load_identities(store.location(), keys, configured),
         None => Ok(Vec::new()),
     }
+}
+
+/// The keys for reading the encrypted backup at `location`. If no flag, configuration or variable
+/// names a private key, adds those that this host's default configuration has for the backup.
+/// Nothing else of that file applies, because a restore may be meant for another cluster.
+pub(crate) fn with_default_identities(
+    context: &Context,
+    location: &str,
+    keys: &ReadKeyOptions,
+) -> ReadKeyOptions {
+    if context.config().is_some() || identity_files(keys, Vec::new()).is_some() {
+        return keys.clone();
+    }
+    for path in context.host_configs() {
+        let Ok(config) = configured::read(path) else { continue };
+        let identities: Vec<_> =
+            config.clusters.iter().flat_map(|cluster| identities_for(cluster, location)).collect();
+        if !identities.is_empty() {
+            context.info(format!("Using the private key of the configuration {}", path.display()));
+            return ReadKeyOptions { identities, ..keys.clone() };
+        }
+    }
+    keys.clone()
+}
+
+/// The private key files on this host for one of a cluster's archives or snapshots. Snapshots are
+/// encrypted to the recipients of the archives.
+fn identities_for(cluster: &Cluster, location: &str) -> Vec<PathBuf> {
+    let archives = match cluster.archive(location) {
+        Some(archive) => std::slice::from_ref(archive),
+        None if cluster.snapshots_to(location).is_some() => &cluster.archives,
+        None => &[],
+    };
+    let files = archives.iter().flat_map(|archive| &archive.identities);
+    // A file that this user may not inspect is kept, so that the error names it.
+    files.filter(|file| file.try_exists().unwrap_or(true)).cloned().collect()
 }
 
 fn identity_files(keys: &ReadKeyOptions, configured: Vec<PathBuf>) -> Option<Vec<PathBuf>> {
@@ -209,7 +255,55 @@ fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
     })
 }
 
+/// Copies a private key from a pipe into a file in memory, which child processes can read several
+/// times. `None` if `path` is not a pipe.
+pub fn copy_piped_key(path: &Path) -> Result<Option<KeyInMemory>, Failure> {
+    if pipe_id(path).is_none() {
+        return Ok(None);
+    }
+    let text = read_secret(path)?;
+    let copy = || {
+        let mut file = File::from(rustix::fs::memfd_create("key", MemfdFlags::CLOEXEC)?);
+        file.set_permissions(PermissionsExt::from_mode(0o600))?;
+        file.write_all(text.as_bytes()).map(|()| KeyInMemory(file))
+    };
+    copy().map(Some).map_err(|error| Failure::io("copying the key from", path, &error))
+}
+
+/// A key file that is on no file system, and exists until this value is dropped.
+#[derive(Debug)]
+pub struct KeyInMemory(File);
+
+impl KeyInMemory {
+    /// The path at which this user's processes on this host can read the key.
+    pub fn path(&self) -> PathBuf {
+        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd()).into()
+    }
+}
+
+/// The device and inode of a pipe. `None` for any other path. Unlike opening a pipe, this does not
+/// wait for a writer.
+fn pipe_id(path: &Path) -> Option<(u64, u64)> {
+    let found = path.metadata().ok().filter(|found| found.file_type().is_fifo())?;
+    Some((found.dev(), found.ino()))
+}
+
+/// Reads a key file. A pipe is read only the first time.
 fn read_key_file(
+    path: &Path,
+    check: impl FnOnce(&File) -> Result<(), Failure>,
+) -> Result<Zeroizing<String>, Failure> {
+    let Some(pipe) = pipe_id(path) else { return read_key_text(path, check) };
+    let mut piped = PIPED_KEYS.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(text) = piped.get(&pipe) {
+        return Ok(text.clone());
+    }
+    let text = read_key_text(path, check)?;
+    piped.insert(pipe, text.clone());
+    Ok(text)
+}
+
+fn read_key_text(
     path: &Path,
     check: impl FnOnce(&File) -> Result<(), Failure>,
 ) -> Result<Zeroizing<String>, Failure> {
@@ -312,6 +406,22 @@ mod tests {
         let path = file.path.clone();
         drop(file);
         assert!(!path.exists(), "a key file that was not kept must be removed");
+    }
+
+    #[test]
+    fn key_from_a_pipe_can_be_read_again_and_by_children() {
+        let identity = Identity::generate();
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(identity.file_text().as_bytes()).unwrap();
+        drop(writer);
+        let pipe = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
+        let copy = copy_piped_key(&pipe).unwrap().unwrap();
+        for path in [&pipe, &pipe, &copy.path(), &copy.path()] {
+            assert_eq!(read_identities(path).unwrap()[0].public(), identity.public());
+        }
+        let child = std::process::Command::new("cat").arg(copy.path()).output().unwrap();
+        assert!(child.stdout == identity.file_text().as_bytes());
+        assert!(copy_piped_key(&copy.path()).unwrap().is_none());
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::idle::describe_idle_capture;
 use super::point::{explain_time, point_text};
 use super::resolution::resolve_point;
 use super::staleness::{check_no_longer_timeline, ensure_no_later_data_missing};
-use crate::access::key_files::unlock;
+use crate::access::key_files::{unlock, with_default_identities};
 use crate::context::{ArchiveUse, Context};
 use crate::error::Failure;
 use crate::old_versions::warn_of_deleted_newer_backups;
@@ -264,6 +264,11 @@ impl ArchivePoint {
         selector: &Selector,
         policy: AuthPolicy,
     ) -> Result<Self, Failure> {
+        let keys = if archive.is_encrypted() {
+            &with_default_identities(context, archive.store().location(), keys)
+        } else {
+            keys
+        };
         let archive = &unlock(context, archive, keys)?;
         if let Position::Time(requested) = selector.at
             && requested.0 > now().0.saturating_add(MAX_CLOCK_SKEW_MS)
