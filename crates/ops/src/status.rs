@@ -2,12 +2,13 @@
 
 use crate::context::Context;
 use crate::error::{CORRUPT_REMEDY, Failure};
-use crate::options::{ReadKeyOptions, StorageOptions};
+use crate::options::{ReadKeyOptions, SpoolOptions, StorageOptions};
 use crate::outcome::Outcome;
 use crate::report::{Field, Output, Report, Tone};
 use crate::source::{AuthPolicy, LengthFault, Source, SourceKind, SourceOptions, WalSummary};
 use crate::text::{self, group_digits};
 use crate::time::format_time;
+use clap::Args;
 use rekindle_bolt::Usage;
 use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::{AlarmKind, Boots, BucketUse, Error, Facts, KeyCount, Line, Member, Status};
@@ -18,20 +19,27 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 
 /// The inputs of [`status`].
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct StatusOptions {
-    /// A snapshot, a db file, a data directory or `ARCHIVE[@POINT]`. Without it, `store` names the
-    /// source.
+    /// Snapshot file (- for standard input), db file, backup folder, data directory of a stopped
+    /// member, or ARCHIVE[@POINT].
+    #[arg(required_unless_present = "storage_provider")]
     pub source: Option<PathBuf>,
     /// The staging directory for downloads.
-    pub spool: Option<PathBuf>,
-    /// Settings for a source in object storage.
+    #[command(flatten)]
+    pub spool: SpoolOptions,
+    /// Settings for object storage.
+    #[command(flatten)]
     pub store: StorageOptions,
-    /// Also verifies a snapshot's SHA-256.
+    /// Also verify the snapshot's SHA-256 checksum. This reads the file again, and is the only
+    /// check that covers the bytes of values. Exit code 3 if the file has no checksum.
+    #[arg(long)]
     pub verify_hash: bool,
-    /// The source's WAL directory, if it is outside the data directory.
+    /// WAL directory of the member, if it is outside the data directory.
+    #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
-    /// Keys for an encrypted source.
+    /// Keys for an encrypted backup.
+    #[command(flatten)]
     pub keys: ReadKeyOptions,
 }
 
@@ -50,7 +58,7 @@ pub fn status(context: &Context, options: &StatusOptions) -> Result<Outcome, Fai
     let (store, keys) = (&options.store, &options.keys);
     let access = SourceOptions {
         store,
-        spool: options.spool.as_deref(),
+        spool: options.spool.directory(),
         keys,
         point: None,
         auth_policy: AuthPolicy::Unchecked,

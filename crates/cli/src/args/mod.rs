@@ -1,34 +1,8 @@
 //! Flags that only the `rekindle` binary reads. The workflows define their own in their options.
 
-pub(crate) mod member;
-
 use crate::output::Format;
 use clap::{Args as ClapArgs, ValueEnum};
 use rekindle_ops::access::cluster::{EnvLookup, etcdctl_var};
-use rekindle_ops::options::MomentOptions;
-
-/// See [`MomentOptions`].
-#[derive(Clone, Debug, Default, ClapArgs)]
-#[group(multiple = false)]
-pub(crate) struct MomentArgs {
-    /// Use the data as it was at this revision.
-    #[arg(long, value_name = "REVISION")]
-    pub to_revision: Option<String>,
-    /// Use the data as it was at this time, such as "10 minutes ago", 10m, yesterday, "2026-11-20
-    /// 10:00" (this host's time zone) or 2026-11-20T10:00:00Z.
-    #[arg(long, value_name = "TIME")]
-    pub to_time: Option<String>,
-    /// Use the newest restore point (the default).
-    #[arg(long)]
-    pub latest: bool,
-}
-
-impl From<&MomentArgs> for MomentOptions {
-    fn from(args: &MomentArgs) -> Self {
-        let MomentArgs { to_revision, to_time, latest } = args.clone();
-        Self { to_revision, to_time, latest }
-    }
-}
 
 #[derive(Debug, ClapArgs)]
 pub(crate) struct OutputArgs {

@@ -1,19 +1,15 @@
 //! `rekindle doctor`: diagnoses the cluster, this host's member and the backups.
 
 use crate::args::OutputArgs;
-use crate::args::member::MemberArgs;
 use crate::output;
 use clap::Args as ClapArgs;
 use jiff::Timestamp;
 use rekindle_agent::jobs::records::{self, Outcome};
 use rekindle_archive::Store;
-use rekindle_config::parse_duration;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_protocol::jobs::JobOutput;
 use rekindle_recovery::diagnose::{DoctorOptions, diagnose};
-use std::time::Duration;
 
 /// Diagnose problems with the cluster, this host's member, certificates and backups
 ///
@@ -25,34 +21,14 @@ use std::time::Duration;
 /// Exit codes: 0 no critical problem; 10 at least one critical problem.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct DoctorArgs {
-    /// Timeout for the responses of all members
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "4s")]
-    pub timeout: Duration,
     #[command(flatten)]
-    pub member: MemberArgs,
-    #[command(flatten)]
-    pub keys: ReadKeyOptions,
-    #[command(flatten)]
-    pub connect: ConnectOptions,
+    pub options: DoctorOptions,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
-impl From<&DoctorArgs> for DoctorOptions {
-    fn from(args: &DoctorArgs) -> Self {
-        let DoctorArgs { timeout, member, keys, connect, output: _ } = args;
-        Self {
-            timeout: *timeout,
-            member: member.into(),
-            keys: keys.clone(),
-            connect: connect.clone(),
-            last_snapshot: None,
-        }
-    }
-}
-
 pub(crate) fn run(context: &Context, args: &DoctorArgs) -> Result<(), Failure> {
-    let options = DoctorOptions { last_snapshot: last_snapshot(context), ..args.into() };
+    let options = DoctorOptions { last_snapshot: last_snapshot(context), ..args.options.clone() };
     let diagnosis = diagnose(context, &options, &last_verified)?;
     output::print_report(&diagnosis.report(), args.output.format())?;
     diagnosis.exit_status()

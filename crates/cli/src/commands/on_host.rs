@@ -1,198 +1,34 @@
-//! `rekindle on-host`: parses the step that a coordinating host sends, and runs it.
+//! `rekindle on-host`: runs the step that a coordinating host sends.
 
-use super::{Args, Command};
-use crate::args::member::MemberArgs;
-use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
-use rekindle_config::parse_duration;
+use clap::Args as ClapArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::ConnectOptions;
-use rekindle_ops::restore::RestoreOptions;
-use rekindle_recovery::member::{HostStep, StateAfterUndo, run_step};
-use rekindle_recovery::recover::transport::RECEIVED_SOURCE;
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-/// Default timeout for the etcd process to appear after a start.
-const DEFAULT_START_TIMEOUT: &str = "60s";
+use rekindle_recovery::member::{HostStep, MemberOptions, run_step};
 
 /// Run one recovery step on this host (used by `rekindle recover`, locally and over ssh)
 #[derive(Debug, ClapArgs)]
 pub(crate) struct OnHostArgs {
     #[command(subcommand)]
-    pub step: StepCommand,
+    pub step: HostStep,
     #[command(flatten)]
-    pub member: MemberArgs,
+    pub member: MemberOptions,
     #[command(flatten)]
     pub connect: ConnectOptions,
 }
 
-#[derive(Clone, Debug, Subcommand)]
-pub(crate) enum StepCommand {
-    /// Print the state of this host's member as JSON
-    Look {
-        /// ID of the recovery
-        #[arg(long)]
-        id: String,
-        /// Also count the keys that changed after this revision
-        #[arg(long)]
-        since: Option<i64>,
-        /// Inspect the data even if etcd is running, so that a plan can be shown without stopping
-        /// etcd
-        #[arg(long)]
-        beside_etcd: bool,
-    },
-    /// Print, as JSON, the etcd flags that would change for this --initial-cluster
-    Compare {
-        #[arg(long)]
-        initial_cluster: String,
-    },
-    /// Stop etcd and fence its data directory, so that etcd cannot start on it
-    Fence {
-        #[arg(long)]
-        id: String,
-    },
-    /// Check that this host can open the backup
-    Read {
-        /// Source and flags for `rekindle restore`
-        #[arg(last = true, allow_hyphen_values = true)]
-        restore: Vec<OsString>,
-    },
-    /// Write the member's old database to standard output, as a snapshot
-    Send {
-        #[arg(long)]
-        id: String,
-        /// etcd binary that first applies the entries that are only in the WAL
-        #[arg(long)]
-        etcd: Option<PathBuf>,
-        /// Timeout for applying the write-ahead log (WAL) entries to the database
-        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
-        serves_within: Duration,
-    },
-    /// Read a database from standard input, and keep it for the `stage` step
-    Receive {
-        #[arg(long)]
-        id: String,
-    },
-    /// Restore into a staging directory next to the fenced data directory
-    Stage {
-        #[arg(long)]
-        id: String,
-        /// Label of the backup being restored. A resumed recovery uses the label to check that the
-        /// backup is the same
-        #[arg(long)]
-        from: String,
-        #[arg(long)]
-        initial_cluster: String,
-        /// Source and flags for `rekindle restore`
-        #[arg(last = true, allow_hyphen_values = true)]
-        restore: Vec<OsString>,
-    },
-    /// Move the restored data into place and start etcd
-    Open {
-        #[arg(long)]
-        id: String,
-        #[arg(long)]
-        initial_cluster: String,
-        /// Timeout for the etcd process to start
-        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
-        serves_within: Duration,
-    },
-    /// Start etcd with its existing data, if that data is intact
-    Start {
-        /// Timeout for the etcd process to start
-        #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
-        serves_within: Duration,
-    },
-    /// Restart the control-plane components that were stopped together with etcd
-    Finish {
-        #[arg(long)]
-        id: String,
-    },
-    /// Roll back the recovery on this host
-    Undo {
-        #[arg(long)]
-        id: String,
-        /// State of etcd after the rollback
-        #[arg(long, value_enum, default_value_t)]
-        then: ThenArg,
-    },
-}
-
-/// See [`StateAfterUndo`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum ThenArg {
-    /// Start etcd only if it was running before the recovery
-    #[default]
-    AsBefore,
-    /// Start etcd
-    Started,
-    /// Keep etcd stopped, and prevent it from starting
-    Stopped,
-}
-
-impl From<ThenArg> for StateAfterUndo {
-    fn from(then: ThenArg) -> Self {
-        match then {
-            ThenArg::AsBefore => Self::AsBefore,
-            ThenArg::Started => Self::Started,
-            ThenArg::Stopped => Self::Stopped,
-        }
-    }
-}
-
 pub(crate) fn run(context: &Context, args: &OnHostArgs) -> Result<(), Failure> {
     let OnHostArgs { step, member, connect } = args;
-    let step = parse_step(step.clone())?;
-    run_step(context, &member.into(), connect, &step, std::io::stdin(), std::io::stdout())
-}
-
-fn parse_step(step: StepCommand) -> Result<HostStep, Failure> {
-    Ok(match step {
-        StepCommand::Look { id, since, beside_etcd } => {
-            HostStep::Look { id, since, allow_running: beside_etcd }
-        }
-        StepCommand::Compare { initial_cluster } => HostStep::Compare { initial_cluster },
-        StepCommand::Fence { id } => HostStep::Fence { id },
-        StepCommand::Read { restore } => HostStep::Read { restore: parse_restore(restore)? },
-        StepCommand::Send { id, etcd, serves_within } => {
-            HostStep::Send { id, etcd, ready_timeout: serves_within }
-        }
-        StepCommand::Receive { id } => HostStep::Receive { id },
-        StepCommand::Stage { id, from, initial_cluster, mut restore } => {
-            // A released coordinator sends no source when it resumes a recovery.
-            if restore.is_empty() {
-                restore.push(RECEIVED_SOURCE.into());
-            }
-            let mut restore = parse_restore(restore)?;
-            restore.source.take_if(|source| source == Path::new(RECEIVED_SOURCE));
-            HostStep::Stage { id, from, initial_cluster, restore }
-        }
-        StepCommand::Open { id, initial_cluster, serves_within } => {
-            HostStep::Open { id, initial_cluster, ready_timeout: serves_within }
-        }
-        StepCommand::Start { serves_within } => HostStep::Start { ready_timeout: serves_within },
-        StepCommand::Finish { id } => HostStep::Finish { id },
-        StepCommand::Undo { id, then } => HostStep::Undo { id, then: then.into() },
-    })
-}
-
-/// Parses the source and flags of `rekindle restore`.
-fn parse_restore(arguments: Vec<OsString>) -> Result<Box<RestoreOptions>, Failure> {
-    let line = ["rekindle", "restore"].map(OsString::from).into_iter().chain(arguments);
-    let parsed = Args::try_parse_from(line).map_err(|error| Failure::usage(error.to_string()))?;
-    match parsed.command {
-        Command::Restore(args) => Ok(Box::new(args.options)),
-        _ => Err(Failure::usage("internal error: the arguments are not a restore command")),
-    }
+    run_step(context, member, connect, step, std::io::stdin(), std::io::stdout())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rekindle_recovery::member::MemberOptions;
+    use crate::commands::{Args, Command};
+    use clap::Parser;
     use rekindle_recovery::recover::transport::{local_member_args, step_args};
+    use std::ffi::OsString;
 
     const RELEASED: &str = include_str!("../../tests/golden/474910f/command-line.txt");
 
@@ -224,7 +60,7 @@ mod tests {
     /// Asserts that a step is parsed and sent on unchanged. Returns its arguments.
     fn assert_round_trip(line: &str) -> Vec<OsString> {
         let arguments = split(line);
-        assert_eq!(step_args(&parse_step(parse(&arguments).step).unwrap()), arguments);
+        assert_eq!(step_args(&parse(&arguments).step), arguments);
         arguments
     }
 
@@ -274,15 +110,14 @@ mod tests {
     fn stage_without_a_source_restores_the_received_database() {
         for source in ["", "-"] {
             let line = format!("stage --id r --from f --initial-cluster c -- {source}");
-            let step = parse_step(parse(&split(&line)).step).unwrap();
-            assert!(matches!(step, HostStep::Stage { restore, .. } if restore.source.is_none()));
+            let step = parse(&split(&line)).step;
+            assert!(matches!(step, HostStep::Stage { restore, .. } if restore.0.source.is_none()));
         }
     }
 
     fn assert_member_round_trip(flags: &str) {
         let args = parse(&split(&format!("{flags} finish --id r")));
-        let (member, connect) = (MemberOptions::from(&args.member), args.connect.clone());
-        assert_eq!(local_member_args(&member, &connect), split(flags));
+        assert_eq!(local_member_args(&args.member, &args.connect), split(flags));
         assert_released("on-host", &split(flags));
     }
 

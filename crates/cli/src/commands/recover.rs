@@ -1,17 +1,9 @@
 //! `rekindle recover`.
 
-use crate::args::member::MemberArgs;
 use clap::Args as ClapArgs;
-use rekindle_archive::UsersSource;
-use rekindle_config::parse_duration;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::{
-    ConnectOptions, PointOptions, ReadKeyOptions, SpoolOptions, StorageOptions, users_source_parser,
-};
 use rekindle_recovery::recover::{RecoverOptions, recover};
-use std::path::PathBuf;
-use std::time::Duration;
 
 /// Recover the whole cluster from its members' data or from a backup, with the least data loss
 ///
@@ -30,189 +22,10 @@ use std::time::Duration;
 /// command with --resume ID to continue, or with --resume ID --rollback to return to the old data.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct RecoverArgs {
-    /// Backup to restore from: ARCHIVE[@POINT] or a snapshot file
-    pub source: Option<PathBuf>,
-    /// ssh destination of a member's host, or `here` for this host. Repeat it for each host
-    /// [default: only this host]
-    #[arg(long = "host", value_name = "TARGET", help_heading = "Hosts")]
-    pub hosts: Vec<String>,
-    /// Command that connects to the other hosts
-    #[arg(
-        long,
-        value_name = "COMMAND",
-        default_value = "ssh -o BatchMode=yes",
-        help_heading = "Hosts"
-    )]
-    pub ssh: String,
-    /// Rekindle command to run on the other hosts. Its configuration must describe that host's
-    /// member
-    #[arg(
-        long,
-        value_name = "COMMAND",
-        default_value = "rekindle --config /etc/rekindle/config.yaml",
-        // The runbook sets this flag, and a later one corrects it.
-        overrides_with = "remote_command",
-        help_heading = "Hosts"
-    )]
-    pub remote_command: String,
-    /// Source to recover from: `start` (only restart the members), `backup`, or a member's name
-    /// [default: the source that loses the least data]
-    #[arg(long, value_name = "SOURCE")]
-    pub from: Option<String>,
-    /// Path of an etcd binary of the cluster's version, on the host whose data is restored. It is
-    /// used on a copy of the data, to apply committed writes that are only in the write-ahead log
-    /// (WAL) [default: etcd in that host's PATH]
-    #[arg(long, value_name = "FILE")]
-    pub etcd: Option<PathBuf>,
-    /// Do not contact any host. Create a data directory DIR/NAME for each member to copy manually,
-    /// and DIR/NAME.txt with the commands to run on its host. Requires --initial-cluster
-    #[arg(long, value_name = "DIR", requires = "initial_cluster",
-          conflicts_with_all = ["hosts", "from", "id"], help_heading = "Hosts")]
-    pub members: Option<PathBuf>,
-    /// All members as NAME=PEER-URL,... (with --members)
-    #[arg(long, value_name = "MEMBERS", requires = "members", help_heading = "Hosts")]
-    pub initial_cluster: Option<String>,
-    /// With --members, create the data directories even if a cluster is still running at the peer
-    /// URLs. Stop that cluster before you copy the directories
-    #[arg(long, requires = "members", help_heading = "Hosts")]
-    pub allow_live_peers: bool,
-    /// Continue if no etcd binary is available to apply the entries that are only in a WAL. These
-    /// entries are lost, and may include acknowledged writes
-    #[arg(long = "allow-wal-loss", alias = "allow-lost-log")]
-    pub allow_lost_log: bool,
-    /// Restore from a file that has no SHA-256, such as a db file copied from a data directory.
-    #[arg(long)]
-    pub skip_hash_check: bool,
-    /// WAL directory of the source, if the source is a data directory with a separate WAL
-    #[arg(long, value_name = "DIR")]
-    pub source_wal_dir: Option<PathBuf>,
-    /// Recover without this member (name, peer URL or ID). Its etcd must be stopped and must never
-    /// start again
-    #[arg(long = "exclude-member", alias = "without", value_name = "NAME", help_heading = "Hosts")]
-    pub without: Vec<String>,
-    /// Declare that the hosts of these members are permanently switched off, so that automatic
-    /// recovery continues without them. This command then does not run a recovery itself
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "reason",
-          conflicts_with_all = ["source", "hosts", "id", "members"], help_heading = "Hosts")]
-    pub declare_dead: Vec<String>,
-    /// Reason to record for --declare-dead
-    #[arg(long, value_name = "TEXT", requires = "declare_dead", help_heading = "Hosts")]
-    pub reason: Option<String>,
-    /// Continue even if the cluster is serving requests. Its current data is moved aside
-    #[arg(long = "allow-healthy-cluster", alias = "although-it-serves")]
-    pub although_it_serves: bool,
-    /// Restore only the current version of each key, and mark all history as compacted. Kubernetes data is always
-    /// restored this way. Use it if the database would exceed the quota (NOSPACE).
-    #[arg(long)]
-    pub compact: bool,
-    /// Database size limit that etcd will run with, in bytes. The recovery is refused if the
-    /// database is larger. Defaults to the quota in each host's manifest or systemd unit. On a host
-    /// that uses a start command, the default is 2 GiB, unless the backup is already larger
-    #[arg(long, value_name = "BYTES")]
-    pub quota_backend_bytes: Option<u64>,
-    /// Timeout for all members to become healthy
-    #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
-    pub ready_timeout: Duration,
-    /// Resume the interrupted recovery with this ID
-    #[arg(long = "resume", alias = "id", value_name = "ID")]
-    pub id: Option<String>,
-    /// Roll back an interrupted or failed recovery. Give its ID with --resume
-    #[arg(long = "rollback", alias = "undo", requires = "id")]
-    pub undo: bool,
-    /// Print the plan and change nothing
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Do not ask for confirmation
-    #[arg(long)]
-    pub yes: bool,
     #[command(flatten)]
-    pub member: MemberArgs,
-    #[command(flatten)]
-    pub store: StorageOptions,
-    #[command(flatten)]
-    pub keys: ReadKeyOptions,
-    #[command(flatten)]
-    pub point: PointOptions,
-    /// Which users, roles and passwords to restore: `point` (those at the restore point) or
-    /// `latest` (those in the newest base backup). Required if the restore would give back access
-    /// that was later revoked
-    #[arg(long, value_name = "WHICH", value_parser = users_source_parser())]
-    pub accept_auth_from: Option<UsersSource>,
-    #[command(flatten)]
-    pub spool: SpoolOptions,
-    #[command(flatten)]
-    pub connect: ConnectOptions,
-}
-
-impl From<&RecoverArgs> for RecoverOptions {
-    fn from(args: &RecoverArgs) -> Self {
-        let RecoverArgs {
-            source,
-            hosts,
-            ssh,
-            remote_command,
-            from,
-            etcd,
-            members,
-            initial_cluster,
-            allow_live_peers,
-            allow_lost_log,
-            skip_hash_check,
-            source_wal_dir,
-            without,
-            declare_dead,
-            reason,
-            although_it_serves,
-            compact,
-            quota_backend_bytes,
-            ready_timeout,
-            id,
-            undo,
-            dry_run,
-            yes,
-            member,
-            store,
-            keys,
-            point,
-            accept_auth_from,
-            spool,
-            connect,
-        } = args;
-        Self {
-            source: source.clone(),
-            hosts: hosts.clone(),
-            ssh: ssh.clone(),
-            remote_command: remote_command.clone(),
-            from: from.clone(),
-            etcd: etcd.clone(),
-            members: members.clone(),
-            initial_cluster: initial_cluster.clone(),
-            allow_live_peers: *allow_live_peers,
-            allow_lost_log: *allow_lost_log,
-            skip_hash_check: *skip_hash_check,
-            source_wal_dir: source_wal_dir.clone(),
-            without: without.clone(),
-            declare_dead: declare_dead.clone(),
-            reason: reason.clone(),
-            although_it_serves: *although_it_serves,
-            compact: *compact,
-            quota_backend_bytes: *quota_backend_bytes,
-            ready_timeout: *ready_timeout,
-            id: id.clone(),
-            undo: *undo,
-            dry_run: *dry_run,
-            yes: *yes,
-            member: member.into(),
-            store: store.clone(),
-            keys: keys.clone(),
-            point: point.clone(),
-            accept_auth_from: *accept_auth_from,
-            spool: spool.spool.clone(),
-            connect: connect.clone(),
-        }
-    }
+    pub options: RecoverOptions,
 }
 
 pub(crate) fn run(context: &Context, args: &RecoverArgs) -> Result<(), Failure> {
-    recover(context, &args.into())
+    recover(context, &args.options)
 }

@@ -11,7 +11,9 @@ use crate::health_report::{health_json, health_report, member_prefix};
 use crate::member::MemberOptions;
 use crate::remedy::{Action, Host};
 use crate::{deployment, next_action, participant};
+use clap::Args;
 use rekindle_client::Client;
+use rekindle_config::parse_duration;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery;
 use rekindle_ops::calls::CallRunner;
@@ -28,20 +30,55 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The options of [`check`] and [`watch`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Args)]
 pub struct CheckOptions {
-    /// Also compare the HashKV of all members.
-    pub deep: Option<ScanPolicy>,
-    /// Also report the member hashes that the first archive has recorded. [`watch`] ignores it.
+    /// Also compare the HashKV of all members. Scans the databases if that is expected to take
+    /// under 50 ms, or else uses the hashes that etcd remembers from a recent compaction
+    #[arg(long)]
+    pub deep: bool,
+    /// Compare the HashKV of all members at the current revision, whatever the database size. Each
+    /// member blocks writes while it scans its database. Implies --deep
+    #[arg(long, conflicts_with = "watch")]
+    pub force_hash_scan: bool,
+    /// Repeat the check at this interval, and print only changes [default interval: 5s]
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, default_missing_value = "5s",
+          value_parser = parse_duration, conflicts_with = "deep")]
+    pub watch: Option<Duration>,
+    /// Also show each member's latest HashKV as recorded in the first archive of --config, without
+    /// computing new hashes
+    #[arg(long = "show-recorded-hashes", alias = "witnesses")]
     pub witnesses: bool,
-    /// Timeout for the responses of all members.
+    /// Timeout for the responses of all members
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "4s")]
     pub timeout: Duration,
-    /// The file that keeps the results between runs. [`watch`] ignores it.
+    /// Keep check results in this file between runs, so that a member counts as failed only after
+    /// --failure-threshold failed checks. Use this flag when a timer or cron job runs the check
+    #[arg(long, value_name = "FILE")]
     pub state: Option<PathBuf>,
-    /// The numbers of consecutive checks that change a member's state.
-    pub thresholds: Thresholds,
-    /// The connection to the cluster.
+    /// Number of consecutive failed checks before a member counts as failed (with --state or
+    /// --watch)
+    #[arg(long, alias = "fails-after", value_name = "N", default_value_t = Thresholds::default().failures)]
+    pub failure_threshold: u32,
+    /// Number of consecutive successful checks before a failed member counts as healthy again
+    #[arg(long, alias = "well-after", value_name = "N", default_value_t = Thresholds::default().successes)]
+    pub success_threshold: u32,
+    /// How to reach the cluster.
+    #[command(flatten)]
     pub connect: ConnectOptions,
+}
+
+impl CheckOptions {
+    /// How to compare the HashKV of the members. `None` skips the comparison.
+    fn scan_policy(&self) -> Option<ScanPolicy> {
+        if self.force_hash_scan {
+            return Some(ScanPolicy::Forced);
+        }
+        self.deep.then_some(ScanPolicy::IfShort)
+    }
+
+    fn thresholds(&self) -> Thresholds {
+        Thresholds { failures: self.failure_threshold, successes: self.success_threshold }
+    }
 }
 
 /// The result of [`check`].
@@ -130,7 +167,7 @@ fn build_report(
             observed,
             health,
             history,
-            options.thresholds,
+            options.thresholds(),
         );
         let next = if is_owned { next.left_to_distribution() } else { next };
         let next = next.report(&advisor, health);
@@ -163,7 +200,7 @@ fn check_once(
     client: &Client,
     membership: &Membership,
 ) -> Result<(ObservedCluster, Health), Failure> {
-    let observation = observe_with(client, membership, options.timeout, options.deep);
+    let observation = observe_with(client, membership, options.timeout, options.scan_policy());
     let mut observed = calls.wait(async { Ok::<_, Failure>(observation.await) })?;
     observed.add_local_quota(context, &options.connect);
     let health = evaluate(&observed);
@@ -192,7 +229,7 @@ fn check_again(
             None => observed.remember(client, &mut history.membership),
         }
     }
-    history.record(&observed, &mut health, options.thresholds);
+    history.record(&observed, &mut health, options.thresholds());
     Ok((observed, health))
 }
 

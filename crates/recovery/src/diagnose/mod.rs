@@ -15,9 +15,11 @@ use crate::member::{LocalMember, MemberOptions};
 use crate::remedy::Action;
 use crate::replace::peers::with_other_members;
 use crate::runbook::default_procedure_values;
+use clap::Args;
 use jiff::Timestamp;
 use rekindle_archive::Store;
 use rekindle_client::Client;
+use rekindle_config::parse_duration;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery::cached_members;
 use rekindle_ops::calls::CallRunner;
@@ -49,17 +51,22 @@ const RECOVERY_FINDINGS: [FindingKind; 10] = [
 ];
 
 /// The options of [`diagnose`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Args)]
 pub struct DoctorOptions {
-    /// Timeout for the responses of all members.
+    /// Timeout for the responses of all members
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "4s")]
     pub timeout: Duration,
     /// This host's member.
+    #[command(flatten)]
     pub member: MemberOptions,
-    /// The keys that read the archives.
+    /// Keys for an encrypted backup.
+    #[command(flatten)]
     pub keys: ReadKeyOptions,
-    /// The connection to the cluster.
+    /// How to reach the cluster.
+    #[command(flatten)]
     pub connect: ConnectOptions,
     /// File and revision of the agent's last snapshot. It reveals lost data if there is no archive.
+    #[arg(skip)]
     pub last_snapshot: Option<(String, i64)>,
 }
 

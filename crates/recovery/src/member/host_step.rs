@@ -3,6 +3,8 @@
 use super::MemberOptions;
 use super::report::{InspectOptions, inspect_host, query_availability};
 use super::steps::{self, StateAfterUndo, existing_cluster_settings};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Subcommand, value_parser};
+use rekindle_config::parse_duration;
 use rekindle_etcd::Revision;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -10,89 +12,156 @@ use rekindle_ops::options::ConnectOptions;
 use rekindle_ops::restore::{RestoreOptions, check_source};
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
+use std::ffi::OsString;
 use std::io::{Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// One step of a cluster recovery on one host. Variants are named after the subcommands of
-/// `rekindle on-host`, which carries them between hosts.
-#[derive(Clone, Debug)]
+/// The source argument that stands for the received database.
+pub(crate) const RECEIVED_SOURCE: &str = "-";
+/// Default timeout for the etcd process to appear after a start.
+const DEFAULT_START_TIMEOUT: &str = "60s";
+
+/// One step of a cluster recovery on one host, as a subcommand of `rekindle on-host`.
+///
+/// `id` is always the ID of the recovery, and `initial_cluster` lists all members of the restored
+/// cluster. [`run_step`] defines the replies.
+#[derive(Clone, Debug, Subcommand)]
+#[expect(missing_docs, reason = "a field's comment is its flag's help, and most have none")]
 pub enum HostStep {
-    /// Replies with a [`HostReport`].
+    /// Print the state of this host's member as JSON
     Look {
-        /// ID of the recovery.
+        /// ID of the recovery
+        #[arg(long)]
         id: String,
-        /// Also counts the keys that changed after this revision.
+        /// Also count the keys that changed after this revision
+        #[arg(long)]
         since: Option<i64>,
-        /// Inspects the data even if etcd is running.
+        /// Inspect the data even if etcd is running, so that a plan can be shown without stopping
+        /// etcd
+        #[arg(long = "beside-etcd")]
         allow_running: bool,
     },
-    /// Replies with the lines of etcd's manifest that would change.
+    /// Print, as JSON, the etcd flags that would change for this --initial-cluster
     Compare {
-        /// All members of the restored cluster.
+        #[arg(long)]
         initial_cluster: String,
     },
-    /// Stops etcd and fences its data directory.
+    /// Stop etcd and fence its data directory, so that etcd cannot start on it
     Fence {
-        /// ID of the recovery.
+        #[arg(long)]
         id: String,
     },
-    /// Checks that the host can open the backup.
+    /// Check that this host can open the backup
     Read {
-        /// The backup, and how it will be restored.
-        restore: Box<RestoreOptions>,
+        #[command(flatten)]
+        restore: StepRestore,
     },
-    /// Writes the member's old database to the output, as a snapshot.
+    /// Write the member's old database to standard output, as a snapshot
     Send {
-        /// ID of the recovery.
+        #[arg(long)]
         id: String,
-        /// An etcd binary that first applies the entries that are only in the WAL.
+        /// etcd binary that first applies the entries that are only in the WAL
+        #[arg(long)]
         etcd: Option<PathBuf>,
-        /// Timeout for applying the entries that are only in the WAL.
+        /// Timeout for applying the write-ahead log (WAL) entries to the database
+        #[arg(long, alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
         ready_timeout: Duration,
     },
-    /// Reads a database from the input, and keeps it for [`Self::Stage`].
+    /// Read a database from standard input, and keep it for the `stage` step
     Receive {
-        /// ID of the recovery.
+        #[arg(long)]
         id: String,
     },
-    /// Restores next to the fenced data directory, and replies with a summary of the data.
+    /// Restore into a staging directory next to the fenced data directory
     Stage {
-        /// ID of the recovery.
+        #[arg(long)]
         id: String,
-        /// Label of the source. A resumed recovery must have the same one.
+        /// Label of the backup being restored. A resumed recovery uses the label to check that the
+        /// backup is the same
+        #[arg(long)]
         from: String,
-        /// All members of the restored cluster.
+        #[arg(long)]
         initial_cluster: String,
-        /// What to restore. Without a source, the received database is restored.
-        restore: Box<RestoreOptions>,
+        #[command(flatten)]
+        restore: StepRestore,
     },
-    /// Moves the restored data into place, starts etcd, and replies with the member's IDs.
+    /// Move the restored data into place and start etcd
     Open {
-        /// ID of the recovery.
+        #[arg(long)]
         id: String,
-        /// All members of the restored cluster.
+        #[arg(long)]
         initial_cluster: String,
-        /// Timeout for the etcd process to start.
+        /// Timeout for the etcd process to start
+        #[arg(long, alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
         ready_timeout: Duration,
     },
-    /// Starts etcd with its existing data.
+    /// Start etcd with its existing data, if that data is intact
     Start {
-        /// Timeout for the etcd process to start.
+        /// Timeout for the etcd process to start
+        #[arg(long, alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
         ready_timeout: Duration,
     },
-    /// Restarts the components that were stopped together with etcd.
+    /// Restart the control-plane components that were stopped together with etcd
     Finish {
-        /// ID of the recovery.
+        #[arg(long)]
         id: String,
     },
-    /// Rolls back the recovery on the host.
+    /// Roll back the recovery on this host
     Undo {
-        /// ID of the recovery.
+        #[arg(long)]
         id: String,
-        /// The state of etcd afterwards.
+        /// State of etcd after the rollback
+        #[arg(long, value_enum, default_value_t)]
         then: StateAfterUndo,
     },
+}
+
+/// What a host restores. A step receives it after `--`, as the arguments of `rekindle restore`.
+/// Without a source, the received database is restored.
+#[derive(Clone, Debug)]
+pub struct StepRestore(pub Box<RestoreOptions>);
+
+impl StepRestore {
+    const ARGUMENT: &str = "restore";
+}
+
+impl Args for StepRestore {
+    fn augment_args(command: Command) -> Command {
+        command.arg(
+            Arg::new(Self::ARGUMENT)
+                .help("Source and flags for `rekindle restore`")
+                .value_name("RESTORE")
+                .value_parser(value_parser!(OsString))
+                .num_args(1..)
+                .action(ArgAction::Append)
+                .last(true)
+                .allow_hyphen_values(true),
+        )
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for StepRestore {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        // A released coordinator sends no arguments when it resumes a recovery.
+        let Some(arguments) = matches.get_many::<OsString>(Self::ARGUMENT) else {
+            return Ok(Self(Box::default()));
+        };
+        let restore = Command::new("rekindle restore").no_binary_name(true);
+        let matches = RestoreOptions::augment_args(restore).try_get_matches_from(arguments)?;
+        let mut options = RestoreOptions::from_arg_matches(&matches)?;
+        options.source.take_if(|source| source == Path::new(RECEIVED_SOURCE));
+        Ok(Self(Box::new(options)))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
 }
 
 /// Executes a step on this host, and prints its reply as one line of JSON. `input` and `output`
@@ -131,14 +200,14 @@ pub fn run_step(
             steps::fence(&local, id, &why)
         }
         HostStep::Read { restore } => {
-            check_source(context, &steps::with_host_defaults(&local, restore))
+            check_source(context, &steps::with_host_defaults(&local, &restore.0))
         }
         HostStep::Send { id, etcd, ready_timeout } => {
             steps::send(context, &local, id, etcd.as_deref(), *ready_timeout, output)
         }
         HostStep::Receive { id } => steps::receive(&local, id, input),
         HostStep::Stage { id, from, initial_cluster, restore } => {
-            let summary = steps::stage(context, &local, id, from, initial_cluster, restore)?;
+            let summary = steps::stage(context, &local, id, from, initial_cluster, &restore.0)?;
             print_reply(context, &summary)
         }
         HostStep::Open { id, initial_cluster, ready_timeout } => {

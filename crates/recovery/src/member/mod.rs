@@ -12,7 +12,8 @@ mod voters;
 pub mod wal_replay;
 
 pub use data_dir::{MemberDataReport, NewerKeyCounts};
-pub use host_step::{HostStep, run_step};
+pub(crate) use host_step::RECEIVED_SOURCE;
+pub use host_step::{HostStep, StepRestore, run_step};
 pub use obstacles::Obstacle;
 pub use report::{Availability, HostReport};
 pub use started::MemberIdentity;
@@ -22,6 +23,7 @@ pub use wal_replay::ReplayedCopy;
 
 use crate::doctor::{FlagSource, check_flag_sources};
 use crate::host::{Flags, HostError, ServiceManager};
+use clap::Args;
 use rekindle_datadir::{Error, Fence, Place, RealDisk};
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::manifest::USE_COMMANDS_REMEDY;
@@ -49,23 +51,33 @@ const CLUSTER_WIDE_FLAGS: [&str; 3] =
 /// Delay before the stop is repeated. A supervisor may restart etcd between the stop and the fence.
 const STOP_RETRY_DELAY: Duration = Duration::from_secs(3);
 
+const HEADING: &str = "Local etcd member";
+
 /// This host's etcd member. The configuration's `member` or the local etcd supplies the
 /// settings that are not given.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct MemberOptions {
-    /// The member's name.
+    /// Name of the etcd member on this host
+    #[arg(long, help_heading = HEADING)]
     pub name: Option<String>,
-    /// The member's data directory.
+    /// Data directory of the member
+    #[arg(long, value_name = "DIR", help_heading = HEADING)]
     pub data_dir: Option<PathBuf>,
-    /// The WAL directory, if it is outside the data directory.
+    /// WAL directory of the member, if it is outside the data directory
+    #[arg(long, value_name = "DIR", help_heading = HEADING)]
     pub wal_dir: Option<PathBuf>,
-    /// The member's comma-separated peer URLs.
+    /// Peer URLs of the member, separated by commas
+    #[arg(long, value_name = "URLS", help_heading = HEADING)]
     pub initial_advertise_peer_urls: Option<String>,
-    /// The systemd unit that runs etcd.
+    /// systemd unit that runs etcd
+    #[arg(long, value_name = "UNIT", conflicts_with_all = ["start_command", "stop_command"], help_heading = HEADING)]
     pub unit: Option<String>,
-    /// A shell command that starts etcd. Used only together with `stop_command`.
+    /// Shell command that starts etcd. It receives etcd's settings in ETCD_INITIAL_CLUSTER and
+    /// similar variables
+    #[arg(long, value_name = "COMMAND", requires = "stop_command", help_heading = HEADING)]
     pub start_command: Option<String>,
-    /// A shell command that stops etcd and prevents automatic restarts.
+    /// Shell command that stops etcd and prevents automatic restarts
+    #[arg(long, value_name = "COMMAND", requires = "start_command", help_heading = HEADING)]
     pub stop_command: Option<String>,
 }
 

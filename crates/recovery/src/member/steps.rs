@@ -6,6 +6,7 @@ use super::{LocalMember, data_dir};
 use crate::host::StartSettings;
 use crate::plan::replace::DataDirState;
 use crate::remedy::Action;
+use clap::ValueEnum;
 use rekindle_datadir::{Fence, Fenced, Place, RealDisk};
 use rekindle_etcd::digest::SnapshotDigest;
 use rekindle_etcd::restore::DEFAULT_QUOTA;
@@ -31,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TRANSFER_BYTES: usize = 1 << 20;
 
 /// The state that etcd is left in after its old data is back in place.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum StateAfterUndo {
     /// Start etcd only if it was running before the recovery
     #[default]

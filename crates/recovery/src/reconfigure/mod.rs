@@ -17,6 +17,8 @@ use crate::plan::reconfigure::{
 };
 use crate::plan::replace::ListedMember;
 use crate::remedy::{Action, Remedy};
+use clap::Args;
+use rekindle_config::parse_duration;
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_etcd::InitialCluster;
 use rekindle_ops::access::cluster::connect;
@@ -37,30 +39,44 @@ const RUN_AS_ROOT: &str =
     "in a unit with User=, write `ExecStartPre=+` before the command, so that it runs as root";
 
 /// The inputs of [`reconfigure`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Args)]
 #[cfg_attr(test, derive(Default))]
 pub struct ReconfigureOptions {
-    /// The archive to restore from. `None` means all configured archives.
+    /// Archive to restore from. It is also used to check whether a cluster existed before [default:
+    /// all configured archives]
     pub archive: Option<String>,
-    /// All members of a new or restored cluster, as `NAME=PEER-URL,...`.
+    /// All members of a new or restored cluster, as NAME=PEER-URL,...
+    #[arg(long, value_name = "MEMBERS")]
     pub initial_cluster: String,
-    /// The environment file that receives etcd's startup settings.
+    /// Write etcd's startup settings to this environment file
+    #[arg(long = "env-file", alias = "environment", value_name = "FILE")]
     pub environment: Option<PathBuf>,
-    /// Allows a new, empty cluster although no archive is configured.
+    /// Start a new, empty cluster although no archive is configured. Use it only if no cluster
+    /// existed before
+    #[arg(long = "allow-new-cluster", alias = "allow-fresh")]
     pub allow_fresh: bool,
-    /// Restores only the current version of each key.
+    /// In a restore, write only the current version of each key, and mark all history as compacted.
+    #[arg(long)]
     pub compact: bool,
-    /// The quota in bytes, for a host whose manifest or unit sets none.
+    /// Database size limit that etcd will run with, in bytes. The restore is refused if the
+    /// database is larger. Defaults to the quota in the manifest or systemd unit. If neither sets a
+    /// quota, etcd's default of 2 GiB is used, unless the backup is already larger
+    #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
-    /// Timeout for the responses of the other members.
+    /// Timeout for the responses of the other members
+    #[arg(long = "peer-timeout", alias = "answer-within", value_name = "DURATION", value_parser = parse_duration, default_value = "5s")]
     pub answer_within: Duration,
     /// This host's member.
+    #[command(flatten)]
     pub member: MemberOptions,
     /// Settings for object storage.
+    #[command(flatten)]
     pub store: StorageOptions,
     /// Keys for an encrypted backup.
+    #[command(flatten)]
     pub keys: ReadKeyOptions,
     /// How to reach the cluster.
+    #[command(flatten)]
     pub connect: ConnectOptions,
 }
 

@@ -1,73 +1,135 @@
 //! The inputs of a cluster recovery.
 
 use crate::member::MemberOptions;
+use clap::Args;
 use rekindle_archive::UsersSource;
-use rekindle_ops::options::{ConnectOptions, PointOptions, ReadKeyOptions, StorageOptions};
+use rekindle_config::parse_duration;
+use rekindle_ops::options::{
+    ConnectOptions, PointOptions, ReadKeyOptions, SpoolOptions, StorageOptions, users_source_parser,
+};
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The inputs of [`recover`](super::recover).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Args)]
 #[cfg_attr(test, derive(Default))]
 pub struct RecoverOptions {
-    /// The backup: `ARCHIVE[@POINT]`, a snapshot file or a data directory.
+    /// Backup to restore from: ARCHIVE[@POINT] or a snapshot file
     pub source: Option<PathBuf>,
-    /// The ssh destination of each host, or `here` for this host. Empty means only this host.
+    /// ssh destination of a member's host, or `here` for this host. Repeat it for each host
+    /// [default: only this host]
+    #[arg(long = "host", value_name = "TARGET", help_heading = "Hosts")]
     pub hosts: Vec<String>,
-    /// The command that connects to another host. It is split at whitespace.
+    /// Command that connects to the other hosts
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        default_value = "ssh -o BatchMode=yes",
+        help_heading = "Hosts"
+    )]
     pub ssh: String,
-    /// The Rekindle command line on the other hosts.
+    /// Rekindle command to run on the other hosts. Its configuration must describe that host's
+    /// member
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        default_value = "rekindle --config /etc/rekindle/config.yaml",
+        // The runbook sets this flag, and a later one corrects it.
+        overrides_with = "remote_command",
+        help_heading = "Hosts"
+    )]
     pub remote_command: String,
-    /// `start`, `backup` or a member's name. `None` selects the source that loses the least data.
+    /// Source to recover from: `start` (only restart the members), `backup`, or a member's name
+    /// [default: the source that loses the least data]
+    #[arg(long, value_name = "SOURCE")]
     pub from: Option<String>,
-    /// An etcd binary that applies the entries that are only in a WAL.
+    /// Path of an etcd binary of the cluster's version, on the host whose data is restored. It is
+    /// used on a copy of the data, to apply committed writes that are only in the write-ahead log
+    /// (WAL) [default: etcd in that host's PATH]
+    #[arg(long, value_name = "FILE")]
     pub etcd: Option<PathBuf>,
-    /// Contacts no host, and creates the data directories of all members in the given directory.
+    /// Do not contact any host. Create a data directory DIR/NAME for each member to copy manually,
+    /// and DIR/NAME.txt with the commands to run on its host. Requires --initial-cluster
+    #[arg(long, value_name = "DIR", requires = "initial_cluster",
+          conflicts_with_all = ["hosts", "from", "id"], help_heading = "Hosts")]
     pub members: Option<PathBuf>,
-    /// All members as `NAME=PEER-URL,...`. Used with `members`.
+    /// All members as NAME=PEER-URL,... (with --members)
+    #[arg(long, value_name = "MEMBERS", requires = "members", help_heading = "Hosts")]
     pub initial_cluster: Option<String>,
-    /// With `members`, skips the check that the peer URLs are free.
+    /// With --members, create the data directories even if a cluster is still running at the peer
+    /// URLs. Stop that cluster before you copy the directories
+    #[arg(long, requires = "members", help_heading = "Hosts")]
     pub allow_live_peers: bool,
-    /// Accepts the loss of WAL entries that no etcd binary can apply.
+    /// Continue if no etcd binary is available to apply the entries that are only in a WAL. These
+    /// entries are lost, and may include acknowledged writes
+    #[arg(long = "allow-wal-loss", alias = "allow-lost-log")]
     pub allow_lost_log: bool,
-    /// Accepts a source that has no SHA-256.
+    /// Restore from a file that has no SHA-256, such as a db file copied from a data directory.
+    #[arg(long)]
     pub skip_hash_check: bool,
-    /// The source's WAL directory, if the source is a data directory with a separate WAL.
+    /// WAL directory of the source, if the source is a data directory with a separate WAL
+    #[arg(long, value_name = "DIR")]
     pub source_wal_dir: Option<PathBuf>,
-    /// Names, peer URLs or IDs of members that are left out and will never start again.
+    /// Recover without this member (name, peer URL or ID). Its etcd must be stopped and must never
+    /// start again
+    #[arg(long = "exclude-member", alias = "without", value_name = "NAME", help_heading = "Hosts")]
     pub without: Vec<String>,
-    /// Only records that these members are permanently off, for automatic recovery.
+    /// Declare that the hosts of these members are permanently switched off, so that automatic
+    /// recovery continues without them. This command then does not run a recovery itself
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "reason",
+          conflicts_with_all = ["source", "hosts", "id", "members"], help_heading = "Hosts")]
     pub declare_dead: Vec<String>,
-    /// The reason to record for `declare_dead`.
+    /// Reason to record for --declare-dead
+    #[arg(long, value_name = "TEXT", requires = "declare_dead", help_heading = "Hosts")]
     pub reason: Option<String>,
-    /// Continues even if the cluster is serving requests.
+    /// Continue even if the cluster is serving requests. Its current data is moved aside
+    #[arg(long = "allow-healthy-cluster", alias = "although-it-serves")]
     pub although_it_serves: bool,
-    /// Restores only the current version of each key.
+    /// Restore only the current version of each key, and mark all history as compacted. Kubernetes data is always
+    /// restored this way. Use it if the database would exceed the quota (NOSPACE).
+    #[arg(long)]
     pub compact: bool,
-    /// The quota in bytes, for a host whose manifest or unit sets none.
+    /// Database size limit that etcd will run with, in bytes. The recovery is refused if the
+    /// database is larger. Defaults to the quota in each host's manifest or systemd unit. On a host
+    /// that uses a start command, the default is 2 GiB, unless the backup is already larger
+    #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
-    /// Timeout for all members to become healthy.
+    /// Timeout for all members to become healthy
+    #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
     pub ready_timeout: Duration,
-    /// ID of an interrupted recovery to resume.
+    /// Resume the interrupted recovery with this ID
+    #[arg(long = "resume", alias = "id", value_name = "ID")]
     pub id: Option<String>,
-    /// Rolls back the recovery `id` instead of resuming it.
+    /// Roll back an interrupted or failed recovery. Give its ID with --resume
+    #[arg(long = "rollback", alias = "undo", requires = "id")]
     pub undo: bool,
-    /// Prints the plan and changes nothing.
+    /// Print the plan and change nothing
+    #[arg(long)]
     pub dry_run: bool,
-    /// Skips all confirmations.
+    /// Do not ask for confirmation
+    #[arg(long)]
     pub yes: bool,
     /// This host's member.
+    #[command(flatten)]
     pub member: MemberOptions,
     /// Settings for object storage.
+    #[command(flatten)]
     pub store: StorageOptions,
     /// Keys for an encrypted backup.
+    #[command(flatten)]
     pub keys: ReadKeyOptions,
     /// The restore point, as an alternative to `@POINT`.
+    #[command(flatten)]
     pub point: PointOptions,
-    /// The users to restore if the restore point grants access that has since been revoked.
+    /// Which users, roles and passwords to restore: `point` (those at the restore point) or
+    /// `latest` (those in the newest base backup). Required if the restore would give back access
+    /// that was later revoked
+    #[arg(long, value_name = "WHICH", value_parser = users_source_parser())]
     pub accept_auth_from: Option<UsersSource>,
     /// The staging directory for downloads and for a database fetched from a host.
-    pub spool: Option<PathBuf>,
+    #[command(flatten)]
+    pub spool: SpoolOptions,
     /// How to reach the cluster.
+    #[command(flatten)]
     pub connect: ConnectOptions,
 }

@@ -4,11 +4,12 @@ use super::source::RecoveryBackup;
 use super::transport::Transport;
 use super::wal_only::UnappliedWal;
 use super::{Recovery, compaction, report};
-use crate::member::{HostReport, HostStep, ReplayedCopy, StagedSummary, wal_replay};
+use crate::member::{HostReport, HostStep, ReplayedCopy, StagedSummary, StepRestore, wal_replay};
 use rekindle_etcd::restore::DEFAULT_BUMP;
 use rekindle_ops::error::Failure;
 use rekindle_ops::restore::RestoreOptions;
 use rekindle_protocol::exit::Code;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 
 impl Recovery<'_> {
@@ -22,7 +23,8 @@ impl Recovery<'_> {
         let data = reports[at].data.as_ref();
         self.fence()?;
         let name = report::member_source_label(&reports[at].name);
-        let directory = self.options.spool.clone().unwrap_or_else(std::env::temp_dir);
+        let directory =
+            self.options.spool.directory().map_or_else(std::env::temp_dir, Path::to_owned);
         // The directory may be shared, so the file has an unpredictable name and is private.
         let file =
             tempfile::Builder::new().prefix("recover-").suffix(".db").tempfile_in(&directory);
@@ -79,7 +81,7 @@ impl Recovery<'_> {
             id: self.id.clone(),
             from: from.to_owned(),
             initial_cluster: initial_cluster.clone(),
-            restore: Box::new(restore),
+            restore: StepRestore(Box::new(restore)),
         };
         let staged = self.report_on_all("restored the data into a staging directory", |_, host| {
             host.run_json(&step)
@@ -114,7 +116,7 @@ impl Recovery<'_> {
             return Ok(());
         }
         let restore = compaction::host_restore_options(self.options, reports, backup);
-        let step = HostStep::Read { restore: Box::new(restore) };
+        let step = HostStep::Read { restore: StepRestore(Box::new(restore)) };
         self.run_on_all(|_, host| host.run(&step, None)).map(drop)
     }
 

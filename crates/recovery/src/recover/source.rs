@@ -141,7 +141,7 @@ impl RecoveryBackup {
     ) -> Result<Self, Failure> {
         let access = SourceOptions {
             store: &options.store,
-            spool: options.spool.as_deref(),
+            spool: options.spool.directory(),
             keys: &options.keys,
             point: Some(&options.point),
             auth_policy: AuthPolicy::Enforce(options.accept_auth_from),

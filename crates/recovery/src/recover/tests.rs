@@ -2,6 +2,7 @@ use super::{RecoverOptions, recover};
 use crate::member::data_dir;
 use crate::test_host::{TestHost, released};
 use rekindle_ops::error::Failure;
+use rekindle_ops::options::SpoolOptions;
 use rekindle_ops::recording::{Answer, RecordingUi, UiEvent};
 use rekindle_protocol::diagnostics::CommandFailure;
 use rekindle_protocol::exit::Code;
@@ -31,7 +32,7 @@ fn remote_options(host: &TestHost) -> RecoverOptions {
         ssh: format!("/bin/sh {}", host.path("ssh").display()),
         remote_command: "rekindle".to_owned(),
         from: Some("m0".to_owned()),
-        spool: Some(host.path("")),
+        spool: SpoolOptions::at(host.path("")),
         connect: host.connect(),
         ..RecoverOptions::default()
     }

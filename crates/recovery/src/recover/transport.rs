@@ -4,7 +4,7 @@
 //! Another host may run an older release, so the arguments keep their released spellings.
 
 use super::RecoverOptions;
-use crate::member::{HostStep, MemberOptions};
+use crate::member::{HostStep, MemberOptions, RECEIVED_SOURCE};
 use rekindle_archive::{RetentionMode, UsersSource};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::{Failure, FailureKind};
@@ -23,9 +23,6 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-
-/// The source argument of `on-host stage` that stands for the received database.
-pub const RECEIVED_SOURCE: &str = "-";
 
 /// Runs steps on one host.
 #[derive(Clone, Debug)]
@@ -392,7 +389,7 @@ pub fn step_args(step: &HostStep) -> Vec<OsString> {
             args.arg("compare").flag("--initial-cluster", initial_cluster)
         }
         HostStep::Fence { id } => args.arg("fence").flag("--id", id),
-        HostStep::Read { restore } => args.arg("read").restore(restore),
+        HostStep::Read { restore } => args.arg("read").restore(&restore.0),
         HostStep::Send { id, etcd, ready_timeout } => args
             .arg("send")
             .flag("--id", id)
@@ -404,7 +401,7 @@ pub fn step_args(step: &HostStep) -> Vec<OsString> {
             .flag("--id", id)
             .flag("--from", from)
             .flag("--initial-cluster", initial_cluster)
-            .restore(restore),
+            .restore(&restore.0),
         HostStep::Open { id, initial_cluster, ready_timeout } => args
             .arg("open")
             .flag("--id", id)

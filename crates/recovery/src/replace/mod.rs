@@ -14,7 +14,9 @@ use crate::member::{LocalMember, MemberIdentity, MemberOptions, Obstacle, data_d
 use crate::participant;
 use crate::plan::replace::{ListedMember, Refusal, ReplaceInputs, ReplaceStep};
 use crate::remedy::{Action, Host, Remedy};
+use clap::Args;
 use rekindle_client::{Client, Error, EtcdFault, MemberInfo, Role, Status};
+use rekindle_config::parse_duration;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery::single_cluster_client;
@@ -45,22 +47,30 @@ const RESUME_ADVICE: &str = "To resume, run `rekindle replace` again on this hos
      member, `rekindle replace --rollback` restarts it with its old data.";
 
 /// The inputs of [`replace`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Args)]
 #[cfg_attr(test, derive(Default))]
 pub struct ReplaceOptions {
     /// This host's member.
+    #[command(flatten)]
     pub member: MemberOptions,
-    /// Timeout for the new member to catch up with the cluster.
+    /// Timeout for the new member to catch up with the cluster
+    #[arg(long = "catch-up-timeout", alias = "catch-up", value_name = "DURATION", value_parser = parse_duration, default_value = "1h")]
     pub catch_up: Duration,
-    /// Timeout for etcd to start, and for the member to become healthy after its promotion.
+    /// Timeout for etcd to start, and for the member to become healthy after its promotion
+    #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
     pub ready_timeout: Duration,
-    /// Rolls back an interrupted replacement instead of resuming it.
+    /// Roll back an interrupted replacement and restart the member with its old data. Possible only
+    /// while the cluster still lists the old member
+    #[arg(long = "rollback", alias = "undo")]
     pub undo: bool,
-    /// Prints the plan and changes nothing.
+    /// Print the plan and change nothing
+    #[arg(long)]
     pub dry_run: bool,
-    /// Skips all confirmations.
+    /// Do not ask for confirmation
+    #[arg(long)]
     pub yes: bool,
     /// How to reach the cluster.
+    #[command(flatten)]
     pub connect: ConnectOptions,
 }
 

@@ -2,7 +2,6 @@
 
 use super::run_now::{POLL_INTERVAL, api_failure};
 use super::{DEFAULT_NAMESPACE, kube_client};
-use crate::args::MomentArgs;
 use crate::output::print;
 use crate::terminal::stop_flag;
 use clap::Args as ClapArgs;
@@ -18,7 +17,7 @@ use rekindle_operator::resources::{
 use rekindle_ops::calls::CallRunner;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::options::PointOptions;
+use rekindle_ops::options::{MomentOptions, PointOptions};
 use rekindle_ops::source::point::selector_from_options;
 use rekindle_ops::time::now;
 use rekindle_os::command::ShellCommand;
@@ -51,7 +50,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "NAME")]
     pub container: Option<String>,
     #[command(flatten)]
-    pub moment: MomentArgs,
+    pub moment: MomentOptions,
     /// Remote storage of the configuration to restore from [default: the first]
     #[arg(long, value_name = "NAME")]
     pub storage: Option<String>,
@@ -111,7 +110,7 @@ pub(super) fn run(context: &Context, args: &RestoreArgs) -> Result<(), Failure> 
 }
 
 fn restore_spec(args: &RestoreArgs) -> Result<EtcdRestoreSpec, Failure> {
-    let options = PointOptions { moment: (&args.moment).into(), timeline: None };
+    let options = PointOptions { moment: args.moment.clone(), timeline: None };
     let selector = selector_from_options(&options, now())?.unwrap_or_default();
     if selector.has_scope() {
         return Err(Failure::usage("an EtcdRestore cannot select a cluster, timeline or base")
