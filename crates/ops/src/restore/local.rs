@@ -20,9 +20,13 @@ pub(super) fn select(
     context: &Context,
     options: &RestoreOptions,
 ) -> Result<Option<LocalEtcd>, Failure> {
-    let from_manifest = options.from_manifest.as_deref();
-    let local_etcd =
-        options.local_etcd.as_deref().or(options.unit.as_deref()).filter(|which| *which != "none");
+    let from_manifest = options.target.from_manifest.as_deref();
+    let local_etcd = options
+        .target
+        .local_etcd
+        .as_deref()
+        .or(options.target.unit.as_deref())
+        .filter(|which| *which != "none");
     if from_manifest.is_none() && local_etcd.is_none() {
         return Ok(None);
     }
@@ -46,7 +50,8 @@ pub(super) fn select(
             format!("etcd does not run on this host, according to {}", local.description());
         return Err(Failure::refused(message).remedy("run this command on each etcd host"));
     }
-    if local_etcd.is_some() && options.data_dir.is_none() && options.members.is_none() {
+    if local_etcd.is_some() && options.target.data_dir.is_none() && options.target.members.is_none()
+    {
         local.ensure_not_owned("restore")?;
         local.ensure_matches_process()?;
     }
@@ -62,7 +67,7 @@ pub(super) fn warnings(
 ) -> Vec<String> {
     let TargetDirectories::One { data_dir, .. } = &settings.directories else { return Vec::new() };
     let mut warnings = Vec::new();
-    if local.is_none() && options.data_dir.is_none() {
+    if local.is_none() && options.target.data_dir.is_none() {
         warnings.push(format!(
             "no --data-dir was given, so the data will be restored to ./{}. To restore the etcd \
              of this host, add --local-etcd",

@@ -26,7 +26,7 @@ use crate::time::{self, format_time, now};
 pub use history::{CompactedSource, KeepHistory};
 pub use kubernetes::RESTART_ADVICE;
 pub(crate) use kubernetes::is_kubernetes;
-pub use options::RestoreOptions;
+pub use options::{RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions};
 use prepared::PreparedRestore;
 pub use prepared::{max_database_size, page_layout};
 pub use preview::{Preview, preview};
@@ -160,7 +160,7 @@ fn restore_from(
     if let Some(refusal) = prepared.refusal {
         return Err(refusal);
     }
-    if !options.allow_live_peers {
+    if !options.checks.allow_live_peers {
         let reuses_ids = report::reuses_ids(&prepared.facts, &prepared.plan);
         peers::check(&prepared.plan.cluster, reuses_ids, &prepared.targets, settings, source)?;
     }
@@ -182,7 +182,7 @@ fn restore_from(
         text += &format!("then: {RESTART_ADVICE}\n");
     }
     context.print(&text)?;
-    local::chown_to_unit_user(local.filter(|_| options.members.is_none()), &written)
+    local::chown_to_unit_user(local.filter(|_| options.target.members.is_none()), &written)
 }
 
 /// Warns if this host's journal has newer changes than the archive, as happens if the archive was
@@ -228,13 +228,22 @@ pub(crate) fn restore_for_drill(
 ) -> Result<u64, Failure> {
     let source = history.source;
     let options = RestoreOptions {
-        name: Some("drill".to_owned()),
-        initial_cluster: Some(format!("drill={peer}")),
-        data_dir: Some(data_dir.to_owned()),
+        target: TargetOptions {
+            name: Some("drill".to_owned()),
+            initial_cluster: Some(format!("drill={peer}")),
+            data_dir: Some(data_dir.to_owned()),
+            ..TargetOptions::default()
+        },
         skip_hash_check: !matches!(source.kind, SourceKind::Snapshot(_)),
-        bump_revision: Some(0),
-        compact_revision: Some(history.compact_revision.unwrap_or_default().get()),
-        quota_backend_bytes: Some(quota),
+        revisions: RevisionOptions {
+            bump_revision: Some(0),
+            compact_revision: Some(history.compact_revision.unwrap_or_default().get()),
+            ..RevisionOptions::default()
+        },
+        checks: SafetyCheckOptions {
+            quota_backend_bytes: Some(quota),
+            ..SafetyCheckOptions::default()
+        },
         ..RestoreOptions::default()
     };
     let settings = RestoreSettings::new(context, &options, None)?;

@@ -23,6 +23,52 @@ pub struct RestoreOptions {
     /// Settings for a source in object storage.
     #[command(flatten)]
     pub store: StorageOptions,
+    /// The member to restore, its cluster and its directories.
+    #[command(flatten)]
+    pub target: TargetOptions,
+    /// Do not verify the SHA-256 checksum. Required for a db file copied from a data directory,
+    /// which has none.
+    #[arg(long)]
+    pub skip_hash_check: bool,
+    /// The revision of the restored data, and how much history it keeps.
+    #[command(flatten)]
+    pub revisions: RevisionOptions,
+    /// The checks that can refuse a restore.
+    #[command(flatten)]
+    pub checks: SafetyCheckOptions,
+    /// WAL directory of the source, if the source is a data directory with a separate WAL.
+    #[arg(long, value_name = "DIR")]
+    pub source_wal_dir: Option<PathBuf>,
+    /// Print the plan and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask for confirmation before moving an existing data directory aside.
+    #[arg(long)]
+    pub yes: bool,
+    /// Undo the last restore: move the previous data directory back into place.
+    #[arg(long, conflicts_with_all = ["source", "resume", "members"])]
+    pub rollback: bool,
+    /// Resume a restore that was interrupted while it was moving directories.
+    #[arg(long, conflicts_with_all = ["source", "members"])]
+    pub resume: bool,
+    /// The restore point, as an alternative to `@POINT`.
+    #[command(flatten)]
+    pub point: PointOptions,
+    /// Which users, roles and passwords to restore if the restore point would grant access that has
+    /// since been revoked.
+    #[arg(long, value_name = "WHICH", value_parser = users_source_parser())]
+    pub accept_auth_from: Option<UsersSource>,
+    /// How to restore leases and the keys attached to them.
+    #[arg(long, value_name = "MODE", value_parser = lease_fate_parser(), default_value = "restore")]
+    pub leases: LeaseFate,
+    /// Keys for an encrypted source.
+    #[command(flatten)]
+    pub keys: ReadKeyOptions,
+}
+
+/// The member to restore, its cluster and its directories.
+#[derive(Clone, Debug, Default, Args)]
+pub struct TargetOptions {
     /// Name of this member [default: the --initial-cluster member at --initial-advertise-peer-urls,
     /// else "default"]
     #[arg(long)]
@@ -59,10 +105,11 @@ pub struct RestoreOptions {
     /// Read these settings from a systemd unit; the same as --local-etcd=NAME.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["from_manifest", "local_etcd"])]
     pub unit: Option<String>,
-    /// Do not verify the SHA-256 checksum. Required for a db file copied from a data directory,
-    /// which has none.
-    #[arg(long)]
-    pub skip_hash_check: bool,
+}
+
+/// The revision of the restored data, and how much history it keeps.
+#[derive(Clone, Debug, Default, Args)]
+pub struct RevisionOptions {
     /// Increase the revision by this amount; use with --mark-compacted [default: 0; for Kubernetes
     /// data, the smallest multiple of 1000000000 that is above all revisions in the archive and the
     /// data directory]
@@ -84,6 +131,11 @@ pub struct RestoreOptions {
     /// the change log; 0 keeps all history. `rekindle recover` passes the same value to every host.
     #[arg(long, hide = true, value_name = "REVISION")]
     pub compact_revision: Option<i64>,
+}
+
+/// The checks that can refuse a restore.
+#[derive(Clone, Debug, Default, Args)]
+pub struct SafetyCheckOptions {
     /// Database size quota that etcd will run with, in bytes. The restore is refused if the
     /// database is larger; otherwise any NOSPACE alarm is cleared [default: the local etcd's quota,
     /// else etcd's default of 2 GiB unless the backup is larger]
@@ -96,34 +148,6 @@ pub struct RestoreOptions {
     /// unchanged.
     #[arg(long = "skip-space-check", alias = "allow-little-space")]
     pub skip_space_check: bool,
-    /// WAL directory of the source, if the source is a data directory with a separate WAL.
-    #[arg(long, value_name = "DIR")]
-    pub source_wal_dir: Option<PathBuf>,
-    /// Print the plan and change nothing.
-    #[arg(long)]
-    pub dry_run: bool,
-    /// Do not ask for confirmation before moving an existing data directory aside.
-    #[arg(long)]
-    pub yes: bool,
-    /// Undo the last restore: move the previous data directory back into place.
-    #[arg(long, conflicts_with_all = ["source", "resume", "members"])]
-    pub rollback: bool,
-    /// Resume a restore that was interrupted while it was moving directories.
-    #[arg(long, conflicts_with_all = ["source", "members"])]
-    pub resume: bool,
-    /// The restore point, as an alternative to `@POINT`.
-    #[command(flatten)]
-    pub point: PointOptions,
-    /// Which users, roles and passwords to restore if the restore point would grant access that has
-    /// since been revoked.
-    #[arg(long, value_name = "WHICH", value_parser = users_source_parser())]
-    pub accept_auth_from: Option<UsersSource>,
-    /// How to restore leases and the keys attached to them.
-    #[arg(long, value_name = "MODE", value_parser = lease_fate_parser(), default_value = "restore")]
-    pub leases: LeaseFate,
-    /// Keys for an encrypted source.
-    #[command(flatten)]
-    pub keys: ReadKeyOptions,
 }
 
 fn lease_fate_parser() -> impl TypedValueParser<Value = LeaseFate> {

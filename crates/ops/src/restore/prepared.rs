@@ -94,7 +94,7 @@ impl<'a> PreparedRestore<'a> {
         match quota.check_estimate(&history) {
             Err(too_large) if too_large.code == Code::Refused => refusal = Some(too_large),
             Err(failure) => return Err(failure),
-            Ok(()) if options.skip_space_check => {}
+            Ok(()) if options.checks.skip_space_check => {}
             Ok(()) => check_space(&backend, &history, &targets)?,
         }
         let replaced = targets.iter().map(|target| has_contents(&target.place));

@@ -34,7 +34,7 @@ pub struct Preview {
 }
 
 /// Resolves an archive's restore point or a snapshot, and checks it. The bump exceeds both
-/// `options.highest_revision` and the archive's revisions. Changes nothing.
+/// `--highest-revision` and the archive's revisions. Changes nothing.
 ///
 /// # Errors
 /// The source is unusable, the options conflict, or the database would exceed the quota.

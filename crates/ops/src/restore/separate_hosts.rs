@@ -32,7 +32,7 @@ pub(super) fn check(
     local: Option<&LocalEtcd>,
 ) -> Result<(), Failure> {
     if let Some(local) = local
-        && options.initial_cluster.is_none()
+        && options.target.initial_cluster.is_none()
     {
         ensure_lists_all_members(source, &settings.initial_cluster, local)?;
     }

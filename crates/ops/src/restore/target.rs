@@ -148,12 +148,12 @@ impl RestoreSettings {
             key: peer_file("peer-key-file"),
             ..TlsFiles::default()
         };
-        let (initial_cluster, directories) = match &options.members {
+        let (initial_cluster, directories) = match &options.target.members {
             Some(directory) => {
                 let cluster =
-                    merger.merge_cluster(options.initial_cluster.as_ref())?.ok_or_else(|| {
-                        Failure::usage("--members requires --initial-cluster with all members")
-                    })?;
+                    merger.merge_cluster(options.target.initial_cluster.as_ref())?.ok_or_else(
+                        || Failure::usage("--members requires --initial-cluster with all members"),
+                    )?;
                 (cluster, TargetDirectories::All(directory.clone()))
             }
             None => resolve_single_member(options, &merger)?,
@@ -161,18 +161,21 @@ impl RestoreSettings {
         if let Some(local) = local.filter(|_| initial_cluster.iter().count() > 1) {
             ensure_keeps_members(local)?;
         }
-        let quota = match options.quota_backend_bytes {
+        let quota = match options.checks.quota_backend_bytes {
             Some(quota) => Some(quota),
             None => local_quota(context, local)?,
         };
         Ok(Self {
             initial_cluster,
-            token: options.initial_cluster_token.clone(),
+            token: options.target.initial_cluster_token.clone(),
             directories,
-            bump: parse_bump(options.bump_revision, options.mark_compacted)?,
-            highest_revision: options.highest_revision.and_then(Revision::new),
+            bump: parse_bump(options.revisions.bump_revision, options.revisions.mark_compacted)?,
+            highest_revision: options.revisions.highest_revision.and_then(Revision::new),
             leases: options.leases,
-            keep_history: KeepHistory::from_flags(options.compact, options.compact_revision),
+            keep_history: KeepHistory::from_flags(
+                options.revisions.compact,
+                options.revisions.compact_revision,
+            ),
             quota,
             peer_identity,
             has_local_etcd: local.is_some(),
@@ -246,14 +249,14 @@ fn resolve_single_member(
         ))
         .remedy("use the same peer URLs in both flags, because etcd compares them at startup"));
     }
-    let data_dir = merger.merge_path("data-dir", options.data_dir.as_ref())?;
+    let data_dir = merger.merge_path("data-dir", options.target.data_dir.as_ref())?;
     if data_dir.is_none() {
         merger.ensure_no_local("data-dir")?;
     }
     let data_dir = data_dir.unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
     let wal_dir = match merger.local_has_flag("wal-dir") {
-        true => merger.merge_path("wal-dir", options.wal_dir.as_ref())?,
-        false => options.wal_dir.clone(),
+        true => merger.merge_path("wal-dir", options.target.wal_dir.as_ref())?,
+        false => options.target.wal_dir.clone(),
     };
     let mounts_wal = |local: &&LocalEtcd| local.manifest().is_some_and(Manifest::mounts_wal);
     if let Some(local) = merger.local.filter(mounts_wal).filter(|_| wal_dir.is_none()) {
@@ -268,9 +271,9 @@ fn member_identity(
     merger: &FlagMerger<'_>,
 ) -> Result<(String, Option<Vec<Url>>, InitialCluster), Failure> {
     const URLS: &str = "initial-advertise-peer-urls";
-    let name = merger.merge_text("name", options.name.as_ref())?;
-    let cluster = merger.merge_cluster(options.initial_cluster.as_ref())?;
-    let given = options.initial_advertise_peer_urls.as_ref();
+    let name = merger.merge_text("name", options.target.name.as_ref())?;
+    let cluster = merger.merge_cluster(options.target.initial_cluster.as_ref())?;
+    let given = options.target.initial_advertise_peer_urls.as_ref();
     // A member list has the URLs too.
     let listed =
         merger.local_setting(given.is_some() || cluster.is_some(), |it| it.setting(URLS))?;
@@ -393,6 +396,7 @@ mod tests {
     use super::*;
     use crate::local_etcd::{Selector, selected};
     use crate::recording::{Answer, RecordingUi};
+    use crate::restore::{RevisionOptions, TargetOptions};
     use rekindle_protocol::exit::Code;
 
     /// Validates the options that `flags`, a list of names and values, describes.
@@ -400,13 +404,19 @@ mod tests {
         let words: Vec<_> = flags.split_whitespace().collect();
         let value = |flag| words.windows(2).find(|pair| pair[0] == flag).map(|pair| pair[1]);
         let options = RestoreOptions {
-            name: value("--name").map(Into::into),
-            initial_cluster: value("--initial-cluster").map(Into::into),
-            initial_advertise_peer_urls: value("--initial-advertise-peer-urls").map(Into::into),
-            data_dir: value("--data-dir").map(Into::into),
-            members: value("--members").map(Into::into),
-            bump_revision: value("--bump-revision").map(|amount| amount.parse().unwrap()),
-            mark_compacted: words.contains(&"--mark-compacted"),
+            target: TargetOptions {
+                name: value("--name").map(Into::into),
+                initial_cluster: value("--initial-cluster").map(Into::into),
+                initial_advertise_peer_urls: value("--initial-advertise-peer-urls").map(Into::into),
+                data_dir: value("--data-dir").map(Into::into),
+                members: value("--members").map(Into::into),
+                ..TargetOptions::default()
+            },
+            revisions: RevisionOptions {
+                bump_revision: value("--bump-revision").map(|amount| amount.parse().unwrap()),
+                mark_compacted: words.contains(&"--mark-compacted"),
+                ..RevisionOptions::default()
+            },
             ..RestoreOptions::default()
         };
         RestoreSettings::new(&RecordingUi::with_context(Answer::No).1, &options, local)

@@ -33,9 +33,12 @@ impl Host {
         RestoreOptions {
             source: Some(self.path("backup.db")),
             spool: SpoolOptions::at(self.path("spool")),
-            data_dir: Some(self.path("data")),
-            // Skips the probe of the default peer URL.
-            allow_live_peers: true,
+            target: TargetOptions { data_dir: Some(self.path("data")), ..TargetOptions::default() },
+            checks: SafetyCheckOptions {
+                // Skips the probe of the default peer URL.
+                allow_live_peers: true,
+                ..SafetyCheckOptions::default()
+            },
             ..RestoreOptions::default()
         }
     }

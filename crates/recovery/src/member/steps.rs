@@ -13,7 +13,7 @@ use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_etcd::{Backend, HashRequest, Revision};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::restore::{RestoreOptions, restore};
+use rekindle_ops::restore::{RestoreOptions, TargetOptions, restore};
 use rekindle_ops::source::Source;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
@@ -262,15 +262,16 @@ pub fn stage(
     let _ = std::fs::remove_file(source_label_path(&fence));
     fence.clear_staged(&RealDisk)?;
     let received = received_db_path(&fence);
-    let options = RestoreOptions {
-        source: Some(options.source.clone().unwrap_or_else(|| received.clone())),
+    let mut options = with_host_defaults(local, options);
+    options.source.get_or_insert_with(|| received.clone());
+    options.target = TargetOptions {
         name: Some(local.name.clone()),
         initial_cluster: Some(initial_cluster.to_owned()),
         initial_cluster_token: Some(id.to_owned()),
         data_dir: Some(fence.staged_data_dir()),
         wal_dir: fence.staged_wal_dir(),
         members: None,
-        ..with_host_defaults(local, options)
+        ..options.target
     };
     restore(context, &options)?;
     if !fence.set_aside().exists() {
@@ -290,13 +291,13 @@ pub fn stage(
 /// Completes a coordinator's restore options with this host's quota.
 pub(super) fn with_host_defaults(local: &LocalMember, options: &RestoreOptions) -> RestoreOptions {
     let default_quota = local.cluster_wide_flags().map(|_| DEFAULT_QUOTA);
-    RestoreOptions {
-        // A quota in etcd's own settings takes precedence.
-        quota_backend_bytes: local.quota().or(options.quota_backend_bytes).or(default_quota),
-        // All hosts must restore the same history, and older hosts do not compact.
-        compact_revision: options.compact_revision.or(Some(0)),
-        ..options.clone()
-    }
+    let mut options = options.clone();
+    // A quota in etcd's own settings takes precedence.
+    let quota = local.quota().or(options.checks.quota_backend_bytes);
+    options.checks.quota_backend_bytes = quota.or(default_quota);
+    // All hosts must restore the same history, and older hosts do not compact.
+    options.revisions.compact_revision.get_or_insert(0);
+    options
 }
 
 /// Reads the staged data as etcd would, and summarises it.

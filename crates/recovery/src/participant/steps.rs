@@ -21,7 +21,7 @@ use crate::remedy::Action;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{MomentOptions, PointOptions};
-use rekindle_ops::restore::RestoreOptions;
+use rekindle_ops::restore::{RestoreOptions, RevisionOptions, SafetyCheckOptions};
 use rekindle_os::exec::find_in_path;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
@@ -461,10 +461,16 @@ impl Participant<'_> {
                 },
                 timeline: Some(timeline.clone()),
             },
-            // Watchers of the old cluster have seen later revisions than the restore point.
-            bump_revision: Some(revision_bump),
-            mark_compacted: true,
-            allow_live_peers: is_decided,
+            revisions: RevisionOptions {
+                // Watchers of the old cluster have seen later revisions than the restore point.
+                bump_revision: Some(revision_bump),
+                mark_compacted: true,
+                ..RevisionOptions::default()
+            },
+            checks: SafetyCheckOptions {
+                allow_live_peers: is_decided,
+                ..SafetyCheckOptions::default()
+            },
             ..RestoreOptions::default()
         };
         steps::stage(self.context, &self.local, &id, &from, initial_cluster, &options)

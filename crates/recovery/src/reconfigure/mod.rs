@@ -26,7 +26,9 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
-use rekindle_ops::restore::{RestoreOptions, restore};
+use rekindle_ops::restore::{
+    RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions, restore,
+};
 use rekindle_os::directory::Owner;
 use rekindle_os::fs::{Durability, write_atomic_as};
 use rekindle_protocol::exit::Code;
@@ -322,16 +324,25 @@ fn restore_member(
     let restore_options = RestoreOptions {
         source: Some(point.archive.store().location().into()),
         point: exact_point(point.revision, point.timeline),
-        // Fix the highest revision, because each host could otherwise find a different one.
-        highest_revision: Some(point.revision),
-        name: Some(local.name.clone()),
-        initial_cluster: Some(options.initial_cluster.clone()),
-        data_dir: Some(local.paths.data_dir.clone()),
-        wal_dir: local.paths.wal.as_ref().map(|wal| wal.wal_dir.clone()),
+        revisions: RevisionOptions {
+            // Fix the highest revision, because each host could otherwise find a different one.
+            highest_revision: Some(point.revision),
+            compact: options.compact,
+            ..RevisionOptions::default()
+        },
+        target: TargetOptions {
+            name: Some(local.name.clone()),
+            initial_cluster: Some(options.initial_cluster.clone()),
+            data_dir: Some(local.paths.data_dir.clone()),
+            wal_dir: local.paths.wal.as_ref().map(|wal| wal.wal_dir.clone()),
+            ..TargetOptions::default()
+        },
         store: storage_for_restore(&options.store),
         keys: options.keys.clone(),
-        compact: options.compact,
-        quota_backend_bytes: local.quota().or(options.quota_backend_bytes),
+        checks: SafetyCheckOptions {
+            quota_backend_bytes: local.quota().or(options.quota_backend_bytes),
+            ..SafetyCheckOptions::default()
+        },
         yes: true,
         ..RestoreOptions::default()
     };
@@ -348,7 +359,7 @@ fn restore_member(
     restore(context, &restore_options)?;
     if is_for_unit {
         let member = local.paths.data_dir.join("member");
-        for path in std::iter::once(&member).chain(&restore_options.wal_dir) {
+        for path in std::iter::once(&member).chain(&restore_options.target.wal_dir) {
             local.host.chown_to_etcd(path)?;
         }
     }

@@ -61,7 +61,7 @@ impl Recovery<'_> {
     ) -> Result<Vec<String>, Failure> {
         let (hosts, mut labels) = (host_facts(reports), BTreeSet::new());
         let is_excluded =
-            |voter: &Voter| self.options.without.iter().any(|name| voter.matches_name(name));
+            |voter: &Voter| self.options.lost.excluded.iter().any(|name| voter.matches_name(name));
         for voters in sets {
             let mut running = omitted_voters(&hosts, voters);
             labels.extend(running.iter().map(|voter| voter.label()));
@@ -90,7 +90,9 @@ impl Recovery<'_> {
                       several possible lists. The recovery must be safe for all of them",
             );
         }
-        if !self.options.without.is_empty() && running.iter().any(|voter| voter.name.is_empty()) {
+        if !self.options.lost.excluded.is_empty()
+            && running.iter().any(|voter| voter.name.is_empty())
+        {
             failure = failure.append(
                 "the database does not have the names of these members, so --exclude-member \
                       needs their peer URLs or IDs",

@@ -10,11 +10,10 @@ use rekindle_os::command::quote_for_display;
 
 /// The options for restoring `backup` with the compaction and quota that the user asked for.
 pub(super) fn restore_options(options: &RecoverOptions, backup: &RecoveryBackup) -> RestoreOptions {
-    RestoreOptions {
-        compact: options.compact,
-        quota_backend_bytes: options.quota_backend_bytes,
-        ..backup.restore.clone()
-    }
+    let mut restore = backup.restore.clone();
+    restore.revisions.compact = options.compact;
+    restore.checks.quota_backend_bytes = options.quota_backend_bytes;
+    restore
 }
 
 /// The options for each host's restore. The recorded compaction applies only if all hosts support
@@ -25,7 +24,9 @@ pub(super) fn host_restore_options(
     backup: &RecoveryBackup,
 ) -> RestoreOptions {
     let recorded = backup.compact_revision.filter(|_| hosts.iter().all(|host| host.compacts));
-    RestoreOptions { compact_revision: recorded, ..restore_options(options, backup) }
+    let mut restore = restore_options(options, backup);
+    restore.revisions.compact_revision = recorded;
+    restore
 }
 
 /// Refuses `--compact`, or warns, if a host runs a release that cannot compact.

@@ -28,7 +28,9 @@ use crate::plan::recover::{
     startable_hosts,
 };
 use crate::remedy::{Action, do_not_intervene};
-pub use options::RecoverOptions;
+pub use options::{
+    DataOptions, HostOptions, InterruptedOptions, LostMemberOptions, OfflineOptions, RecoverOptions,
+};
 use parking_lot::Mutex;
 use rekindle_client::Client;
 use rekindle_ops::access::cluster::connect;
@@ -65,15 +67,18 @@ pub fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failur
         )
         .remedy("write the snapshot to a file, and specify that file"));
     }
-    if let Some(directory) = &options.members {
+    if let Some(directory) = &options.offline.members {
         return offline::write_member_dirs(context, options, directory);
     }
-    if !options.declare_dead.is_empty() {
-        let reason = options.reason.as_deref().unwrap_or_default();
-        return participant::declare_dead(context, &options.declare_dead, reason, options.yes);
+    if !options.lost.declare_dead.is_empty() {
+        let reason = options.lost.reason.as_deref().unwrap_or_default();
+        return participant::declare_dead(context, &options.lost.declare_dead, reason, options.yes);
     }
-    let id =
-        options.id.clone().unwrap_or_else(|| format!("recover-{}", time::filename_timestamp()));
+    let id = options
+        .interrupted
+        .id
+        .clone()
+        .unwrap_or_else(|| format!("recover-{}", time::filename_timestamp()));
     if id.starts_with(participant::FENCE_PREFIX) {
         let message = format!(
             "{id} is an automatic recovery that the agents coordinate, so it cannot be resumed or \
@@ -97,17 +102,17 @@ pub fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failur
         hosts,
         calls: context.calls()?,
         client,
-        has_begun: AtomicBool::new(options.id.is_some()),
+        has_begun: AtomicBool::new(options.interrupted.id.is_some()),
         last_step: Mutex::default(),
         stopped_to_inspect: AtomicBool::new(false),
         is_activated: AtomicBool::new(false),
         listed_voters: OnceLock::new(),
         started: Mutex::default(),
     };
-    if options.undo {
+    if options.interrupted.rollback {
         return recovery.undo();
     }
-    if options.id.is_some() && recovery.finish_if_activated()? {
+    if options.interrupted.id.is_some() && recovery.finish_if_activated()? {
         return Ok(());
     }
     let has_backup = options.source.is_some() || options.store.storage_provider.is_some();
@@ -138,7 +143,9 @@ fn with_local_member(
     options: &RecoverOptions,
 ) -> Result<RecoverOptions, Failure> {
     let mut options = options.clone();
-    if options.hosts.is_empty() || options.hosts.iter().any(|host| host == LOCAL_HOST) {
+    if options.hosts.targets.is_empty()
+        || options.hosts.targets.iter().any(|host| host == LOCAL_HOST)
+    {
         let local = options.member.resolve(context, &options.connect, "recover")?;
         local.print_source(context);
         options.connect = local.connect_options(context, &options.connect);
@@ -266,9 +273,10 @@ impl Recovery<'_> {
         backup: Option<&RecoveryBackup>,
     ) -> Result<Vec<HostReport>, Failure> {
         let is_explicit = backup.is_some_and(|backup| backup.is_explicit);
-        let is_chosen = self.options.from.as_deref().map_or(is_explicit, |from| from == "backup");
+        let is_chosen =
+            self.options.data.from.as_deref().map_or(is_explicit, |from| from == "backup");
         let running: Vec<_> = reports.iter().filter(|it| it.runs && !it.opened).collect();
-        if !running.is_empty() || self.options.although_it_serves {
+        if !running.is_empty() || self.options.allow_healthy_cluster {
             self.check_listed_voters(&reports)?;
         }
         if running.is_empty() {
@@ -278,7 +286,7 @@ impl Recovery<'_> {
             // The live data is read only for the plan, which reports what will be lost.
             return self.collect_reports(backup, true);
         }
-        if self.options.from.as_deref() != Some("start") {
+        if self.options.data.from.as_deref() != Some("start") {
             // Each host checks that it could start on restored data, before any is stopped.
             self.settings_changes(&reports)?;
         }
@@ -470,7 +478,7 @@ impl Recovery<'_> {
                 }),
             };
         }
-        match self.options.from.as_deref() {
+        match self.options.data.from.as_deref() {
             None => choose_source(&host_facts(reports), backup.map(RecoveryBackup::facts))
                 .map_err(|reason| self.no_source_failure(reason, reports)),
             Some("start") => match choose_source(&host_facts(reports), None) {

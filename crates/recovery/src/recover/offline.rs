@@ -20,7 +20,7 @@ pub(super) fn write_member_dirs(
     options: &RecoverOptions,
     directory: &Path,
 ) -> Result<(), Failure> {
-    let initial_cluster = options.initial_cluster.as_deref().unwrap_or_default();
+    let initial_cluster = options.offline.initial_cluster.as_deref().unwrap_or_default();
     let cluster = InitialCluster::parse(initial_cluster).map_err(|error| {
         Failure::usage(format!("invalid --initial-cluster: {error}"))
             .remedy("list all members: --initial-cluster m1=https://10.0.0.1:2380,m2=...")
@@ -37,15 +37,15 @@ pub(super) fn write_member_dirs(
             (backup.restore.source.clone().or(named).or_else(|| backup.file.clone()), None)
         }
     };
-    let restore_options = RestoreOptions {
+    let mut restore_options = RestoreOptions {
         source,
         source_wal_dir,
-        members: Some(directory.to_owned()),
-        initial_cluster: Some(initial_cluster.to_owned()),
         dry_run: options.dry_run,
-        allow_live_peers: options.allow_live_peers,
         ..compaction::restore_options(options, &backup)
     };
+    restore_options.target.members = Some(directory.to_owned());
+    restore_options.target.initial_cluster = Some(initial_cluster.to_owned());
+    restore_options.checks.allow_live_peers = options.offline.allow_live_peers;
     restore(context, &restore_options)?;
     if options.dry_run {
         return Ok(());

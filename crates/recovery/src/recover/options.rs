@@ -16,75 +16,21 @@ use std::time::Duration;
 pub struct RecoverOptions {
     /// Backup to restore from: ARCHIVE[@POINT] or a snapshot file
     pub source: Option<PathBuf>,
-    /// ssh destination of a member's host, or `here` for this host. Repeat it for each host
-    /// [default: only this host]
-    #[arg(long = "host", value_name = "TARGET", help_heading = "Hosts")]
-    pub hosts: Vec<String>,
-    /// Command that connects to the other hosts
-    #[arg(
-        long,
-        value_name = "COMMAND",
-        default_value = "ssh -o BatchMode=yes",
-        help_heading = "Hosts"
-    )]
-    pub ssh: String,
-    /// Rekindle command to run on the other hosts. Its configuration must describe that host's
-    /// member
-    #[arg(
-        long,
-        value_name = "COMMAND",
-        default_value = "rekindle --config /etc/rekindle/config.yaml",
-        // The runbook sets this flag, and a later one corrects it.
-        overrides_with = "remote_command",
-        help_heading = "Hosts"
-    )]
-    pub remote_command: String,
-    /// Source to recover from: `start` (only restart the members), `backup`, or a member's name
-    /// [default: the source that loses the least data]
-    #[arg(long, value_name = "SOURCE")]
-    pub from: Option<String>,
-    /// Path of an etcd binary of the cluster's version, on the host whose data is restored. It is
-    /// used on a copy of the data, to apply committed writes that are only in the write-ahead log
-    /// (WAL) [default: etcd in that host's PATH]
-    #[arg(long, value_name = "FILE")]
-    pub etcd: Option<PathBuf>,
-    /// Do not contact any host. Create a data directory DIR/NAME for each member to copy manually,
-    /// and DIR/NAME.txt with the commands to run on its host. Requires --initial-cluster
-    #[arg(long, value_name = "DIR", requires = "initial_cluster",
-          conflicts_with_all = ["hosts", "from", "id"], help_heading = "Hosts")]
-    pub members: Option<PathBuf>,
-    /// All members as NAME=PEER-URL,... (with --members)
-    #[arg(long, value_name = "MEMBERS", requires = "members", help_heading = "Hosts")]
-    pub initial_cluster: Option<String>,
-    /// With --members, create the data directories even if a cluster is still running at the peer
-    /// URLs. Stop that cluster before you copy the directories
-    #[arg(long, requires = "members", help_heading = "Hosts")]
-    pub allow_live_peers: bool,
-    /// Continue if no etcd binary is available to apply the entries that are only in a WAL. These
-    /// entries are lost, and may include acknowledged writes
-    #[arg(long = "allow-wal-loss", alias = "allow-lost-log")]
-    pub allow_lost_log: bool,
-    /// Restore from a file that has no SHA-256, such as a db file copied from a data directory.
-    #[arg(long)]
-    pub skip_hash_check: bool,
-    /// WAL directory of the source, if the source is a data directory with a separate WAL
-    #[arg(long, value_name = "DIR")]
-    pub source_wal_dir: Option<PathBuf>,
-    /// Recover without this member (name, peer URL or ID). Its etcd must be stopped and must never
-    /// start again
-    #[arg(long = "exclude-member", alias = "without", value_name = "NAME", help_heading = "Hosts")]
-    pub without: Vec<String>,
-    /// Declare that the hosts of these members are permanently switched off, so that automatic
-    /// recovery continues without them. This command then does not run a recovery itself
-    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "reason",
-          conflicts_with_all = ["source", "hosts", "id", "members"], help_heading = "Hosts")]
-    pub declare_dead: Vec<String>,
-    /// Reason to record for --declare-dead
-    #[arg(long, value_name = "TEXT", requires = "declare_dead", help_heading = "Hosts")]
-    pub reason: Option<String>,
+    /// The hosts of the members, and how to reach them.
+    #[command(flatten)]
+    pub hosts: HostOptions,
+    /// Which data is recovered, and how it is read.
+    #[command(flatten)]
+    pub data: DataOptions,
+    /// A recovery that only creates data directories, to be copied manually.
+    #[command(flatten)]
+    pub offline: OfflineOptions,
+    /// The members that take no part in the recovery.
+    #[command(flatten)]
+    pub lost: LostMemberOptions,
     /// Continue even if the cluster is serving requests. Its current data is moved aside
-    #[arg(long = "allow-healthy-cluster", alias = "although-it-serves")]
-    pub although_it_serves: bool,
+    #[arg(long, alias = "although-it-serves")]
+    pub allow_healthy_cluster: bool,
     /// Restore only the current version of each key, and mark all history as compacted. Kubernetes data is always
     /// restored this way. Use it if the database would exceed the quota (NOSPACE).
     #[arg(long)]
@@ -95,14 +41,11 @@ pub struct RecoverOptions {
     #[arg(long, value_name = "BYTES")]
     pub quota_backend_bytes: Option<u64>,
     /// Timeout for all members to become healthy
-    #[arg(long = "ready-timeout", alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
+    #[arg(long, alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = "2m")]
     pub ready_timeout: Duration,
-    /// Resume the interrupted recovery with this ID
-    #[arg(long = "resume", alias = "id", value_name = "ID")]
-    pub id: Option<String>,
-    /// Roll back an interrupted or failed recovery. Give its ID with --resume
-    #[arg(long = "rollback", alias = "undo", requires = "id")]
-    pub undo: bool,
+    /// The interrupted recovery to resume or roll back.
+    #[command(flatten)]
+    pub interrupted: InterruptedOptions,
     /// Print the plan and change nothing
     #[arg(long)]
     pub dry_run: bool,
@@ -132,4 +75,101 @@ pub struct RecoverOptions {
     /// How to reach the cluster.
     #[command(flatten)]
     pub connect: ConnectOptions,
+}
+
+/// The hosts of the members, and how to reach them.
+#[derive(Clone, Debug, Default, Args)]
+pub struct HostOptions {
+    /// ssh destination of a member's host, or `here` for this host. Repeat it for each host
+    /// [default: only this host]
+    #[arg(long = "host", value_name = "TARGET", help_heading = "Hosts")]
+    pub targets: Vec<String>,
+    /// Command that connects to the other hosts
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        default_value = "ssh -o BatchMode=yes",
+        help_heading = "Hosts"
+    )]
+    pub ssh: String,
+    /// Rekindle command to run on the other hosts. Its configuration must describe that host's
+    /// member
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        default_value = "rekindle --config /etc/rekindle/config.yaml",
+        // The runbook sets this flag, and a later one corrects it.
+        overrides_with = "remote_command",
+        help_heading = "Hosts"
+    )]
+    pub remote_command: String,
+}
+
+/// Which data is recovered, and how it is read.
+#[derive(Clone, Debug, Default, Args)]
+pub struct DataOptions {
+    /// Source to recover from: `start` (only restart the members), `backup`, or a member's name
+    /// [default: the source that loses the least data]
+    #[arg(long, value_name = "SOURCE")]
+    pub from: Option<String>,
+    /// Path of an etcd binary of the cluster's version, on the host whose data is restored. It is
+    /// used on a copy of the data, to apply committed writes that are only in the write-ahead log
+    /// (WAL) [default: etcd in that host's PATH]
+    #[arg(long, value_name = "FILE")]
+    pub etcd: Option<PathBuf>,
+    /// Continue if no etcd binary is available to apply the entries that are only in a WAL. These
+    /// entries are lost, and may include acknowledged writes
+    #[arg(long, alias = "allow-lost-log")]
+    pub allow_wal_loss: bool,
+    /// Restore from a file that has no SHA-256, such as a db file copied from a data directory.
+    #[arg(long)]
+    pub skip_hash_check: bool,
+    /// WAL directory of the source, if the source is a data directory with a separate WAL
+    #[arg(long, value_name = "DIR")]
+    pub source_wal_dir: Option<PathBuf>,
+}
+
+/// A recovery that only creates data directories, to be copied manually.
+#[derive(Clone, Debug, Default, Args)]
+pub struct OfflineOptions {
+    /// Do not contact any host. Create a data directory DIR/NAME for each member to copy manually,
+    /// and DIR/NAME.txt with the commands to run on its host. Requires --initial-cluster
+    #[arg(long, value_name = "DIR", requires = "initial_cluster",
+          conflicts_with_all = ["targets", "from", "id"], help_heading = "Hosts")]
+    pub members: Option<PathBuf>,
+    /// All members as NAME=PEER-URL,... (with --members)
+    #[arg(long, value_name = "MEMBERS", requires = "members", help_heading = "Hosts")]
+    pub initial_cluster: Option<String>,
+    /// With --members, create the data directories even if a cluster is still running at the peer
+    /// URLs. Stop that cluster before you copy the directories
+    #[arg(long, requires = "members", help_heading = "Hosts")]
+    pub allow_live_peers: bool,
+}
+
+/// The members that take no part in the recovery.
+#[derive(Clone, Debug, Default, Args)]
+pub struct LostMemberOptions {
+    /// Recover without this member (name, peer URL or ID). Its etcd must be stopped and must never
+    /// start again
+    #[arg(long = "exclude-member", alias = "without", value_name = "NAME", help_heading = "Hosts")]
+    pub excluded: Vec<String>,
+    /// Declare that the hosts of these members are permanently switched off, so that automatic
+    /// recovery continues without them. This command then does not run a recovery itself
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "reason",
+          conflicts_with_all = ["source", "targets", "id", "members"], help_heading = "Hosts")]
+    pub declare_dead: Vec<String>,
+    /// Reason to record for --declare-dead
+    #[arg(long, value_name = "TEXT", requires = "declare_dead", help_heading = "Hosts")]
+    pub reason: Option<String>,
+}
+
+/// The interrupted recovery to resume or roll back.
+#[derive(Clone, Debug, Default, Args)]
+pub struct InterruptedOptions {
+    /// Resume the interrupted recovery with this ID
+    #[arg(long = "resume", alias = "id", value_name = "ID")]
+    pub id: Option<String>,
+    /// Roll back an interrupted or failed recovery. Give its ID with --resume
+    #[arg(long, alias = "undo", requires = "id")]
+    pub rollback: bool,
 }

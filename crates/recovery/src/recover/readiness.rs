@@ -37,7 +37,7 @@ impl Recovery<'_> {
         backup: Option<&RecoveryBackup>,
     ) -> Result<(), Failure> {
         let begun = reports.iter().any(|report| report.restored_from.is_some());
-        if begun || self.options.although_it_serves {
+        if begun || self.options.allow_healthy_cluster {
             return Ok(());
         }
         let Some(revision) = self.serving_revision(reports)? else { return Ok(()) };

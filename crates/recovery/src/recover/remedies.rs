@@ -1,6 +1,6 @@
 //! The failures of a recovery that suggest another command.
 
-use super::{RecoverOptions, Recovery};
+use super::{HostOptions, RecoverOptions, Recovery};
 use crate::advice::flags::{flag, member_flags, path_flag};
 use crate::advice::{Advisor, Topic, UnknownIdentity, advise_unobserved};
 use crate::doctor::REPLACE_FENCE_PREFIX;
@@ -59,14 +59,14 @@ impl Recovery<'_> {
 
     /// A `recover` command for the same hosts, without a source.
     fn same_hosts(&self) -> ShellCommand {
-        let RecoverOptions { hosts, ssh, remote_command, member, .. } = self.options;
-        let uses_ssh = hosts.iter().any(|host| host != LOCAL_HOST);
+        let HostOptions { targets, ssh, remote_command } = &self.options.hosts;
+        let uses_ssh = targets.iter().any(|host| host != LOCAL_HOST);
         self.context
             .suggest(ShellCommand::rekindle("recover"))
-            .args(hosts.iter().map(|host| flag("host", host)))
+            .args(targets.iter().map(|host| flag("host", host)))
             .args(uses_ssh.then(|| flag("ssh", ssh)))
             .args(uses_ssh.then(|| flag("remote-command", remote_command)))
-            .args(member_flags(member))
+            .args(member_flags(&self.options.member))
     }
 
     /// The current command, without `--from`, `--resume` and `--yes`.
@@ -78,15 +78,15 @@ impl Recovery<'_> {
             UsersSource::Latest => "latest",
         });
         let paths = [
-            ("etcd", &options.etcd),
-            ("source-wal-dir", &options.source_wal_dir),
-            ("spool", &options.spool),
+            ("etcd", &options.data.etcd),
+            ("source-wal-dir", &options.data.source_wal_dir),
+            ("spool", &options.spool.spool),
         ];
         let switches = [
             ("--latest", moment.latest),
-            ("--allow-wal-loss", options.allow_lost_log),
-            ("--skip-hash-check", options.skip_hash_check),
-            ("--allow-healthy-cluster", options.although_it_serves),
+            ("--allow-wal-loss", options.data.allow_wal_loss),
+            ("--skip-hash-check", options.data.skip_hash_check),
+            ("--allow-healthy-cluster", options.allow_healthy_cluster),
             ("--compact", options.compact),
             ("--dry-run", options.dry_run),
         ];
@@ -99,7 +99,7 @@ impl Recovery<'_> {
             .optional_flag("--accept-auth-from", users)
             .optional_flag("--quota-backend-bytes", options.quota_backend_bytes)
             .flag("--ready-timeout", format!("{}s", options.ready_timeout.as_secs()))
-            .args(options.without.iter().map(|member| flag("exclude-member", member)))
+            .args(options.lost.excluded.iter().map(|member| flag("exclude-member", member)))
             .args(paths.iter().filter_map(|(name, path)| Some(path_flag(name, path.as_ref()?))))
             .args(switches.iter().filter_map(|(name, is_set)| is_set.then_some(name)))
     }
@@ -110,7 +110,7 @@ impl Recovery<'_> {
 
     /// The command that continues the recovery `id`.
     pub(super) fn resume_command(&self, id: &str) -> Suggestion {
-        let command = self.same_command().optional_flag("--from", self.options.from.as_ref());
+        let command = self.same_command().optional_flag("--from", self.options.data.from.as_ref());
         command.arg(flag("resume", id)).purpose(Action::RecoverResume.purpose())
     }
 

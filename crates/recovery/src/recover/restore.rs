@@ -59,13 +59,11 @@ impl Recovery<'_> {
                 self.report_on_all("received the database to restore", receive),
             )?;
         }
-        let restore = RestoreOptions {
-            highest_revision: Some(highest_known_revision(reports, backup)),
-            // A member that answers at a peer URL now was started by this recovery before it was
-            // interrupted.
-            allow_live_peers: reports.iter().any(|host| host.opened),
-            ..compaction::host_restore_options(self.options, reports, backup)
-        };
+        let mut restore = compaction::host_restore_options(self.options, reports, backup);
+        restore.revisions.highest_revision = Some(highest_known_revision(reports, backup));
+        // A member that answers at a peer URL now was started by this recovery before it was
+        // interrupted.
+        restore.checks.allow_live_peers = reports.iter().any(|host| host.opened);
         self.stage_and_activate(reports, &backup.name, restore)
     }
 

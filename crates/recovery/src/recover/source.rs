@@ -100,7 +100,7 @@ fn archive_restore_options(
         source: Some(source.into()),
         point,
         accept_auth_from: options.accept_auth_from,
-        skip_hash_check: options.skip_hash_check,
+        skip_hash_check: options.data.skip_hash_check,
         store: storage_for_restore(&options.store),
         keys: options.keys.clone(),
         ..RestoreOptions::default()
@@ -123,7 +123,7 @@ impl super::Recovery<'_> {
         let has_nothing =
             backup.is_none() && reports.iter().all(|it| !it.runs && it.data.is_none());
         match self.context.cluster().map(|cluster| &cluster.archives[..]) {
-            Some([archive]) if has_nothing && self.options.from.is_none() => {
+            Some([archive]) if has_nothing && self.options.data.from.is_none() => {
                 self.find_sources(Some(archive.place.clone().into()))
             }
             _ => Ok((backup, reports)),
@@ -146,9 +146,9 @@ impl RecoveryBackup {
             point: Some(&options.point),
             auth_policy: AuthPolicy::Enforce(options.accept_auth_from),
         };
-        let wal = options.source_wal_dir.clone();
+        let wal = options.data.source_wal_dir.clone();
         let source = Source::open_any(context, &path, wal.as_deref(), &access)?;
-        if !options.skip_hash_check {
+        if !options.data.skip_hash_check {
             source.require_hash()?;
         }
         let facts = source.backend()?.facts().map_err(Failure::from)?;

@@ -1,4 +1,4 @@
-use super::{RecoverOptions, recover};
+use super::{DataOptions, HostOptions, OfflineOptions, RecoverOptions, recover};
 use crate::member::data_dir;
 use crate::test_host::{TestHost, released};
 use rekindle_ops::error::Failure;
@@ -28,10 +28,12 @@ fn remote_options(host: &TestHost) -> RecoverOptions {
     fs::write(host.path("report.json"), replies[0].to_string()).unwrap();
     fs::write(host.path("ssh"), FAKE_SSH).unwrap();
     RecoverOptions {
-        hosts: vec!["h0".to_owned()],
-        ssh: format!("/bin/sh {}", host.path("ssh").display()),
-        remote_command: "rekindle".to_owned(),
-        from: Some("m0".to_owned()),
+        hosts: HostOptions {
+            targets: vec!["h0".to_owned()],
+            ssh: format!("/bin/sh {}", host.path("ssh").display()),
+            remote_command: "rekindle".to_owned(),
+        },
+        data: DataOptions { from: Some("m0".to_owned()), ..DataOptions::default() },
         spool: SpoolOptions::at(host.path("")),
         connect: host.connect(),
         ..RecoverOptions::default()
@@ -80,11 +82,9 @@ fn failed_restore_is_rolled_back() {
 fn timeout_reports_the_unit_and_its_log() {
     for state in [None, Some("unit etcd.service has state failed and result exit-code")] {
         let host = TestHost::new();
-        let options = RecoverOptions {
-            from: Some("start".to_owned()),
-            ready_timeout: std::time::Duration::ZERO,
-            ..remote_options(&host)
-        };
+        let mut options = remote_options(&host);
+        options.data.from = Some("start".to_owned());
+        options.ready_timeout = std::time::Duration::ZERO;
         let report = fs::read(host.path("report.json")).unwrap();
         let mut report: Value = serde_json::from_slice(&report).unwrap();
         report["starts"] = "systemctl start etcd.service".into();
@@ -132,11 +132,8 @@ fn the_suggestions_of_another_host_name_that_host() {
 #[test]
 fn an_unfinished_operation_gets_the_commands_that_end_it() {
     let host = TestHost::new();
-    let options = RecoverOptions {
-        remote_command: "sudo rekindle".to_owned(),
-        compact: true,
-        ..remote_options(&host)
-    };
+    let mut options = RecoverOptions { compact: true, ..remote_options(&host) };
+    options.hosts.remote_command = "sudo rekindle".to_owned();
     change_report(&host, &json!({"fencedBy": "replace-1"}));
     let replace = &suggestions(&options)[0];
     assert_eq!(replace["argv"], json!(["sudo", "rekindle", "replace"]));
@@ -164,7 +161,7 @@ fn the_kind_of_a_fault_chooses_the_advice_and_its_wording_only_for_older_hosts()
         ("the database is corrupt", None, Some("salvage")),
     ] {
         let host = TestHost::new();
-        let options = RecoverOptions { from: None, ..remote_options(&host) };
+        let options = RecoverOptions { data: DataOptions::default(), ..remote_options(&host) };
         change_report(&host, &json!({"data": null, "fault": fault, "faultKind": kind}));
         let suggested = suggestions(&options);
         assert_eq!(suggested[0]["argv"].as_array().unwrap().last().unwrap()["input"], "BACKUP");
@@ -177,8 +174,11 @@ fn offline_options(host: &TestHost, other: &TestHost) -> RecoverOptions {
     fs::copy(released("data/snapshot.db"), host.path("snapshot.db")).unwrap();
     RecoverOptions {
         source: Some(host.path("snapshot.db")),
-        members: Some(host.path("members")),
-        initial_cluster: Some(format!("m0={},m1={}", host.peer_url(), other.peer_url())),
+        offline: OfflineOptions {
+            members: Some(host.path("members")),
+            initial_cluster: Some(format!("m0={},m1={}", host.peer_url(), other.peer_url())),
+            ..OfflineOptions::default()
+        },
         ..RecoverOptions::default()
     }
 }

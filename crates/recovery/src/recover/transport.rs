@@ -9,7 +9,7 @@ use rekindle_archive::{RetentionMode, UsersSource};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
-use rekindle_ops::restore::RestoreOptions;
+use rekindle_ops::restore::{RestoreOptions, RevisionOptions, SafetyCheckOptions};
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::exec::shell_quote;
@@ -56,7 +56,7 @@ impl Transport {
         let mut args = context.child_args();
         args.extend(local_member_args(&options.member, &options.connect));
         let local = Route::Local { program, args, env };
-        let ssh: Vec<_> = options.ssh.split_whitespace().map(str::to_owned).collect();
+        let ssh: Vec<_> = options.hosts.ssh.split_whitespace().map(str::to_owned).collect();
         if ssh.is_empty() {
             return Err(Failure::usage("--ssh must not be empty"));
         }
@@ -65,16 +65,16 @@ impl Transport {
             _ => Route::Ssh {
                 ssh: ssh.clone(),
                 target: target.clone(),
-                command: options.remote_command.clone(),
+                command: options.hosts.remote_command.clone(),
                 args: local_etcd
                     .iter()
                     .map(|which| format!("--local-etcd={which}").into())
                     .collect(),
             },
         };
-        let routes = match options.hosts.is_empty() {
+        let routes = match options.hosts.targets.is_empty() {
             true => vec![local],
-            false => options.hosts.iter().map(route_to).collect(),
+            false => options.hosts.targets.iter().map(route_to).collect(),
         };
         Ok(routes.into_iter().map(|route| Self { context: context.clone(), route }).collect())
     }
@@ -293,26 +293,11 @@ impl Arguments {
             skip_hash_check,
             keys,
             store,
-            compact,
-            quota_backend_bytes,
-            compact_revision,
-            highest_revision,
-            allow_live_peers,
+            revisions,
+            checks,
             // The host sets these for its own member, or a recovery keeps their defaults.
             spool: _,
-            name: _,
-            initial_cluster: _,
-            initial_cluster_token: _,
-            initial_advertise_peer_urls: _,
-            data_dir: _,
-            wal_dir: _,
-            members: _,
-            from_manifest: _,
-            local_etcd: _,
-            unit: _,
-            bump_revision: _,
-            mark_compacted: _,
-            skip_space_check: _,
+            target: _,
             source_wal_dir: _,
             dry_run: _,
             yes: _,
@@ -320,6 +305,15 @@ impl Arguments {
             resume: _,
             leases: _,
         } = options;
+        let RevisionOptions {
+            highest_revision,
+            compact,
+            compact_revision,
+            bump_revision: _,
+            mark_compacted: _,
+        } = revisions;
+        let SafetyCheckOptions { quota_backend_bytes, allow_live_peers, skip_space_check: _ } =
+            checks;
         let users = accept_auth_from.map(|source| match source {
             UsersSource::Point => "point",
             UsersSource::Latest => "latest",

@@ -19,7 +19,7 @@ impl Recovery<'_> {
             ));
         }
         self.context.print(&self.rollback_plan_text(&reports))?;
-        if !self.options.although_it_serves
+        if !self.options.allow_healthy_cluster
             && let Some(revision) = self.serving_revision(&reports)?
         {
             return Err(Failure::refused(format!(

@@ -27,7 +27,7 @@ impl Recovery<'_> {
         reports: &[HostReport],
         backup: Option<&RecoveryBackup>,
     ) -> Option<UnappliedWal> {
-        let named = || self.options.etcd.clone();
+        let named = || self.options.data.etcd.clone();
         let unapplied = match from {
             RecoverySource::Restart => return None,
             RecoverySource::Host(at) => {
@@ -52,7 +52,8 @@ impl Recovery<'_> {
         &self,
         unapplied: Option<&UnappliedWal>,
     ) -> Result<(), Failure> {
-        match unapplied.filter(|unapplied| unapplied.etcd.is_none() && !self.options.allow_lost_log)
+        match unapplied
+            .filter(|unapplied| unapplied.etcd.is_none() && !self.options.data.allow_wal_loss)
         {
             Some(UnappliedWal { entries, source_name, .. }) => Err(Failure::refused(format!(
                 "acknowledged writes could be lost: {entries} entries are only in the WAL of \

@@ -15,7 +15,7 @@ use rekindle_ops::access::cluster::connect;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_ops::options::{ConnectOptions, SpoolOptions};
-use rekindle_ops::restore::RestoreOptions;
+use rekindle_ops::restore::{RestoreOptions, RevisionOptions, SafetyCheckOptions, TargetOptions};
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::{Input, ShellCommand};
@@ -91,14 +91,23 @@ fn restore_options(request: &Request, source: &str, bump: Option<u64>) -> Restor
         source: Some(source.into()),
         // The pod's root file system is read-only.
         spool: SpoolOptions::at(std::env::temp_dir()),
-        name: request.members.first().map(|member| member.name.clone()),
-        initial_cluster: Some(peers.collect::<Vec<_>>().join(",")),
-        initial_cluster_token: Some(request.id.clone()),
-        bump_revision: bump,
-        mark_compacted: bump.is_some_and(|amount| amount > 0),
-        quota_backend_bytes: Some(request.quota_bytes.unwrap_or(DEFAULT_QUOTA)),
-        // No pod exists while the members are staged, but a Service or a proxy may accept connections.
-        allow_live_peers: true,
+        target: TargetOptions {
+            name: request.members.first().map(|member| member.name.clone()),
+            initial_cluster: Some(peers.collect::<Vec<_>>().join(",")),
+            initial_cluster_token: Some(request.id.clone()),
+            ..TargetOptions::default()
+        },
+        revisions: RevisionOptions {
+            bump_revision: bump,
+            mark_compacted: bump.is_some_and(|amount| amount > 0),
+            ..RevisionOptions::default()
+        },
+        checks: SafetyCheckOptions {
+            quota_backend_bytes: Some(request.quota_bytes.unwrap_or(DEFAULT_QUOTA)),
+            // No pod exists while the members are staged, but a Service or a proxy may accept connections.
+            allow_live_peers: true,
+            ..SafetyCheckOptions::default()
+        },
         yes: true,
         ..RestoreOptions::default()
     }

@@ -6,7 +6,7 @@ use rekindle_client::Member;
 use rekindle_etcd::{Boots, Revision, Version};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::restore::{Preview, RESTART_ADVICE, RestoreOptions, preview};
+use rekindle_ops::restore::{Preview, RESTART_ADVICE, preview};
 use rekindle_ops::snapshots::newest_snapshot;
 use rekindle_ops::text::group_digits;
 use rekindle_protocol::restore_job::{Backup, ClusterState, Outcome, Request};
@@ -37,10 +37,8 @@ pub(super) fn plan(context: &Context, request: &Request) -> Result<Outcome, Fail
         (None, "" | "latest") => (latest_source(context, request)?, request.bump_revision),
         (None, point) => (format!("{}@{point}", request.location), request.bump_revision),
     };
-    let options = RestoreOptions {
-        highest_revision: live_revision,
-        ..restore_options(request, &source, bump)
-    };
+    let mut options = restore_options(request, &source, bump);
+    options.revisions.highest_revision = live_revision;
     let (found, source_warnings) = context.collect_warnings(|context| preview(context, &options));
     let found = found?;
     ensure_can_verify(context, &found)?;

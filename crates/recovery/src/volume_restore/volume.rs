@@ -7,7 +7,7 @@ use rekindle_datadir::{Error, Fence, Fenced, Place, RealDisk};
 use rekindle_etcd::{HashRequest, MemberId, Revision, TombstonesAtCompaction, Version};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::restore::{RestoreOptions, resolve_directories, restore};
+use rekindle_ops::restore::{resolve_directories, restore};
 use rekindle_ops::source::{Source, SourceKind};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::restore_job::{Request, Restored};
@@ -58,12 +58,10 @@ impl<'a> Volume<'a> {
         ));
         fence.clear_staged(&RealDisk)?;
         remove_partial_files(&fence)?;
-        let options = RestoreOptions {
-            name: Some(self.name.to_owned()),
-            data_dir: Some(fence.staged_data_dir()),
-            wal_dir: fence.staged_wal_dir(),
-            ..restore_options(self.request, &backup.source, Some(backup.bump_revision))
-        };
+        let mut options = restore_options(self.request, &backup.source, Some(backup.bump_revision));
+        options.target.name = Some(self.name.to_owned());
+        options.target.data_dir = Some(fence.staged_data_dir());
+        options.target.wal_dir = fence.staged_wal_dir();
         restore(context, &options)?;
         let (restored, member_id) = self.summarize(&fence)?;
         if restored.revision != backup.revision.saturating_add_unsigned(backup.bump_revision) {
