@@ -1,5 +1,6 @@
 //! Supplies the archive argument from `--config` when the command line leaves it out.
 
+use super::table::{ArchiveArgument, Row, Trait};
 use super::tokens::Invocation;
 use rekindle_config::is_same_location;
 use rekindle_ops::configured;
@@ -7,34 +8,9 @@ use rekindle_ops::error::Failure;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-/// Commands whose only required argument is an archive.
-const ARCHIVE_ONLY_COMMANDS: [&str; 22] = [
-    "save",
-    "snapshot save",
-    "status",
-    "snapshot status",
-    "hashkv",
-    "restore",
-    "snapshot restore",
-    "drill",
-    "save-files",
-    "restore-files",
-    "keys",
-    "get",
-    "put-back",
-    "archive init",
-    "archive probe",
-    "archive list",
-    "archive verify",
-    "archive stats",
-    "archive repair",
-    "archive undelete",
-    "archive rekey",
-    "archive prune",
-];
-
 /// Adds the configured archive where it is missing, and expands `@POINT` to `ARCHIVE@POINT`.
 pub(super) fn insert_archive(invocation: &mut Invocation) -> Result<(), Failure> {
+    let row = Row::of(&invocation.command);
     let has_any = |flags: &[&str]| flags.iter().any(|flag| invocation.has_flag(flag));
     let resumes_restore = invocation.command != "recover" && invocation.has_flag("resume");
     if !invocation.has_flag("config")
@@ -43,16 +19,16 @@ pub(super) fn insert_archive(invocation: &mut Invocation) -> Result<(), Failure>
     {
         return Ok(());
     }
-    if invocation.command == "capture" && !invocation.has_flag("archive") {
+    if row.archive == Some(ArchiveArgument::Flag) && !invocation.has_flag("archive") {
         for archive in configured_archives(invocation)? {
             invocation.push_flag("archive", archive.into());
         }
         return Ok(());
     }
-    let sources = if invocation.command == "diff" { 2 } else { 1 };
+    let sources = if row.archive == Some(ArchiveArgument::EitherOfTwo) { 2 } else { 1 };
     let points = (0..sources).filter(|index| is_point(invocation.positionals.get(*index)));
-    let points: Vec<_> = points.filter(|_| takes_point(&invocation.command)).collect();
-    let missing = missing_archive_position(invocation).filter(|_| points.is_empty());
+    let points: Vec<_> = points.filter(|_| !row.has(Trait::TakesNoPoint)).collect();
+    let missing = missing_archive_position(row, invocation).filter(|_| points.is_empty());
     if points.is_empty() && missing.is_none() {
         return Ok(());
     }
@@ -72,27 +48,23 @@ pub(super) fn insert_archive(invocation: &mut Invocation) -> Result<(), Failure>
 }
 
 /// The position of the archive argument, if it was left out.
-fn missing_archive_position(invocation: &Invocation) -> Option<usize> {
-    match (&*invocation.command, &invocation.positionals[..]) {
+fn missing_archive_position(row: Row, invocation: &Invocation) -> Option<usize> {
+    match (row.archive?, &invocation.positionals[..]) {
         // Otherwise `recover` prefers the members' data, and decides after inspecting the hosts.
-        ("recover", []) => {
+        (ArchiveArgument::IfBackupIsChosen, []) => {
             let has_point = ["to-time", "to-revision", "latest", "timeline"];
             let from_backup = invocation.value("from").is_some_and(|from| from == "backup");
             (from_backup || has_point.iter().any(|flag| invocation.has_flag(flag))).then_some(0)
         }
-        // The result would be mistaken for that of the running cluster.
-        ("hashkv" | "status" | "snapshot status" | "keys", [])
-            if invocation.has_flag("endpoints") =>
-        {
-            None
+        (_, []) if row.has(Trait::ResemblesLiveQuery) && invocation.has_flag("endpoints") => None,
+        (ArchiveArgument::Only | ArchiveArgument::BeforeOptionalKey, [])
+        | (ArchiveArgument::BeforeDestination, [_]) => Some(0),
+        // A source must not be taken for a key, which `archive forget` would then never erase. With
+        // more arguments, a mistyped source would silently select another backup.
+        (ArchiveArgument::BeforeKey | ArchiveArgument::BeforeOptionalKey, [only]) => {
+            (!is_source(only)).then_some(0)
         }
-        // An archive must not be taken for a key, which would then never be erased.
-        ("archive forget" | "history", [only]) if is_source(only) => None,
-        (command, []) => ARCHIVE_ONLY_COMMANDS.contains(&command).then_some(0),
-        ("archive import", [_]) => Some(1),
-        ("archive export" | "archive copy" | "archive forget" | "history", [_]) => Some(0),
-        // With more arguments, a mistyped source would silently select another backup.
-        ("keys" | "get" | "put-back", [only]) => (!is_source(only)).then_some(0),
+        (ArchiveArgument::Second, [_]) => Some(1),
         _ => None,
     }
 }
@@ -100,11 +72,6 @@ fn missing_archive_position(invocation: &Invocation) -> Option<usize> {
 fn is_same_archive(given: &OsStr, archive: &OsStr) -> bool {
     let given = given.to_string_lossy();
     is_same_location(given.split('@').next().unwrap_or_default(), &archive.to_string_lossy())
-}
-
-fn takes_point(command: &str) -> bool {
-    let writes = ["save", "snapshot save", "save-files", "archive init", "archive import"];
-    !writes.contains(&command)
 }
 
 fn is_point(argument: Option<&OsString>) -> bool {

@@ -1,5 +1,6 @@
 //! Supplies `--config` from this host when a command is about a cluster that the file describes.
 
+use super::table::{Row, Trait};
 use super::tokens::Invocation;
 use crate::operator_node::operator_config;
 use rekindle_config::{Cluster, Config};
@@ -9,24 +10,6 @@ use rekindle_ops::init::DEFAULT_CONFIG_PATH;
 use rekindle_ops::local_etcd::LOCAL_ETCD_VAR;
 use std::path::Path;
 
-/// Commands that are about this host's cluster if they have no argument.
-const HOST_COMMANDS: [&str; 3] = ["doctor", "records", "runbook"];
-/// Commands whose first argument is a backup to read.
-const SOURCE_COMMANDS: [&str; 13] = [
-    "archive list",
-    "archive stats",
-    "archive verify",
-    "diff",
-    "drill",
-    "get",
-    "hashkv",
-    "history",
-    "keys",
-    "put-back",
-    "recover",
-    "runbook",
-    "status",
-];
 /// Flags with which the user describes a cluster, a member or a store, which may be another one.
 const OVERRIDING_FLAGS: [&str; 13] = [
     "cacert",
@@ -62,9 +45,9 @@ pub(super) fn insert(invocation: &mut Invocation) -> Option<String> {
 /// Adds `--config` and `--config-cluster` for the first of `paths` that has a suitable cluster.
 /// Files that are unreadable or invalid are skipped. Returns a note for the user about the file.
 fn insert_from(invocation: &mut Invocation, paths: &[&str], env: EnvLookup<'_>) -> Option<String> {
-    let commands: &[&str] =
-        if invocation.positionals.is_empty() { &HOST_COMMANDS } else { &SOURCE_COMMANDS };
-    if !commands.contains(&&*invocation.command)
+    let needed =
+        if invocation.positionals.is_empty() { Trait::DescribesHost } else { Trait::ReadsBackup };
+    if !Row::of(&invocation.command).has(needed)
         || OVERRIDING_FLAGS.iter().any(|flag| invocation.has_flag(flag))
         || env(LOCAL_ETCD_VAR).is_some_and(|which| which == "none")
     {

@@ -4,6 +4,7 @@
 //! cannot mislead: `agent` and `operator` connect to etcd with their own configuration, so they
 //! reject connection flags.
 
+use super::table::{Row, Trait};
 use super::tokens::Invocation;
 use clap::{Arg, ArgAction, Command};
 use rekindle_ops::error::Failure;
@@ -34,10 +35,6 @@ const CONNECTION_SWITCHES: [&str; 5] = [
     "--debug",
     "--hex",
 ];
-
-/// Commands outside `archive` that write to or list an archive without decrypting it.
-const COMMANDS_WITHOUT_IDENTITY: [&str; 5] =
-    ["save", "snapshot save", "capture", "save-files", "records"];
 
 /// Commands of etcdctl and etcdutl that Rekindle does not have, with the program that has them.
 const FOREIGN_COMMANDS: [(&str, &str); 23] = [
@@ -87,7 +84,8 @@ pub(super) fn add_to(mut root: Command) -> Command {
 
 fn add_flags(command: Command, parent: &str, global: &[String]) -> Command {
     let names = format!("{parent} {}", command.get_name()).trim_start().to_owned();
-    if names == "agent" || names == "operator" {
+    let row = Row::of(&names);
+    if row.has(Trait::ConnectsByConfig) {
         return command;
     }
     if command.has_subcommands() {
@@ -98,15 +96,13 @@ fn add_flags(command: Command, parent: &str, global: &[String]) -> Command {
     let value = |name| flag(name).action(ArgAction::Append);
     let mut flags: Vec<_> = CONNECTION_VALUE_FLAGS.map(value).into();
     flags.extend(CONNECTION_SWITCHES.map(|name| flag(name).action(ArgAction::SetTrue)));
-    if parent == "archive" || COMMANDS_WITHOUT_IDENTITY.contains(&&*names) {
+    if row.has(Trait::IgnoresIdentity) {
         flags.push(value("--identity"));
     }
-    // There are no keys yet to compare a fingerprint with.
-    if ["archive init", "archive probe"].contains(&&*names) {
+    if row.has(Trait::IgnoresFingerprint) {
         flags.push(value("--fingerprint"));
     }
-    // The originals accept a format and print the same text with each.
-    if ["snapshot restore", "defrag", "version"].contains(&&*names) {
+    if row.has(Trait::IgnoresFormat) {
         flags.push(value("--write-out").short('w'));
     }
     flags.retain(|flag| {

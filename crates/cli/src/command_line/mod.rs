@@ -6,6 +6,7 @@ mod default_config;
 mod help;
 mod ignored;
 mod old_versions;
+mod table;
 #[cfg(test)]
 mod tests;
 mod tokens;

@@ -1,28 +1,12 @@
 //! Keeps the flags that read old object versions out of the commands that write to storage.
 
+use super::table::{Row, Trait};
 use super::tokens::Invocation;
 use clap::Command;
 use rekindle_ops::error::Failure;
 
 /// The flags, without dashes.
 const FLAGS: [&str; 2] = ["old-versions", "versions-before"];
-
-/// Commands that have the storage flags and always write to, or delete from, their location.
-const WRITING_COMMANDS: [&str; 13] = [
-    "init",
-    "save",
-    "snapshot save",
-    "capture",
-    "save-files",
-    "prune-snapshots",
-    "reconfigure",
-    "archive init",
-    "archive probe",
-    "archive rekey",
-    "archive prune",
-    "archive forget",
-    "archive import",
-];
 
 /// Hides the flags in the help of the commands that refuse them.
 pub(super) fn hide_in_writers(root: Command) -> Command {
@@ -32,12 +16,12 @@ pub(super) fn hide_in_writers(root: Command) -> Command {
 fn hide(command: Command, parent: &str) -> Command {
     let names = format!("{parent} {}", command.get_name()).trim_start().to_owned();
     let command = command.mut_subcommands(|below| hide(below, &names));
-    if !WRITING_COMMANDS.contains(&&*names) {
+    if !Row::of(&names).has(Trait::Writes) {
         return command;
     }
-    command.mut_args(|flag| match flag.get_long().is_some_and(|name| FLAGS.contains(&name)) {
-        true => flag.hide(true),
-        false => flag,
+    command.mut_args(|flag| {
+        let is_refused = flag.get_long().is_some_and(|name| FLAGS.contains(&name));
+        if is_refused { flag.hide(true) } else { flag }
     })
 }
 
@@ -45,7 +29,7 @@ fn hide(command: Command, parent: &str) -> Command {
 pub(super) fn refuse_in_writers(invocation: &Invocation) -> Result<(), Failure> {
     let command = &*invocation.command;
     match FLAGS.iter().find(|flag| invocation.has_flag(flag)) {
-        Some(flag) if WRITING_COMMANDS.contains(&command) => Err(Failure::usage(format!(
+        Some(flag) if Row::of(command).has(Trait::Writes) => Err(Failure::usage(format!(
             "--{flag} is only for commands that read, but `{command}` writes to the storage"
         ))
         .remedy(format!(
@@ -59,12 +43,14 @@ pub(super) fn refuse_in_writers(invocation: &Invocation) -> Result<(), Failure> 
 /// Whether a suggested command must not inherit `flag`: it writes, or, as with `archive repair`,
 /// the flag would apply to another location.
 pub(super) fn is_withheld(command: &str, flag: &str) -> bool {
+    let row = Row::of(command);
     FLAGS.contains(&flag.trim_start_matches('-'))
-        && (WRITING_COMMANDS.contains(&command) || command == "archive repair")
+        && (row.has(Trait::Writes) || row.has(Trait::ReadsSecondLocation))
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::command_line::table::{COMMANDS, Trait};
     use crate::command_line::{access_flags, check_syntax, definition};
     use rekindle_os::command::ShellCommand;
 
@@ -74,7 +60,8 @@ mod tests {
             for line in ["restore a", "status a", "archive list a", "archive copy a b", "get a k"] {
                 check_syntax(&format!("rekindle {line} {flag}")).unwrap();
             }
-            for command in super::WRITING_COMMANDS {
+            for row in COMMANDS.iter().filter(|row| row.has(Trait::Writes)) {
+                let command = row.name;
                 let error = check_syntax(&format!("rekindle {command} a {flag}")).unwrap_err();
                 assert!(error.contains("only for commands that read"), "{command}: {error}");
             }

@@ -137,7 +137,7 @@ fn help_lists_every_command_and_its_examples_parse() {
         root.get_subcommands().filter(|it| !it.is_hide_set()).map(Command::get_name).collect();
     visible.push("help");
     let mut grouped: Vec<_> =
-        help::GROUPS.iter().flat_map(|(_, commands)| *commands).map(|(name, _)| *name).collect();
+        table::COMMANDS.iter().filter(|row| row.listing.is_some()).map(|row| row.name).collect();
     visible.sort_unstable();
     grouped.sort_unstable();
     assert_eq!(visible, grouped);
