@@ -8,7 +8,7 @@ use super::target::{RestoreSettings, TargetDirectories, resolve_directories};
 use super::{highest_revision, separate_hosts};
 use crate::access::spool::free_space;
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::{Failure, FailureKind};
 use crate::source::{Source, SourceKind, read_wal};
 use crate::text::format_bytes;
 use rekindle_bolt::{Layout, check};
@@ -402,7 +402,7 @@ fn check_space(
                 format_bytes(free),
                 format_bytes(need)
             );
-            return Err(Failure::refused(message).remedy(
+            return Err(Failure::refused(message).of_kind(FailureKind::NoSpace).remedy(
                 "free some space, or choose another --data-dir. The estimate is an upper bound, \
                  so you can also try --skip-space-check; if the data does not fit, nothing is \
                  changed",

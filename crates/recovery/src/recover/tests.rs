@@ -12,7 +12,7 @@ use std::fs;
 /// Stands in for ssh and the other host. It logs each step, and fails to restore.
 const FAKE_SSH: &str = r#"
 cd "$(dirname "$0")"
-set -- $2
+set -- ${2#sudo }
 echo "$3" >> steps
 case "$3" in
     look) cat report.json ;;

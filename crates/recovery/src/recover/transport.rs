@@ -482,7 +482,8 @@ mod tests {
         for stderr in [&format!("{json}\nerror: reworded"), "error: busy\nwhat to do: wait"] {
             let transport = over_ssh(&["/bin/sh", "-c", "echo \"$0\" >&2; exit 4", stderr], "");
             let failure = transport.run(&HostStep::Fence { id: "r".to_owned() }, None).unwrap_err();
-            assert_eq!(failure, Failure::refused("h1: busy").remedy("wait"));
+            let expected = Failure::refused("h1: busy").of_kind(FailureKind::Unknown);
+            assert_eq!(failure, expected.remedy("wait"));
         }
     }
 }
