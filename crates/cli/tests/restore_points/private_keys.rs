@@ -58,5 +58,6 @@ fn a_key_from_a_pipe_opens_both_sources_of_a_diff() {
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(json["total"]["added"], 2, "{json}");
+    assert_eq!(json["revisions"], serde_json::json!([2, 4]), "{json}");
+    assert_eq!(json["keys"].as_array().unwrap().len(), 2, "{json}");
 }
