@@ -218,8 +218,7 @@ impl From<rekindle_bolt::Error> for Failure {
                 Self::new(Code::BadData, message)
                     .remedy("specify a snapshot file, a db file or an etcd data directory")
             }
-            _ => Self::new(Code::BadData, message).remedy(format!(
-                "{CORRUPT_REMEDY}; run `rekindle status` on this file to list all of its problems"
+            _ => Self::new(Code::BadData, message).of_kind(FailureKind::CorruptDatabase).remedy(format!("{CORRUPT_REMEDY}; run `rekindle status` on this file to list all of its problems"
             )),
         }
     }
@@ -234,7 +233,9 @@ impl From<rekindle_etcd::Error> for Failure {
             | rekindle_etcd::Error::FutureRevision { .. }
             | rekindle_etcd::Error::CompactRevision { .. } => Self::new(Code::NotFound, message),
             rekindle_etcd::Error::Record(_) | rekindle_etcd::Error::Pair { .. } => {
-                Self::new(Code::BadData, message).remedy(CORRUPT_REMEDY)
+                Self::new(Code::BadData, message)
+                    .of_kind(FailureKind::CorruptDatabase)
+                    .remedy(CORRUPT_REMEDY)
             }
             _ => Self::new(Code::BadData, message),
         }

@@ -2,7 +2,7 @@
 //! access that was revoked.
 
 use crate::context::Context;
-use crate::error::Failure;
+use crate::error::{Failure, FailureKind};
 use crate::time::format_time;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::base::Base;
@@ -200,7 +200,7 @@ fn newest_comparable_base<'a>(
                 "cannot check whether this restore would grant access that was later revoked, \
                  because no later base backup is readable: {error}"
             );
-            Err(Failure::refused(message).remedy(
+            Err(Failure::refused(message).of_kind(FailureKind::RevokedAccess).remedy(
                 "add --accept-auth-from point to restore the users of this restore point anyway, \
                  or repair the archive from a copy with rekindle archive repair ARCHIVE --from \
                  COPY",
@@ -258,7 +258,7 @@ fn revoked_access_error(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) 
         true => String::new(),
         false => format!(" in the later cluster {}", facts.cluster),
     };
-    Failure::refused(message).remedy(format!(
+    Failure::refused(message).of_kind(FailureKind::RevokedAccess).remedy(format!(
         "add --accept-auth-from latest to restore the users, roles and passwords as of {}{of}, or \
          --accept-auth-from point to use those of this restore point anyway",
         format_time(facts.state_at)

@@ -68,8 +68,10 @@ impl Advisor<'_> {
             Action::ReplaceOther => self.replace(),
             Action::ReplaceRollback => self.replace().inputs(self.member_flags()).arg("--rollback"),
             Action::ReplaceSeparated => {
-                let endpoints = flag("endpoints", self.observed.separated_peers.join(","));
-                self.rekindle("replace", Some(endpoints.into())).inputs(self.member_flags())
+                let peers =
+                    Some(self.observed.separated_peers.join(",")).filter(|list| !list.is_empty());
+                let endpoints = value_flag("endpoints", known_or(peers, input::MEMBER_URL));
+                self.rekindle("replace", Some(endpoints)).inputs(self.member_flags())
             }
             Action::Recover => recover(),
             Action::RecoverDryRun => recover().arg("--dry-run"),
@@ -85,7 +87,7 @@ impl Advisor<'_> {
             }
             Action::RecoverSaved => self.recover(topic).arg(snapshot),
             Action::RecoverSnapshot => restore_cluster(archive),
-            Action::Adopt => self.connected("unattended").arg("--adopt"),
+            Action::Adopt => self.connected("unattended --adopt"),
             Action::DeclareDead => self
                 .configured("recover")
                 .input_flag("--declare-dead", known_or(topic.subject, input::NAME))

@@ -58,45 +58,23 @@ fn advice_clears(words: &[String], name: &str, more: &str) {
     assert!(!doctor(words).1.iter().any(|it| it == name), "{name} remains after {line}");
 }
 
-/// The command of a suggestion for this host, as a program would run it. `inputs` has the values
-/// that only the user knows.
-#[track_caller]
-fn suggested(suggestion: &Value, inputs: &[(&str, &str)], directory: &Path) -> Command {
-    assert!(suggestion["host"].is_null() && suggestion["purpose"].is_string(), "{suggestion}");
-    let word = |argument: &Value| {
-        if let Some(literal) = argument.as_str() {
-            return literal.to_owned();
-        }
-        let (_, value) = inputs.iter().find(|(name, _)| argument["input"] == *name).unwrap();
-        let [prefix, suffix] = ["prefix", "suffix"].map(|key| argument[key].as_str().unwrap_or(""));
-        format!("{prefix}{value}{suffix}")
-    };
-    let mut command = pasted(r#"exec "$0" "$@""#, directory);
-    command.args(suggestion["argv"].as_array().unwrap().iter().map(word));
-    command
-}
-
 #[test]
-fn a_program_can_run_the_suggestions() {
-    let hosts = Hosts::start(Version::LATEST, Members(1), false);
-    hosts.etcdctl(&["put", "/a", "1"]);
-    let host = hosts.host(0);
-    let scratch = tempfile::tempdir().unwrap();
+fn a_program_can_run_a_suggestion() {
+    let hosts = Hosts::start(Version::LATEST, Members(3), false);
+    let host = hosts.host(1);
     let own = member(&hosts, host);
-    let suggestions = |kind: &str| {
-        let output = rekindle(["doctor", "-w=json", "--timeout=3s"]).args(&own).output().unwrap();
-        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-        let mut findings = report["findings"].as_array().unwrap().iter();
-        let finding = findings.find(|finding| finding["kind"] == kind);
-        finding.unwrap_or_else(|| panic!("{kind}: {report}"))["suggestions"].clone()
-    };
-    let backup = scratch.path().join("a backup.db");
-    hosts.etcdctl(&["snapshot", "save", backup.to_str().unwrap()]);
     host.end();
     fs::remove_dir_all(host.data_dir.join("member")).unwrap();
-    let recover = &suggestions("NoData")[2];
-    done(suggested(recover, &[("ARCHIVE", backup.to_str().unwrap())], scratch.path()).arg("--yes"));
-    assert_eq!(hosts.etcdctl_json(&["get", "/a"])["count"], 1);
+    let output = rekindle(["doctor", "-w=json", "--timeout=3s"]).args(&own).output().unwrap();
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let mut findings = report["findings"].as_array().unwrap().iter();
+    let lost = findings.find(|finding| finding["kind"] == "NoData");
+    let replace = &lost.unwrap_or_else(|| panic!("{report}"))["suggestions"][1];
+    assert!(replace["host"].is_null() && replace["argv"][1] == "replace", "{replace}");
+    let argv = replace["argv"].as_array().unwrap().iter().map(|word| word.as_str().unwrap());
+    let scratch = tempfile::tempdir().unwrap();
+    done(pasted(r#"exec "$0" "$@""#, scratch.path()).args(argv).arg("--yes"));
+    assert!(!doctor(&own).1.iter().any(|name| name == "NoData" || name == "Down"));
 }
 
 /// Replaces the certificate file while etcd is running.
