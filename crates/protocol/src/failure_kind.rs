@@ -72,6 +72,10 @@ pub enum FailureKind {
     UnknownCluster,
     /// An object in the ledger of automatic recovery is invalid.
     InvalidLedger,
+    /// An `EtcdRestore` would replace a cluster that has quorum, or may have it.
+    LiveCluster,
+    /// An `EtcdRestore` cannot resolve a member or a directory without valid `spec.overrides`.
+    NeedsOverrides,
     /// The failure comes from a release that reports no kind, or a kind that this one lacks.
     #[default]
     #[serde(other)]

@@ -37,7 +37,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 const PASS_DELAY: Duration = Duration::from_millis(100);
 /// Time limit of one step, so that a request that hangs does not stop all restores.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Separates the state machine's message from an obstacle that only the executor sees.
+/// Separates the state machine's message from an obstacle that only the executor sees. It is part of
+/// the stored status, so it must not be reworded.
 const OBSTACLE_SEPARATOR: &str = " | Blocked: ";
 
 /// Executes restores forever.

@@ -3,6 +3,7 @@
 use super::configuration::NamedSecret;
 use k8s_openapi::jiff::Timestamp;
 use kube::{CustomResource, KubeSchema};
+use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::restore_job::{Backup, Restored};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
@@ -228,6 +229,10 @@ pub struct RestoreStatus {
     /// What the restore is doing or waiting for, or its result.
     #[serde(default)]
     pub message: String,
+    /// Kind of refusal in the phase `Refused`, such as `LiveCluster` or `NeedsOverrides`.
+    #[schemars(with = "Option<String>")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refusal_kind: Option<FailureKind>,
     /// The `metadata.generation` of the EtcdRestore that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,

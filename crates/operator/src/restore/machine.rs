@@ -17,6 +17,7 @@ mod planning;
 mod simulation;
 mod waiting;
 
+use super::refusal::Refusal;
 use super::target::Target;
 use crate::resources::{EtcdRestore, RestorePhase, RestoreStatus, RestoreTask, RestoredData};
 use jobs::Progress;
@@ -41,7 +42,7 @@ pub struct Observed {
     /// The StatefulSet, or `None` if it does not exist.
     pub stateful_set: Option<StatefulSet>,
     /// What the pod template resolves to now, or the refusal. Ignored after the first change.
-    pub target: Result<Target, String>,
+    pub target: Result<Target, Refusal>,
     /// A text without secrets that changes when the configuration's spec or one of its Secrets
     /// changes, or the reason why they cannot be used. Ignored after the first change.
     pub source: Result<String, String>,
@@ -427,6 +428,7 @@ impl Machine<'_> {
         }
         self.status.phase = phase;
         self.status.message = message.into();
+        self.status.refusal_kind = None;
         self.status.completion_time = phase.is_final().then_some(self.observed.now);
     }
 

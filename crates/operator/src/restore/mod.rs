@@ -5,5 +5,6 @@
 
 pub mod jobs;
 pub mod machine;
+pub mod refusal;
 pub mod source;
 pub mod target;

@@ -5,6 +5,7 @@ mod launch;
 #[cfg(test)]
 mod tests;
 
+use super::refusal::Refusal;
 use crate::resources::{EtcdRestoreSpec, MemberOverride};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{self as core, ConfigMap, Container, PodSpec};
@@ -115,7 +116,7 @@ pub fn resolve(
     pods: &[core::Pod],
     spec: &EtcdRestoreSpec,
     sources: &EnvSources,
-) -> Result<Target, String> {
+) -> Result<Target, Refusal> {
     let set_spec = &set.spec;
     let pod_spec = set_spec.template.spec.as_ref().ok_or("the StatefulSet has no pod template")?;
     let container = etcd_container(pod_spec, spec.stateful_set.container.as_deref())?;
@@ -136,10 +137,12 @@ pub fn resolve(
 
     let mut members = members(&launches, &overrides.members)?;
     let data_dir = directory(&launches, "dataDir", overrides.data_dir.as_deref(), data_dir_of)?
-        .ok_or(
-            "cannot resolve the data directory: it is not set; create a new EtcdRestore with \
-             spec.overrides.dataDir",
-        )?;
+        .ok_or_else(|| {
+            Refusal::needs_overrides(
+                "cannot resolve the data directory: it is not set; create a new EtcdRestore with \
+                 spec.overrides.dataDir",
+            )
+        })?;
     let wal_dir = directory(&launches, "walDir", overrides.wal_dir.as_deref(), wal_dir_of)?
         .filter(|wal_dir| Path::new(wal_dir) != Path::new(&data_dir).join("member/wal"));
     for (member, launch) in members.iter_mut().zip(&launches) {
@@ -149,7 +152,8 @@ pub fn resolve(
         }
         member.volumes.dedup();
     }
-    let (own, shared) = (container.security_context.as_ref(), pod_spec.security_context.as_ref());
+    let own = container.security_context.as_ref();
+    let shared = pod_spec.security_context.as_ref();
     let user = own.and_then(|own| own.run_as_user).or_else(|| shared?.run_as_user);
     let user = overrides.user.or(user).or(first.is_bitnami.then_some(BITNAMI_USER));
     warnings.extend(user.is_none().then(|| UNKNOWN_USER.to_owned()));
@@ -209,7 +213,7 @@ fn member_count(
     launch: &Launch,
     overridden: usize,
     warnings: &mut Vec<String>,
-) -> Result<usize, String> {
+) -> Result<usize, Refusal> {
     let replicas = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(0);
     let listed = initial_names(launch).map(|names| names.len());
     let is_standalone = ["initial-cluster", "discovery", "discovery-srv", "discovery-endpoints"]
@@ -217,31 +221,33 @@ fn member_count(
         .all(|flag| launch.effective(flag) == Ok(None));
     let count = match (overridden, listed) {
         (0, Some(listed)) if listed < replicas => {
-            return Err(format!(
+            return Err(Refusal::needs_overrides(format!(
                 "the StatefulSet has {replicas} replicas, but its initial cluster lists {listed}: \
                  correct one of them, or {SET_MEMBERS}"
-            ));
+            )));
         }
         (0, Some(listed)) => listed,
         (0, None) => replicas.max(usize::from(is_standalone)),
         _ if replicas == 0 || overridden == replicas => overridden,
         _ if overridden > replicas && listed == Some(overridden) => overridden,
         _ => {
-            return Err(format!(
+            return Err(Refusal::needs_overrides(format!(
                 "spec.overrides.members lists {overridden} members, but the StatefulSet has \
                  {replicas} replicas: create a new EtcdRestore with one member for each pod, in \
                  the order of the pods"
-            ));
+            )));
         }
     };
     if count == 0 {
-        return Err(format!(
+        return Err(Refusal::needs_overrides(format!(
             "cannot resolve the number of members: the StatefulSet has no replicas and no known \
              initial cluster; scale it up, or {SET_MEMBERS}"
-        ));
+        )));
     }
     if count > MEMBERS_MAX {
-        return Err(format!("too many members: {count}; at most {MEMBERS_MAX} can be restored"));
+        return Err(
+            format!("too many members: {count}; at most {MEMBERS_MAX} can be restored").into()
+        );
     }
     if count != replicas {
         warnings.push(format!("The StatefulSet will be scaled from {replicas} to {count}."));
@@ -254,14 +260,20 @@ fn member_count(
     Ok(count)
 }
 
-fn members(launches: &[Launch], overrides: &[MemberOverride]) -> Result<Vec<TargetMember>, String> {
+fn members(
+    launches: &[Launch],
+    overrides: &[MemberOverride],
+) -> Result<Vec<TargetMember>, Refusal> {
     let mut members = Vec::new();
     for (index, launch) in launches.iter().enumerate() {
         let given = overrides.get(index);
         let (name, peer_urls) = match given {
             Some(given) => (given.name.clone(), given.peer_urls.clone()),
             None => identity(launch).map_err(|reason| {
-                format!("cannot resolve the member of pod {}: {reason}; {SET_MEMBERS}", launch.pod)
+                Refusal::needs_overrides(format!(
+                    "cannot resolve the member of pod {}: {reason}; {SET_MEMBERS}",
+                    launch.pod
+                ))
             })?,
         };
         let is_named = |launch: &Launch| match launch.effective("name") {
@@ -272,30 +284,32 @@ fn members(launches: &[Launch], overrides: &[MemberOverride]) -> Result<Vec<Targ
             && !is_named(launch)
             && let Some(other) = launches.iter().find(|other| is_named(other))
         {
-            return Err(format!(
+            return Err(Refusal::needs_overrides(format!(
                 "member {name} belongs to pod {}, not {}: create a new EtcdRestore with \
                  spec.overrides.members in the order of the pods",
                 other.pod, launch.pod
-            ));
+            )));
         }
         let given_url = given.and_then(|given| given.client_url.clone());
         if let Some(url) = given_url.as_deref().filter(|url| parse_url(url).is_none()) {
-            return Err(format!("invalid clientURL {url:?} in spec.overrides.members: {URL_FORM}"));
+            return Err(Refusal::needs_overrides(format!(
+                "invalid clientURL {url:?} in spec.overrides.members: {URL_FORM}"
+            )));
         }
         let client_url = given_url.or_else(|| own_client_url(launch, launches));
         let (client_scheme, client_port) = client_listener(launch, client_url.as_deref());
-        let (pod, volumes) = (launch.pod.clone(), Vec::new());
         members.push(TargetMember {
-            pod,
+            pod: launch.pod.clone(),
             name,
             peer_urls,
             client_url,
             client_scheme,
             client_port,
-            volumes,
+            volumes: Vec::new(),
         });
     }
-    check_members(&members).map_err(|reason| format!("{reason}; {SET_MEMBERS}"))?;
+    check_members(&members)
+        .map_err(|reason| Refusal::needs_overrides(format!("{reason}; {SET_MEMBERS}")))?;
     Ok(members)
 }
 
@@ -388,18 +402,19 @@ fn directory(
     field: &str,
     given: Option<&str>,
     read: fn(&Launch) -> launch::Setting,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, Refusal> {
     let known: BTreeSet<_> = launches.iter().filter_map(|launch| read(launch).ok()).collect();
     if known.len() > 1 {
         return Err(format!(
             "the pods differ in their {field}: use one path in all pods, and subPathExpr for a \
              directory that is named after the pod"
-        ));
+        )
+        .into());
     }
     let refusal = |reason: String| {
-        format!(
+        Refusal::needs_overrides(format!(
             "cannot resolve {field}: {reason}; create a new EtcdRestore with spec.overrides.{field}"
-        )
+        ))
     };
     let path = match (given, launches.first()) {
         (None, Some(launch)) => read(launch).map_err(refusal)?,
@@ -420,7 +435,7 @@ fn volume(
     launch: &Launch,
     field: &str,
     path: &Path,
-) -> Result<MemberVolume, String> {
+) -> Result<MemberVolume, Refusal> {
     let mounts = || container.volume_mounts.iter().flatten();
     let member_dir = path.join("member");
     if let Some(inner) =
@@ -429,7 +444,8 @@ fn volume(
         return Err(format!(
             "a volume is mounted inside the data directory, at {}: mount it elsewhere",
             inner.mount_path
-        ));
+        )
+        .into());
     }
     let templates = || spec.volume_claim_templates.iter().flatten();
     let mount = mounts()
@@ -437,12 +453,12 @@ fn volume(
         .max_by_key(|mount| Path::new(&mount.mount_path).components().count())
         .filter(|mount| templates().any(|claim| claim.metadata.name.as_ref() == Some(&mount.name)))
         .ok_or_else(|| {
-            format!(
+            Refusal::needs_overrides(format!(
                 "{} is not on a volumeClaimTemplate: give each pod a persistent volume there, or \
                  create a new EtcdRestore with spec.overrides.{field} if etcd uses another \
                  directory",
                 path.display()
-            )
+            ))
         })?;
     let sub_path = match mount.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
         Some(text) => Some(launch.expand(text).ok_or_else(|| {

@@ -1794,6 +1794,11 @@ spec:
                 - revision
                 - source
                 type: object
+              refusalKind:
+                description: Kind of refusal in the phase `Refused`, such as `LiveCluster`
+                  or `NeedsOverrides`.
+                nullable: true
+                type: string
               restored:
                 description: The restored data, which is the same on every member.
                 nullable: true

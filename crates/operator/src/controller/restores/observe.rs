@@ -37,7 +37,7 @@ impl Executor {
             now: Timestamp::now(),
             forbidden: None,
             stateful_set: None,
-            target: Err(format!("StatefulSet {} not found", restore.spec.stateful_set.name)),
+            target: Err(format!("StatefulSet {} not found", restore.spec.stateful_set.name).into()),
             source: source.as_ref().map(|source| source.version.clone()).map_err(Clone::clone),
             pods: Vec::new(),
             claims: Vec::new(),

@@ -2,9 +2,11 @@
 
 use super::{Machine, short_hash, waiting};
 use crate::resources::{EtcdRestore, PlannedMember, RestorePhase, RestorePlan, RestoreTask};
+use crate::restore::refusal::Refusal;
 use crate::restore::target::Target;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::ResourceExt;
+use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::restore_job::{Backup, Outcome, Task};
 use serde_json::json;
 
@@ -25,9 +27,9 @@ impl<'a> Machine<'a> {
         }
         let inputs = match self.inputs() {
             Ok(inputs) => inputs,
-            Err(reason) => {
+            Err(refusal) => {
                 self.status.inputs_hash = None;
-                return self.enter(RestorePhase::Refused, reason);
+                return self.refuse(refusal);
             }
         };
         let is_unchanged = self.status.inputs_hash.as_ref() == Some(&inputs.hash);
@@ -46,15 +48,20 @@ impl<'a> Machine<'a> {
         }
     }
 
-    fn inputs(&self) -> Result<Inputs<'a>, String> {
+    fn refuse(&mut self, refusal: Refusal) {
+        self.enter(RestorePhase::Refused, refusal.message);
+        self.status.refusal_kind = Some(refusal.kind);
+    }
+
+    fn inputs(&self) -> Result<Inputs<'a>, Refusal> {
         let observed = self.observed;
         if let Some(reason) = &observed.forbidden {
-            return Err(reason.clone());
+            return Err(reason.clone().into());
         }
         let set = observed.stateful_set.as_ref();
         let set = set.filter(|set| set.metadata.deletion_timestamp.is_none());
         let set = set.ok_or_else(|| format!("{} was not found", self.set_name()))?;
-        let target = observed.target.as_ref().map_err(String::clone)?;
+        let target = observed.target.as_ref().map_err(Refusal::clone)?;
         let source = observed.source.as_ref().map_err(String::clone)?;
         let versions = (self.restore.metadata.generation, set.metadata.generation);
         let hash = short_hash(&json!([versions, set.metadata.uid, target, source]).to_string());
@@ -105,7 +112,7 @@ impl<'a> Machine<'a> {
             return None;
         };
         if let Some(error) = record.error {
-            self.enter(RestorePhase::Refused, error);
+            self.refuse(error.into());
             return None;
         }
         let Some(job) = self.job(&record.name) else {
@@ -141,14 +148,14 @@ impl<'a> Machine<'a> {
             warnings: warnings.iter().chain(&target.warnings).cloned().collect(),
         };
         self.status.plan = Some(plan.clone());
-        if let Some(reason) = self.quorum_refusal(cluster.has_quorum) {
-            self.enter(RestorePhase::Refused, reason);
+        if let Some(refusal) = self.quorum_refusal(cluster.has_quorum) {
+            self.refuse(refusal);
             return None;
         }
         Some(plan)
     }
 
-    fn quorum_refusal(&self, has_quorum: Option<bool>) -> Option<String> {
+    fn quorum_refusal(&self, has_quorum: Option<bool>) -> Option<Refusal> {
         let reason = match has_quorum {
             _ if self.restore.spec.allow_live_cluster => return None,
             Some(false) => return None,
@@ -160,7 +167,8 @@ impl<'a> Machine<'a> {
             }
         };
         let command = self.patch_command(r#"{"spec":{"allowLiveCluster":true}}"#);
-        Some(format!("{reason} To restore anyway, set allowLiveCluster: {command}"))
+        let message = format!("{reason} To restore anyway, set allowLiveCluster: {command}");
+        Some(Refusal { kind: FailureKind::LiveCluster, message })
     }
 
     fn confirmation_request(&self, plan: &RestorePlan) -> String {

@@ -7,6 +7,7 @@ use crate::restore::target::{MemberVolume, TargetMember};
 use RestorePhase::{AwaitingConfirmation, Done, Failed, Refused, RolledBack, Staging, Starting};
 use k8s_openapi::api::apps::v1::StatefulSetSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::restore_job::{ClusterState, Restored};
 use serde_json::{Value, json};
 
@@ -449,11 +450,13 @@ fn quorum_refuses_until_it_is_allowed() {
             world.reach(phase);
             world.has_quorum = has_quorum;
             assert!(world.reach(Refused).contains("allowLiveCluster"));
+            assert_eq!(world.status().refusal_kind, Some(FailureKind::LiveCluster));
             let id = world.status().plan.unwrap().id;
             (0..20).for_each(|_| world.step());
             assert_eq!((world.status().phase, world.has_secret), (Refused, false));
             world.edit(|spec| spec.allow_live_cluster = true);
             assert_eq!((world.finish(), world.status().plan.unwrap().id), (Done, id));
+            assert_eq!(world.status().refusal_kind, None);
         }
     }
 }

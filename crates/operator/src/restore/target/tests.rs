@@ -1,4 +1,5 @@
 use super::*;
+use rekindle_protocol::failure_kind::FailureKind;
 use serde_json::{Value, json};
 
 /// The shape of Bitnami's chart: the image's entry point, with all settings in variables.
@@ -122,7 +123,7 @@ impl Case {
         self
     }
 
-    fn resolve(&self) -> Result<Target, String> {
+    fn resolve(&self) -> Result<Target, Refusal> {
         let set: StatefulSet = serde_json::from_value(self.set.clone()).unwrap();
         let spec = json!({
             "statefulSet": {"name": "kv"},
@@ -233,9 +234,10 @@ fn refuses_with_a_remedy() {
         (Case::flags("").spec("replicas", json!(i32::MAX)), "too many members"),
     ];
     for (case, expected) in cases {
-        let refusal = case.resolve().expect_err(expected);
+        let Refusal { kind, message: refusal } = case.resolve().expect_err(expected);
         assert!(refusal.contains(expected), "{expected}: {refusal}");
         let names_immutable_field = refusal.contains("spec.overrides");
+        assert_eq!(kind == FailureKind::NeedsOverrides, names_immutable_field, "{refusal}");
         assert_eq!(
             refusal.contains("create a new EtcdRestore"),
             names_immutable_field,
@@ -253,7 +255,7 @@ fn refuses_pods_that_still_have_a_member_removing_hook() {
     let (new, old) = (|| Case::new(BITNAMI), hooked("/opt/bitnami/scripts/etcd/prestop.sh"));
     for old in [&old, &hooked("etcdctl member remove $ID")] {
         let case = new().pod("kv-0", old).pod("kv-1", old).pod("kv-2", &new());
-        let refusal = case.resolve().unwrap_err();
+        let refusal = case.resolve().unwrap_err().message;
         assert!(refusal.contains("`kubectl -n db delete pod kv-1`"), "{refusal}");
     }
     let disabled = hooked("prestop.sh").var("ETCD_DISABLE_PRESTOP", "yes");
