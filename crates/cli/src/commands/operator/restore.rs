@@ -23,6 +23,7 @@ use rekindle_ops::time::now;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
+use rekindle_protocol::failure_kind::FailureKind;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -303,14 +304,27 @@ impl Session<'_> {
 }
 
 fn refusal(status: &RestoreStatus) -> Failure {
-    let failure = Failure::refused(escape_controls(&status.message));
-    if status.message.contains("allowLiveCluster") {
-        failure.remedy("to replace the cluster's data anyway, pass --allow-live-cluster")
-    } else if status.message.contains("spec.overrides") {
-        failure
-            .remedy("create an EtcdRestore with that field; see kubectl explain etcdrestore.spec")
+    let kind = status.refusal_kind.unwrap_or_else(|| refusal_kind_of_older_image(&status.message));
+    let failure = Failure::refused(escape_controls(&status.message)).of_kind(kind);
+    match kind {
+        FailureKind::LiveCluster => {
+            failure.remedy("to replace the cluster's data anyway, pass --allow-live-cluster")
+        }
+        FailureKind::NeedsOverrides => failure
+            .remedy("create an EtcdRestore with that field; see kubectl explain etcdrestore.spec"),
+        _ => failure,
+    }
+}
+
+/// Reads the kind from the message. An older operator image does not report it, and an older CRD
+/// does not store it.
+fn refusal_kind_of_older_image(message: &str) -> FailureKind {
+    if message.contains("allowLiveCluster") {
+        FailureKind::LiveCluster
+    } else if message.contains("spec.overrides") {
+        FailureKind::NeedsOverrides
     } else {
-        failure
+        FailureKind::Refused
     }
 }
 
@@ -411,6 +425,21 @@ mod tests {
             let status = RestoreStatus { phase, plan, ..RestoreStatus::default() };
             let code = outcome(&status, "a").map(|result| result.map_err(|failure| failure.code));
             assert_eq!(code, expected, "{phase:?}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_is_read_from_its_message_only_if_it_has_no_kind() {
+        for (refusal_kind, message, want) in [
+            (Some(FailureKind::LiveCluster), "reworded", FailureKind::LiveCluster),
+            (Some(FailureKind::Refused), "set allowLiveCluster", FailureKind::Refused),
+            (None, "set allowLiveCluster", FailureKind::LiveCluster),
+            (None, "use spec.overrides.dataDir", FailureKind::NeedsOverrides),
+        ] {
+            let message = message.to_owned();
+            let failure = refusal(&RestoreStatus { refusal_kind, message, ..Default::default() });
+            assert_eq!(failure.kind, want);
+            assert_eq!(failure.remedy.is_some(), want != FailureKind::Refused);
         }
     }
 
