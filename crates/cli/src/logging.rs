@@ -19,6 +19,7 @@ use rekindle_protocol::diagnostics::{
 use serde_json::json;
 use std::fmt::{self, Write as _};
 use std::io::{IsTerminal, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Metadata, Subscriber, span};
@@ -63,6 +64,7 @@ pub(crate) enum Mode {
 }
 
 static MODE: RwLock<Mode> = RwLock::new(Mode::Command);
+static WANTS_JSON: AtomicBool = AtomicBool::new(false);
 
 fn mode() -> Mode {
     *MODE.read()
@@ -125,14 +127,29 @@ pub(crate) fn log(line: LogLine) {
     }
 }
 
-/// Prints the failure with which the process exits, at every log level.
+/// Makes a failure appear as JSON too, because the user asked for JSON output.
+pub(crate) fn request_json_failure() {
+    WANTS_JSON.store(true, Ordering::Relaxed);
+}
+
+/// Prints the failure with which the process exits, at every log level. The JSON comes first,
+/// because older parents take everything after the text for a part of it.
 pub(crate) fn failure(failure: &Failure) {
-    let mode = mode();
-    if mode == Mode::Child || (mode == Mode::HostStep && !std::io::stderr().is_terminal()) {
-        write(&(printable_json(&Diagnostic::Failure(failure.into()).to_json()) + "\n"));
-    }
-    if mode != Mode::Child {
+    failure_for_programs(failure);
+    if mode() != Mode::Child {
         print(&failure.to_string());
+    }
+}
+
+/// Prints a failure as one line of JSON, if a program may be reading.
+pub(crate) fn failure_for_programs(failure: &Failure) {
+    let is_wanted = match mode() {
+        Mode::Child => true,
+        Mode::HostStep => !std::io::stderr().is_terminal(),
+        Mode::Command | Mode::Foreground | Mode::Service(_) => WANTS_JSON.load(Ordering::Relaxed),
+    };
+    if is_wanted {
+        write(&(printable_json(&Diagnostic::Failure(failure.into()).to_json()) + "\n"));
     }
 }
 

@@ -38,11 +38,11 @@ mod terminal;
 
 use command_line::ParseError;
 use commands::{Args, Command};
+use rekindle_ops::completion::complete_failure;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::old_versions;
-use rekindle_ops::source::suggest_salvage;
 use rekindle_os::text::escape_controls_in_lines;
+use rekindle_protocol::diagnostics::ERROR_PREFIX;
 use rekindle_protocol::exit::Code;
 use std::ffi::OsString;
 use std::path::Path;
@@ -66,6 +66,12 @@ fn main() -> ExitCode {
             // clap returns help and version as errors too.
             let code = if error.use_stderr() { Code::Usage as u8 } else { 0 };
             let text = error.to_string();
+            if error.use_stderr() {
+                let first = text.lines().next().unwrap_or_default();
+                logging::failure_for_programs(&Failure::usage(
+                    first.strip_prefix(ERROR_PREFIX).unwrap_or(first),
+                ));
+            }
             // Only clap's own printing has colours, but it neither redacts nor escapes.
             match logging::redact_secrets(&text).is_some()
                 || escape_controls_in_lines(&text) != text
@@ -128,8 +134,7 @@ fn run(args: Args) -> Result<(), Failure> {
         (_, None) => context,
     };
     dispatch(&context, command, config, cluster)
-        .map_err(|failure| suggest_salvage(&context, failure))
-        .map_err(|failure| old_versions::explain(&context, context.name_archive(failure)))
+        .map_err(|failure| complete_failure(&context, failure))
 }
 
 /// Runs a command. `config` and `cluster` are the values of `--config` and `--config-cluster`.

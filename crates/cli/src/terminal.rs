@@ -3,6 +3,7 @@
 use crate::progress::{transferring, watching};
 use rekindle_ops::calls::STOP_POLL_INTERVAL;
 use rekindle_ops::error::Failure;
+use rekindle_ops::error::FailureKind;
 use rekindle_ops::ui::{Progress, Ui};
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
@@ -138,6 +139,7 @@ fn confirm(question: &str) -> Result<(), Failure> {
         return Err(Failure::refused(
             "confirmation is required, but the session is not interactive",
         )
+        .of_kind(FailureKind::NotConfirmed)
         .remedy("review the plan above, then run the command again with --yes"));
     };
     eprint!("{question} Type yes to continue: ");

@@ -7,11 +7,13 @@ use crate::access::host_pins::HostPins;
 use crate::access::key_files::with_signing_key;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::options::{StorageOptions, WriteKeyOptions};
 use parking_lot::Mutex;
 use rekindle_archive::format::{ArchiveId, Fingerprint};
 use rekindle_archive::{Archive, Location};
 use rekindle_capture::ArchiveOpener;
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -55,10 +57,11 @@ impl OpenedArchives {
             "{location} is a copy of {first}; continuous backup cannot write to both an archive and \
              its copy"
         );
-        Err(Failure::refused(message).remedy(
-            "create a separate archive with `rekindle archive init`, or keep the copy up to date \
-             with `rekindle archive copy`",
-        ))
+        Err(Failure::refused(message).remedy(advice!(
+            "create a separate archive with ",
+            suggest::create_archive(),
+            ", or keep the copy up to date with `rekindle archive copy`"
+        )))
     }
 }
 

@@ -31,8 +31,8 @@ pub struct Context {
     archives: Arc<Mutex<BTreeSet<String>>>,
     /// The object stores in which an archive was looked for, by location.
     stores: Arc<Mutex<BTreeMap<String, (Store, ArchiveUse)>>>,
-    /// The paths of the sources that were opened. `None` stands for those that `salvage` cannot read.
-    sources: Arc<Mutex<BTreeSet<Option<PathBuf>>>>,
+    /// The sources that were opened.
+    sources: Arc<Mutex<BTreeSet<OpenedSource>>>,
     /// The warnings so far, inside [`Context::collect_warnings`].
     warnings: Option<Arc<Mutex<Vec<String>>>>,
 }
@@ -46,6 +46,21 @@ pub(crate) enum ArchiveUse {
     Opened,
     /// The requested restore point was found.
     PointOpened,
+}
+
+/// A backup that a command opened, or tried to open.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct OpenedSource {
+    /// The path or URL as the user gave it.
+    pub path: PathBuf,
+    /// Whether it is a database file that `salvage` can read.
+    pub is_salvageable: bool,
+}
+
+impl OpenedSource {
+    pub(crate) fn is_stdin(&self) -> bool {
+        self.path == Path::new("-")
+    }
 }
 
 /// A configuration and the cluster that was selected from it.
@@ -93,7 +108,7 @@ impl Context {
         (self.add_access_flags)(command)
     }
 
-    /// Records an archive for [`Context::name_archive`].
+    /// Records an archive for [`Context::only_archive`].
     pub(crate) fn record_archive(&self, location: &str) {
         self.archives.lock().unwrap_or_else(PoisonError::into_inner).insert(location.to_owned());
     }
@@ -106,16 +121,13 @@ impl Context {
         }
     }
 
-    /// Records that a source was opened, with its path if `salvage` can read it.
-    pub(crate) fn record_source(&self, path: Option<&Path>) {
-        self.sources
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(path.map(Path::to_owned));
+    /// Records a source for [`crate::completion`].
+    pub(crate) fn record_source(&self, source: OpenedSource) {
+        self.sources.lock().unwrap_or_else(PoisonError::into_inner).insert(source);
     }
 
     /// The sources that [`Context::record_source`] recorded.
-    pub(crate) fn opened_sources(&self) -> BTreeSet<Option<PathBuf>> {
+    pub(crate) fn opened_sources(&self) -> BTreeSet<OpenedSource> {
         self.sources.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -124,26 +136,10 @@ impl Context {
         self.stores.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    /// Completes the commands in a remedy that have the placeholder `ARCHIVE`, because the code
-    /// that failed did not know the location. Does nothing unless exactly one archive was opened.
-    #[must_use]
-    pub fn name_archive(&self, mut failure: Failure) -> Failure {
+    /// The location of the archive, if exactly one was opened.
+    pub(crate) fn only_archive(&self) -> Option<String> {
         let archives = self.archives.lock().unwrap_or_else(PoisonError::into_inner);
-        let only = archives.first().filter(|_| archives.len() == 1);
-        let (Some(location), Some(remedy)) = (only, &mut failure.remedy) else { return failure };
-        for subcommand in
-            ["archive list", "archive verify", "archive repair", "archive rekey", "save"]
-        {
-            let command = ShellCommand::rekindle(subcommand);
-            let placeholder = format!("{command} ARCHIVE");
-            if remedy.to_string().contains(&placeholder) {
-                let complete = self.suggest(command.location(location));
-                *remedy = remedy
-                    .clone()
-                    .map_text(|text| text.replace(&placeholder, &complete.to_string()));
-            }
-        }
-        failure
+        archives.first().filter(|_| archives.len() == 1).cloned()
     }
 
     /// The same user interface with the configuration at `path`. `cluster` selects one of several.

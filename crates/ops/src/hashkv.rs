@@ -2,11 +2,13 @@
 
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::options::{ReadKeyOptions, SpoolOptions, StorageOptions};
 use crate::report::{Field, Report};
 use crate::source::{AuthPolicy, Source, SourceOptions};
 use crate::text;
 use rekindle_etcd::{HashRequest, Revision, TombstonesAtCompaction};
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use std::path::PathBuf;
@@ -73,7 +75,11 @@ pub fn hashkv(context: &Context, options: &HashkvOptions) -> Result<HashReport, 
         context.warn(format!("{}: {fault}", source.path.display()));
     }
     let hash = source.hash_kv(&request).map_err(|failure| match failure.code {
-        Code::NotFound => failure.remedy("run rekindle status to see the available revisions"),
+        Code::NotFound => failure.remedy(advice!(
+            "run ",
+            suggest::inspect_backup(),
+            " to see the available revisions"
+        )),
         _ => failure,
     })?;
     Ok(HashReport {

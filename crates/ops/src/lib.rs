@@ -5,6 +5,7 @@ pub mod archive;
 pub mod browse;
 pub mod calls;
 pub mod capture;
+pub mod completion;
 pub mod configured;
 pub mod context;
 pub mod defragment;

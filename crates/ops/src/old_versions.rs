@@ -8,13 +8,15 @@ use crate::options::StorageOptions;
 use crate::text::group_digits;
 use rekindle_archive::{BaseEntry, HiddenObjects, Location, Store};
 use rekindle_etcd::Revision;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 
 /// Adds advice to a failure if deleted or overwritten objects of an archive can explain it. The
 /// exit code stays the same.
 #[must_use]
-pub fn explain(context: &Context, failure: Failure) -> Failure {
+pub(crate) fn explain(context: &Context, failure: Failure) -> Failure {
     // A location without archive.json is taken for a snapshot, which can be a usage error.
     if !matches!(failure.code, Code::NotFound | Code::BadData | Code::Usage | Code::Refused) {
         return failure;
@@ -27,12 +29,12 @@ pub fn explain(context: &Context, failure: Failure) -> Failure {
         let Some(hidden) = hidden_objects(store) else { return failure };
         let is_archive = hidden.includes_archive_json || *used != ArchiveUse::NotOpened;
         let read = if is_archive { "archive list" } else { "status" };
-        let advice = advice(context, read, store.location(), store);
+        let advice = recovery_advice(context, read, store.location(), store);
         let remedy = match &failure.remedy {
             // The original advice would be to create an archive, or to correct the flags.
             _ if hidden.includes_archive_json => advice,
             _ if !lacks_objects => return failure,
-            Some(remedy) => format!("{remedy}. Or {advice}"),
+            Some(remedy) => advice!(remedy.clone(), ". Or ", advice),
             None => advice,
         };
         failure.append(&describe(store, &hidden)).remedy(remedy)
@@ -54,7 +56,7 @@ pub(crate) fn explain_snapshot(
     match find() {
         Some(folder) => failure
             .append(&format!("older versions exist of {object}: it was deleted"))
-            .remedy(advice(context, "status", &object.to_string(), &folder)),
+            .remedy(recovery_advice(context, "status", &object.to_string(), &folder)),
         None => failure,
     }
 }
@@ -63,7 +65,7 @@ pub(crate) fn explain_snapshot(
 /// are none.
 pub fn note(context: &Context, store: &Store) -> Option<String> {
     let hidden = hidden_objects(store)?;
-    let advice = advice(context, "archive list", store.location(), store);
+    let advice = recovery_advice(context, "archive list", store.location(), store);
     Some(format!("{}; {advice}", describe(store, &hidden)))
 }
 
@@ -80,7 +82,7 @@ pub(crate) fn warn_of_deleted_newer_backups(
             "newer backups were deleted from {}: the latest restore point has revision {latest}, \
              but older versions exist of backups up to revision {deleted}; {}",
             store.location(),
-            advice(context, "archive list", store.location(), store)
+            recovery_advice(context, "archive list", store.location(), store)
         ));
     }
 }
@@ -115,11 +117,14 @@ fn describe(store: &Store, hidden: &HiddenObjects) -> String {
 }
 
 /// How to read `source` with the subcommand `read`, and how to undelete the `store` that holds it.
-fn advice(context: &Context, read: &'static str, source: &str, store: &Store) -> String {
-    format!(
-        "read the older versions with `{}` (restore takes the same flag), and recover them \
-         with `{}`",
-        context.suggest(ShellCommand::rekindle(read).location(source).arg("--old-versions")),
-        context.suggest(ShellCommand::rekindle("archive undelete").location(store.location())),
+fn recovery_advice(context: &Context, read: &'static str, source: &str, store: &Store) -> Advice {
+    let read = context.suggest(ShellCommand::rekindle(read).location(source).arg("--old-versions"));
+    let undelete =
+        context.suggest(ShellCommand::rekindle("archive undelete").location(store.location()));
+    advice!(
+        "read the older versions with ",
+        read.purpose("read the deleted and overwritten objects"),
+        " (restore takes the same flag), and recover them with ",
+        undelete.purpose("recover the deleted and overwritten objects")
     )
 }

@@ -1,7 +1,7 @@
 //! Reports a source's contents and checks its integrity.
 
 use crate::context::Context;
-use crate::error::{CORRUPT_REMEDY, Failure};
+use crate::error::{Failure, FailureKind};
 use crate::options::{ReadKeyOptions, SpoolOptions, StorageOptions};
 use crate::outcome::Outcome;
 use crate::report::{Field, Output, Report, Tone};
@@ -186,9 +186,9 @@ impl StatusReport<'_> {
                 "fetch the snapshot again; to check only the structure of a db file, omit --verify-hash",
             )
         } else {
-            failure.remedy(format!(
-                "take a new backup or {CORRUPT_REMEDY}, and do not rely on this one"
-            ))
+            failure
+                .of_kind(FailureKind::CorruptDatabase)
+                .remedy("take a new backup or use another backup, and do not rely on this one")
         })
     }
 

@@ -35,6 +35,13 @@ enum Part {
 }
 
 impl Advice {
+    /// Commands that must all run, in this order. People see them on one line, joined by `&&`.
+    pub fn sequence(commands: Vec<ShellCommand>, purpose: &str) -> Self {
+        let line: Vec<_> = commands.iter().map(ShellCommand::to_string).collect();
+        let suggestions = commands.into_iter().map(|command| command.purpose(purpose));
+        Self::from(format!("`{}`", line.join(" && "))).describing(suggestions)
+    }
+
     /// Appends text, a suggestion or more advice.
     pub fn then(mut self, more: impl Into<Self>) -> Self {
         self.parts.extend(more.into().parts);

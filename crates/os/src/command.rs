@@ -24,6 +24,10 @@ impl Input {
     pub const BACKUP: Self = Self::new("BACKUP", "the path or URL of an archive or a snapshot");
     /// A snapshot that the command reads or writes.
     pub const FILE: Self = Self::new("FILE", "the path of a snapshot file");
+    /// The only input that stands for several arguments. It is not filled in, because the
+    /// arguments can contain secrets.
+    pub const COMMAND: Self =
+        Self::new("COMMAND", "the program and the arguments of the command that failed");
 
     /// Describes an input. `name` is in upper case.
     #[must_use]
@@ -61,6 +65,11 @@ impl ShellCommand {
     /// Starts a command of any program.
     pub fn new(program: impl Display) -> Self {
         Self { argv: vec![Argument::Literal(program.to_string())] }
+    }
+
+    /// Starts a repetition of the command that failed.
+    pub fn again() -> Self {
+        Self { argv: vec![Input::COMMAND.into()] }
     }
 
     /// Starts a `rekindle` command. `subcommand` is fixed text such as `archive verify`.

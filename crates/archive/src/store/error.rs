@@ -39,6 +39,8 @@ pub enum StoreErrorKind {
     WrongSecret,
     /// No credentials were found.
     NoCredentials,
+    /// The `credential_process` of an AWS profile failed, or printed no usable credentials.
+    CredentialProcess,
     /// The credentials have expired.
     ExpiredCredentials,
     /// The clocks of this host and the storage server differ too much.

@@ -110,7 +110,7 @@ fn credential_process_is_cached_and_its_output_is_never_shown() {
     for invalid in
         [r#""Version": 2"#, r#""Version": "canary""#, r#""Version": 1, "SessionToken": "a\nb""#]
     {
-        check(&store, invalid, StoreErrorKind::NoCredentials);
+        check(&store, invalid, StoreErrorKind::CredentialProcess);
     }
     let expired = r#""Version": 1, "Expiration": "2020-01-01T00:00:00+00:00""#;
     check(&store, expired, StoreErrorKind::ExpiredCredentials);

@@ -534,6 +534,7 @@ pub(super) fn requires_reopen(error: &Error) -> bool {
                 | K::AccountDisabled
                 | K::Firewall
                 | K::NoCredentials
+                | K::CredentialProcess
                 | K::ExpiredCredentials
         ),
         _ => false,

@@ -14,6 +14,7 @@ mod tokens;
 use crate::commands::Args;
 use clap::{Command, CommandFactory, FromArgMatches};
 pub(crate) use default_config::host_configs;
+use rekindle_ops::access::cluster::{env_var, etcdctl_var};
 use rekindle_ops::error::Failure;
 use rekindle_os::command::ShellCommand;
 use std::ffi::OsString;
@@ -53,6 +54,9 @@ pub(crate) fn parse(arguments: Vec<OsString>) -> Result<Args, ParseError> {
     let mut config_note = None;
     let arguments = match Invocation::scan(&root, &arguments) {
         Some(mut invocation) => {
+            if wants_json(&invocation) {
+                crate::logging::request_json_failure();
+            }
             ignored::refuse_etcdctl_command(&invocation).map_err(ParseError::Failure)?;
             old_versions::refuse_in_writers(&invocation).map_err(ParseError::Failure)?;
             config_note = default_config::insert(&mut invocation);
@@ -64,4 +68,12 @@ pub(crate) fn parse(arguments: Vec<OsString>) -> Result<Args, ParseError> {
     let matches = root.try_get_matches_from_mut(arguments).map_err(ParseError::Clap)?;
     let args = Args::from_arg_matches(&matches).map_err(|error| error.format(&mut root));
     Ok(Args { config_note, ..args.map_err(ParseError::Clap)? })
+}
+
+/// Whether the flag or the environment selects JSON output.
+fn wants_json(invocation: &Invocation) -> bool {
+    match invocation.value("write-out") {
+        Some(format) => format == "json",
+        None => etcdctl_var(&env_var, "WRITE_OUT").is_some_and(|format| format == "json"),
+    }
 }

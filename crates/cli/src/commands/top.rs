@@ -15,6 +15,8 @@ use rekindle_ops::calls::CallRunner;
 use rekindle_ops::configured;
 use rekindle_ops::error::Failure;
 use rekindle_ops::report::Tone;
+use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use reqwest::{Client, StatusCode};
@@ -188,10 +190,13 @@ impl AgentClient {
                 Code::Transient,
                 format!("cannot connect to the agent at {}: {cause}", self.url),
             )
-            .remedy(
-                "check that the agent is running (`systemctl status rekindle`), or set its \
-                     address with --url",
-            )
+            .remedy(advice!(
+                "check that the agent is running (",
+                ShellCommand::new("systemctl")
+                    .args(["status", "rekindle"])
+                    .purpose("show the state of the agent"),
+                "), or set its address with --url"
+            ))
         };
         let mut request = self.client.get(format!("{}/api/v1/clusters", self.url));
         let token = self.token_file.as_deref().map(read_token).transpose()?;

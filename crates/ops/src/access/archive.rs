@@ -3,8 +3,10 @@
 use super::store;
 use crate::context::{ArchiveUse, Context};
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::options::StorageOptions;
 use rekindle_archive::{Archive, Error, Location, Store, StoreErrorKind};
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use std::io::ErrorKind;
 
@@ -33,10 +35,11 @@ pub fn open_archive_at(
             if Archive::has_timelines(&store).is_ok_and(|has| has) =>
         {
             let message = format!("{location} contains backups, but its archive.json is missing");
-            Failure::new(Code::NotFound, message).remedy(
-                "copy archive.json from a copy of the archive, then run rekindle archive repair \
-                 ARCHIVE --from COPY to restore other missing objects",
-            )
+            Failure::new(Code::NotFound, message).remedy(advice!(
+                "copy archive.json from a copy of the archive, then run ",
+                suggest::repair_archive(),
+                " to restore other missing objects"
+            ))
         }
         error => error.into(),
     })

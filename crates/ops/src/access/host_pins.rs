@@ -9,6 +9,8 @@ use crate::context::Context;
 use crate::error::Failure;
 use rekindle_archive::Archive;
 use rekindle_archive::format::Fingerprint;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use std::path::{Path, PathBuf};
 
@@ -84,19 +86,23 @@ fn pinning_spools(writers: &[AgentWriter], location: &str) -> Vec<PathBuf> {
 }
 
 /// The action that makes a host accept the archive's present keys, as the end of a sentence. `writer` is its agent, if known.
-pub fn confirmation_advice(archive: &Archive, writer: Option<&AgentWriter>) -> String {
+pub fn confirmation_advice(archive: &Archive, writer: Option<&AgentWriter>) -> Advice {
     let fingerprint = archive.fingerprint();
     let save = ShellCommand::rekindle("save")
         .location(archive.store().location())
         .flag("--fingerprint", fingerprint);
-    match writer {
-        Some(writer) if writer.has_fingerprint => format!(
-            "set the archive's fingerprint in {} to {fingerprint}, and reload the agent",
-            writer.config.display()
-        ),
-        Some(writer) => format!("run: {}", writer.add_flags(save)),
-        None => format!("run: {save}"),
-    }
+    let save = match writer {
+        Some(writer) if writer.has_fingerprint => {
+            let config = writer.config.display();
+            return format!(
+                "set the archive's fingerprint in {config} to {fingerprint}, and reload the agent"
+            )
+            .into();
+        }
+        Some(writer) => writer.add_flags(save),
+        None => save,
+    };
+    advice!("run ", save.purpose("trust the archive's new keys on this host"))
 }
 
 /// Replaces the advice to add `--fingerprint`, a flag that neither `init` nor the agent has.
@@ -109,9 +115,6 @@ pub(crate) fn with_agent_remedy(
     if failure.code != rekindle_protocol::exit::Code::Refused {
         return failure;
     }
-    failure.remedy(format!(
-        "confirm the change with the owner of the archive's keys. If rekindle archive rekey printed exactly \
-         this fingerprint, {}",
-        confirmation_advice(archive, Some(writer))
-    ))
+    failure.remedy(advice!("confirm the change with the owner of the archive's keys. If rekindle archive rekey printed \
+         exactly this fingerprint, ", confirmation_advice(archive, Some(writer))))
 }

@@ -10,6 +10,8 @@ use crate::error::Failure;
 use crate::options::{ReadKeyOptions, WriteKeyOptions};
 use rekindle_archive::{Archive, Identity, KeyError, Recipient, Signer, SigningKey, Store};
 use rekindle_config::Cluster;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rustix::fs::MemfdFlags;
@@ -238,17 +240,20 @@ fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
                 "key file {} is accessible to other users (mode {mode:04o})",
                 path.display()
             );
-            let mut command =
-                ShellCommand::new("chmod").arg("600").location(path.display()).to_string();
+            let mut commands = vec![ShellCommand::new("chmod").arg("600").location(path.display())];
             // This user has read the file through the permissions that the command removes.
             let user = rustix::process::geteuid();
             if !user.is_root() && user.as_raw() != found.uid() {
-                let chown = ShellCommand::new("chown").arg(user.as_raw()).location(path.display());
-                command = format!("{chown} && {command}");
+                commands.insert(
+                    0,
+                    ShellCommand::new("chown").arg(user.as_raw()).location(path.display()),
+                );
             }
-            return Err(Failure::refused(message).remedy(format!(
-                "run `{command}`. If an agent uses the key, the agent's user must own the file. If \
-                 another user may have read the key, replace the key"
+            return Err(Failure::refused(message).about(path).remedy(advice!(
+                "run ",
+                Advice::sequence(commands, "make the key file private"),
+                ". If an agent uses the key, the agent's user must own the file. If another user \
+                 may have read the key, replace the key"
             )));
         }
         Ok(())

@@ -5,6 +5,7 @@
 use crate::access::spool::free_space;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::options::{PointOptions, ReadKeyOptions, StorageOptions, users_source_parser};
 use crate::report::{Field, Output, Report};
 use crate::restore::{CompactedSource, KeepHistory, max_database_size, page_layout, parse_bump};
@@ -17,6 +18,7 @@ use rekindle_datadir::{Database, FileSource, NewSnapshot, Progress, RealDisk, fi
 use rekindle_etcd::digest::Sha256Digest;
 use rekindle_etcd::restore::{Bump, BumpRequest, UNKNOWN_LEASE_S, bump_above};
 use rekindle_etcd::{Backend, HashKv, KeyCount, Revision};
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -245,8 +247,11 @@ fn verify_export(
                 hash.hash,
                 known.map_or_else(String::new, |known| format!(", expected {known}"))
             );
-            Err(Failure::new(Code::BadData, message)
-                .remedy("run `rekindle archive verify ARCHIVE` to find the problem in the archive"))
+            Err(Failure::new(Code::BadData, message).remedy(advice!(
+                "run ",
+                suggest::verify_archive(),
+                " to find the problem in the archive"
+            )))
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::access::archive::open_archive;
 use crate::access::key_files::unlock;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::options::{ReadKeyOptions, StorageOptions};
 use crate::outcome::Outcome;
 use crate::report::{Field, Report};
@@ -15,6 +16,7 @@ use rekindle_archive::{
     PruneSummary, RetentionPolicy, RetentionReason, plan_prune,
 };
 use rekindle_config::parse_duration;
+use rekindle_os::advice;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{
@@ -171,11 +173,12 @@ fn planning_error(error: Error) -> Failure {
     let mut failure = Failure::from(error);
     failure.message = format!("prune failed, and nothing was deleted: {}", failure.message);
     match failure.code {
-        Code::BadData => failure.remedy(
-            "repair the archive from a copy with rekindle archive repair ARCHIVE --from COPY. If \
-             there is no copy, delete the unreadable object; a prune may then delete the data \
-             that only this object needs",
-        ),
+        Code::BadData => failure.remedy(advice!(
+            "repair the archive from a copy with ",
+            suggest::repair_archive(),
+            ". If there is no copy, delete the unreadable object; a prune may then delete \
+                 the data that only this object needs"
+        )),
         _ => failure,
     }
 }

@@ -4,6 +4,7 @@ use crate::access::archive::open_archive;
 use crate::access::key_files::unlock;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::options::{ReadKeyOptions, StorageOptions};
 use crate::outcome::Outcome;
 use crate::report::{Field, Report};
@@ -12,6 +13,7 @@ use crate::text::group_digits;
 use crate::time::now;
 use rekindle_archive::format::ObjectKind;
 use rekindle_archive::{AgeUsage, KindUsage, Stats, stats};
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 
@@ -38,10 +40,11 @@ pub fn run(context: &Context, options: &StatsOptions) -> Result<Outcome, Failure
         0 => Ok(()),
         count => {
             let message = format!("cannot read {} object(s) in the archive", group_digits(count));
-            Err(Failure::new(Code::BadData, message).remedy(
-                "run rekindle archive verify ARCHIVE to list these objects and the restore points \
-                 that they affect",
-            ))
+            Err(Failure::new(Code::BadData, message).remedy(advice!(
+                "run ",
+                suggest::verify_archive(),
+                " to list these objects and the restore points that they affect"
+            )))
         }
     };
     Ok(Outcome::new(&StatsReport(&stats), status))

@@ -4,6 +4,7 @@ use super::list::{LogSummary, summarize_log};
 use crate::access::key_files::unlock;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::options::{ReadKeyOptions, StorageOptions};
 use crate::outcome::Outcome;
 use crate::report::{Field, Report, Tone};
@@ -17,6 +18,7 @@ use rekindle_archive::{
     Archive, ArchiveCheck, Finding, FindingKind, PointResult as RestorePoint, Traffic, Verdict,
     Verification, VerificationLevel, VerifyProgress, VerifyRequest,
 };
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{SkippedComparison, VerifiedPoint, VerifyFinding, VerifyOutput};
 use serde::Serialize;
@@ -374,11 +376,13 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
                 "{} objects in the archive are missing or corrupt",
                 group_digits(count(FindingKind::Lost))
             );
-            Err(Failure::new(Code::BadData, message).remedy(
-                "repair the archive from a copy with rekindle archive repair ARCHIVE --from \
-                 OTHER, or run rekindle save ARCHIVE --full to create a new restore point that \
-                 does not depend on these objects",
-            ))
+            Err(Failure::new(Code::BadData, message).remedy(advice!(
+                "repair the archive from a copy with ",
+                suggest::repair_archive(),
+                ", or run ",
+                suggest::save_base_backup(),
+                " to create a new restore point that does not depend on these objects"
+            )))
         }
         Some(FindingKind::HashMismatch) => {
             let message = "HashKV mismatch: the hash that a member reported differs from the hash of the \
@@ -392,11 +396,13 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
         Some(FindingKind::Forked) => {
             let message = "conflicting histories: a timeline contains different data for the same \
                         revisions";
-            Err(Failure::new(Code::BadData, message).remedy(
-                "run rekindle save ARCHIVE --full to create a restore point of the current \
-                 cluster. Restores of the conflicting revisions are refused, but each base backup \
-                 is still valid by itself",
-            ))
+            Err(Failure::new(Code::BadData, message).remedy(advice!(
+                "run ",
+                suggest::save_base_backup(),
+                " to create a restore point of the current cluster. Restores of the \
+                 conflicting revisions are refused, but each base backup is still valid by \
+                 itself"
+            )))
         }
         Some(_) => {
             let delayed = group_digits(count(FindingKind::Unavailable));
@@ -408,7 +414,7 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
         }
         None if verdict.points.is_empty() => {
             Err(Failure::new(Code::NotFound, "the archive contains no restore points")
-                .remedy("create the first backup with rekindle save ARCHIVE"))
+                .remedy(advice!("create the first backup with ", suggest::save_base_backup())))
         }
         None => Ok(()),
     }

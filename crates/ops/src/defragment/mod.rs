@@ -11,6 +11,7 @@ use crate::access::topology::without_proxies;
 use crate::calls::CallRunner;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::options::ConnectOptions;
 use crate::report::{Field, Output, Report};
 use crate::text;
@@ -19,6 +20,7 @@ use plan::{DefragmentThresholds, ensure_healthy, plan};
 use rekindle_capture::snapshot::{Candidate, query_statuses};
 use rekindle_client::{Client, Member, Status};
 use rekindle_config::parse_bytes;
+use rekindle_os::advice;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::{DefragmentOutput, MemberSpace};
@@ -90,8 +92,7 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
                     member.endpoint()
                 );
                 Failure::new(Code::Interrupted, message).remedy(
-                    "run etcdctl endpoint status to see when the member responds again; the \
-                     remaining members were not defragmented",
+                    advice!("run ", suggest::check_cluster(), " to see when the member responds again; the remaining members were not defragmented"),
                 )
             }
             _ => failure,

@@ -13,6 +13,7 @@ use crate::access::spool::Spool;
 use crate::calls::CallRunner;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::options::{ConnectOptions, ReadKeyOptions, SpoolOptions, StorageOptions};
 use crate::outcome::Outcome;
 use crate::report::Output;
@@ -26,6 +27,7 @@ use rekindle_client::{EtcdFault, Keys, Put, Range};
 use rekindle_config::drill_probe::Probe;
 use rekindle_config::{Drill, parse_duration};
 use rekindle_etcd::{HashKv, Revision};
+use rekindle_os::advice;
 use rekindle_os::exec::{find_in_path, is_executable};
 use rekindle_protocol::exit::Code;
 use report::DrillReport;
@@ -314,15 +316,19 @@ fn ensure_passed(
 ) -> Result<(), Failure> {
     if !results.hash_matches {
         let message = "HashKV mismatch: the restored data differs from the backup".to_owned();
-        return Err(Failure::new(Code::BadData, message).remedy(
-            "run rekindle archive verify ARCHIVE --level proven to find the cause, and keep your \
-             other backups",
-        ));
+        return Err(Failure::new(Code::BadData, message).remedy(advice!(
+            "run ",
+            suggest::prove_archive(),
+            " to find the cause, and keep your other backups"
+        )));
     }
     if let Some(Err(error)) = &results.write_result {
         let message = format!("the restored etcd rejects writes: {error}");
-        return Err(Failure::new(Code::BadData, message)
-            .remedy("run rekindle status on the backup to see its alarms and its size"));
+        return Err(Failure::new(Code::BadData, message).remedy(advice!(
+            "run ",
+            suggest::inspect_backup(),
+            " to see the backup's alarms and its size"
+        )));
     }
     let missing =
         probes.iter().zip(&results.probe_counts).find(|(probe, found)| **found < probe.min_count);
@@ -331,9 +337,10 @@ fn ensure_passed(
         let message = format!(
             "probe failed: found {found} keys with prefix {prefix}, expected at least {least}"
         );
-        return Err(Failure::new(Code::BadData, message).remedy(
-            "check that the cluster has these keys, and inspect the backup with rekindle status",
-        ));
+        return Err(Failure::new(Code::BadData, message).remedy(advice!(
+            "check that the cluster has these keys, and inspect the backup with ",
+            suggest::inspect_backup()
+        )));
     }
     match max_duration.filter(|max_duration| duration > *max_duration) {
         None => Ok(()),

@@ -2,11 +2,13 @@
 //! HashKV, and a recorded member hash.
 
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::restore::CompactedSource;
 use crate::source::{Source, SourceKind};
 use crate::status;
 use rekindle_archive::{Archive, WitnessEntry};
 use rekindle_etcd::{HashKv, HashRequest, TombstonesAtCompaction};
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use std::path::Path;
 
@@ -92,8 +94,9 @@ fn compare_with_witness(
         "HashKV mismatch at revision {revision}: member {member} reported {recorded}, but the \
          restored data has {got}"
     );
-    Err(Failure::new(Code::BadData, message).remedy(
-        "run rekindle archive verify ARCHIVE --level proven to find the cause, and keep your \
-         other backups",
-    ))
+    Err(Failure::new(Code::BadData, message).remedy(advice!(
+        "run ",
+        suggest::prove_archive(),
+        " to find the cause, and keep your other backups"
+    )))
 }

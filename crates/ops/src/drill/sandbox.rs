@@ -2,6 +2,8 @@
 
 use crate::access::spool::Spool;
 use crate::error::Failure;
+use crate::error::suggest;
+use rekindle_os::advice;
 use rekindle_os::child::command_tied_to_parent;
 use rekindle_os::directory::{Directory, open_lock_file};
 use rekindle_protocol::exit::Code;
@@ -130,11 +132,11 @@ impl EtcdProcess {
             "{message}. Last lines of etcd's log: {}",
             last.into_iter().rev().collect::<Vec<_>>().join(" ")
         );
-        Err(Failure::new(Code::BadData, message).remedy(
+        Err(Failure::new(Code::BadData, message).remedy(advice!(
             "check that --etcd matches the cluster's version. If it does, this restore point is \
-             unusable: keep your other backups, and run rekindle archive verify ARCHIVE --level \
-             proven",
-        ))
+             unusable: keep your other backups, and run ",
+            suggest::prove_archive()
+        )))
     }
 }
 

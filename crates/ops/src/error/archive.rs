@@ -1,22 +1,66 @@
 //! Maps archive and storage errors to exit codes and remedies.
 
-use super::Failure;
+use super::{Failure, FailureKind, suggest};
 use rekindle_archive::format::Generation;
 use rekindle_archive::{Error, KeyUnavailableReason, RekeyError, StoreError, StoreErrorKind};
-use rekindle_os::command::ShellCommand;
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+use rekindle_os::command::{Input, ShellCommand};
 use rekindle_protocol::exit::Code;
 
 const UPGRADE_REMEDY: &str = "upgrade rekindle; the archive is not corrupt";
-const OTHER_POINT_REMEDY: &str = "choose another restore point from `rekindle archive list \
-     ARCHIVE`, or recover the object from a copy of the archive";
+
+fn other_point_remedy() -> Advice {
+    advice!(
+        "choose another restore point from ",
+        suggest::list_points(),
+        ", or recover the object from a copy of the archive"
+    )
+    .describing([suggest::repair_archive()])
+}
+
+fn corrupt_archive(message: String) -> Failure {
+    Failure::new(Code::BadData, message).of_kind(FailureKind::CorruptArchive)
+}
 
 impl From<StoreError> for Failure {
     fn from(fault: StoreError) -> Self {
         let failure = Self::new(store_error_code(fault.kind), fault.to_string());
-        match provider_remedy(&fault).or_else(|| store_error_remedy(fault.kind)) {
-            Some(remedy) => failure.remedy(remedy),
-            None => failure,
-        }
+        let remedy = match fault.kind {
+            StoreErrorKind::TooLarge => Some(other_point_remedy()),
+            StoreErrorKind::Unsupported => Some(probe_remedy()),
+            kind => provider_remedy(&fault).or_else(|| store_error_remedy(kind)).map(Advice::from),
+        };
+        Self { kind: store_failure_kind(fault.kind).unwrap_or(failure.kind), remedy, ..failure }
+    }
+}
+
+fn probe_remedy() -> Advice {
+    let location = Input::new("LOCATION", "the URL of the bucket and the prefix");
+    let probe = ShellCommand::rekindle("archive probe")
+        .input(location)
+        .purpose("test which requests the storage server supports");
+    advice!(
+        "run ",
+        probe,
+        " to see which requests the storage server supports, and omit the options that it lacks"
+    )
+}
+
+fn store_failure_kind(kind: StoreErrorKind) -> Option<FailureKind> {
+    use StoreErrorKind as K;
+    match kind {
+        K::Full => Some(FailureKind::NoSpace),
+        K::TooLarge => Some(FailureKind::CorruptArchive),
+        K::Throttled | K::Unavailable | K::Unreachable => Some(FailureKind::StorageUnavailable),
+        K::Denied
+        | K::UploadDenied
+        | K::NoCredentials
+        | K::CredentialProcess
+        | K::InvalidCredentials
+        | K::ExpiredCredentials
+        | K::WrongSecret => Some(FailureKind::StorageDenied),
+        _ => None,
     }
 }
 
@@ -43,7 +87,6 @@ fn store_error_remedy(kind: StoreErrorKind) -> Option<&'static str> {
             "check that the file system is mounted; nothing was written to the mount point"
         }
         K::Exists => "check the existing file or object of that name; it was not overwritten",
-        K::TooLarge => OTHER_POINT_REMEDY,
         K::Full => "free up storage space; the partially written data was removed",
         K::Denied => {
             "grant this user permission to read, write, list and delete in the storage location, \
@@ -79,14 +122,6 @@ fn store_error_remedy(kind: StoreErrorKind) -> Option<&'static str> {
             "specify a local path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
         }
         K::InvalidOption => "correct or remove this setting in the flags or the configuration",
-        _ => return refusal_remedy(kind),
-    })
-}
-
-/// The remedies for errors that only object storage reports.
-fn refusal_remedy(kind: StoreErrorKind) -> Option<&'static str> {
-    use StoreErrorKind as K;
-    Some(match kind {
         K::WrongSecret => {
             "check that AWS_SECRET_ACCESS_KEY belongs to the access key, and that no proxy changes \
              the requests"
@@ -128,10 +163,6 @@ fn refusal_remedy(kind: StoreErrorKind) -> Option<&'static str> {
             "wait until the bucket's retention period ends or the hold is released. Until then the \
              object cannot be deleted or replaced, so give each snapshot a new name"
         }
-        K::Unsupported => {
-            "run `rekindle archive probe` on this location to see which requests the storage \
-             server supports, and omit the options that it lacks"
-        }
         K::NoConditionalWrites => {
             "use this storage for plain snapshots, or for an archive that was created or copied \
              there with --single-writer"
@@ -156,7 +187,7 @@ fn provider_remedy(fault: &StoreError) -> Option<&'static str> {
             "grant this identity permission to read, write, list and delete objects in the bucket, \
              for example with the role roles/storage.objectUser"
         }
-        (K::NoCredentials, "s3") if fault.cause.contains("credential_process") => {
+        (K::CredentialProcess, _) => {
             "run the credential_process command of the AWS profile as this user, and check that it \
              succeeds and prints credentials as JSON"
         }
@@ -190,10 +221,11 @@ fn provider_remedy(fault: &StoreError) -> Option<&'static str> {
 pub(crate) fn host_files_failure(error: &Error) -> Option<Failure> {
     let message = error.to_string();
     match error {
-        Error::FilesNeedEncryption { .. } => Some(Failure::refused(message).remedy(
-            "use an encrypted archive (rekindle archive init ARCHIVE --recipient age1...), \
-             because these files give full control of the cluster",
-        )),
+        Error::FilesNeedEncryption { .. } => Some(Failure::refused(message).remedy(advice!(
+            "use an encrypted archive (",
+            suggest::create_archive(),
+            "), because these files give full control of the cluster"
+        ))),
         Error::FilesTooLarge { .. } => Some(Failure::usage(message).remedy("save fewer paths")),
         Error::InvalidHost { .. } => {
             Some(Failure::usage(message).remedy("set a valid host name with --host"))
@@ -218,10 +250,15 @@ impl Failure {
             Error::Store(fault) => fault.into(),
             Error::InvalidSnapshot(error) => error.into(),
             Error::Interrupted => Self::interrupted(),
-            Error::NoArchive { place } => Self::new(Code::NotFound, message).remedy(format!(
-                "check the path, or create the archive with `{}`",
-                ShellCommand::rekindle("archive init").location(place)
-            )),
+            Error::NoArchive { place } => {
+                let init = ShellCommand::rekindle("archive init")
+                    .location(place)
+                    .input_flag("--recipient", suggest::PUBLIC_KEY)
+                    .purpose("create an encrypted archive");
+                Self::new(Code::NotFound, message)
+                    .of_kind(FailureKind::NoArchive)
+                    .remedy(advice!("check the path, or create the archive with ", init))
+            }
             Error::ArchiveExists { .. } | Error::NotEmpty { .. } => Self::refused(message)
                 .remedy("choose a location that is empty or does not exist yet"),
             Error::UnsupportedVersion { .. } | Error::UnsupportedFeature { .. } => {
@@ -231,7 +268,7 @@ impl Failure {
                 Self::refused(message).remedy(UPGRADE_REMEDY)
             }
             Error::Missing { .. } | Error::LogMissing { .. } | Error::LogMismatch { .. } => {
-                Self::new(Code::BadData, message).remedy(OTHER_POINT_REMEDY)
+                corrupt_archive(message).remedy(other_point_remedy())
             }
             Error::Replaced { .. } => Self::new(Code::Transient, message).remedy(
                 "specify only a time or a revision, so that the replacement backup is selected \
@@ -245,23 +282,26 @@ impl Failure {
                 ))
             }
             Error::Json { ref object, .. } if object.ends_with("archive.json") => {
-                Self::new(Code::BadData, message).remedy(
+                corrupt_archive(message).remedy(
                     "copy archive.json from a copy of the archive (this file never changes). The \
                      rest of the archive was not checked",
                 )
             }
-            Error::Json { ref object, .. } if object.contains("/keys/") => {
-                Self::new(Code::BadData, message).remedy(
-                    "recover the keys from a copy of the archive: `rekindle archive repair \
-                     ARCHIVE --from OTHER`",
-                )
-            }
+            Error::Json { ref object, .. } if object.contains("/keys/") => corrupt_archive(message)
+                .remedy(advice!(
+                    "recover the keys from a copy of the archive: ",
+                    suggest::repair_archive()
+                )),
             Error::Corrupt { .. } | Error::Json { .. } | Error::Misplaced { .. } => {
-                Self::new(Code::BadData, message).remedy(OTHER_POINT_REMEDY)
+                corrupt_archive(message).remedy(other_point_remedy())
             }
-            error => match of_writing(&error).or_else(|| explain_key_error(&error)) {
-                Some((code, remedy)) => Self::new(code, message).remedy(remedy),
-                None => Self::new(Code::Failed, message),
+            error => match (of_writing(&error), explain_key_error(&error)) {
+                (Some((code, remedy)), _) => Self::new(code, message).remedy(remedy),
+                (None, Some((code, remedy))) => {
+                    let kind = key_failure_kind(&error, code);
+                    Self::new(code, message).of_kind(kind).remedy(remedy)
+                }
+                (None, None) => Self::new(Code::Failed, message),
             },
         }
     }
@@ -307,74 +347,104 @@ fn of_writing(error: &Error) -> Option<(Code, &'static str)> {
     })
 }
 
+fn key_failure_kind(error: &Error, code: Code) -> FailureKind {
+    match error {
+        _ if code == Code::BadData => FailureKind::CorruptArchive,
+        Error::KeyUnavailable { .. }
+        | Error::WrongIdentity { .. }
+        | Error::NoSigningKey { .. }
+        | Error::UntrustedSigningKey { .. } => FailureKind::WrongKey,
+        _ => code.into(),
+    }
+}
+
 /// The exit code and remedy for an error about encryption or signing keys.
-fn explain_key_error(error: &Error) -> Option<(Code, &'static str)> {
+fn explain_key_error(error: &Error) -> Option<(Code, Advice)> {
+    let rekey = || ShellCommand::rekindle("archive rekey").input(Input::ARCHIVE);
     Some(match error {
         Error::KeyUnavailable { why, generation, .. } => explain_decrypt_error(why, *generation),
         Error::WrongIdentity { .. } => (
             Code::Refused,
             "use --identity with a private key that matches one of the archive's recipients. \
              `rekindle archive init` printed their public keys, and each identity file contains \
-             its own public key",
+             its own public key"
+                .into(),
         ),
         Error::KeyFileMissing { .. } => (
             Code::BadData,
-            "recover the encrypted keys from a copy of the archive: `rekindle archive repair \
-             ARCHIVE --from OTHER`. Without them, the archive cannot be decrypted",
+            advice!(
+                "recover the encrypted keys from a copy of the archive: ",
+                suggest::repair_archive(),
+                ". Without them, the archive cannot be decrypted"
+            ),
         ),
         Error::KeysChanged { .. } => (
             Code::Transient,
-            "run the command again with --fingerprint set to the fingerprint of the new keys",
+            "run the command again with --fingerprint set to the fingerprint of the new keys"
+                .into(),
         ),
         Error::InvalidKeyFile { .. } => (
             Code::BadData,
-            "recover the key object from a copy of the archive with `rekindle archive repair \
-             ARCHIVE --from OTHER`, or use another recipient's private key",
+            advice!(
+                "recover the key object from a copy of the archive with ",
+                suggest::repair_archive(),
+                ", or use another recipient's private key"
+            ),
         ),
         Error::KeyMismatch { .. } | Error::Unendorsed { .. } => (
             Code::Refused,
             "check who has write access to the storage, and compare the fingerprint with the one \
              printed by `rekindle archive init` or `rekindle archive rekey`. Then recover \
-             archive.json and keys/ from a copy of the archive",
+             archive.json and keys/ from a copy of the archive"
+                .into(),
         ),
         Error::NotEncrypted { .. } | Error::Unsigned { .. } | Error::WrongSignature { .. } => (
             Code::BadData,
-            "investigate who wrote this object, and choose another restore point from `rekindle \
-             archive list ARCHIVE`",
+            advice!(
+                "investigate who wrote this object, and choose another restore point from ",
+                suggest::list_points()
+            ),
         ),
-        Error::NoSigningKey { .. } => {
-            (Code::Usage, "specify the signing key file with --signing-key or REKINDLE_SIGNING_KEY")
-        }
+        Error::NoSigningKey { .. } => (
+            Code::Usage,
+            "specify the signing key file with --signing-key or REKINDLE_SIGNING_KEY".into(),
+        ),
         Error::UntrustedSigningKey { .. } => (
             Code::Refused,
-            "use another signing key, or authorize this key with `rekindle archive rekey ARCHIVE \
-             --add-signer KEY`",
+            advice!(
+                "use another signing key, or authorize this key with ",
+                rekey()
+                    .input_flag("--add-signer", suggest::PUBLIC_KEY)
+                    .purpose("authorize the signing key")
+            ),
         ),
         Error::NoRecipients => (
             Code::Usage,
             "specify the public keys to encrypt to with --recipient, or create a key pair with \
-             --generate-keys",
+             --generate-keys"
+                .into(),
         ),
-        Error::Rekey(RekeyError::Unencrypted) => {
-            (Code::Refused, "create a new, encrypted archive with --recipient or --generate-keys")
-        }
+        Error::Rekey(RekeyError::Unencrypted) => (
+            Code::Refused,
+            "create a new, encrypted archive with --recipient or --generate-keys".into(),
+        ),
         Error::Rekey(RekeyError::ConcurrentChange) => (
             Code::Transient,
-            "review the plan again with `rekindle archive rekey ARCHIVE --dry-run`",
+            advice!(
+                "review the plan again with ",
+                rekey().arg("--dry-run").purpose("show the current keys and the plan")
+            ),
         ),
-        Error::Rekey(_) => (Code::Usage, "see `rekindle archive rekey --help`"),
+        Error::Rekey(_) => (Code::Usage, "see `rekindle archive rekey --help`".into()),
         _ => return None,
     })
 }
 
-fn explain_decrypt_error(
-    why: &KeyUnavailableReason,
-    generation: Generation,
-) -> (Code, &'static str) {
+fn explain_decrypt_error(why: &KeyUnavailableReason, generation: Generation) -> (Code, Advice) {
     match why {
         KeyUnavailableReason::NoIdentity => (
             Code::Usage,
-            "specify a private key file for this archive with --identity or REKINDLE_IDENTITY",
+            "specify a private key file for this archive with --identity or REKINDLE_IDENTITY".into(),
         ),
         KeyUnavailableReason::OtherRecipients { open }
             if open.iter().all(|it| *it > generation) =>
@@ -382,18 +452,17 @@ fn explain_decrypt_error(
             (
                 Code::Refused,
                 "use a private key that was a recipient when this backup was written; the given key \
-             was added later and cannot decrypt older backups",
+             was added later and cannot decrypt older backups".into(),
             )
         }
         KeyUnavailableReason::OtherRecipients { .. } => (
             Code::Refused,
             "use the private key of a current recipient, or choose an older restore point; the \
-             given key was removed before this backup was written",
+             given key was removed before this backup was written".into(),
         ),
         _ => (
             Code::BadData,
-            "recover the archive's keys/ directory from a copy: `rekindle archive repair ARCHIVE \
-             --from OTHER`",
+            advice!("recover the archive's keys/ directory from a copy: ", suggest::repair_archive()),
         ),
     }
 }
@@ -405,18 +474,19 @@ mod tests {
     #[test]
     fn remedy_fits_the_cause_and_the_provider() {
         use StoreErrorKind as K;
-        for (kind, scheme, cause, wanted, unwanted) in [
-            (K::Unsupported, "s3", "", "archive probe", "--single-writer"),
-            (K::NoConditionalWrites, "s3", "", "--single-writer", "--sse"),
-            (K::EncryptionUnsupported, "s3", "", "--sse", "--single-writer"),
-            (K::InvalidOption, "s3", "", "this setting", "BUCKET"),
-            (K::InvalidEnvironment, "s3", "", "AWS_PROFILE", "BUCKET"),
-            (K::NoCredentials, "s3", "credential_process failed", "credential_process", "GOOGLE"),
-            (K::NoCredentials, "s3", "", "AWS_ACCESS_KEY_ID", "AZURE"),
-            (K::NoCredentials, "gs", "", "GOOGLE_", "AWS"),
-            (K::InvalidCredentials, "az", "", "AZURE_", "AWS"),
+        for (kind, scheme, wanted, unwanted) in [
+            (K::Unsupported, "s3", "archive probe", "--single-writer"),
+            (K::NoConditionalWrites, "s3", "--single-writer", "--sse"),
+            (K::EncryptionUnsupported, "s3", "--sse", "--single-writer"),
+            (K::InvalidOption, "s3", "this setting", "BUCKET"),
+            (K::InvalidEnvironment, "s3", "AWS_PROFILE", "BUCKET"),
+            (K::CredentialProcess, "s3", "credential_process", "GOOGLE"),
+            (K::NoCredentials, "s3", "AWS_ACCESS_KEY_ID", "AZURE"),
+            (K::NoCredentials, "gs", "GOOGLE_", "AWS"),
+            (K::InvalidCredentials, "az", "AZURE_", "AWS"),
         ] {
-            let (object, cause) = (format!("{scheme}://bucket/a"), cause.to_owned());
+            let object = format!("{scheme}://bucket/a");
+            let cause = String::new();
             let failure = Failure::from(StoreError { doing: "reading", object, kind, cause });
             let remedy = failure.remedy_text();
             assert!(remedy.contains(wanted) && !remedy.contains(unwanted), "{kind:?}: {remedy}");

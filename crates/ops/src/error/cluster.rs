@@ -1,8 +1,11 @@
 //! Maps errors of the etcd client and of continuous backup to exit codes and remedies.
 
-use super::Failure;
+use super::{Failure, FailureKind, suggest};
 use rekindle_capture::Error as CaptureError;
 use rekindle_client::{DialFault, Error, EtcdFault, FileFault, FileRole, TlsFault};
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 
 impl From<CaptureError> for Failure {
@@ -20,6 +23,8 @@ impl From<CaptureError> for Failure {
 /// Converts a client error into a failure with an exit code and a remedy.
 pub fn explain(error: Error) -> Failure {
     let failure = Failure::new(exit_code(&error), error.to_string());
+    let kind = kind(&error).unwrap_or(failure.kind);
+    let failure = failure.of_kind(kind);
     match remedy(&error) {
         Some(remedy) => failure.remedy(remedy),
         None => failure,
@@ -37,7 +42,24 @@ fn exit_code(error: &Error) -> Code {
     }
 }
 
-fn remedy(error: &Error) -> Option<String> {
+fn kind(error: &Error) -> Option<FailureKind> {
+    use EtcdFault::{AuthFailed, PermissionDenied, UserEmpty};
+    match error {
+        Error::Unreachable { .. } => Some(FailureKind::EtcdUnreachable),
+        Error::Tls { .. } => Some(FailureKind::EtcdTls),
+        Error::Deadline { .. } => Some(FailureKind::EtcdTimeout),
+        Error::Etcd { fault: AuthFailed | PermissionDenied | UserEmpty, .. } => {
+            Some(FailureKind::EtcdDenied)
+        }
+        // The kind belongs to the failure that provides the remedy.
+        Error::AllFailed { failures } => {
+            failures.iter().find(|error| remedy(error).is_some()).and_then(kind)
+        }
+        _ => None,
+    }
+}
+
+fn remedy(error: &Error) -> Option<Advice> {
     let text = match error {
         error if error.is_refused_by_learners() => {
             "add the client URL of a voting member to --endpoints; a learner serves only its status, \
@@ -51,10 +73,14 @@ fn remedy(error: &Error) -> Option<String> {
         Error::KeyMismatch { .. } => "set --key to the private key of the certificate in --cert",
         Error::File { fault: FileFault::Unsupported(algorithm), .. } => algorithm.remedy(),
         Error::File { fault: FileFault::EncryptedKey, path, .. } => {
-            let path = path.display().to_string().replace('\'', r"'\''");
-            return Some(format!(
-                "decrypt the key with `(umask 077; openssl pkey -in '{path}' -out decrypted.key)`, \
-                 and set --key to decrypted.key"
+            let script = r#"umask 077; openssl pkey -in "$1" -out decrypted.key"#;
+            let decrypt =
+                ShellCommand::new("sh").args(["-c", script, "sh"]).location(path.display());
+            let decrypt = decrypt.purpose("decrypt the key");
+            return Some(advice!(
+                "decrypt the key with ",
+                decrypt,
+                ", and set --key to decrypted.key"
             ));
         }
         Error::File { role, .. } => {
@@ -62,24 +88,36 @@ fn remedy(error: &Error) -> Option<String> {
             return Some(format!(
                 "check that {flag} names a PEM file that the current user can read (with kubeadm, \
                  the files are in /etc/kubernetes/pki/etcd and only root can read them)"
-            ));
+            ).into());
         }
         Error::Unreachable { fault, .. } => dial_remedy(fault),
-        Error::Tls { fault, .. } => return tls_remedy(fault).map(str::to_owned),
-        Error::Etcd { fault, .. } => return etcd_remedy(*fault).map(str::to_owned),
+        Error::Tls { fault, .. } => return tls_remedy(fault).map(Advice::from),
+        Error::Etcd { fault: EtcdFault::NoLeader | EtcdFault::TimedOut, .. } => {
+            return Some(advice!(
+                "the cluster has no leader; check the members with ",
+                suggest::check_cluster(),
+                ". To save the data of one member anyway, run ",
+                suggest::save_without_quorum()
+            ));
+        }
+        Error::Etcd { fault, .. } => return etcd_remedy(*fault).map(Advice::from),
         Error::Stalled { .. } => {
             "check the member's disk and network, increase --stall-timeout, or list several \
              --endpoints so that another member can be tried"
         }
         Error::Deadline { .. } => {
-            "check that the cluster has a leader (etcdctl endpoint status), or increase \
-             --command-timeout; if there is no leader, rekindle save --allow-no-quorum saves the \
-             data of one member"
+            return Some(advice!(
+                "check that the cluster has a leader with ",
+                suggest::check_cluster(),
+                ", or increase --command-timeout; if there is no leader, ",
+                suggest::save_without_quorum(),
+                " saves the data of one member"
+            ));
         }
         Error::AllFailed { failures } => return failures.iter().find_map(remedy),
         _ => return None,
     };
-    Some(text.to_owned())
+    Some(text.into())
 }
 
 fn tls_file_flag(role: FileRole) -> &'static str {
@@ -153,10 +191,6 @@ fn etcd_remedy(fault: EtcdFault) -> Option<&'static str> {
         EtcdFault::UserEmpty => {
             "set --user, or use the client certificate of an etcd user, because authentication is \
              enabled"
-        }
-        EtcdFault::NoLeader | EtcdFault::TimedOut => {
-            "check the members with etcdctl endpoint status: the cluster has no leader. To save \
-             the data of one member anyway, run rekindle save --allow-no-quorum"
         }
         _ => return None,
     })

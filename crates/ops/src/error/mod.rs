@@ -2,6 +2,7 @@
 
 mod archive;
 mod cluster;
+pub mod suggest;
 
 pub(crate) use archive::host_files_failure;
 pub use cluster::explain;
@@ -18,10 +19,6 @@ pub use rekindle_protocol::failure_kind::FailureKind;
 use rekindle_protocol::suggestion::Suggestion;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
-
-/// The phrase that marks the remedy for a corrupt database, to which
-/// [`crate::source::suggest_salvage`] adds the `salvage` command.
-pub(crate) const CORRUPT_REMEDY: &str = "use another backup";
 
 /// The reason why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,6 +90,21 @@ impl Failure {
         Self { remedy: Some(remedy.into()), ..self }
     }
 
+    /// Tells programs that the remedy's text offers to repeat the command with more arguments.
+    pub fn or_again_with(
+        self,
+        arguments: impl IntoIterator<Item = impl fmt::Display>,
+        purpose: &str,
+    ) -> Self {
+        let again = ShellCommand::again().args(arguments).purpose(purpose);
+        Self { remedy: Some(self.remedy.unwrap_or_default().describing([again])), ..self }
+    }
+
+    /// Sets the path that the failure concerns.
+    pub fn about(self, path: &Path) -> Self {
+        Self { path: Some(path.to_owned()), ..self }
+    }
+
     /// The failure that a child process reported before it exited with `code`.
     pub fn of_child(code: Code, failure: CommandFailure) -> Self {
         let CommandFailure {
@@ -119,7 +131,7 @@ impl Failure {
     /// Prefixes the message with a path.
     pub(crate) fn with_path(self, path: &Path) -> Self {
         let message = format!("{}: {}", path.display(), self.message);
-        Self { message, path: Some(path.to_owned()), ..self }
+        Self { message, ..self }.about(path)
     }
 
     /// Appends a line to the message.
@@ -136,7 +148,7 @@ impl Failure {
     /// A file system error. `action` is a verb in the -ing form.
     pub fn io(action: &str, path: &Path, error: &io::Error) -> Self {
         let message = format!("{action} {}: {error}", path.display());
-        Self { path: Some(path.to_owned()), ..Self::of_io(error.kind(), message) }
+        Self::of_io(error.kind(), message).about(path)
     }
 
     fn of_io(cause: io::ErrorKind, message: String) -> Self {
@@ -218,8 +230,13 @@ impl From<rekindle_bolt::Error> for Failure {
                 Self::new(Code::BadData, message)
                     .remedy("specify a snapshot file, a db file or an etcd data directory")
             }
-            _ => Self::new(Code::BadData, message).of_kind(FailureKind::CorruptDatabase).remedy(format!("{CORRUPT_REMEDY}; run `rekindle status` on this file to list all of its problems"
-            )),
+            _ => Self::new(Code::BadData, message).of_kind(FailureKind::CorruptDatabase).remedy(
+                advice!(
+                    "use another backup; run ",
+                    suggest::inspect_backup(),
+                    " to list all problems of this file"
+                ),
+            ),
         }
     }
 }
@@ -235,7 +252,7 @@ impl From<rekindle_etcd::Error> for Failure {
             rekindle_etcd::Error::Record(_) | rekindle_etcd::Error::Pair { .. } => {
                 Self::new(Code::BadData, message)
                     .of_kind(FailureKind::CorruptDatabase)
-                    .remedy(CORRUPT_REMEDY)
+                    .remedy("use another backup")
             }
             _ => Self::new(Code::BadData, message),
         }
@@ -277,11 +294,11 @@ impl From<rekindle_datadir::Error> for Failure {
                 Self::refused(message).remedy(
                     "add --bump-revision 1000000000 --mark-compacted, or add --bump-revision 0 to \
                      keep the revision unchanged",
-                )
+                ).or_again_with(["--bump-revision", "1000000000", "--mark-compacted"], "raise the revision, so that Kubernetes reloads its caches")
+                .or_again_with(["--bump-revision", "0"], "keep the revision unchanged")
             }
-            rekindle_datadir::Error::InUse { .. } => Self::refused(message).remedy(
-                "stop etcd first: move its static pod manifest out of the manifests directory, or \
-                 run `systemctl stop etcd`",
+            rekindle_datadir::Error::InUse { .. } => Self::refused(message).of_kind(FailureKind::DataDirInUse).remedy(
+                advice!("stop etcd first: move its static pod manifest out of the manifests directory, or run ", ShellCommand::new("systemctl").args(["stop", "etcd"]).purpose("stop etcd, if it is a systemd service")),
             ),
             rekindle_datadir::Error::AtWork { .. } => {
                 Self::new(Code::Transient, message).remedy("wait for the other process to finish")

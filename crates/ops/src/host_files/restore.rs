@@ -10,6 +10,7 @@ use crate::access::archive::open_archive;
 use crate::access::key_files::unlock;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::options::{ReadKeyOptions, StorageOptions};
 use crate::outcome::Outcome;
 use crate::report::{Field, Output, Report};
@@ -19,6 +20,7 @@ use clap::Args;
 use rekindle_archive::format::files::{FileEntry, FileKind, HostFilesBackup};
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, HostFilesEntry};
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use std::path::{Path, PathBuf};
@@ -87,10 +89,10 @@ pub fn restore(context: &Context, options: &RestoreFilesOptions) -> Result<Outco
              from {}",
             format_time(entry.saved_at)
         );
-        return Err(Failure::new(Code::BadData, message).remedy(format!(
-            "repair the archive from a copy with rekindle archive repair ARCHIVE --from COPY, or \
-             use the older backup with --to-time {}",
-            format_time(entry.saved_at)
+        return Err(Failure::new(Code::BadData, message).remedy(advice!(
+            "repair the archive from a copy with ",
+            suggest::repair_archive(),
+            format!(", or use the older backup with --to-time {}", format_time(entry.saved_at))
         )));
     }
     let archive: Archive = unlock(context, archive, &options.keys)?;
@@ -117,7 +119,7 @@ fn ensure_all_readable(unreadable: &[String]) -> Result<(), Failure> {
             Code::BadData,
             format!("corrupt backups of host files found: {count}"),
         )
-        .remedy("repair the archive from a copy with rekindle archive repair ARCHIVE --from COPY")),
+        .remedy(advice!("repair the archive from a copy with ", suggest::repair_archive()))),
     }
 }
 

@@ -19,6 +19,7 @@ use crate::preflight::{check_dashboard, check_etcd};
 use crate::storage_check::ensure_empty;
 use rekindle_archive::{Archive, Error, Identity, Location, Recipient};
 use rekindle_config::{Cluster, Config, EffectiveRetention};
+use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rustix::process::geteuid;
@@ -204,12 +205,13 @@ impl SetupPlan {
             return Err(Failure::refused(format!(
                 "archive {place} already exists and is not encrypted to the public key {key} (--recipient)"
             ))
-            .remedy(format!(
-                "add the public key to the archive: {}",
+            .remedy(advice!(
+                "add the public key to the archive: ",
                 ShellCommand::rekindle("archive rekey")
                     .location(place)
                     .flag("--add", key)
                     .flag("--identity", path.display())
+.purpose("add the public key to the archive")
             )));
         }
         let pin = KeyPin::check(&writer.spool, archive, None);
@@ -277,10 +279,8 @@ fn plan_config(settings: &ConfigValues<'_>) -> Result<(PlannedFile, Config), Fai
     let path = path.display();
     let check =
         ShellCommand::rekindle("agent").flag("--config", &path).args(["--check", "--strict"]);
-    Err(Failure::refused(format!("configuration {path} already exists with different settings")).remedy(format!(
-        "rename the file, or pass another path with --write-config. To keep the existing settings, test \
-         them with {check}"
-    )))
+    Err(Failure::refused(format!("configuration {path} already exists with different settings")).remedy(advice!("rename the file, or pass another path with --write-config. To keep the existing settings, \
+         test them with ", check.purpose("test the existing configuration"))))
 }
 
 fn archives(config: &Config) -> impl Iterator<Item = &rekindle_config::Archive> {

@@ -3,6 +3,8 @@
 use super::host::Host;
 use super::procedure::{self, Procedure};
 use crate::error::Failure;
+use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
 use std::fmt::Display;
 use std::path::Path;
 
@@ -278,7 +280,10 @@ impl Distribution {
             "{name} manages etcd's membership on this host ({evidence}), so {command} would \
              conflict with it"
         ))
-        .remedy(format!("print the restore procedure of {name}: rekindle runbook")))
+        .remedy(advice!(
+            format!("print the restore procedure of {name}: "),
+            ShellCommand::rekindle("runbook").purpose("print the restore procedure")
+        )))
     }
 }
 

@@ -12,6 +12,7 @@ use super::unit::{self, Program, Unit};
 use super::{client, config_file, env_file, static_pod};
 use crate::error::Failure;
 use rekindle_config::static_pod::current_manifest_path;
+use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::path::Path;
@@ -110,7 +111,10 @@ fn moved_manifest_error(path: &str) -> Failure {
     Failure::refused(format!(
         "etcd's manifest was moved to {path}, so the kubelet cannot start etcd"
     ))
-    .remedy(format!("move it back: {}", ShellCommand::new("mv").location(path).arg(KUBEADM_PATH)))
+    .remedy(advice!(
+        "move it back: ",
+        ShellCommand::new("mv").location(path).arg(KUBEADM_PATH).purpose("move the manifest back")
+    ))
 }
 
 /// Reads the first of a distribution's manifests and configuration files that exists.

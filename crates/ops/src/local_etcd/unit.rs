@@ -11,6 +11,8 @@ use super::{config_file, env_file};
 use crate::error::Failure;
 use rekindle_config::etcd_flags::{Flags, flags_from_args};
 use rekindle_launch::is_name;
+use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -68,7 +70,12 @@ pub(super) fn read(host: &Host, name: &str) -> Result<Unit, Failure> {
         return Err(Failure::refused(format!(
             "cannot read unit {name}: it has no ExecStart (load state: {state})"
         ))
-        .remedy("list etcd's units: systemctl list-unit-files '*etcd*'"));
+        .remedy(advice!(
+            "list etcd's units: ",
+            ShellCommand::new("systemctl")
+                .args(["list-unit-files", "*etcd*"])
+                .purpose("list etcd's units")
+        )));
     };
     let name = shown.get("Id").unwrap_or(name).to_owned();
     let source = SettingSource::Unit(name.clone());

@@ -9,6 +9,7 @@ use crate::error::{Failure, FailureKind};
 use crate::local_etcd::unit_properties;
 use rekindle_archive::{Location, is_archive_folder};
 use rekindle_config::{Config, fill_pattern};
+use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::directory::is_private_name;
@@ -299,23 +300,20 @@ fn describe(user: &User, problems: &[Problem]) -> UnusableFiles {
     let repairs: BTreeSet<_> = problems.iter().map(|problem| problem.repair).collect();
     let commands = repairs.iter().filter_map(|repair| command(user, *repair, problems));
     let commands: Vec<_> = commands.collect();
-    let line = commands.iter().map(ShellCommand::to_string).collect::<Vec<_>>().join(" && ");
-    let remedy = if commands.is_empty() {
-        "check the mount's options and the log of SELinux or AppArmor. A FUSE mount requires \
-         allow_other"
-            .to_owned()
-    } else if paths.iter().any(|path| may_lack_owners(path)) {
-        format!(
-            "run `{line}` as root. If the mount has no file owners, set its uid option to {} instead",
+    if commands.is_empty() {
+        let remedy = "check the mount's options and the log of SELinux or AppArmor. A FUSE mount \
+                      requires allow_other";
+        return UnusableFiles { message, remedy: remedy.into() };
+    }
+    let commands = Advice::sequence(commands, "give the agent's user access to its files");
+    let mut remedy = advice!("run ", commands, " as root");
+    if paths.iter().any(|path| may_lack_owners(path)) {
+        remedy = remedy.then(format!(
+            ". If the mount has no file owners, set its uid option to {} instead",
             user.id
-        )
-    } else {
-        format!("run `{line}` as root")
-    };
-    let suggestions = commands
-        .into_iter()
-        .map(|command| command.purpose("give the agent's user access to its files"));
-    UnusableFiles { message, remedy: Advice::from(remedy).describing(suggestions) }
+        ));
+    }
+    UnusableFiles { message, remedy }
 }
 
 /// Whether a path is on a FUSE, SMB or FAT mount, which may ignore `chown`.

@@ -1,6 +1,6 @@
 //! Names configuration keys in messages that were written for the command line. `rekindle agent` has no connection flags.
 
-use crate::error::Failure;
+use crate::error::{Failure, FailureKind};
 
 /// Each flag, with the configuration key that has the same effect.
 const KEYS: [(&str, &str); 16] = [
@@ -22,47 +22,52 @@ const KEYS: [(&str, &str); 16] = [
     ("--bandwidth", "storage.bandwidth"),
 ];
 
-/// Replaces flags with configuration keys. A suggested command keeps its flags, up to the end of its clause.
-pub(super) fn instead_of_flags(text: &str) -> String {
-    let (mut result, mut in_command) = (String::new(), false);
-    for word in text.split_inclusive(char::is_whitespace) {
-        let bare = word.trim_matches(|c: char| !c.is_alphanumeric() && c != '-');
-        in_command |= ["rekindle", "etcdctl"].contains(&word.trim_start_matches('(').trim_end());
-        match KEYS.iter().find(|(flag, _)| *flag == bare && !in_command) {
-            Some(&(flag, key)) => result.push_str(&word.replace(flag, key)),
-            None => result.push_str(word),
+/// The message and the remedy of a failure, with configuration keys in place of flags. Suggested
+/// commands keep their flags.
+pub(super) fn describe(failure: &Failure) -> String {
+    let message = instead_of_flags(&failure.message);
+    match (failure.kind, failure.remedy.clone()) {
+        (_, None) => message,
+        // The usual remedy names `--command-timeout`, for which the configuration has no key.
+        (FailureKind::EtcdTimeout, _) => {
+            format!(
+                "{message}\nwhat to do: check that the cluster has a leader, with etcdctl endpoint status"
+            )
         }
-        in_command &= !word.trim_end_matches(' ').ends_with([',', ';', '.', ')', '\n']);
+        (_, Some(remedy)) => {
+            format!("{message}\nwhat to do: {}", remedy.map_text(instead_of_flags))
+        }
     }
-    result
 }
 
-/// Replaces a remedy that names `--command-timeout`, for which the configuration has no key.
-pub(super) fn without_timeout_flag(failure: Failure) -> Failure {
-    if failure.remedy_text().contains("--command-timeout") {
-        return failure.remedy("check that the cluster has a leader, with etcdctl endpoint status");
-    }
-    failure
+fn instead_of_flags(text: &str) -> String {
+    let replace = |word: &str| {
+        let bare = word.trim_matches(|letter: char| !letter.is_alphanumeric() && letter != '-');
+        match KEYS.iter().find(|(flag, _)| *flag == bare) {
+            Some((flag, key)) => word.replace(flag, key),
+            None => word.to_owned(),
+        }
+    };
+    text.split_inclusive(char::is_whitespace).map(replace).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rekindle_os::{advice, command::ShellCommand};
 
     #[test]
     fn flags_become_keys_except_in_commands() {
-        for (text, expected) in [
-            (
-                "set --cert and --key, or --keys",
-                "set clusters[].cert and clusters[].key, or --keys",
-            ),
-            ("the keys (--identity)", "the keys (archives[].identityFiles)"),
-            (
-                "run rekindle save --user a; set --user",
-                "run rekindle save --user a; set clusters[].user",
-            ),
-        ] {
-            assert_eq!(instead_of_flags(text), expected);
-        }
+        let save = ShellCommand::rekindle("save").flag("--user", "a").purpose("save");
+        let failure = Failure::usage("the keys (--identity)").remedy(advice!(
+            "set --cert and --key, or --keys; run ",
+            save,
+            "; set --user"
+        ));
+        assert_eq!(
+            describe(&failure),
+            "the keys (archives[].identityFiles)\nwhat to do: set clusters[].cert and \
+             clusters[].key, or --keys; run `rekindle save --user a`; set clusters[].user"
+        );
     }
 }

@@ -152,11 +152,7 @@ fn start_cluster_checks(
     cluster: &Cluster,
 ) -> Vec<RunningCheck> {
     let (own, own_context) = (cluster.clone(), context.clone());
-    let etcd = move || {
-        check_etcd(&cluster::check(&own_context, &own)?)
-            .map(CheckSuccess::from)
-            .map_err(keys::without_timeout_flag)
-    };
+    let etcd = move || check_etcd(&cluster::check(&own_context, &own)?).map(CheckSuccess::from);
     let mut checks = vec![RunningCheck::start("etcd".to_owned(), etcd)];
     for archive in cluster.archives.iter().cloned() {
         let subject = format!("archive {}", archive.name);
@@ -194,11 +190,7 @@ fn ensure_no_problems(path: &Path, problems: &[String]) -> Result<(), Failure> {
 fn format_report(checks: &[FinishedCheck]) -> String {
     let rows = checks.iter().map(|FinishedCheck { subject, result }| match result {
         Ok(passed) => (format!("  OK      {subject}"), passed.detail.clone()),
-        Err(Failure { message, remedy, .. }) => {
-            let remedy = remedy.as_ref().map(|remedy| format!("\nwhat to do: {remedy}"));
-            let text = format!("{message}{}", remedy.unwrap_or_default());
-            (format!("  FAILED  {subject}"), keys::instead_of_flags(&text))
-        }
+        Err(failure) => (format!("  FAILED  {subject}"), keys::describe(failure)),
     });
     format_columns(rows)
 }

@@ -5,10 +5,12 @@
 use super::target::RestoreSettings;
 use crate::calls::CallRunner;
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::source::{Source, SourceKind};
 use rekindle_client::{AtPeerUrl, Timeouts, at_peer_url};
 use rekindle_datadir::Target;
 use rekindle_etcd::{Cluster, ClusterId, Member};
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use std::sync::Arc;
 
@@ -46,15 +48,22 @@ pub(super) fn check(
              lost",
             target.member.name, cluster.id
         );
-        let remedy = "use rekindle replace to replace a member that lost its data; to restore the whole \
-             cluster again, first stop etcd on every host";
+        let remedy = advice!(
+            "use ",
+            suggest::replace_member(),
+            " to replace a member that lost its data; to restore the whole cluster again, first stop \
+             etcd on every host"
+        );
         return Err(Failure::refused(message).remedy(remedy));
     }
     for ((member, url), found) in urls.zip(found) {
         let restored_here = targets.iter().any(|target| target.member == *member);
         if let Some(server) = describe_conflict(&found, cluster.id, restored_here || reuses_ids) {
             let remedy = remedy(&found, source);
-            return Err(refusal(member, url, cluster.id, &server).remedy(remedy));
+            return Err(refusal(member, url, cluster.id, &server).remedy(remedy).or_again_with(
+                ["--allow-live-peers"],
+                "restore a copy that will never start at these URLs",
+            ));
         }
     }
     Ok(())

@@ -90,13 +90,18 @@ impl Quota {
              --quota-backend-bytes={larger} to this command"
         );
         let failure = Failure::refused(message).of_kind(FailureKind::QuotaExceeded);
-        Err(failure.remedy(match history.is_live_only() {
-            true => raise,
-            false => format!(
-                "add --compact to restore only the current version of each key. To keep the \
-                 history, {raise}"
-            ),
-        }))
+        let failure = if history.is_live_only() {
+            failure.remedy(raise)
+        } else {
+            failure
+                .remedy(format!(
+                    "add --compact to restore only the current version of each key. To keep the \
+                     history, {raise}"
+                ))
+                .or_again_with(["--compact"], "restore only the current version of each key")
+        };
+        let flag = format!("--quota-backend-bytes={larger}");
+        Err(failure.or_again_with([flag], "restore after etcd's own quota has been raised"))
     }
 
     /// A warning for the plan if the quota is not known but matters.

@@ -14,6 +14,7 @@ use rekindle_bolt::{Pair, ReadAt};
 use rekindle_etcd::digest::SnapshotDigest;
 use rekindle_etcd::salvage::{Checksum, OpenRecords};
 use rekindle_etcd::{RaftIndex, Records, RecordsFault};
+use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::io;
@@ -43,9 +44,10 @@ impl Inputs {
         {
             let verify =
                 ShellCommand::rekindle("archive verify").location(archive.store().location());
-            return Err(archive_error(&options.source).remedy(format!(
-                "find its intact restore points with `{}`, and restore one with `rekindle restore`",
-                context.suggest(verify)
+            return Err(archive_error(&options.source).remedy(advice!(
+                "find its intact restore points with ",
+                verify.purpose("find the intact restore points"),
+                ", and restore one with `rekindle restore`"
             )));
         }
         let wal_dir = options.wal_dir.as_deref();
@@ -157,11 +159,12 @@ pub(super) fn suggest_snap_db(options: &SalvageOptions, failure: Failure) -> Fai
     // The names are raft indexes of equal length.
     let newest = files.filter(|path| path.to_string_lossy().ends_with(".snap.db")).max();
     match newest.filter(|_| matches!(failure.code, Code::NotFound | Code::BadData)) {
-        Some(file) => failure.remedy(format!(
-            "use the database that this member received from its leader: `{}`",
+        Some(file) => failure.remedy(advice!(
+            "use the database that this member received from its leader: ",
             ShellCommand::rekindle("salvage")
                 .location(file.display())
                 .flag("--output", options.output.display())
+                .purpose("salvage the database that the leader sent")
         )),
         None => failure,
     }

@@ -12,6 +12,7 @@ pub use summary::Summary;
 
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::options::{ReadKeyOptions, SpoolOptions, StorageOptions};
 use crate::restore::page_layout;
 use crate::source::{SourceKind, visit_wal};
@@ -23,6 +24,7 @@ use rekindle_etcd::raft::Entry;
 use rekindle_etcd::salvage::{Checksum, Input, OpenRecords, Plan, Report, SalvageError, Wal, plan};
 use rekindle_etcd::wal::Record;
 use rekindle_etcd::{RecordsError, RecordsFault};
+use rekindle_os::advice;
 use rekindle_os::command::{ShellCommand, quote_for_display};
 use rekindle_protocol::exit::Code;
 use std::io;
@@ -209,10 +211,12 @@ impl Run<'_> {
         let name = |index: usize| quote_for_display(&fills[index].path.to_string_lossy());
         match error {
             SalvageError::Source(_) | SalvageError::NothingFound => {
-                let failure = Failure::new(Code::BadData, message).remedy(
-                    "run `rekindle replace` if the other members are healthy; otherwise salvage \
-                     another member's data directory, or restore a backup",
-                );
+                let failure = Failure::new(Code::BadData, message).remedy(advice!(
+                    "run ",
+                    suggest::replace_member(),
+                    " if the other members are healthy; otherwise salvage another member's data \
+                     directory, or restore a backup"
+                ));
                 input::suggest_snap_db(self.options, failure.with_path(&self.options.source))
             }
             SalvageError::Fill { index, cause } => {
@@ -258,9 +262,15 @@ fn loss_refusal(context: &Context, options: &SalvageOptions, summary: &Summary) 
         true => "add --fill-from with a backup or another member's data directory",
         false => "look for one more copy with what the fill sources lack",
     };
-    Failure::refused("data is lost or uncertain, so the snapshot was not written").remedy(format!(
-        "if the other members are healthy, run `rekindle replace` instead, which loses nothing. \
-         Otherwise {restore}{fill}, or accept the loss with `{}`",
-        context.suggest(command).arg("--accept-loss")
+    Failure::refused("data is lost or uncertain, so the snapshot was not written").remedy(advice!(
+        "if the other members are healthy, run ",
+        suggest::replace_member(),
+        format!(
+            " instead, which loses nothing. Otherwise {restore}{fill}, or accept the loss with "
+        ),
+        context
+            .suggest(command)
+            .arg("--accept-loss")
+            .purpose("write the snapshot without the lost data")
     ))
 }

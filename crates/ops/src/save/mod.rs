@@ -22,6 +22,7 @@ use crate::access::topology::warn_of_v2_keys;
 use crate::calls::CallRunner;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::options::{
     ConnectOptions, EncryptOptions, SpoolOptions, StorageOptions, WriteKeyOptions,
 };
@@ -30,6 +31,7 @@ use crate::snapshots::Storage;
 use crate::time::now;
 use crate::ui::STANDARD_STREAM;
 use clap::Args;
+use rekindle_os::advice;
 
 use jiff::Timestamp;
 use previous::PreviousSnapshot;
@@ -332,8 +334,8 @@ fn resolve_target_file(text: &str, named_at: Timestamp) -> Result<PathBuf, Failu
     let path = PathBuf::from(&filled);
     if filled.ends_with('/') || path.is_dir() || path.file_name().is_none() {
         return Err(Failure::usage(format!("{filled} is a directory, but not an archive")).remedy(
-            "specify a file name, for example DIR/etcd-%Y%m%dT%H%M%SZ.db, or create an archive in \
-             an empty directory with `rekindle archive init`",
+            advice!("specify a file name, for example DIR/etcd-%Y%m%dT%H%M%SZ.db, or create an archive in an \
+         empty directory with ", suggest::create_archive()),
         ));
     }
     let folder = path.parent().unwrap_or(Path::new("."));

@@ -7,7 +7,9 @@ use super::SaveOptions;
 use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::suggest;
 use rekindle_archive::{Location, Store, StoreErrorKind, Upload};
+use rekindle_os::advice;
 
 /// Maximum length of a staging file's name, without the extension.
 const MAX_SPOOL_NAME_LEN: usize = 100;
@@ -52,8 +54,8 @@ impl ObjectTarget {
                 text.trim_end_matches('/')
             );
             Failure::usage(message).remedy(
-                "add an object name, for example PREFIX/etcd-%Y%m%dT%H%M%SZ.db, or create an \
-                 archive at an empty prefix with `rekindle archive init`",
+                advice!("add an object name, for example PREFIX/etcd-%Y%m%dT%H%M%SZ.db, or create an archive at \
+         an empty prefix with ", suggest::create_archive()),
             )
         })?;
         let store = options.store.open(context, &place)?;

@@ -2,7 +2,7 @@
 //! access that was revoked.
 
 use crate::context::Context;
-use crate::error::{Failure, FailureKind};
+use crate::error::{Failure, FailureKind, suggest};
 use crate::time::format_time;
 use rekindle_archive::format::TimelineId;
 use rekindle_archive::format::base::Base;
@@ -12,6 +12,7 @@ use rekindle_archive::{
     Archive, BaseEntry, Error, StoreErrorKind, UsersDrift, UsersSource, read_base,
 };
 use rekindle_etcd::{ClusterId, Revision};
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 
 /// How to handle users, roles and passwords that changed after the restore point.
@@ -200,11 +201,10 @@ fn newest_comparable_base<'a>(
                 "cannot check whether this restore would grant access that was later revoked, \
                  because no later base backup is readable: {error}"
             );
-            Err(Failure::refused(message).of_kind(FailureKind::RevokedAccess).remedy(
-                "add --accept-auth-from point to restore the users of this restore point anyway, \
-                 or repair the archive from a copy with rekindle archive repair ARCHIVE --from \
-                 COPY",
-            ))
+            Err(Failure::refused(message).remedy(
+                advice!("add --accept-auth-from point to restore the users of this restore point anyway, or \
+                 repair the archive from a copy with ", suggest::repair_archive()),
+            ).of_kind(FailureKind::RevokedAccess).or_again_with(["--accept-auth-from", "point"], "restore the users of the restore point"))
         }
         _ => Ok(None),
     }
@@ -258,9 +258,11 @@ fn revoked_access_error(drift: &UsersDrift, own: ClusterId, newest: &BaseEntry) 
         true => String::new(),
         false => format!(" in the later cluster {}", facts.cluster),
     };
-    Failure::refused(message).of_kind(FailureKind::RevokedAccess).remedy(format!(
+    Failure::refused(message).remedy(format!(
         "add --accept-auth-from latest to restore the users, roles and passwords as of {}{of}, or \
          --accept-auth-from point to use those of this restore point anyway",
         format_time(facts.state_at)
-    ))
+    )).of_kind(FailureKind::RevokedAccess)
+    .or_again_with(["--accept-auth-from", "latest"], "restore the users of the latest backup")
+    .or_again_with(["--accept-auth-from", "point"], "restore the users of the restore point")
 }

@@ -1,8 +1,8 @@
 //! The input of a command: a snapshot, a db file, a stopped member's data directory, or a restore
 //! point in an archive.
 
-use crate::context::Context;
-use crate::error::{CORRUPT_REMEDY, Failure, FailureKind};
+use crate::context::{Context, OpenedSource};
+use crate::error::{Failure, FailureKind, suggest};
 use crate::old_versions::explain_snapshot;
 use crate::options::{PointOptions, ReadKeyOptions, StorageOptions};
 use crate::time::{format_time, now};
@@ -20,6 +20,7 @@ use rekindle_bolt::{Piece, ReadAt};
 use rekindle_datadir::FileSource;
 use rekindle_etcd::digest::{self, DIGEST_BYTES, DigestFault, Sha256Digest, SnapshotDigest};
 use rekindle_etcd::{Backend, Crc32c, HashKv, HashRequest, Revision};
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use std::fs::{File, TryLockError};
 use std::io;
@@ -50,7 +51,7 @@ pub use archive::ArchivePoint;
 pub(crate) use archive::MAX_CHANGE_SCAN_BYTES;
 pub use auth::AuthPolicy;
 pub(crate) use bundle::split_entry;
-pub use corrupt::{SALVAGED_FILE, salvage_command, suggest_salvage};
+pub use corrupt::{SALVAGED_FILE, salvage_command};
 pub use length::LengthFault;
 pub use resolution::{ambiguity_failure, resolve_point};
 pub use wal::{WalFault, WalSummary, newest_valid_snapshot, read_wal};
@@ -136,7 +137,12 @@ impl Source {
         options: &SourceOptions<'_>,
     ) -> Result<Self, Failure> {
         let source = Self::open_with(context, path, wal_dir, options, Strictness::Strict);
-        context.record_source(source.as_ref().ok().and_then(Self::salvage_path));
+        context.record_source(match &source {
+            Ok(source) if source.is_salvageable() => {
+                OpenedSource { path: source.path.clone(), is_salvageable: true }
+            }
+            _ => OpenedSource { path: path.to_owned(), is_salvageable: false },
+        });
         source
     }
 
@@ -331,13 +337,17 @@ impl Source {
                 None => "it is a db file or a truncated snapshot".to_owned(),
             };
             let message = format!("{} has no SHA-256 checksum: {reason}", self.path.display());
-            let mut remedy = "fetch the snapshot again, or add --skip-hash-check if it is a db \
-                 file copied from a stopped member"
-                .to_owned();
-            if let Some(LengthFault::Truncated { .. }) = self.length_fault() {
-                remedy += &format!(". Otherwise, {CORRUPT_REMEDY}");
+            let failure = Failure::new(Code::BadData, message).about(&self.path);
+            let remedy = "fetch the snapshot again, or add --skip-hash-check if it is a db file \
+                          copied from a stopped member";
+            match self.length_fault() {
+                Some(LengthFault::Truncated { .. }) => failure
+                    .of_kind(FailureKind::CorruptDatabase)
+                    .remedy(format!("{remedy}. Otherwise, use another backup")),
+                _ => failure
+                    .remedy(remedy)
+                    .or_again_with(["--skip-hash-check"], "accept a db file without a checksum"),
             }
-            Failure::new(Code::BadData, message).remedy(remedy)
         })
     }
 
@@ -634,7 +644,8 @@ fn refuse_archive_flags(path: &Path, options: &SourceOptions<'_>) -> Result<(), 
 
 fn digest_failure(error: &DigestFault) -> Failure {
     Failure::new(Code::BadData, error.to_string())
-        .remedy(format!("use another copy of the snapshot, or {CORRUPT_REMEDY}; this file differs from the one that was saved"))
+        .of_kind(FailureKind::CorruptDatabase)
+        .remedy("use another copy of the snapshot, or use another backup; this file differs from the one that was saved")
 }
 
 impl ReadAt for Source {
@@ -722,10 +733,11 @@ fn ensure_unlocked(file: &File, path: &Path) -> Result<(), Failure> {
                 "{} is locked by a running process, and could change while it is read",
                 path.display()
             );
-            Err(Failure::refused(message).remedy(
-                "take a snapshot of the running member with rekindle save, or stop the member \
-                 first",
-            ))
+            Err(Failure::refused(message).remedy(advice!(
+                "take a snapshot of the running member with ",
+                suggest::save_snapshot(),
+                ", or stop the member first"
+            )))
         }
         Err(TryLockError::Error(_)) => Ok(()),
     }
@@ -738,10 +750,11 @@ fn lock_shared(file: &File, path: &Path) -> Result<(), Failure> {
         Ok(()) => Ok(()),
         Err(TryLockError::WouldBlock) => {
             let message = format!("{}: etcd is running on this data directory", path.display());
-            Err(Failure::refused(message).remedy(
-                "take a snapshot of the running member with rekindle save, or stop the member \
-                 first",
-            ))
+            Err(Failure::refused(message).remedy(advice!(
+                "take a snapshot of the running member with ",
+                suggest::save_snapshot(),
+                ", or stop the member first"
+            )))
         }
         Err(TryLockError::Error(error)) => Err(Failure::io("locking", path, &error)),
     }

@@ -36,7 +36,7 @@ const USER_REMEDY: &str = "create a new EtcdRestore with spec.etcd.userSecretRef
 pub fn run(context: &Context, request: &Request) -> Result<Outcome, Failure> {
     run_task(context, request).map_err(|failure| {
         let remedy = resource_remedy(failure.kind).or(failure.remedy);
-        context.name_archive(Failure { remedy, ..failure })
+        Failure { remedy, ..failure }
     })
 }
 

@@ -247,7 +247,11 @@ fn error_kind(error: &object_store::Error) -> StoreErrorKind {
 fn unless_refused<T>(result: object_store::Result<T>) -> object_store::Result<Option<T>> {
     use StoreErrorKind as K;
     result.map(Some).or_else(|error| match error_kind(&error) {
-        K::Unreachable | K::Unavailable | K::Throttled | K::NoCredentials => Err(error),
+        K::Unreachable
+        | K::Unavailable
+        | K::Throttled
+        | K::NoCredentials
+        | K::CredentialProcess => Err(error),
         _ => Ok(None),
     })
 }

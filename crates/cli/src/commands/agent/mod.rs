@@ -23,9 +23,12 @@ use rekindle_ops::access::key_pin::KeyPin;
 use rekindle_ops::configured;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
+use rekindle_ops::error::suggest;
 use rekindle_ops::init::DEFAULT_CONFIG_PATH;
 use rekindle_ops::preflight::{self, is_agent_running};
+use rekindle_os::advice;
 use rekindle_os::child::{Program, StopSignal};
+use rekindle_os::command::ShellCommand;
 use rekindle_os::fs::set_private_umask;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::pause::Pause;
@@ -279,8 +282,10 @@ fn backup_now(config: &Config, cluster: Option<&str>, args: &BackupNowArgs) -> R
         if Instant::now() >= until {
             let message =
                 "timed out waiting for the backup; the agent has not finished it yet".to_owned();
-            return Err(Failure::new(Code::Transient, message)
-                .remedy("check the result later with rekindle records"));
+            return Err(Failure::new(Code::Transient, message).remedy(advice!(
+                "check the result later with ",
+                ShellCommand::rekindle("records").purpose("show the results of the jobs")
+            )));
         }
         ensure_agent_running(config)?;
         std::thread::sleep(POLL_INTERVAL);
@@ -297,10 +302,12 @@ fn ensure_agent_running(config: &Config) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!("no agent is running with state directory {}", config.state.display());
-    Err(Failure::new(Code::NotFound, message).remedy(
-        "start the agent with systemctl start rekindle, or take a backup directly with rekindle \
-         save",
-    ))
+    Err(Failure::new(Code::NotFound, message).remedy(advice!(
+        "start the agent with ",
+        ShellCommand::new("systemctl").args(["start", "rekindle"]).purpose("start the agent"),
+        ", or take a backup directly with ",
+        suggest::save_snapshot()
+    )))
 }
 
 fn report_backup_results(records: &[Record]) -> Result<(), Failure> {

@@ -4,6 +4,7 @@ use super::objects::{fetch_full_snapshot, stream_changes};
 use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::suggest;
 use crate::source::{Source, SourceKind};
 use crate::text::group_digits;
 use crate::time::now;
@@ -17,6 +18,7 @@ use rekindle_archive::{
 use rekindle_etcd::restore::UNKNOWN_LEASE_S;
 use rekindle_etcd::{ClusterId, MemberId, Revision};
 use rekindle_import::{DeltaChange, SnapshotChain, SnapshotName};
+use rekindle_os::advice;
 use rekindle_protocol::exit::Code;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -121,10 +123,11 @@ impl Importer<'_> {
                 self.archive.store().location(),
                 end.last
             );
-            return Err(Failure::refused(message).remedy(
-                "create a separate archive with rekindle archive init, and import into that \
-                 archive",
-            ));
+            return Err(Failure::refused(message).remedy(advice!(
+                "create a separate archive with ",
+                suggest::create_archive(),
+                ", and import into that archive"
+            )));
         }
         let (member, etcd) = (MemberId(0), String::new());
         let origin = SnapshotOrigin {

@@ -183,6 +183,10 @@ impl Renewing {
             Fetcher::Keys(keys) => return Ok((Arc::clone(keys), None)),
             Fetcher::Process { words, variables } => {
                 let result = run_process(words.clone(), variables.clone()).await;
+                let result = result.map_err(|error| match error.kind {
+                    K::NoCredentials => StoreError { kind: K::CredentialProcess, ..error },
+                    _ => error,
+                });
                 (result, "credential_process failed".to_owned())
             }
             Fetcher::Container(container) => {
