@@ -104,7 +104,7 @@ fn exit_after_panic() -> ! {
 }
 
 fn run(args: Args) -> Result<(), Failure> {
-    let Args { config, config_cluster, config_note, log, command } = args;
+    let Args { config, config_cluster, config_note, access_flags, log, command } = args;
     let mode = match command {
         Command::Capture(_) | Command::Unattended(_) => logging::Mode::Foreground,
         Command::OnHost(_) => logging::Mode::HostStep,
@@ -119,7 +119,7 @@ fn run(args: Args) -> Result<(), Failure> {
     }
     let (config, cluster) = (config.as_deref(), config_cluster.as_deref());
     let context = Context::new(Arc::new(Terminal))
-        .with_access_flags(command_line::add_access_flags)
+        .with_inherited_flags(Arc::new(access_flags))
         .with_host_configs(command_line::host_configs().into_iter().map(Into::into));
     if let Some(note) = config_note {
         context.info(note);

@@ -25,8 +25,8 @@ pub struct Context {
     selection: Option<Arc<Selection>>,
     /// The files in which this host's agent may have its configuration.
     host_configs: Arc<[PathBuf]>,
-    /// Completes a suggested command; see [`Context::suggest`].
-    add_access_flags: fn(ShellCommand) -> ShellCommand,
+    /// The flags that [`Context::suggest`] adds.
+    inherited_flags: Option<Arc<dyn InheritedFlags>>,
     /// Locations of the archives that were opened with this context or its clones.
     archives: Arc<Mutex<BTreeSet<String>>>,
     /// The object stores in which an archive was looked for, by location.
@@ -35,6 +35,12 @@ pub struct Context {
     sources: Arc<Mutex<BTreeSet<OpenedSource>>>,
     /// The warnings so far, inside [`Context::collect_warnings`].
     warnings: Option<Arc<Mutex<Vec<String>>>>,
+}
+
+/// The flags with which the user reached the cluster, the storage and the keys.
+pub trait InheritedFlags: Send + Sync {
+    /// The flags that the `rekindle` command in `words` accepts and does not have yet.
+    fn for_command(&self, words: &[String]) -> Vec<String>;
 }
 
 /// How far a command got with an archive. It tells which failures missing objects can explain.
@@ -80,9 +86,16 @@ impl fmt::Debug for Context {
 impl Context {
     /// A context without a configuration.
     pub fn new(ui: Arc<dyn Ui>) -> Self {
-        let (selection, host_configs, archives, stores, sources, warnings) = Default::default();
-        let add_access_flags = |command| command;
-        Self { ui, selection, host_configs, add_access_flags, archives, stores, sources, warnings }
+        Self {
+            ui,
+            selection: None,
+            host_configs: Arc::default(),
+            inherited_flags: None,
+            archives: Arc::default(),
+            stores: Arc::default(),
+            sources: Arc::default(),
+            warnings: None,
+        }
     }
 
     /// Sets the files in which this host's agent may have its configuration, in order of precedence.
@@ -96,16 +109,17 @@ impl Context {
         &self.host_configs
     }
 
-    /// Sets the function with which [`Context::suggest`] completes a command.
+    /// Sets the flags with which [`Context::suggest`] completes a command.
     #[must_use]
-    pub fn with_access_flags(self, add_access_flags: fn(ShellCommand) -> ShellCommand) -> Self {
-        Self { add_access_flags, ..self }
+    pub fn with_inherited_flags(self, flags: Arc<dyn InheritedFlags>) -> Self {
+        Self { inherited_flags: Some(flags), ..self }
     }
 
     /// Adds the flags with which the user reached the cluster and the storage, such as `--config`
     /// or `--identity`, to a `rekindle` command that is meant for this host.
     pub fn suggest(&self, command: ShellCommand) -> ShellCommand {
-        (self.add_access_flags)(command)
+        let flags = self.inherited_flags.as_ref().map(|flags| flags.for_command(&command.words()));
+        command.insert_flags(flags.unwrap_or_default())
     }
 
     /// Records an archive for [`Context::only_archive`].

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod archive;
+pub mod arguments;
 pub mod browse;
 pub mod calls;
 pub mod capture;

@@ -17,6 +17,7 @@ use rekindle_archive::{
     Archive, Error, FindingKind, Identity, Location, Omission, Store, Verification,
     VerificationLevel, VerifyProgress, VerifyRequest,
 };
+use rekindle_os::advice;
 use rekindle_os::command::{ShellCommand, quote_for_display};
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
@@ -122,9 +123,10 @@ fn check(context: &Context, store: &Store, identities: &[Identity]) -> Result<us
     if context.with_traffic("checking", verify)?.has(FindingKind::Lost) {
         let verify = ShellCommand::rekindle("archive verify").location(store.location());
         let message = "the archive is still damaged: some objects have no usable older version";
-        return Err(Failure::new(Code::BadData, message).remedy(format!(
-            "run `{}` to see which restore points are usable",
-            on_current_versions(&context.suggest(verify))
+        return Err(Failure::new(Code::BadData, message).remedy(advice!(
+            "run ",
+            verify.purpose("find the usable restore points"),
+            " to see which restore points are usable"
         )));
     }
     Ok(listing.bases.len())
@@ -139,18 +141,10 @@ fn next_steps(context: &Context, store: &Store, plan: &UndeletePlan) -> String {
         steps += &format!(
             "  Verify the backups (an encrypted archive needs --identity): {}\n  Restart the \
              agent or capture that writes to this archive.\n",
-            on_current_versions(&context.suggest(verify.flag("--level", "proven")))
+            context.suggest(verify.flag("--level", "proven"))
         );
     }
     steps
-}
-
-/// Removes the inherited flags that would make a suggested command read old versions.
-fn on_current_versions(command: &ShellCommand) -> ShellCommand {
-    let mut words = command.words().into_iter().filter(|word| {
-        !matches!(word.split('=').next(), Some("--old-versions" | "--versions-before"))
-    });
-    ShellCommand::new(words.next().unwrap_or_default()).args(words)
 }
 
 /// The plan of an undelete and, once it has been executed, its result.

@@ -113,6 +113,14 @@ impl ShellCommand {
         }
     }
 
+    /// Adds flags at the end, or before a `--` that ends the flags.
+    pub fn insert_flags(mut self, flags: Vec<String>) -> Self {
+        let separator = self.argv.iter().position(|word| *word == Argument::from("--"));
+        let end = separator.unwrap_or(self.argv.len());
+        self.argv.splice(end..end, flags.into_iter().map(Argument::Literal));
+        self
+    }
+
     /// Adds an argument that only the user knows.
     pub fn input(mut self, input: impl Into<Argument>) -> Self {
         self.argv.push(input.into());

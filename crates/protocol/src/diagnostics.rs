@@ -90,7 +90,7 @@ pub struct CommandFailure {
     pub kind: FailureKind,
     /// The file or directory that the failure concerns.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub path: Option<String>,
+    pub path: Option<Box<str>>,
     /// The commands that `remedy` suggests, best first.
     pub suggestions: Vec<Suggestion>,
     /// The restore points among which the user must choose.

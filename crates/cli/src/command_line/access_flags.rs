@@ -1,85 +1,161 @@
-//! Repeats this process's access flags in the commands that it suggests, so that they reach the
-//! same cluster and storage.
+//! Chooses the flags that a suggested command inherits from the running command, so that it
+//! reaches the same cluster and storage.
 
+use super::definition;
 use super::old_versions::is_withheld;
-use clap::Command;
-use rekindle_os::command::ShellCommand;
+use super::table::{Row, Trait};
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use rekindle_ops::arguments::{Arguments, Audience, ToArgs};
+use rekindle_ops::browse::open::LIVE_SOURCE;
+use rekindle_ops::context::InheritedFlags;
+use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
+use std::path::PathBuf;
 
-/// Flags that say how to reach a cluster, a store or a key. Flags that hold a secret are absent.
-const ACCESS_FLAGS: [&str; 17] = [
-    "--config",
-    "--config-cluster",
-    "--endpoints",
-    "--cacert",
-    "--cert",
-    "--key",
-    "--user",
-    "--insecure-skip-tls-verify",
-    "--endpoint-url",
-    "--region",
-    "--virtual-host-style",
-    "--store-cacert",
-    "--old-versions",
-    "--versions-before",
-    "--identity",
-    "--signing-key",
-    "--local-etcd",
-];
+/// The flags with which the running command reaches a cluster, a store and its keys. Each is one
+/// word, and none holds a secret.
+#[derive(Debug, Default)]
+pub(crate) struct AccessFlags {
+    /// The flags of [`ConnectOptions`]. Some commands use the same names for other purposes.
+    connection: Vec<String>,
+    /// The flags that have the same meaning in every command.
+    common: Vec<String>,
+}
 
-/// Adds the access flags in `arguments` that a suggested command accepts and does not have yet.
-pub(super) fn add(mut root: Command, command: ShellCommand, arguments: &[String]) -> ShellCommand {
-    root.build();
-    let words = command.words();
-    let (mut target, mut names) = (&root, Vec::new());
-    for word in words.iter().skip(1) {
-        let Some(subcommand) = target.find_subcommand(word) else { break };
-        target = subcommand;
-        names.push(subcommand.get_name());
-    }
-    let names = names.join(" ");
-    let repeat = |(index, argument): (usize, &String)| {
-        let (name, attached) = match argument.split_once('=') {
-            Some((name, value)) => (name, Some(value)),
-            None => (argument.as_str(), None),
-        };
-        if !ACCESS_FLAGS.contains(&name)
-            || is_withheld(&names, name)
-            || words.iter().any(|word| word == name)
+impl AccessFlags {
+    /// Collects the flags from a parsed command line.
+    pub(super) fn new(mut command: &Command, mut matches: &ArgMatches) -> Self {
+        let mut names = Vec::new();
+        while let Some((name, below)) = matches.subcommand()
+            && let Some(subcommand) = command.find_subcommand(name)
         {
-            return None;
+            command = subcommand;
+            matches = below;
+            names.push(name);
         }
-        let flag = target.get_arguments().find(|flag| flag.get_long() == name.get(2..))?;
-        let takes_next = flag.get_action().takes_values() && !flag.is_require_equals_set();
-        let next = arguments.get(index + 1).filter(|_| takes_next).map(String::as_str);
-        match attached.or(next) {
-            None => Some(name.to_owned()),
-            // Without the password, the command asks for it.
-            Some(user) if name == "--user" => Some(format!("{name}={}", user.split(':').next()?)),
-            // The URL may contain credentials.
-            Some(url) if url.contains("://") && url.contains('@') => None,
-            Some(value) => Some(format!("{name}={value}")),
+        let mut storage = group::<StorageOptions>(command, matches);
+        if Row::of(&names.join(" ")).has(Trait::RestoresOldVersions) {
+            storage.old_versions = false;
+            storage.versions_before = None;
         }
-    };
-    command.args(arguments.iter().enumerate().filter_map(repeat))
+        let path = |id| matches.try_get_one::<PathBuf>(id).ok().flatten();
+        let text = |id| matches.try_get_one::<String>(id).ok().flatten();
+        let mut common = Arguments::new(Audience::Person);
+        common
+            .path("--config", path("config"))
+            .optional("--config-cluster", text("config_cluster"))
+            .group(&storage)
+            .group(&group::<ReadKeyOptions>(command, matches))
+            .path("--signing-key", path("signing_key"));
+        let connect = group::<ConnectOptions>(command, matches);
+        // `restore` has this flag outside the group.
+        let local_etcd = connect.local_etcd.clone().or_else(|| text("local_etcd").cloned());
+        let common = common.into_words();
+        Self {
+            connection: ConnectOptions { local_etcd, ..connect }.suggested_flags(),
+            common: common.iter().map(|word| word.to_string_lossy().into_owned()).collect(),
+        }
+    }
+}
+
+impl InheritedFlags for AccessFlags {
+    fn for_command(&self, words: &[String]) -> Vec<String> {
+        if self.connection.is_empty() && self.common.is_empty() {
+            return Vec::new();
+        }
+        let mut root = definition();
+        root.build();
+        let mut target = &root;
+        let mut names = Vec::new();
+        for word in words.iter().skip(1) {
+            let Some(subcommand) = target.find_subcommand(word) else { break };
+            target = subcommand;
+            names.push(subcommand.get_name());
+        }
+        let names = names.join(" ");
+        let connects = has_group::<ConnectOptions>(target)
+            && (!Row::of(&names).has(Trait::ConnectsOnlyToLiveSource)
+                || words.iter().any(|word| word == LIVE_SOURCE));
+        let present: Vec<_> = words.iter().filter_map(|word| find_flag(target, word)).collect();
+        let excludes = |one: &Arg, other: &Arg| target.get_arg_conflicts_with(one).contains(&other);
+        let is_inherited = |word: &&String| {
+            find_flag(target, word).is_some_and(|flag| {
+                let clashes =
+                    |own: &&Arg| *own == flag || excludes(own, flag) || excludes(flag, own);
+                !is_withheld(&names, flag.get_long().unwrap_or_default())
+                    && !present.iter().any(clashes)
+            })
+        };
+        let connection = self.connection.iter().filter(|_| connects);
+        self.common.iter().chain(connection).filter(is_inherited).cloned().collect()
+    }
+}
+
+fn has_group<T: Args>(command: &Command) -> bool {
+    command.get_groups().any(|group| Some(group.get_id()) == T::group_id().as_ref())
+}
+
+/// The values of a group of options, or its defaults if the command lacks the group.
+fn group<T: Args + FromArgMatches + Default>(command: &Command, matches: &ArgMatches) -> T {
+    let parsed = has_group::<T>(command).then(|| T::from_arg_matches(matches).ok());
+    parsed.flatten().unwrap_or_default()
+}
+
+/// The flag of `command` that a word such as `--name` or `--name=value` sets.
+fn find_flag<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
+    let name = word.strip_prefix("--")?.split('=').next();
+    command.get_arguments().find(|flag| flag.get_long() == name)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::command_line::definition;
+    use crate::command_line::{check_syntax, parse};
+    use rekindle_ops::context::InheritedFlags;
+
+    /// The flags that `suggested` inherits from `given`. The completed command must be valid.
+    fn inherited(given: &str, suggested: &str) -> String {
+        let words = |line| format!("rekindle {line}").split(' ').map(str::to_owned).collect();
+        let given: Vec<String> = words(given);
+        let args = parse(given.into_iter().map(Into::into).collect()).unwrap();
+        let flags = args.access_flags.for_command(&words(suggested)).join(" ");
+        check_syntax(&format!("rekindle {suggested} {flags}")).unwrap();
+        flags
+    }
 
     #[test]
-    fn repeats_accepted_flags_without_secrets() {
-        let given = "restore a --identity k --endpoint-url=http://s --virtual-host-style --yes \
-                     --endpoints e:1 --user root:secret --password secret";
-        let given: Vec<_> = given.split_whitespace().map(str::to_owned).collect();
-        let suggest = |subcommand| {
-            add(definition(), ShellCommand::rekindle(subcommand).arg("a"), &given).to_string()
-        };
-        assert_eq!(
-            suggest("archive verify"),
-            "rekindle archive verify a --identity=k --endpoint-url=http://s --virtual-host-style"
-        );
-        assert!(suggest("save").ends_with(" --endpoints=e:1 --user=root"), "{}", suggest("save"));
+    fn accepted_flags_are_repeated_without_secrets() {
+        let given = "put-back a k --identity /k --store-ca /ca --yes --endpoints e:1 \
+                     --user root:secret --password secret";
+        assert_eq!(inherited(given, "archive verify a"), "--store-cacert=/ca --identity=/k");
+        assert_eq!(inherited(given, "save a"), "--store-cacert=/ca --endpoints=e:1 --user=root");
+    }
+
+    #[test]
+    fn a_command_keeps_its_own_flags() {
+        let given = "doctor --endpoints e:1 --from-manifest=/m";
+        assert_eq!(inherited(given, "check"), "--from-manifest=/m --endpoints=e:1");
+        assert_eq!(inherited(given, "check --endpoints=e:2 --local-etcd=auto"), "");
+    }
+
+    #[test]
+    fn connection_flags_go_only_to_commands_that_connect() {
+        let given = "put-back a k --from-manifest=/m";
+        assert_eq!(inherited(given, "keys live"), "--from-manifest=/m");
+        assert_eq!(inherited(given, "keys a"), "");
+        // For `restore`, the flag would select the data directory that is replaced.
+        assert_eq!(inherited(given, "restore a"), "");
+    }
+
+    #[test]
+    fn only_commands_that_read_inherit_old_versions() {
+        let given = "restore a --old-versions";
+        assert_eq!(inherited(given, "archive list a"), "--old-versions");
+        assert_eq!(inherited(given, "save a"), "");
+        assert_eq!(inherited(given, "archive repair a --from b"), "");
+    }
+
+    #[test]
+    fn nothing_inherits_old_versions_from_undelete() {
+        let given = "archive undelete s3://b/p --versions-before=1h --region r";
+        assert_eq!(inherited(given, "archive verify s3://b/p"), "--region=r");
     }
 }

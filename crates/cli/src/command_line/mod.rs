@@ -12,11 +12,11 @@ mod tests;
 mod tokens;
 
 use crate::commands::Args;
+pub(crate) use access_flags::AccessFlags;
 use clap::{Command, CommandFactory, FromArgMatches};
 pub(crate) use default_config::host_configs;
 use rekindle_ops::access::cluster::{env_var, etcdctl_var};
 use rekindle_ops::error::Failure;
-use rekindle_os::command::ShellCommand;
 use std::ffi::OsString;
 #[cfg(test)]
 pub(crate) use tests::check_syntax;
@@ -34,18 +34,6 @@ pub(crate) enum ParseError {
 /// The command line as it is documented: the source of help, man pages and completions.
 pub(crate) fn definition() -> Command {
     old_versions::hide_in_writers(help::add_to(Args::command()))
-}
-
-/// Completes a suggested command with the access flags of this process.
-pub(crate) fn add_access_flags(command: ShellCommand) -> ShellCommand {
-    let mut arguments: Vec<_> = std::env::args_os().collect();
-    if let Some(mut invocation) = Invocation::scan(&ignored::add_to(definition()), &arguments)
-        && default_config::insert(&mut invocation).is_some()
-    {
-        arguments = invocation.into_arguments();
-    }
-    let arguments = arguments.iter().skip(1).map(|word| word.to_string_lossy().into_owned());
-    access_flags::add(definition(), command, &arguments.collect::<Vec<_>>())
 }
 
 /// Parses the program name and its arguments.
@@ -67,7 +55,8 @@ pub(crate) fn parse(arguments: Vec<OsString>) -> Result<Args, ParseError> {
     };
     let matches = root.try_get_matches_from_mut(arguments).map_err(ParseError::Clap)?;
     let args = Args::from_arg_matches(&matches).map_err(|error| error.format(&mut root));
-    Ok(Args { config_note, ..args.map_err(ParseError::Clap)? })
+    let access_flags = AccessFlags::new(&root, &matches);
+    Ok(Args { config_note, access_flags, ..args.map_err(ParseError::Clap)? })
 }
 
 /// Whether the flag or the environment selects JSON output.

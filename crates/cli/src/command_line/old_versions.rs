@@ -44,15 +44,13 @@ pub(super) fn refuse_in_writers(invocation: &Invocation) -> Result<(), Failure> 
 /// the flag would apply to another location.
 pub(super) fn is_withheld(command: &str, flag: &str) -> bool {
     let row = Row::of(command);
-    FLAGS.contains(&flag.trim_start_matches('-'))
-        && (row.has(Trait::Writes) || row.has(Trait::ReadsSecondLocation))
+    FLAGS.contains(&flag) && (row.has(Trait::Writes) || row.has(Trait::ReadsSecondLocation))
 }
 
 #[cfg(test)]
 mod tests {
+    use crate::command_line::check_syntax;
     use crate::command_line::table::{COMMANDS, Trait};
-    use crate::command_line::{access_flags, check_syntax, definition};
-    use rekindle_os::command::ShellCommand;
 
     #[test]
     fn only_commands_that_read_accept_old_versions() {
@@ -65,18 +63,6 @@ mod tests {
                 let error = check_syntax(&format!("rekindle {command} a {flag}")).unwrap_err();
                 assert!(error.contains("only for commands that read"), "{command}: {error}");
             }
-        }
-    }
-
-    #[test]
-    fn only_suggested_commands_that_read_keep_old_versions() {
-        let given = ["restore", "a", "--old-versions"].map(str::to_owned);
-        for (subcommand, keeps) in
-            [("archive list", true), ("save", false), ("archive repair", false)]
-        {
-            let command = ShellCommand::rekindle(subcommand).arg("a");
-            let suggested = access_flags::add(definition(), command, &given).to_string();
-            assert_eq!(suggested.ends_with("--old-versions"), keeps, "{suggested}");
         }
     }
 }

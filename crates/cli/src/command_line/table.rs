@@ -5,8 +5,9 @@ use ArchiveArgument::{
     Second,
 };
 use Trait::{
-    ConnectsByConfig, DescribesHost, IgnoresFingerprint, IgnoresFormat, IgnoresIdentity,
-    ReadsBackup, ReadsSecondLocation, ResemblesLiveQuery, TakesNoPoint, Writes,
+    ConnectsByConfig, ConnectsOnlyToLiveSource, DescribesHost, IgnoresFingerprint, IgnoresFormat,
+    IgnoresIdentity, ReadsBackup, ReadsSecondLocation, ResemblesLiveQuery, RestoresOldVersions,
+    TakesNoPoint, Writes,
 };
 
 const BACK_UP: &str = "Back up";
@@ -76,16 +77,16 @@ pub(super) const COMMANDS: &[Row] = &[
         .traits(&[ReadsBackup, ResemblesLiveQuery]),
     Row::listed("keys", INSPECT, "List the keys in a backup or a cluster")
         .archive(BeforeOptionalKey)
-        .traits(&[ReadsBackup, ResemblesLiveQuery]),
+        .traits(&[ReadsBackup, ConnectsOnlyToLiveSource, ResemblesLiveQuery]),
     Row::listed("get", INSPECT, "Print a value or a Kubernetes object")
         .archive(BeforeOptionalKey)
-        .traits(&[ReadsBackup]),
+        .traits(&[ReadsBackup, ConnectsOnlyToLiveSource]),
     Row::listed("history", INSPECT, "Show the versions of a key")
         .archive(BeforeKey)
-        .traits(&[ReadsBackup]),
+        .traits(&[ReadsBackup, ConnectsOnlyToLiveSource]),
     Row::listed("diff", INSPECT, "Compare two backups, or a backup and a cluster")
         .archive(EitherOfTwo)
-        .traits(&[ReadsBackup]),
+        .traits(&[ReadsBackup, ConnectsOnlyToLiveSource]),
     Row::listed("archive", MAINTAIN, "Create, list, verify, copy and prune archives"),
     Row::new("archive init").archive(Only).traits(&[
         Writes,
@@ -100,7 +101,7 @@ pub(super) const COMMANDS: &[Row] = &[
     Row::new("archive stats").archive(Only).traits(&[ReadsBackup]),
     Row::new("archive copy").archive(BeforeDestination),
     Row::new("archive repair").archive(Only).traits(&[ReadsSecondLocation]),
-    Row::new("archive undelete").archive(Only),
+    Row::new("archive undelete").archive(Only).traits(&[RestoresOldVersions]),
     Row::new("archive rekey").archive(Only).traits(&[Writes]),
     Row::new("archive prune").archive(Only).traits(&[Writes]),
     Row::new("archive forget").archive(BeforeKey).traits(&[Writes]),
@@ -174,6 +175,10 @@ pub(super) enum Trait {
     Writes,
     /// It writes to its first location, so `--old-versions` applies to the second.
     ReadsSecondLocation,
+    /// It makes old object versions current, so the commands that it suggests do not read old ones.
+    RestoresOldVersions,
+    /// It refuses connection flags unless one of its sources is `live`.
+    ConnectsOnlyToLiveSource,
     /// Its first argument is never `@POINT`.
     TakesNoPoint,
     /// Without an argument it is about this host's cluster, and uses this host's configuration.

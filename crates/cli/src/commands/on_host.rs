@@ -27,7 +27,7 @@ mod tests {
     use super::*;
     use crate::commands::{Args, Command};
     use clap::Parser;
-    use rekindle_recovery::recover::transport::{local_member_args, step_args};
+    use rekindle_ops::arguments::{Audience, ToArgs};
     use std::ffi::OsString;
 
     const RELEASED: &str = include_str!("../../tests/golden/474910f/command-line.txt");
@@ -60,8 +60,12 @@ mod tests {
     /// Asserts that a step is parsed and sent on unchanged. Returns its arguments.
     fn assert_round_trip(line: &str) -> Vec<OsString> {
         let arguments = split(line);
-        assert_eq!(step_args(&parse(&arguments).step), arguments);
-        arguments
+        let sent = parse(&arguments).step.to_args(Audience::OtherHost);
+        // A flag and its value are sent as one word.
+        let words =
+            |words: &[OsString]| words.join(" ".as_ref()).to_string_lossy().replace('=', " ");
+        assert_eq!(words(&sent), words(&arguments));
+        sent
     }
 
     fn assert_released_round_trip(line: &str) {
@@ -117,7 +121,8 @@ mod tests {
 
     fn assert_member_round_trip(flags: &str) {
         let args = parse(&split(&format!("{flags} finish --id r")));
-        assert_eq!(local_member_args(&args.member, &args.connect), split(flags));
+        let sent = [args.member.to_args(Audience::Child), args.connect.to_args(Audience::Child)];
+        assert_eq!(sent.concat(), split(flags));
         assert_released("on-host", &split(flags));
     }
 

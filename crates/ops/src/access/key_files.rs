@@ -263,7 +263,7 @@ fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
 /// Copies a private key from a pipe into a file in memory, which child processes can read several
 /// times. `None` if `path` is not a pipe.
 pub fn copy_piped_key(path: &Path) -> Result<Option<KeyInMemory>, Failure> {
-    if pipe_id(path).is_none() {
+    if !is_pipe(path) {
         return Ok(None);
     }
     let text = read_secret(path)?;
@@ -284,6 +284,11 @@ impl KeyInMemory {
     pub fn path(&self) -> PathBuf {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd()).into()
     }
+}
+
+/// Whether a key file is a pipe, which can be read only once.
+pub(crate) fn is_pipe(path: &Path) -> bool {
+    pipe_id(path).is_some()
 }
 
 /// The device and inode of a pipe. `None` for any other path. Unlike opening a pipe, this does not

@@ -20,6 +20,8 @@ use rekindle_browse::{
     printable_json, printable_text,
 };
 use rekindle_k8s::{Decoder, Object, ObjectKey};
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_protocol::exit::Code;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,14 +80,14 @@ pub fn run(
     let commands = SourceCommands {
         source: options.source.clone(),
         store: options.store.clone(),
-        access: access.clone(),
         kubernetes: options.kubernetes.clone(),
         context: context.clone(),
     };
     if options.what.is_empty() && !options.filter.is_set() {
-        return Err(Failure::usage("no key or object was specified").remedy(format!(
-            "pass a key, or objects such as `deploy/web -n shop`; `{}` lists the available keys",
-            commands.list_keys()
+        return Err(Failure::usage("no key or object was specified").remedy(advice!(
+            "pass a key, or objects such as `deploy/web -n shop`; ",
+            commands.list_keys(),
+            " lists the available keys"
         )));
     }
     let kubernetes = &options.kubernetes;
@@ -164,7 +166,7 @@ impl GetCommand<'_> {
     }
 
     /// Returns the advice for a key or object that was not found.
-    fn not_found_remedy(&self) -> String {
+    fn not_found_remedy(&self) -> Advice {
         let deleted = match &self.options.what[..] {
             [typed] => {
                 let namespace = self.filter.namespace.as_deref();
@@ -178,9 +180,10 @@ impl GetCommand<'_> {
             _ => None,
         };
         deleted.unwrap_or_else(|| {
-            format!(
-                "list the keys with `{}`; use -n for another namespace, or -A for all namespaces",
-                self.commands.list_keys()
+            advice!(
+                "list the keys with ",
+                self.commands.list_keys(),
+                "; use -n for another namespace, or -A for all namespaces"
             )
         })
     }

@@ -22,6 +22,8 @@ use rekindle_browse::{
 };
 use rekindle_etcd::{KeyValue, RecordKey, Revision};
 use rekindle_k8s::{Decoder, Resource};
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::jobs::browse::{Coverage, History, MissingRevisions, Version};
@@ -66,7 +68,6 @@ impl HistoryOptions {
         SourceCommands {
             source: self.source.clone(),
             store: self.store.clone(),
-            access: self.access.clone(),
             kubernetes: self.kubernetes.clone(),
             context: context.clone(),
         }
@@ -147,7 +148,7 @@ fn other_histories_remedy(
     context: &Context,
     options: &HistoryOptions,
     others: &[OtherHistory],
-) -> Option<String> {
+) -> Option<Advice> {
     describe_other_histories(others, |source| {
         let command = ShellCommand::rekindle("history")
             .location(source)
@@ -161,21 +162,20 @@ fn other_histories_remedy(
 fn describe_other_histories(
     others: &[OtherHistory],
     command: impl Fn(&str) -> ShellCommand,
-) -> Option<String> {
+) -> Option<Advice> {
     let describe = |other: &OtherHistory| {
-        format!("`{}` (last base backup {})", command(&other.source), other.saved_at)
+        let read = command(&other.source).purpose("read another history");
+        advice!(read, format!(" (last base backup {})", other.saved_at))
     };
-    let mut shown: Vec<_> = others.iter().take(MAX_HISTORIES_SHOWN).map(describe).collect();
-    if others.len() > shown.len() {
-        shown.push("another timeline of the archive".to_owned());
-    }
-    (!shown.is_empty()).then(|| {
-        format!(
-            "the archive has other histories, from before or after a restore or rollback, which \
-             were not searched. Read them with {}",
-            shown.join(" or ")
-        )
-    })
+    let shown = others.iter().take(MAX_HISTORIES_SHOWN).map(describe);
+    let rest =
+        (others.len() > MAX_HISTORIES_SHOWN).then(|| "another timeline of the archive".into());
+    let choices = shown.chain(rest).reduce(|first, next| advice!(first, " or ", next))?;
+    Some(advice!(
+        "the archive has other histories, from before or after a restore or rollback, which \
+         were not searched. Read them with ",
+        choices
+    ))
 }
 
 /// Returns advice on reading a missing key or object from an earlier revision or another history.
@@ -185,7 +185,7 @@ pub(super) fn deletion_remedy(
     namespace: Option<&str>,
     source: &BrowseSource,
     (decoder, commands): (&Decoder, &SourceCommands),
-) -> Option<String> {
+) -> Option<Advice> {
     source.archived()?;
     let get = |source: &str| {
         let command =
@@ -207,10 +207,10 @@ pub(super) fn deletion_remedy(
     let written = newest.record_key.revision;
     let gap = key_history.gaps.iter().find(|gap| gap.first > written);
     if let Some(gap) = gap.filter(|_| newest.entry.is_some()) {
-        return Some(format!(
-            "run `{}`: the key existed at revision {written}, and {}",
-            get(&key_history.source_at(written)?),
-            format_gap(gap)
+        return Some(advice!(
+            "run ",
+            get(&key_history.source_at(written)?).purpose("read the last known value"),
+            format!(": the key existed at revision {written}, and {}", format_gap(gap))
         ));
     }
     let last = key_history.versions.last().filter(|it| it.entry.is_none())?.record_key;
@@ -220,7 +220,11 @@ pub(super) fn deletion_remedy(
     };
     let revision = last.revision;
     let command = get(&key_history.source_at(Revision::new(revision.get() - 1)?)?);
-    Some(format!("run `{command}`: the key was deleted at revision {revision}{at}"))
+    Some(advice!(
+        "run ",
+        command.purpose("read the value before the deletion"),
+        format!(": the key was deleted at revision {revision}{at}")
+    ))
 }
 
 /// Returns the etcd key of the object that `typed` names, if it names one.
@@ -337,12 +341,12 @@ impl HistoryReport {
         let Some(mut failure) = missing else { return Ok(()) };
         self.gaps.iter().for_each(|gap| failure.message += &format!("; {}", format_gap(gap)));
         let remedy = other_histories_remedy(context, options, &self.others).unwrap_or_else(|| {
-            let mut text =
-                format!("list the available keys with `{}`", options.commands(context).list_keys());
-            if !options.prefix {
-                text += ", or add --prefix to search all keys that start with this one";
+            let list =
+                advice!("list the available keys with ", options.commands(context).list_keys());
+            if options.prefix {
+                return list;
             }
-            text
+            list.then(", or add --prefix to search all keys that start with this one")
         });
         Err(failure.remedy(remedy))
     }

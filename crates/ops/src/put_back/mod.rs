@@ -24,6 +24,8 @@ use rekindle_browse::{
     SkipReason, field_managers, managers_patch, printable, printable_text,
 };
 use rekindle_k8s::{Object, ObjectKey, Resource, to_yaml};
+use rekindle_os::advice;
+use rekindle_os::advice::Advice;
 use rekindle_protocol::exit::Code;
 use report::{Item, Outcome, Report};
 use serde_json::{Value, json};
@@ -93,15 +95,14 @@ impl PutBackOptions {
     }
 
     /// Advice for objects or keys that the backup lacks.
-    fn list_remedy(&self, context: &Context) -> String {
+    fn list_remedy(&self, context: &Context) -> Advice {
         let commands = SourceCommands {
             source: self.source.clone(),
             store: self.store.clone(),
-            access: self.access.clone(),
             kubernetes: self.kubernetes.clone(),
             context: context.clone(),
         };
-        format!("list the contents of the backup with `{}`", commands.list_keys())
+        advice!("list the contents of the backup with ", commands.list_keys())
     }
 }
 
@@ -397,7 +398,7 @@ fn format_object_key(key: &ObjectKey) -> String {
 fn ensure_all_in_backup<'a>(
     selection: &Selection,
     objects: impl Iterator<Item = &'a ObjectKey>,
-    remedy: &str,
+    remedy: &Advice,
 ) -> Result<(), Failure> {
     // Several API groups can have a resource with the same name.
     let present: BTreeSet<(&str, &str)> =
@@ -411,13 +412,13 @@ fn ensure_all_in_backup<'a>(
     if present.is_empty() { Ok(()) } else { ensure_none_missing(missing, remedy) }
 }
 
-fn ensure_none_missing(missing: BTreeSet<String>, remedy: &str) -> Result<(), Failure> {
+fn ensure_none_missing(missing: BTreeSet<String>, remedy: &Advice) -> Result<(), Failure> {
     if missing.is_empty() {
         return Ok(());
     }
     let missing: Vec<String> = missing.into_iter().collect();
     let what = format!("{} not found in the backup; nothing was restored", missing.join(", "));
-    Err(Failure::new(Code::NotFound, what).remedy(remedy))
+    Err(Failure::new(Code::NotFound, what).remedy(remedy.clone()))
 }
 
 /// Fails if any object was skipped because it is undecodable or still being deleted, so that a

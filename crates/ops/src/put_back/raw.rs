@@ -52,7 +52,7 @@ pub(super) fn run(
     let (backup, current) = read_selected(context, options, source, &mut skipped)?;
     if backup.is_empty() {
         return Err(Failure::new(Code::NotFound, "no matching keys found in the backup").remedy(
-            format!("{}, or add --prefix to match keys by prefix", options.list_remedy(context)),
+            options.list_remedy(context).then(", or add --prefix to match keys by prefix"),
         ));
     }
     let steps = plan_writes(backup, &current);

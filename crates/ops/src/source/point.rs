@@ -188,26 +188,6 @@ pub(super) fn explain_time(selector: &Selector, failure: Failure) -> Failure {
     }
 }
 
-/// The former name of [`Selector`], as far as `recover` uses it.
-#[derive(Clone, Copy, Debug)]
-pub enum PointSpec {
-    /// The default selector.
-    Latest,
-}
-
-impl PointSpec {
-    /// See [`selector_from_options`].
-    pub fn from_options(options: &PointOptions, now: Moment) -> Result<Option<Selector>, Failure> {
-        selector_from_options(options, now)
-    }
-}
-
-impl PartialEq<PointSpec> for Selector {
-    fn eq(&self, _: &PointSpec) -> bool {
-        *self == Self::default()
-    }
-}
-
 /// Parses `ARCHIVE[@POINT]`. Returns `None` if the argument does not name an archive.
 pub fn parse_source(
     context: &Context,

@@ -2,13 +2,14 @@
 
 use super::flags::{
     self, absolute, access_flags, at_chosen_point, config_flags, endpoints_flag, flag, host_flags,
-    known_or, local_access, member_flags, path_flag, path_or, value_flag,
+    known_or, local_access, path_flag, path_or, value_flag,
 };
 use super::{Advisor, Topic};
 use crate::deployment::named_endpoints;
 use crate::health::ObservedMember;
 use crate::member::data_dir::wal_metadata;
 use crate::remedy::{Action, input};
+use rekindle_ops::arguments::ToArgs;
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::source::SALVAGED_FILE;
 use rekindle_os::command::{Input, ShellCommand};
@@ -286,7 +287,7 @@ impl Advisor<'_> {
             known.initial_advertise_peer_urls = None;
             flags.push(value_flag("initial-advertise-peer-urls", input::PEER_URL));
         }
-        flags.extend(member_flags(&known).into_iter().map(Argument::from));
+        flags.extend(known.suggested_flags().into_iter().map(Argument::from));
         flags
     }
 

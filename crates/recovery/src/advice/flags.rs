@@ -1,10 +1,10 @@
 //! The flags that suggested commands need to reach the configuration, the cluster and its hosts.
 
 use crate::deployment::named_endpoints;
-use crate::member::MemberOptions;
 use crate::remedy::input;
 use rekindle_config::LocalMember;
 use rekindle_ops::access::cluster::{env_var, etcdctl_var};
+use rekindle_ops::arguments::ToArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::local_etcd::LocalEtcd;
 use rekindle_ops::options::ConnectOptions;
@@ -102,12 +102,8 @@ pub(crate) fn local_access(
 
 /// The TLS and user flags, which etcdctl shares. The password is left out, so the command asks.
 pub(crate) fn access_flags(connect: &ConnectOptions) -> Vec<String> {
-    let files = [("cacert", &connect.cacert), ("cert", &connect.cert), ("key", &connect.key)];
-    let mut flags: Vec<_> =
-        files.iter().filter_map(|(name, path)| Some(path_flag(name, path.as_ref()?))).collect();
-    flags.extend(connect.insecure_skip_tls_verify.map(|it| flag("insecure-skip-tls-verify", it)));
-    flags.extend(connect.user.iter().filter_map(|it| Some(flag("user", it.split(':').next()?))));
-    flags
+    ConnectOptions { endpoints: None, from_manifest: None, local_etcd: None, ..connect.clone() }
+        .suggested_flags()
 }
 
 /// An etcdctl command with these connection flags. etcdctl refuses a flag whose environment
@@ -122,20 +118,6 @@ pub(crate) fn etcdctl(endpoints: Option<String>, access: &ConnectOptions) -> She
         true => ShellCommand::new("etcdctl").args(flags),
         false => ShellCommand::new("env").args(unset).arg("etcdctl").args(flags),
     }
-}
-
-/// The flags that repeat the user's description of this host's member.
-pub(crate) fn member_flags(member: &MemberOptions) -> Vec<String> {
-    let values = [
-        ("name", member.name.clone()),
-        ("data-dir", member.data_dir.as_deref().map(absolute)),
-        ("wal-dir", member.wal_dir.as_deref().map(absolute)),
-        ("initial-advertise-peer-urls", member.initial_advertise_peer_urls.clone()),
-        ("unit", member.unit.clone()),
-        ("start-command", member.start_command.clone()),
-        ("stop-command", member.stop_command.clone()),
-    ];
-    values.into_iter().filter_map(|(name, value)| Some(flag(name, value?))).collect()
 }
 
 /// `--endpoints` with the members' client `urls` and the endpoints that the user named, apart from

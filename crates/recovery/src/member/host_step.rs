@@ -6,10 +6,11 @@ use super::steps::{self, StateAfterUndo, existing_cluster_settings};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Subcommand, value_parser};
 use rekindle_config::parse_duration;
 use rekindle_etcd::Revision;
+use rekindle_ops::arguments::{Arguments, ToArgs};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::ConnectOptions;
-use rekindle_ops::restore::{RestoreOptions, check_source};
+use rekindle_ops::restore::{RestoreOptions, RevisionOptions, SafetyCheckOptions, check_source};
 use rekindle_protocol::exit::Code;
 use serde::Serialize;
 use std::ffi::OsString;
@@ -117,6 +118,48 @@ pub enum HostStep {
     },
 }
 
+/// The flags keep their released names for every audience.
+impl ToArgs for HostStep {
+    fn write_args(&self, args: &mut Arguments) {
+        match self {
+            Self::Look { id, since, allow_running } => args
+                .arg("look")
+                .switch("--beside-etcd", *allow_running)
+                .flag("--id", id)
+                .optional("--since", *since),
+            Self::Compare { initial_cluster } => {
+                args.arg("compare").flag("--initial-cluster", initial_cluster)
+            }
+            Self::Fence { id } => args.arg("fence").flag("--id", id),
+            Self::Read { restore } => args.arg("read").group(restore),
+            Self::Send { id, etcd, ready_timeout } => args
+                .arg("send")
+                .flag("--id", id)
+                .path("--etcd", etcd.as_ref())
+                .duration("--serves-within", etcd.as_ref().map(|_| *ready_timeout)),
+            Self::Receive { id } => args.arg("receive").flag("--id", id),
+            Self::Stage { id, from, initial_cluster, restore } => args
+                .arg("stage")
+                .flag("--id", id)
+                .flag("--from", from)
+                .flag("--initial-cluster", initial_cluster)
+                .group(restore),
+            Self::Open { id, initial_cluster, ready_timeout } => args
+                .arg("open")
+                .flag("--id", id)
+                .flag("--initial-cluster", initial_cluster)
+                .duration("--serves-within", Some(*ready_timeout)),
+            Self::Start { ready_timeout } => {
+                args.arg("start").duration("--serves-within", Some(*ready_timeout))
+            }
+            Self::Finish { id } => args.arg("finish").flag("--id", id),
+            Self::Undo { id, then } => {
+                args.arg("undo").flag("--id", id).flag("--then", then.as_str())
+            }
+        };
+    }
+}
+
 /// What a host restores. A step receives it after `--`, as the arguments of `rekindle restore`.
 /// Without a source, the received database is restored.
 #[derive(Clone, Debug)]
@@ -124,6 +167,51 @@ pub struct StepRestore(pub Box<RestoreOptions>);
 
 impl StepRestore {
     const ARGUMENT: &str = "restore";
+}
+
+impl ToArgs for StepRestore {
+    fn write_args(&self, args: &mut Arguments) {
+        let RestoreOptions {
+            accept_auth_from,
+            source,
+            point,
+            skip_hash_check,
+            keys,
+            store,
+            revisions,
+            checks,
+            // The host sets these for its own member, or a recovery keeps their defaults.
+            spool: _,
+            target: _,
+            source_wal_dir: _,
+            dry_run: _,
+            yes: _,
+            rollback: _,
+            resume: _,
+            leases: _,
+        } = &*self.0;
+        let RevisionOptions {
+            highest_revision,
+            compact,
+            compact_revision,
+            bump_revision: _,
+            mark_compacted: _,
+        } = revisions;
+        let SafetyCheckOptions { quota_backend_bytes, allow_live_peers, skip_space_check: _ } =
+            checks;
+        args.arg("--")
+            .arg(source.as_deref().unwrap_or(Path::new(RECEIVED_SOURCE)))
+            .group(point)
+            .group(accept_auth_from)
+            .switch("--skip-hash-check", *skip_hash_check)
+            .group(keys)
+            .group(store)
+            .switch("--compact", *compact)
+            .optional("--quota-backend-bytes", *quota_backend_bytes)
+            .optional("--compact-revision", *compact_revision)
+            .optional("--highest-revision", *highest_revision)
+            .switch("--allow-live-peers", *allow_live_peers);
+    }
 }
 
 impl Args for StepRestore {

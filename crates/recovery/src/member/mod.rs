@@ -25,6 +25,7 @@ use crate::doctor::{FlagSource, check_flag_sources};
 use crate::host::{Flags, HostError, ServiceManager};
 use clap::Args;
 use rekindle_datadir::{Error, Fence, Place, RealDisk};
+use rekindle_ops::arguments::{Arguments, ToArgs};
 use rekindle_ops::error::Failure;
 use rekindle_ops::local_etcd::manifest::USE_COMMANDS_REMEDY;
 use rekindle_ops::local_etcd::process::etcd_processes;
@@ -79,6 +80,27 @@ pub struct MemberOptions {
     /// Shell command that stops etcd and prevents automatic restarts
     #[arg(long, value_name = "COMMAND", requires = "start_command", help_heading = HEADING)]
     pub stop_command: Option<String>,
+}
+
+impl ToArgs for MemberOptions {
+    fn write_args(&self, args: &mut Arguments) {
+        let Self {
+            name,
+            data_dir,
+            wal_dir,
+            initial_advertise_peer_urls,
+            unit,
+            start_command,
+            stop_command,
+        } = self;
+        args.optional("--name", name.as_ref())
+            .path("--data-dir", data_dir.as_ref())
+            .path("--wal-dir", wal_dir.as_ref())
+            .optional("--initial-advertise-peer-urls", initial_advertise_peer_urls.as_ref())
+            .optional("--unit", unit.as_ref())
+            .optional("--start-command", start_command.as_ref())
+            .optional("--stop-command", stop_command.as_ref());
+    }
 }
 
 /// This host's member, with all settings resolved.

@@ -1,7 +1,7 @@
 //! The failures of a recovery that suggest another command.
 
 use super::{HostOptions, RecoverOptions, Recovery};
-use crate::advice::flags::{flag, member_flags, path_flag};
+use crate::advice::flags::{flag, path_flag};
 use crate::advice::{Advisor, Topic, UnknownIdentity, advise_unobserved};
 use crate::doctor::REPLACE_FENCE_PREFIX;
 use crate::health::{Health, ObservedCluster};
@@ -9,7 +9,7 @@ use crate::member::HostReport;
 use crate::participant;
 use crate::plan::recover::NoSource;
 use crate::remedy::{Action, Remedy, do_not_intervene, input};
-use rekindle_archive::UsersSource;
+use rekindle_ops::arguments::ToArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::{Failure, FailureKind};
 use rekindle_ops::source::salvage_command;
@@ -66,24 +66,18 @@ impl Recovery<'_> {
             .args(targets.iter().map(|host| flag("host", host)))
             .args(uses_ssh.then(|| flag("ssh", ssh)))
             .args(uses_ssh.then(|| flag("remote-command", remote_command)))
-            .args(member_flags(&self.options.member))
+            .args(self.options.member.suggested_flags())
     }
 
     /// The current command, without `--from`, `--resume` and `--yes`.
     fn same_command(&self) -> ShellCommand {
         let options = self.options;
-        let moment = &options.point.moment;
-        let users = options.accept_auth_from.map(|source| match source {
-            UsersSource::Point => "point",
-            UsersSource::Latest => "latest",
-        });
         let paths = [
             ("etcd", &options.data.etcd),
             ("source-wal-dir", &options.data.source_wal_dir),
             ("spool", &options.spool.spool),
         ];
         let switches = [
-            ("--latest", moment.latest),
             ("--allow-wal-loss", options.data.allow_wal_loss),
             ("--skip-hash-check", options.data.skip_hash_check),
             ("--allow-healthy-cluster", options.allow_healthy_cluster),
@@ -93,10 +87,8 @@ impl Recovery<'_> {
         let sources = options.source.iter().map(|source| source.display());
         sources
             .fold(self.same_hosts(), ShellCommand::location)
-            .optional_flag("--to-revision", moment.to_revision.as_ref())
-            .optional_flag("--to-time", moment.to_time.as_ref())
-            .optional_flag("--timeline", options.point.timeline.as_ref())
-            .optional_flag("--accept-auth-from", users)
+            .args(options.point.suggested_flags())
+            .args(options.accept_auth_from.suggested_flags())
             .optional_flag("--quota-backend-bytes", options.quota_backend_bytes)
             .flag("--ready-timeout", format!("{}s", options.ready_timeout.as_secs()))
             .args(options.lost.excluded.iter().map(|member| flag("exclude-member", member)))

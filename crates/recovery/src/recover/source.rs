@@ -5,12 +5,13 @@ use crate::member::restore_source::{exact_point, storage_for_restore};
 use crate::member::{HostReport, VotersAt};
 use crate::plan::recover;
 use rekindle_archive::format::header::Moment;
+use rekindle_archive::points::Selector;
 use rekindle_etcd::{Changed, Revision};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::PointOptions;
 use rekindle_ops::restore::{KeepHistory, RestoreOptions};
-use rekindle_ops::source::point::{PointSpec, parse_source};
+use rekindle_ops::source::point::{parse_source, selector_from_options};
 use rekindle_ops::source::{
     ArchivePoint, AuthPolicy, Source, SourceKind, SourceOptions, find_database,
 };
@@ -75,12 +76,12 @@ pub(super) fn selects_point(context: &Context, options: &RecoverOptions) -> Resu
     if options.source.is_none() && options.store.storage_provider.is_none() {
         return Ok(false);
     }
-    let point = PointSpec::from_options(&options.point, rekindle_ops::time::now())?;
+    let point = selector_from_options(&options.point, rekindle_ops::time::now())?;
     let location = options.store.source_path(options.source.as_deref())?.display().to_string();
     let named =
         || Ok::<_, Failure>(parse_source(context, &location, &options.store)?.map(|it| it.1));
     let point = point.map_or_else(named, |point| Ok(Some(point)))?;
-    Ok(point.is_some_and(|point| point != PointSpec::Latest))
+    Ok(point.is_some_and(|point| point != Selector::default()))
 }
 
 /// The options that restore the same point of the archive at `location` on every host.

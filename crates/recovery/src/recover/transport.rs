@@ -1,15 +1,13 @@
 //! Runs recovery steps on hosts, each as a `rekindle on-host` process, locally or over the user's
 //! ssh.
-//!
-//! Another host may run an older release, so the arguments keep their released spellings.
 
 use super::RecoverOptions;
-use crate::member::{HostStep, MemberOptions, RECEIVED_SOURCE};
-use rekindle_archive::{RetentionMode, UsersSource};
+use crate::member::HostStep;
+use rekindle_ops::access::key_files::{KeyInMemory, copy_piped_key};
+use rekindle_ops::arguments::{Audience, ToArgs};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::{Failure, FailureKind};
-use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
-use rekindle_ops::restore::{RestoreOptions, RevisionOptions, SafetyCheckOptions};
+use rekindle_ops::options::ConnectOptions;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::exec::shell_quote;
@@ -18,11 +16,10 @@ use rekindle_protocol::diagnostics::{Decoder, Diagnostic};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::suggestion::Suggestion;
 use serde::de::DeserializeOwned;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 /// Runs steps on one host.
 #[derive(Clone, Debug)]
@@ -54,7 +51,9 @@ impl Transport {
         let env =
             env.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect();
         let mut args = context.child_args();
-        args.extend(local_member_args(&options.member, &options.connect));
+        // Other hosts take these settings from their own configuration.
+        args.extend(options.member.to_args(Audience::Child));
+        args.extend(options.connect.to_args(Audience::Child));
         let local = Route::Local { program, args, env };
         let ssh: Vec<_> = options.hosts.ssh.split_whitespace().map(str::to_owned).collect();
         if ssh.is_empty() {
@@ -130,7 +129,9 @@ impl Transport {
     /// Runs a step and returns its standard output. Its standard error is forwarded, prefixed with
     /// the host's name.
     pub(super) fn run(&self, step: &HostStep, input: Option<&Path>) -> Result<Vec<u8>, Failure> {
-        let args = step_args(step);
+        let mut step = step.clone();
+        let _keys = self.share_piped_keys(&mut step)?;
+        let args = step.to_args(Audience::OtherHost);
         let name = args.first().map(|name| name.to_string_lossy()).unwrap_or_default();
         tracing::debug!("running step {name} on {}", self.name());
         let mut command = self.command(&args);
@@ -151,6 +152,22 @@ impl Transport {
             )
         })?;
         self.collect_output(child)
+    }
+
+    /// Replaces the piped keys of a local step with copies, which exist until they are dropped.
+    fn share_piped_keys(&self, step: &mut HostStep) -> Result<Vec<KeyInMemory>, Failure> {
+        let (Route::Local { .. }, HostStep::Read { restore } | HostStep::Stage { restore, .. }) =
+            (&self.route, step)
+        else {
+            return Ok(Vec::new());
+        };
+        let mut copies = Vec::new();
+        for identity in &mut restore.0.keys.identities {
+            let Some(copy) = copy_piped_key(identity)? else { continue };
+            *identity = copy.path();
+            copies.push(copy);
+        }
+        Ok(copies)
     }
 
     fn collect_output(&self, mut child: Child) -> Result<Vec<u8>, Failure> {
@@ -223,7 +240,7 @@ impl Transport {
         let mut options = std::fs::OpenOptions::new();
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         let file = options.write(true).create(true).truncate(true).open(to).map_err(failed)?;
-        let mut command = self.command(&step_args(step));
+        let mut command = self.command(&step.to_args(Audience::OtherHost));
         command.stdin(Stdio::null()).stdout(file).stderr(Stdio::piped());
         let child = command.spawn().map_err(|error| {
             Failure::new(
@@ -248,206 +265,6 @@ fn remote_program(command: &str) -> ShellCommand {
     }
 }
 
-/// A command line under construction.
-#[derive(Default)]
-struct Arguments(Vec<OsString>);
-
-impl Arguments {
-    fn arg(&mut self, arg: impl AsRef<OsStr>) -> &mut Self {
-        self.0.push(arg.as_ref().to_owned());
-        self
-    }
-
-    fn switch(&mut self, flag: &str, is_set: bool) -> &mut Self {
-        if is_set { self.arg(flag) } else { self }
-    }
-
-    /// Adds `FLAG VALUE`.
-    fn flag(&mut self, flag: &str, value: impl AsRef<OsStr>) -> &mut Self {
-        self.arg(flag).arg(value)
-    }
-
-    /// Adds `FLAG VALUE` if there is a value.
-    fn optional(&mut self, flag: &str, value: Option<impl AsRef<OsStr>>) -> &mut Self {
-        match value {
-            Some(value) => self.flag(flag, value),
-            None => self,
-        }
-    }
-
-    /// Adds `FLAG=VALUE` if there is a value. The value may start with a hyphen.
-    fn joined(&mut self, flag: &str, value: Option<impl AsRef<OsStr>>) -> &mut Self {
-        let Some(value) = value else { return self };
-        let mut arg = OsString::from(format!("{flag}="));
-        arg.push(value);
-        self.arg(arg)
-    }
-
-    /// Adds `--`, and the options that a coordinator sets for a host's restore. The host supplies
-    /// the member's name and directories.
-    fn restore(&mut self, options: &RestoreOptions) -> &mut Self {
-        let RestoreOptions {
-            accept_auth_from,
-            source,
-            point,
-            skip_hash_check,
-            keys,
-            store,
-            revisions,
-            checks,
-            // The host sets these for its own member, or a recovery keeps their defaults.
-            spool: _,
-            target: _,
-            source_wal_dir: _,
-            dry_run: _,
-            yes: _,
-            rollback: _,
-            resume: _,
-            leases: _,
-        } = options;
-        let RevisionOptions {
-            highest_revision,
-            compact,
-            compact_revision,
-            bump_revision: _,
-            mark_compacted: _,
-        } = revisions;
-        let SafetyCheckOptions { quota_backend_bytes, allow_live_peers, skip_space_check: _ } =
-            checks;
-        let users = accept_auth_from.map(|source| match source {
-            UsersSource::Point => "point",
-            UsersSource::Latest => "latest",
-        });
-        self.arg("--")
-            .arg(source.as_deref().unwrap_or(Path::new(RECEIVED_SOURCE)))
-            .optional("--to-revision", point.moment.to_revision.as_ref())
-            .optional("--timeline", point.timeline.as_ref())
-            .optional("--accept-auth-from", users)
-            .switch("--skip-hash-check", *skip_hash_check)
-            .keys(keys)
-            .storage(store)
-            .switch("--compact", *compact)
-            .joined("--quota-backend-bytes", displayed(*quota_backend_bytes))
-            .joined("--compact-revision", displayed(*compact_revision))
-            .optional("--highest-revision", displayed(*highest_revision))
-            .switch("--allow-live-peers", *allow_live_peers)
-    }
-
-    fn keys(&mut self, keys: &ReadKeyOptions) -> &mut Self {
-        let ReadKeyOptions { identities, fingerprint } = keys;
-        for identity in identities {
-            self.flag("--identity", identity);
-        }
-        self.optional("--fingerprint", displayed(*fingerprint))
-    }
-
-    fn storage(&mut self, store: &StorageOptions) -> &mut Self {
-        let lock_mode = store.object_lock.map(|_| match store.object_lock_mode {
-            RetentionMode::Governance => "governance",
-            RetentionMode::Compliance => "compliance",
-        });
-        self.optional("--endpoint-url", store.endpoint_url.as_ref())
-            .optional("--region", store.region.as_ref())
-            .optional("--store-ca", store.store_ca.as_ref())
-            .switch("--virtual-host-style", store.virtual_host_style)
-            .switch("--old-versions", store.old_versions)
-            .optional("--versions-before", displayed(store.versions_before))
-            .optional("--bandwidth", displayed(store.bandwidth))
-            .optional("--object-lock", store.object_lock.map(milliseconds))
-            .optional("--object-lock-mode", lock_mode)
-            .optional("--sse", store.sse.map(rekindle_archive::ServerSideEncryption::as_str))
-            .optional("--sse-kms-key-id", store.sse_kms_key_id.as_ref())
-            .optional("--storage-class", store.storage_class.as_ref())
-    }
-}
-
-fn displayed(value: Option<impl ToString>) -> Option<String> {
-    value.map(|value| value.to_string())
-}
-
-fn milliseconds(duration: Duration) -> String {
-    format!("{}ms", duration.as_millis())
-}
-
-/// The arguments of `rekindle on-host` that run a step.
-#[must_use]
-pub fn step_args(step: &HostStep) -> Vec<OsString> {
-    let mut args = Arguments::default();
-    match step {
-        HostStep::Look { id, since, allow_running } => args
-            .arg("look")
-            .switch("--beside-etcd", *allow_running)
-            .flag("--id", id)
-            .optional("--since", displayed(*since)),
-        HostStep::Compare { initial_cluster } => {
-            args.arg("compare").flag("--initial-cluster", initial_cluster)
-        }
-        HostStep::Fence { id } => args.arg("fence").flag("--id", id),
-        HostStep::Read { restore } => args.arg("read").restore(&restore.0),
-        HostStep::Send { id, etcd, ready_timeout } => args
-            .arg("send")
-            .flag("--id", id)
-            .optional("--etcd", etcd.as_ref())
-            .optional("--serves-within", etcd.as_ref().map(|_| milliseconds(*ready_timeout))),
-        HostStep::Receive { id } => args.arg("receive").flag("--id", id),
-        HostStep::Stage { id, from, initial_cluster, restore } => args
-            .arg("stage")
-            .flag("--id", id)
-            .flag("--from", from)
-            .flag("--initial-cluster", initial_cluster)
-            .restore(&restore.0),
-        HostStep::Open { id, initial_cluster, ready_timeout } => args
-            .arg("open")
-            .flag("--id", id)
-            .flag("--initial-cluster", initial_cluster)
-            .flag("--serves-within", milliseconds(*ready_timeout)),
-        HostStep::Start { ready_timeout } => {
-            args.arg("start").flag("--serves-within", milliseconds(*ready_timeout))
-        }
-        HostStep::Finish { id } => args.arg("finish").flag("--id", id),
-        HostStep::Undo { id, then } => {
-            args.arg("undo").flag("--id", id).flag("--then", then.as_str())
-        }
-    };
-    args.0
-}
-
-/// The arguments that pass this host's member and connection settings to a local step. Other hosts
-/// take these settings from their own configuration.
-#[must_use]
-pub fn local_member_args(member: &MemberOptions, connect: &ConnectOptions) -> Vec<OsString> {
-    let MemberOptions {
-        name,
-        data_dir,
-        wal_dir,
-        initial_advertise_peer_urls,
-        unit,
-        start_command,
-        stop_command,
-    } = member;
-    let mut args = Arguments::default();
-    args.joined("--name", name.as_ref())
-        .joined("--data-dir", data_dir.as_ref())
-        .joined("--wal-dir", wal_dir.as_ref())
-        .joined("--initial-advertise-peer-urls", initial_advertise_peer_urls.as_ref())
-        .joined("--unit", unit.as_ref())
-        .joined("--start-command", start_command.as_ref())
-        .joined("--stop-command", stop_command.as_ref())
-        .joined("--from-manifest", connect.from_manifest.as_ref())
-        .joined("--local-etcd", connect.local_etcd.as_ref())
-        .joined("--endpoints", connect.endpoints.as_ref())
-        .joined("--cacert", connect.cacert.as_ref())
-        .joined("--cert", connect.cert.as_ref())
-        .joined("--key", connect.key.as_ref())
-        .joined("--insecure-skip-tls-verify", displayed(connect.insecure_skip_tls_verify))
-        .joined("--dial-timeout", connect.dial_timeout.map(milliseconds))
-        .joined("--command-timeout", connect.command_timeout.map(milliseconds))
-        .joined("--stall-timeout", connect.stall_timeout.map(milliseconds))
-        .joined("--keepalive-time", connect.keepalive_time.map(milliseconds))
-        .joined("--keepalive-timeout", connect.keepalive_timeout.map(milliseconds));
-    args.0
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -469,10 +286,7 @@ mod tests {
         let transport = over_ssh(&["/bin/sh", "-c", "eval \"$1\""], "printf '%s\\n'");
         for id in ["it's; true", "", "a b", "$HOME"] {
             let printed = transport.run(&HostStep::Fence { id: id.to_owned() }, None).unwrap();
-            assert_eq!(
-                String::from_utf8(printed).unwrap(),
-                format!("on-host\nfence\n--id\n{id}\n")
-            );
+            assert_eq!(String::from_utf8(printed).unwrap(), format!("on-host\nfence\n--id={id}\n"));
         }
     }
 
