@@ -85,18 +85,18 @@ fn unquoted(value: &Value) -> String {
 
 /// A report that has been rendered in every format. A workflow returns it, because most reports
 /// borrow the source or the plan that they describe.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Output {
     /// The output of `-w simple`, as in etcdutl.
-    pub simple: String,
+    simple: String,
     /// Names and values for `-w fields`.
-    pub fields: Vec<(String, String)>,
+    fields: Vec<(String, String)>,
     /// The object for `-w json`.
     pub json: Map<String, Value>,
     /// Tables and lines for people.
-    pub text: String,
+    text: String,
     /// Status words in `text` that are coloured on a terminal.
-    pub highlights: Vec<(String, Tone)>,
+    highlights: Vec<(String, Tone)>,
 }
 
 impl Report for Output {
@@ -131,22 +131,6 @@ impl Output {
             text: report.text(),
             highlights: report.highlights(),
         }
-    }
-
-    /// Adds a value to JSON and fields.
-    pub fn add(&mut self, json: &str, field: &str, value: impl Into<Value>) {
-        let value = value.into();
-        let text = match &value {
-            Value::String(text) => text.clone(),
-            value => value.to_string(),
-        };
-        self.fields.push((field.to_owned(), text));
-        self.json.insert(json.to_owned(), value);
-    }
-
-    /// Colours a status word wherever it starts a line, a column or a table cell of `text`.
-    pub fn highlight(&mut self, word: &str, tone: Tone) {
-        self.highlights.push((word.to_owned(), tone));
     }
 }
 

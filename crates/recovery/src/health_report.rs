@@ -4,7 +4,7 @@ use crate::health::{
     DebouncedState, FindingKind, HashSource, Health, HealthHistory, ObservedCluster,
     ObservedMember, Severity, Verdict,
 };
-use rekindle_ops::report::{Output, Tone};
+use rekindle_ops::report::Tone;
 use rekindle_ops::text;
 use rekindle_os::text::{escape_controls, escape_controls_in_lines};
 use rekindle_protocol::health::{self as json, Finding, HealthReport, MemberHealth};
@@ -31,10 +31,22 @@ fn verdict_label(verdict: Verdict) -> &'static str {
     }
 }
 
-/// Colours the signs that mark critical findings and warnings.
-pub(crate) fn highlight_findings(out: &mut Output) {
-    out.highlight("!!", Tone::Bad);
-    out.highlight("!", Tone::Warning);
+/// The colours of the signs that mark critical findings and warnings.
+pub(crate) fn finding_highlights() -> Vec<(String, Tone)> {
+    vec![("!!".to_owned(), Tone::Bad), ("!".to_owned(), Tone::Warning)]
+}
+
+/// The colours of the status words in [`health_text`].
+pub(crate) fn health_highlights(verdict: Verdict) -> Vec<(String, Tone)> {
+    let tone = match verdict {
+        Verdict::Healthy => Tone::Good,
+        Verdict::Degraded => Tone::Warning,
+        Verdict::NoQuorum | Verdict::Unreached => Tone::Bad,
+    };
+    let mut highlights = finding_highlights();
+    highlights.push((verdict_label(verdict).to_owned(), tone));
+    highlights.push(("unreachable".to_owned(), Tone::Bad));
+    highlights
 }
 
 /// The sign that starts a finding's line.
@@ -60,43 +72,28 @@ pub(crate) fn finding_text(finding: &Finding) -> String {
 }
 
 /// The members, findings and verdict of a check. `history` adds which members count as failed.
-/// The JSON holds only the summary: [`health_json`] builds the full object.
-pub(crate) fn health_report(
+pub(crate) fn health_text(
     observed: &ObservedCluster,
     health: &Health,
     findings: &[Finding],
     history: Option<&HealthHistory>,
-) -> Output {
+) -> String {
     let Health { verdict, voters, serving, quorum, leader, .. } = health;
     let verdict = verdict_label(*verdict);
-    let mut out = Output { simple: format!("{verdict}, {serving}, {voters}"), ..Output::default() };
-    out.add("verdict", "Verdict", verdict);
-    out.add("cluster", "Cluster", observed.cluster.map(|id| format!("{id:x}")));
-    out.add("voters", "Voters", *voters);
-    out.add("serving", "Serving", *serving);
-    out.add("quorum", "Quorum", *quorum);
-    out.add("leader", "Leader", leader.map(|id| format!("{id:x}")));
     let rows: Vec<_> =
         observed.members.iter().map(|member| member_row(member, *leader, history)).collect();
-    out.text = text::table(&COLUMNS, &rows);
-    highlight_findings(&mut out);
-    let tone = match health.verdict {
-        Verdict::Healthy => Tone::Good,
-        Verdict::Degraded => Tone::Warning,
-        Verdict::NoQuorum | Verdict::Unreached => Tone::Bad,
-    };
-    out.highlight(verdict, tone);
-    out.highlight("unreachable", Tone::Bad);
+    let mut out = text::table(&COLUMNS, &rows);
     for finding in findings {
-        let (sign, member) = (finding_sign(finding), member_prefix(finding));
-        out.text += &format!(
+        let sign = finding_sign(finding);
+        let member = member_prefix(finding);
+        out += &format!(
             "{sign} {member}{}\n   what to do: {}\n",
             finding_text(finding),
             finding.remedy
         );
     }
     for member in observed.members.iter().filter(|member| member.is_unchecked) {
-        out.text += &format!(
+        out += &format!(
             "note: {} was not checked, because it cannot be reached at {} from this host ({}). To check it, add one of its \
              endpoints to --endpoints or to the configuration.\n",
             escape_controls(&member.label()),
@@ -108,10 +105,10 @@ pub(crate) fn health_report(
                 .map_or("", String::as_str)
         );
     }
-    out.text += &coverage_text(observed).unwrap_or_default();
+    out += &coverage_text(observed).unwrap_or_default();
     let unchecked =
         observed.members.iter().filter(|member| member.is_unchecked && member.is_voter).count();
-    out.text += &match health.verdict {
+    out += &match health.verdict {
         Verdict::Unreached => {
             "unreachable: cannot get the member list from any endpoint\n".to_owned()
         }

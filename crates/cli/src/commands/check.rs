@@ -5,8 +5,7 @@ use crate::output;
 use clap::Args as ClapArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
-use rekindle_ops::report::Output;
-use rekindle_recovery::check::{self, CheckOptions};
+use rekindle_recovery::check::{self, CheckOptions, CheckReport};
 use std::io::Write;
 
 /// Check the health of every cluster member, and suggest fixes
@@ -26,7 +25,7 @@ pub(crate) struct CheckArgs {
 }
 
 pub(crate) fn run(context: &Context, args: &CheckArgs) -> Result<(), Failure> {
-    let print = |report: &Output| output::print_report(report, args.output.format());
+    let print = |report: &CheckReport| output::print_report(report, args.output.format());
     if let Some(interval) = args.options.watch {
         return check::watch(context, &args.options, interval, |report| {
             print(report)?;
@@ -35,6 +34,6 @@ pub(crate) fn run(context: &Context, args: &CheckArgs) -> Result<(), Failure> {
         });
     }
     let result = check::check(context, &args.options)?;
-    print(&result.report)?;
+    print(&result)?;
     result.exit_status()
 }

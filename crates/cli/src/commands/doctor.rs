@@ -30,7 +30,7 @@ pub(crate) struct DoctorArgs {
 pub(crate) fn run(context: &Context, args: &DoctorArgs) -> Result<(), Failure> {
     let options = DoctorOptions { last_snapshot: last_snapshot(context), ..args.options.clone() };
     let diagnosis = diagnose(context, &options, &last_verified)?;
-    output::print_report(&diagnosis.report(), args.output.format())?;
+    output::print_report(&diagnosis, args.output.format())?;
     diagnosis.exit_status()
 }
 

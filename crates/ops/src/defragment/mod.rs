@@ -71,7 +71,7 @@ pub fn defragment(context: &Context, options: &DefragmentOptions) -> Result<Outp
         return Ok(result_output(&client, &statuses, &plan.order, &[]));
     }
     if !options.yes {
-        context.show(&result_output(&client, &statuses, &plan.order, &[]).text);
+        context.show(&result_output(&client, &statuses, &plan.order, &[]).text());
         context.confirm("Each member will be unavailable while it is defragmented.")?;
     }
     let mut done = Vec::new();

@@ -58,7 +58,9 @@ impl Inputs {
         let source = Source::open_lenient(context, &options.source, own_wal, &access)
             .map_err(|failure| suggest_snap_db(options, failure))?;
         if matches!(source.kind, SourceKind::Base(_)) {
-            return Err(archive_error(&options.source).remedy("restore it with `rekindle restore`"));
+            let restore = ShellCommand::rekindle("restore").location(options.source.display());
+            let remedy = advice!("restore it with ", restore.purpose("restore the base backup"));
+            return Err(archive_error(&options.source).remedy(remedy));
         }
         let open = |path: &PathBuf| Source::open_lenient(context, path, None, &access);
         let fills = options.fill_from.iter().map(open).collect::<Result<_, _>>()?;

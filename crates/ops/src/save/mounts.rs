@@ -2,6 +2,8 @@
 //! host's own disk and be lost with the host. Mount points are known from fstab and from earlier
 //! saves.
 
+use rekindle_os::command::ShellCommand;
+use rekindle_os::advice;
 use crate::access::mounts::{mount_points, unescape};
 use crate::context::Context;
 use crate::error::Failure;
@@ -71,7 +73,7 @@ fn check_fstab(fstab: &str, file: &Path, mounted: &[PathBuf]) -> Result<(), Fail
     let mount = mount.display();
     let message = format!("{mount} is listed in {FSTAB} but is not mounted; nothing was written");
     Err(Failure::refused(message)
-        .remedy(format!("run `mount {mount}`, or choose another destination")))
+        .remedy(advice!("run ", ShellCommand::new("mount").location(mount).purpose("mount the destination"), ", or choose another destination")))
 }
 
 /// The mount points in fstab(5): the second field of each line.

@@ -7,7 +7,7 @@ use crate::health::{
     Finding, FindingKind, Health, HealthHistory, Membership, ObservedCluster, Rollback, ScanPolicy,
     Thresholds, Verdict, evaluate, observe_with,
 };
-use crate::health_report::{health_json, health_report, member_prefix};
+use crate::health_report::{health_highlights, health_json, health_text, member_prefix};
 use crate::member::MemberOptions;
 use crate::remedy::{Action, Host};
 use crate::{deployment, next_action, participant};
@@ -20,12 +20,12 @@ use rekindle_ops::calls::CallRunner;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
-use rekindle_ops::report::Output;
+use rekindle_ops::report::{Field, Report, Tone};
 use rekindle_os::fs::{Durability, write_atomic};
 use rekindle_protocol::exit::Code;
-use rekindle_protocol::health::{Finding as ReportedFinding, HealthReport};
+use rekindle_protocol::health::HealthReport;
 use rekindle_protocol::unattended::{Phase, Standing};
-use serde_json::Value;
+use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -81,14 +81,36 @@ impl CheckOptions {
     }
 }
 
-/// The result of [`check`].
+/// The result of one check.
 #[derive(Debug)]
-pub struct CheckResult {
-    /// The report in every output format.
-    pub report: Output,
+pub struct CheckReport {
     verdict: Verdict,
-    /// The most severe finding.
-    worst: Option<ReportedFinding>,
+    json: HealthReport,
+    text: String,
+}
+
+impl Report for CheckReport {
+    const FIELDS: &'static [Field] = &[
+        ("verdict", "Verdict"),
+        ("cluster", "Cluster"),
+        ("voters", "Voters"),
+        ("serving", "Serving"),
+        ("quorum", "Quorum"),
+        ("leader", "Leader"),
+    ];
+    const COLUMNS: &'static [&'static str] = &["verdict", "serving", "voters"];
+
+    fn json(&self) -> impl Serialize {
+        &self.json
+    }
+
+    fn text(&self) -> String {
+        self.text.clone()
+    }
+
+    fn highlights(&self) -> Vec<(String, Tone)> {
+        health_highlights(self.verdict)
+    }
 }
 
 /// Checks every member once. An unhealthy cluster is a result, and not an error.
@@ -96,7 +118,7 @@ pub struct CheckResult {
 /// # Errors
 /// The connection settings are invalid, the state file or the archive is inaccessible, or the user
 /// interrupts.
-pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckResult, Failure> {
+pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckReport, Failure> {
     let calls = context.calls()?;
     let client = connect(context, &options.connect)?.client;
     let path = options.state.as_deref();
@@ -113,23 +135,7 @@ pub fn check(context: &Context, options: &CheckOptions) -> Result<CheckResult, F
     if options.witnesses {
         recorded_hashes::add_recorded_hashes(context, &mut report, &observed)?;
     }
-    let worst = report.json.findings.first().cloned();
-    Ok(CheckResult { report: report.into_output(), verdict: health.verdict, worst })
-}
-
-/// The result of a check, before its JSON part is serialised.
-struct Report {
-    output: Output,
-    json: HealthReport,
-}
-
-impl Report {
-    fn into_output(self) -> Output {
-        match serde_json::to_value(self.json) {
-            Ok(Value::Object(json)) => Output { json, ..self.output },
-            _ => self.output,
-        }
-    }
+    Ok(report)
 }
 
 /// Builds the report. With a history of checks, the report also recommends a next step.
@@ -139,7 +145,7 @@ fn build_report(
     observed: &ObservedCluster,
     health: &Health,
     history: Option<&HealthHistory>,
-) -> Report {
+) -> CheckReport {
     // A healthy cluster needs no advice, so most checks skip the discovery.
     let needs_advice = health.verdict != Verdict::Healthy || !health.findings.is_empty();
     let connect = &options.connect;
@@ -158,7 +164,7 @@ fn build_report(
         keys: &ReadKeyOptions::default(),
     };
     let findings = advisor.report(&health.findings, is_owned);
-    let mut output = health_report(observed, health, &findings, history);
+    let mut text = health_text(observed, health, &findings, history);
     let mut json = health_json(observed, health, findings, history);
     if let Some(history) = history {
         let next = next_action::recommend(
@@ -171,14 +177,14 @@ fn build_report(
         );
         let next = if is_owned { next.left_to_distribution() } else { next };
         let next = next.report(&advisor, health);
-        output.text += &next_action::text(&next);
+        text += &next_action::text(&next);
         json.next = Some(next);
     }
     if let Some(standing) = participant::read_status(context) {
-        output.text += &format_recovery_status(&standing);
+        text += &format_recovery_status(&standing);
         json.unattended = Some(standing);
     }
-    Report { output, json }
+    CheckReport { verdict: health.verdict, json, text }
 }
 
 /// Formats the automatic recovery status that this host's agent last published.
@@ -271,7 +277,7 @@ pub fn watch(
     context: &Context,
     options: &CheckOptions,
     interval: Duration,
-    mut on_change: impl FnMut(&Output) -> Result<(), Failure>,
+    mut on_change: impl FnMut(&CheckReport) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let calls = context.calls()?;
     let client = connect(context, &options.connect)?.client;
@@ -294,9 +300,7 @@ pub fn watch(
         });
         if is_new {
             context.print(&format!("{}\n", observed.at.strftime("%Y-%m-%dT%H:%M:%SZ")))?;
-            on_change(
-                &build_report(context, options, &observed, &health, Some(&history)).into_output(),
-            )?;
+            on_change(&build_report(context, options, &observed, &health, Some(&history)))?;
         }
         before = Some(health);
         match calls.sleep(interval) {
@@ -320,7 +324,7 @@ fn write_state(path: &Path, history: &HealthHistory) -> Result<(), Failure> {
         .map_err(|error| Failure::io("writing", path, &error))
 }
 
-impl CheckResult {
+impl CheckReport {
     /// Maps the verdict to the command's exit code.
     ///
     /// # Errors
@@ -332,7 +336,7 @@ impl CheckResult {
             Verdict::NoQuorum => Code::NoQuorum,
             Verdict::Unreached => Code::Unreachable,
         };
-        let Some(worst) = &self.worst else {
+        let Some(worst) = self.json.findings.first() else {
             return Err(Failure::new(
                 code,
                 "a member failed recently and has not yet passed enough consecutive checks \

@@ -1,6 +1,6 @@
 //! Shows the latest member hashes that an archive has recorded, without querying the members.
 
-use super::Report;
+use super::CheckReport;
 use crate::health::ObservedCluster;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::{Archive, Identity};
@@ -29,7 +29,7 @@ struct RecordedHash {
 /// Adds each member's latest recorded hash to the report.
 pub(super) fn add_recorded_hashes(
     context: &Context,
-    report: &mut Report,
+    report: &mut CheckReport,
     observed: &ObservedCluster,
 ) -> Result<(), Failure> {
     let archive = context.cluster().and_then(|cluster| cluster.archives.first());
@@ -43,7 +43,7 @@ pub(super) fn add_recorded_hashes(
         json.witness = Some(hash.map(RecordedHash::json));
         let text =
             hash.map_or("no HashKV is recorded for this member".to_owned(), RecordedHash::text);
-        report.output.text += &format!("{}: {text}\n", escape_controls(&member.label()));
+        report.text += &format!("{}: {text}\n", escape_controls(&member.label()));
     }
     Ok(())
 }

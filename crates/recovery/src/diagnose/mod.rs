@@ -10,7 +10,7 @@ use crate::doctor::{check_fragmentation, check_key_pair, check_stray_manifests};
 use crate::health::{
     Finding, FindingKind, ObservedCluster, ObservedMember, Severity, evaluate, observe_with,
 };
-use crate::health_report::{finding_sign, finding_text, highlight_findings, member_prefix};
+use crate::health_report::{finding_highlights, finding_sign, finding_text, member_prefix};
 use crate::member::{LocalMember, MemberOptions};
 use crate::remedy::Action;
 use crate::replace::peers::with_other_members;
@@ -30,10 +30,11 @@ use rekindle_ops::local_etcd::procedure::Procedure;
 use rekindle_ops::local_etcd::{LocalEtcd, Supervisor};
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions};
 use rekindle_ops::preflight::{UnusableFiles, find_unusable_files};
-use rekindle_ops::report::{Output, Tone};
+use rekindle_ops::report::{Field, Report, Tone};
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::health::Finding as ReportedFinding;
+use serde::Serialize;
 use std::time::Duration;
 
 /// Findings after which one member or the whole cluster may have to be recovered.
@@ -320,35 +321,63 @@ impl Examination {
     }
 }
 
-impl Diagnosis {
-    /// The findings in every output format.
-    pub fn report(&self) -> Output {
-        let findings = &self.findings;
-        let urgent = findings.iter().filter(|finding| finding.severity == Severity::Urgent).count();
-        let mut out =
-            Output { simple: format!("{urgent}, {}", findings.len()), ..Output::default() };
-        out.add("urgent", "Urgent", urgent);
-        out.add("findings", "Findings", serde_json::to_value(findings).unwrap_or_default());
-        let summary = self.etcd.as_ref().map(LocalEtcd::summary);
-        out.json.insert("localEtcd".to_owned(), summary.clone().into());
-        out.json.insert("notes".to_owned(), self.notes.clone().into());
-        out.json.insert("procedure".to_owned(), self.procedure.clone().into());
-        out.text.extend(summary.map(|summary| format!("{}\n\n", summary.trim_end())));
-        highlight_findings(&mut out);
-        out.highlight("No problems", Tone::Good);
-        for finding in findings {
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct DiagnosisJson<'a> {
+    urgent: usize,
+    findings: &'a [ReportedFinding],
+    local_etcd: Option<String>,
+    notes: &'a [String],
+    procedure: Option<&'a str>,
+}
+
+impl Report for Diagnosis {
+    const FIELDS: &'static [Field] = &[("urgent", "Urgent"), ("findings", "Findings")];
+
+    fn json(&self) -> impl Serialize {
+        DiagnosisJson {
+            urgent: self.urgent_count(),
+            findings: &self.findings,
+            local_etcd: self.etcd.as_ref().map(LocalEtcd::summary),
+            notes: &self.notes,
+            procedure: self.procedure.as_deref(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let mut text = String::new();
+        if let Some(etcd) = &self.etcd {
+            text += &format!("{}\n\n", etcd.summary().trim_end());
+        }
+        for finding in &self.findings {
             let ReportedFinding { name, remedy, .. } = finding;
             let sign = finding_sign(finding);
             let member = member_prefix(finding);
             let what = finding_text(finding);
-            out.text += &format!("{sign} {name}: {member}{what}\n   what to do: {remedy}\n");
+            text += &format!("{sign} {name}: {member}{what}\n   what to do: {remedy}\n");
         }
-        out.text.extend(self.notes.iter().map(|note| format!("note: {note}\n")));
-        if findings.is_empty() {
-            out.text += "No problems were found from this host.\n";
+        text.extend(self.notes.iter().map(|note| format!("note: {note}\n")));
+        if self.findings.is_empty() {
+            text += "No problems were found from this host.\n";
         }
-        out.text.extend(self.procedure.as_deref());
-        out
+        text.extend(self.procedure.as_deref());
+        text
+    }
+
+    fn simple(&self) -> String {
+        format!("{}, {}", self.urgent_count(), self.findings.len())
+    }
+
+    fn highlights(&self) -> Vec<(String, Tone)> {
+        let mut highlights = finding_highlights();
+        highlights.push(("No problems".to_owned(), Tone::Good));
+        highlights
+    }
+}
+
+impl Diagnosis {
+    fn urgent_count(&self) -> usize {
+        self.findings.iter().filter(|finding| finding.severity == Severity::Urgent).count()
     }
 
     /// Maps the findings to the command's exit code.

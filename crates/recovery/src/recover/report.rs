@@ -5,7 +5,7 @@ use super::transport::Transport;
 use super::verify::HashVerification;
 use super::wal_only::UnappliedWal;
 use crate::health::{Health, ObservedCluster};
-use crate::health_report::health_report;
+use crate::health_report::health_text;
 use crate::member::{HostReport, NewerKeyCounts, Obstacle, StagedSummary};
 use crate::plan::recover::RecoverySource;
 use rekindle_ops::restore::format_key_sample;
@@ -317,7 +317,7 @@ pub(super) fn format_result(
     id: &str,
 ) -> String {
     let Health { serving, voters, .. } = health;
-    let text = health_report(observed, health, findings, None).text;
+    let text = health_text(observed, health, findings, None);
     format!(
         "{text}Recovered in {took:.1} s: {serving} of {voters} members are available. Any \
              replaced data was moved to *.fenced-{id}\n"
