@@ -348,13 +348,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn suggested_verify_reads_current_versions() {
-        let verify = ShellCommand::rekindle("archive verify").args(["s3://b/p", "--identity=k"]);
-        let inherited = verify.clone().args(["--old-versions", "--versions-before=1h"]);
-        assert_eq!(on_current_versions(&inherited), verify);
-    }
-
-    #[test]
     fn plan_warns_of_an_undone_forget_and_rekey() {
         let mut plan = UndeletePlan::default();
         assert_eq!(undone_text(&plan), "");

@@ -85,7 +85,7 @@ fn run_check(context: &ClusterContext, history: &mut HistoryFile) -> Option<Next
     let mut result = check_once(context, path.as_deref());
     let state_file = context.directory.join(STATE_FILE).display().to_string();
     if let Err(failure) = &result
-        && failure.path.as_ref() == Some(&state_file)
+        && failure.path.as_deref() == Some(&state_file)
     {
         let cause = failure.message.clone();
         context.with_state(|state| state.disk.record_failure(cause, now()));

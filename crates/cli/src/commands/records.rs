@@ -91,7 +91,7 @@ fn open_history_store(
 ) -> Result<Store, Failure> {
     let storage = &args.store;
     let named = storage.location(Some(location))?;
-    let archive = try_open_archive(context, &named, &storage)?;
+    let archive = try_open_archive(context, &named, storage)?;
     // An agent's state directory also holds job history.
     let own =
         || Path::new(&named).join("records").is_dir().then(|| Store::directory(Path::new(&named)));
@@ -129,8 +129,7 @@ fn configured_records(
         .remedy("specify an archive, or the agent's configuration with --config"));
     };
     let read = |store: &Store| records::since(store, name, since).map_err(Failure::from);
-    let of_archive = |archive: &Archive| match try_open_archive(context, &archive.place, &storage)?
-    {
+    let of_archive = |archive: &Archive| match try_open_archive(context, &archive.place, storage)? {
         Some(archive) => read(archive.store()),
         None => Err(Failure::new(Code::NotFound, format!("{} is not an archive", archive.place))),
     };

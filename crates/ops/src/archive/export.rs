@@ -64,7 +64,7 @@ pub struct ExportOptions {
 pub fn run(context: &Context, options: &ExportOptions) -> Result<Output, Failure> {
     let request = parse_bump(options.bump_revision, options.mark_compacted)?;
     let (store, keys, point) = (&options.store, &options.keys, &options.point);
-    let accepted = options.accept_auth_from.map(|from| AuthPolicy::Enforce(Some(from.into())));
+    let accepted = options.accept_auth_from.map(|from| AuthPolicy::Enforce(Some(from)));
     let access = SourceOptions {
         store,
         spool: None,

@@ -80,7 +80,7 @@ pub fn run(context: &Context, options: &ArchiveInitOptions) -> Result<Output, Fa
     require_encryption_choice(&options.protect)?;
     let mut keys = NewKeys::generate(&options.protect)?;
     set_private_umask();
-    let store = create_store(context, &location, &storage)?;
+    let store = create_store(context, &location, storage)?;
     let store = store.with_single_writer(options.single_writer);
     if !options.ignore_deleted_archive {
         ensure_no_deleted_archive(context, &store)?;

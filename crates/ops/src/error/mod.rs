@@ -114,7 +114,7 @@ impl Failure {
         Self {
             code,
             kind,
-            path: path.map(PathBuf::from),
+            path: path.as_deref().map(PathBuf::from),
             object: None,
             candidates,
             message,
@@ -215,7 +215,7 @@ impl From<&Failure> for CommandFailure {
             unchanged: failure.unchanged,
             kind: failure.kind,
             candidates: failure.candidates.clone(),
-            path: failure.path.as_ref().map(|path| path.display().to_string()),
+            path: failure.path.as_ref().map(|path| path.to_string_lossy().into()),
             suggestions: remedy.into_iter().flat_map(Advice::suggestions).cloned().collect(),
         }
     }

@@ -2,11 +2,11 @@
 //! host's own disk and be lost with the host. Mount points are known from fstab and from earlier
 //! saves.
 
-use rekindle_os::command::ShellCommand;
-use rekindle_os::advice;
 use crate::access::mounts::{mount_points, unescape};
 use crate::context::Context;
 use crate::error::Failure;
+use rekindle_os::advice;
+use rekindle_os::command::ShellCommand;
 use rekindle_os::directory::Directory;
 use rekindle_os::fs::{Durability, write_atomic};
 use std::os::unix::fs::MetadataExt;
@@ -72,8 +72,11 @@ fn check_fstab(fstab: &str, file: &Path, mounted: &[PathBuf]) -> Result<(), Fail
     let Some(mount) = fstab_mount_points(fstab).find(is_unmounted) else { return Ok(()) };
     let mount = mount.display();
     let message = format!("{mount} is listed in {FSTAB} but is not mounted; nothing was written");
-    Err(Failure::refused(message)
-        .remedy(advice!("run ", ShellCommand::new("mount").location(mount).purpose("mount the destination"), ", or choose another destination")))
+    Err(Failure::refused(message).remedy(advice!(
+        "run ",
+        ShellCommand::new("mount").location(mount).purpose("mount the destination"),
+        ", or choose another destination"
+    )))
 }
 
 /// The mount points in fstab(5): the second field of each line.

@@ -227,7 +227,7 @@ impl AdjustedBase {
         let unknown_leases_from = before.and_then(|before| before.revision().later(1));
         let compact = entry.header.facts.compact;
         let own_state = entry.time();
-        let auth_time = Some(before.map_or(own_state, |before| before.time()));
+        let auth_time = Some(before.map_or(own_state, BaseEntry::time));
         let earlier =
             archive.truncate_base(&entry, base, to, before).map_err(|error| match error {
                 // Some etcd versions keep no trace of the compacted revision if it was a deletion.

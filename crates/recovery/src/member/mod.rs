@@ -12,7 +12,6 @@ mod voters;
 pub mod wal_replay;
 
 pub use data_dir::{MemberDataReport, NewerKeyCounts};
-pub(crate) use host_step::RECEIVED_SOURCE;
 pub use host_step::{HostStep, StepRestore, run_step};
 pub use obstacles::Obstacle;
 pub use report::{Availability, HostReport};

@@ -156,7 +156,11 @@ fn ambiguity(reply: &Reply) -> Option<&CommandFailure> {
 /// The end of a comparison that an error concerns.
 fn ambiguous_end(server: &Server, request: &ApiRequest, reply: &Reply) -> PointFields {
     let from = ArchiveBrowser::new(server, request).and_then(|browser| browser.source(FROM)).ok();
-    if ambiguity(reply).is_some_and(|failure| failure.path == from) { FROM } else { TO }
+    if ambiguity(reply).is_some_and(|failure| failure.path.as_deref() == from.as_deref()) {
+        FROM
+    } else {
+        TO
+    }
 }
 
 /// Builds a link to another contents page. It keeps the selected archive, and the selected restore

@@ -21,7 +21,7 @@ fn run_on_two_clusters(words: &[String]) -> io::Result<ChildOutput> {
         recommended: cluster == "b2",
     };
     let failure = CommandFailure {
-        path: Some(format!("/backup@{point}")),
+        path: Some(format!("/backup@{point}").into()),
         candidates: vec![candidate("a1"), candidate("b2")],
         ..CommandFailure::new("the text for a terminal")
     };

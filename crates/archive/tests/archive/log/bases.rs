@@ -266,7 +266,7 @@ fn a_log_with_a_lie() -> (Following, i64, Keyspace) {
 
 #[track_caller]
 fn check_is_disputed(archive: &Archive, first: i64) {
-    let disputes = Catalog::read(&archive).unwrap().disputes().unwrap();
+    let disputes = Catalog::read(archive).unwrap().disputes().unwrap();
     assert_eq!(disputes.iter().map(|it| it.first.get()).collect::<Vec<_>>(), [first]);
 }
 

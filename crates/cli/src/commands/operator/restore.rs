@@ -20,6 +20,7 @@ use rekindle_ops::error::Failure;
 use rekindle_ops::options::{MomentOptions, PointOptions};
 use rekindle_ops::source::point::selector_from_options;
 use rekindle_ops::time::now;
+use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::text::escape_controls;
 use rekindle_protocol::exit::Code;
@@ -98,15 +99,17 @@ pub(super) fn run(context: &Context, args: &RestoreArgs) -> Result<(), Failure> 
         Err(failure) if failure.code == Code::Refused => Err(session.abandon(failure)),
         Err(failure) if failure.code == Code::Interrupted => {
             let message = "interrupted: stopped following the restore, which was not cancelled";
-            Err(Failure::new(Code::Interrupted, message).remedy(format!(
-                "check it with `{}`, or roll it back with `{}`",
-                session.kubectl("get"),
-                session.kubectl("delete")
+            Err(Failure::new(Code::Interrupted, message).remedy(advice!(
+                "check it with ",
+                session.kubectl("get").purpose("show the state of the restore"),
+                ", or roll it back with ",
+                session.kubectl("delete").purpose("roll back the restore")
             )))
         }
-        Err(failure) => {
-            Err(failure.remedy(format!("read the details: {}", session.kubectl("describe"))))
-        }
+        Err(failure) => Err(failure.remedy(advice!(
+            "read the details with ",
+            session.kubectl("describe").purpose("show the details of the restore")
+        ))),
     }
 }
 

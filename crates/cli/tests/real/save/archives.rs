@@ -25,7 +25,7 @@ fn save(cluster: &Cluster, place: &Path, spool: &Path) -> Command {
 }
 
 fn listed(place: &Path) -> Vec<Value> {
-    let json = done(&mut archive(&["list", "-w=json"], place));
+    let json = done(archive(&["list", "-w=json"], place));
     let json: Value = serde_json::from_str(&json).unwrap();
     json["restorePoints"].as_array().unwrap().clone()
 }
@@ -35,16 +35,16 @@ fn bases_are_listed_with_their_contents() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let (place, spool) = (target.dir().join("archive"), target.dir().join("spool"));
-    done(&mut archive(&["init", "--unencrypted"], &place));
+    done(archive(&["init", "--unencrypted"], &place));
     assert_eq!(fs::metadata(&place).unwrap().permissions().mode() & 0o777, 0o700);
-    let nothing = done(&mut archive(&["list"], &place));
+    let nothing = done(archive(&["list"], &place));
     assert_eq!(nothing, "The archive contains no backups.\n");
 
     cluster.etcdctl(["put", "a", "1"]);
-    done(&mut save(&cluster, &place, &spool));
+    done(save(&cluster, &place, &spool));
     cluster.etcdctl(["put", "b", "2"]);
     cluster.etcdctl(["del", "a"]);
-    let told = done(&mut save(&cluster, &place, &spool));
+    let told = done(save(&cluster, &place, &spool));
     assert!(told.contains("base backup of revision 4 to"), "{told}");
     assert!(told.contains("consistent with the base backup of revision 2;"), "{told}");
     assert!(told.contains("; 1 key versions already stored, 2 new"), "{told}");
@@ -81,7 +81,7 @@ fn bases_are_listed_with_their_contents() {
     // missing.
     let gone = target.dir().join("gone");
     fs::rename(&place, &gone).unwrap();
-    let told = failed(4, &mut save(&cluster, &place, &spool));
+    let told = failed(4, save(&cluster, &place, &spool));
     assert!(told.contains("this host has saved backups to an archive there"), "{told}");
     assert!(!place.exists());
     fs::rename(&gone, &place).unwrap();
@@ -93,29 +93,29 @@ fn bases_are_listed_with_their_contents() {
 fn non_archive_is_refused_with_both_remedies() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
-    let told = failed(2, &mut save(&cluster, target.dir(), target.dir()));
+    let told = failed(2, save(&cluster, target.dir(), target.dir()));
     assert!(told.contains("is a directory, but not an archive"), "{told}");
     assert!(told.contains("rekindle archive init"), "{told}");
     assert!(told.contains("specify a file name"), "{told}");
 
     let place = target.dir().join("archive");
-    let told = failed(2, &mut archive(&["init"], &place));
+    let told = failed(2, archive(&["init"], &place));
     for way in ["--recipient PUBLIC-KEY", "--generate-keys FILE", "pass --unencrypted"] {
         assert!(told.contains(way), "{told}");
     }
     assert!(!place.exists(), "nothing initialises itself");
-    done(&mut archive(&["init", "--unencrypted"], &place));
-    let told = failed(4, &mut archive(&["init", "--unencrypted"], &place));
+    done(archive(&["init", "--unencrypted"], &place));
+    let told = failed(4, archive(&["init", "--unencrypted"], &place));
     assert!(told.contains("an archive already exists"), "{told}");
-    let told = failed(4, &mut archive(&["init", "--unencrypted"], target.dir()));
+    let told = failed(4, archive(&["init", "--unencrypted"], target.dir()));
     assert!(told.contains("is not empty"), "{told}");
-    let told = failed(6, &mut archive(&["list"], &target.dir().join("missing")));
+    let told = failed(6, archive(&["list"], &target.dir().join("missing")));
     assert!(told.contains("No such file or directory"), "{told}");
-    let told = failed(6, &mut archive(&["list"], target.dir()));
+    let told = failed(6, archive(&["list"], target.dir()));
     assert!(told.contains("no archive found"), "{told}");
 
     fs::write(place.join("archive.json"), "{\"format\": 9}").unwrap();
-    let told = failed(4, &mut save(&cluster, &place, target.dir()));
+    let told = failed(4, save(&cluster, &place, target.dir()));
     assert!(told.contains("format version 9") && told.contains("up to 1"), "{told}");
     let told = failed(4, bare().arg("status").arg(&place));
     assert!(told.contains("format version 9") && told.contains("up to 1"), "{told}");
@@ -128,11 +128,11 @@ fn corrupt_archive_is_not_blamed_on_members() {
     let cluster = Cluster::start(Version::LATEST, Members(3));
     let target = Target::new();
     let place = target.dir().join("archive");
-    done(&mut archive(&["init", "--unencrypted"], &place));
-    done(&mut save(&cluster, &place, target.dir()));
+    done(archive(&["init", "--unencrypted"], &place));
+    done(save(&cluster, &place, target.dir()));
     let base = listed(&place)[0]["object"].as_str().unwrap().to_owned();
     fs::write(place.join(&base), "rekindle").unwrap();
-    let warned = exits(0, &mut save(&cluster, &place, target.dir())).stderr;
+    let warned = exits(0, save(&cluster, &place, target.dir())).stderr;
     assert!(
         warned.contains("a restore point cannot be read") && warned.contains(&base),
         "{warned}"
@@ -141,7 +141,7 @@ fn corrupt_archive_is_not_blamed_on_members() {
     let id = fs::read_dir(place.join("timelines")).unwrap().next().unwrap().unwrap().file_name();
     let newer = format!("timelines/{}/bases/x.base", id.to_str().unwrap());
     fs::write(place.join(newer), [b"rekindle", &[9; 400][..]].concat()).unwrap();
-    let told = failed(4, &mut save(&cluster, &place, target.dir()));
+    let told = failed(4, save(&cluster, &place, target.dir()));
     assert_eq!(told.matches("saving from").count(), 1, "{told}");
 }
 
@@ -151,13 +151,13 @@ fn leftover_spool_file_is_replaced() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let place = target.dir().join("archive");
-    let told = done(&mut archive(&["init", "--unencrypted"], &place));
+    let told = done(archive(&["init", "--unencrypted"], &place));
     let id = told.lines().find_map(|line| line.strip_prefix("id")).unwrap().trim();
     let spool = target.dir().join("spool");
     fs::create_dir(&spool).unwrap();
     let leftover = fs::File::create(spool.join(format!("{id}.db.part"))).unwrap();
     leftover.set_len(1 << 60).or_else(|_| leftover.set_len(1 << 40)).unwrap();
-    done(&mut save(&cluster, &place, &spool));
+    done(save(&cluster, &place, &spool));
     assert!(!spool.join(format!("{id}.db.part")).exists());
 }
 
@@ -166,10 +166,10 @@ fn an_unreadable_base_is_named_and_the_others_are_listed() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let place = target.dir().join("archive");
-    done(&mut archive(&["init", "--unencrypted"], &place));
+    done(archive(&["init", "--unencrypted"], &place));
     for value in ["1", "2"] {
         cluster.etcdctl(["put", "a", value]);
-        done(&mut save(&cluster, &place, target.dir()));
+        done(save(&cluster, &place, target.dir()));
     }
     let object = listed(&place)[0]["object"].as_str().unwrap().to_owned();
     fs::write(place.join(&object), "rekindle").unwrap();
@@ -188,10 +188,10 @@ fn corruption_error_names_intact_restore_point() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let place = target.dir().join("archive");
-    done(&mut archive(&["init", "--unencrypted"], &place));
+    done(archive(&["init", "--unencrypted"], &place));
     for key in ["a", "b"] {
         cluster.etcdctl(["put", key, "1"]);
-        done(&mut save(&cluster, &place, target.dir()));
+        done(save(&cluster, &place, target.dir()));
     }
     let restore = |point: &str| {
         let mut command = bare();
@@ -217,13 +217,13 @@ fn corruption_error_names_intact_restore_point() {
         assert!(told.contains("this one is revision 2 from "), "{told}");
         assert!(told.contains(&format!("rekindle archive repair {latest} --from")), "{told}");
     }
-    let told = failed(3, &mut restore(latest));
+    let told = failed(3, restore(latest));
     let name = told.split_once(&format!("{latest}@")).unwrap().1.split_once(".base").unwrap().0;
     let older = format!("{latest}@{name}.base");
-    done(&mut restore(&older));
+    done(restore(&older));
     fs::remove_dir_all(target.dir().join("restored")).unwrap();
     damage("pack");
-    let told = failed(3, &mut restore(latest));
+    let told = failed(3, restore(latest));
     assert!(told.contains("has no other intact restore point"), "{told}");
 }
 
@@ -232,16 +232,16 @@ fn prune_deletes_old_points_after_confirmation() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let target = Target::new();
     let (place, spool) = (target.dir().join("archive"), target.dir().join("spool"));
-    done(&mut archive(&["init", "--unencrypted"], &place));
+    done(archive(&["init", "--unencrypted"], &place));
     for value in ["1", "2", "3"] {
         cluster.etcdctl(["put", "a", value]);
-        done(&mut save(&cluster, &place, &spool));
+        done(save(&cluster, &place, &spool));
     }
     let before = files(&place);
     let rules = ["prune", "--keep-last=1"];
     let plan = done(archive(&rules, &place).arg("--dry-run"));
     assert!(plan.contains("newest backup") && plan.contains("matches no retention rule"), "{plan}");
-    let told = failed(4, &mut archive(&rules, &place));
+    let told = failed(4, archive(&rules, &place));
     assert!(told.contains("confirmation is required"), "{told}");
     assert_eq!(files(&place), before, "a plan touches nothing");
 
@@ -253,9 +253,9 @@ fn prune_deletes_old_points_after_confirmation() {
     assert_eq!(points[0]["revision"], 4);
     // The newest base backup still has the data that it shares with older ones, and the next save
     // builds on it.
-    done(&mut archive(&["verify", "--level=proven"], &place));
+    done(archive(&["verify", "--level=proven"], &place));
     cluster.etcdctl(["put", "a", "4"]);
-    let told = done(&mut save(&cluster, &place, &spool));
+    let told = done(save(&cluster, &place, &spool));
     assert!(told.contains("consistent with the base backup of revision 4;"), "{told}");
     // Without a retention rule nothing is deleted. With the daily rule, one backup per day is kept.
     let prune = |words: &[&str]| {
@@ -268,7 +268,7 @@ fn prune_deletes_old_points_after_confirmation() {
     assert!(warned.contains("no retention rule limits"), "{warned}");
     let daily = ["prune", "--keep-daily=7"];
     assert_eq!(prune(&daily).0, 0, "the older backup is the newest verified one");
-    done(&mut archive(&["verify", "--level=proven"], &place));
+    done(archive(&["verify", "--level=proven"], &place));
     assert_eq!(prune(&daily).0, 1);
     let told = failed(2, archive(&["prune", "--keep-within=soon"], &place).arg("--yes"));
     assert!(told.contains("invalid duration"), "{told}");

@@ -118,7 +118,7 @@ fn bit_flip_in_value_is_detected_only_by_digest() {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     cluster.etcdctl(["put", "a", "a-value-that-is-easily-found"]);
     let target = Target::new();
-    done(&mut target.save(&endpoints(&cluster)));
+    done(target.save(&endpoints(&cluster)));
     let mut bytes = fs::read(target.file()).unwrap();
     let value = b"easily-found";
     let at = bytes.windows(value.len()).rposition(|window| window == value).unwrap();
@@ -129,9 +129,9 @@ fn bit_flip_in_value_is_detected_only_by_digest() {
         command.arg("status").arg(target.file()).args(flags);
         command
     };
-    let told = done(&mut status(&[]));
+    let told = done(status(&[]));
     assert!(told.contains("verified only with --verify-hash"), "{told}");
-    let told = done(&mut status(&["-w=json"]));
+    let told = done(status(&["-w=json"]));
     let told: Value = serde_json::from_str(&told).unwrap();
     assert_eq!((&told["sound"], &told["sha256Compared"]), (&true.into(), &false.into()));
     let output = status(&["-w=json", "--verify-hash"]).output().unwrap();
@@ -190,7 +190,7 @@ fn nothing_is_written_to_the_cluster() {
         // the index every time.
         let stays = (0..5).any(|_| {
             let before = index();
-            done(&mut target.save(&endpoints(&cluster)));
+            done(target.save(&endpoints(&cluster)));
             before == index()
         });
         assert!(stays, "{version}");

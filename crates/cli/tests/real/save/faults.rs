@@ -44,7 +44,7 @@ fn cluster_of(value: impl Fn(usize) -> Vec<u8>) -> Cluster {
 fn broken_stream_keeps_existing_file() {
     let cluster = full_cluster();
     let target = Target::new();
-    done(&mut target.save(&endpoints(&Cluster::start(Version::LATEST, Members(1)))));
+    done(target.save(&endpoints(&Cluster::start(Version::LATEST, Members(1)))));
     let earlier = fs::read(target.file()).unwrap();
     for (fault, want) in [
         (Fault::StallAfter(MIDST), "--stall-timeout"),
@@ -58,7 +58,7 @@ fn broken_stream_keeps_existing_file() {
         assert_eq!(target.names(), ["snap.db"], "{fault:?}");
         assert!(fs::read(target.file()).unwrap() == earlier, "{fault:?}");
     }
-    done(&mut target.save(&endpoints(&cluster)));
+    done(target.save(&endpoints(&cluster)));
     assert!(fs::metadata(target.file()).unwrap().len() > MIDST);
 }
 
@@ -69,7 +69,7 @@ fn the_next_member_is_tried_when_one_fails_midway() {
     let target = Target::new();
     // Both endpoints lead to one member, which is enough to test failover.
     let both = format!("{},{}", proxy.url(), endpoints(&cluster));
-    let stderr = exits(0, &mut target.save(&both)).stderr;
+    let stderr = exits(0, target.save(&both)).stderr;
     assert!(stderr.contains("warning: "), "{stderr}");
     assert_eq!(target.names(), ["snap.db"]);
 }
@@ -113,12 +113,12 @@ fn next_run_replaces_partial_file_of_killed_save() {
     let target = Target::new();
     let mut child = hanging_save(&proxy, &target);
     // A second save is refused, because it would write the same file.
-    let stderr = failed(5, &mut target.save(&endpoints(&cluster)));
+    let stderr = failed(5, target.save(&endpoints(&cluster)));
     assert!(stderr.contains("snap.db.part"), "{stderr}");
     signal("-KILL", child.id());
     child.wait().unwrap();
     assert_eq!(target.names(), ["snap.db.part"]);
-    done(&mut target.save(&endpoints(&cluster)));
+    done(target.save(&endpoints(&cluster)));
     assert_eq!(target.names(), ["snap.db"]);
 }
 
@@ -216,7 +216,7 @@ fn corrupt_member_database_is_not_saved() {
     cluster.etcdctl(["defrag"]);
     damage(&cluster);
     let target = Target::new();
-    let stderr = failed(3, &mut target.save(&endpoints(&cluster)));
+    let stderr = failed(3, target.save(&endpoints(&cluster)));
     assert!(stderr.contains("the member's database is corrupt"), "{stderr}");
     assert!(stderr.contains("found flags 0x0004"), "{stderr}");
     assert!(target.names().is_empty());

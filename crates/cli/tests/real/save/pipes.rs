@@ -42,5 +42,5 @@ fn a_snapshot_passes_through_a_pipe() {
     drop(reader);
     failed(1, save().stdout(writer));
     failed(3, command(&["status", "-"]).stdin(File::open("/dev/zero").unwrap()));
-    failed(2, &mut command(&["recover", "-"]));
+    failed(2, command(&["recover", "-"]));
 }

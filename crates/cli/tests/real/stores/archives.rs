@@ -20,14 +20,14 @@ fn check(bucket: &Bucket) {
     let cluster = Cluster::start(Version::LATEST, Members(1));
     let scratch = tempfile::tempdir().unwrap();
     let url = bucket.url("clusters/one");
-    let told = done(&mut archive(bucket, &["init", "--unencrypted", &url]));
+    let told = done(archive(bucket, &["init", "--unencrypted", &url]));
     assert!(told.contains(&format!("rekindle save {url}")), "{told}");
-    let told = failed(4, &mut archive(bucket, &["init", "--unencrypted", &url]));
+    let told = failed(4, archive(bucket, &["init", "--unencrypted", &url]));
     assert!(told.contains("archive already exists"), "{told}");
     let above = bucket.url("clusters");
-    let told = failed(4, &mut archive(bucket, &["init", "--unencrypted", &above]));
+    let told = failed(4, archive(bucket, &["init", "--unencrypted", &above]));
     assert!(told.contains("is not empty"), "{told}");
-    let told = failed(6, &mut archive(bucket, &["list", &bucket.url("nothing/here")]));
+    let told = failed(6, archive(bucket, &["list", &bucket.url("nothing/here")]));
     assert!(told.contains("no archive found"), "{told}");
 
     for value in ["1", "2"] {
@@ -36,7 +36,7 @@ fn check(bucket: &Bucket) {
         save.arg("save").arg(&url).arg("--spool").arg(scratch.path().join("spool"));
         done(save.args([endpoint(bucket), endpoints_flag(&cluster)]));
     }
-    let json = done(&mut archive(bucket, &["list", "-w=json", &url]));
+    let json = done(archive(bucket, &["list", "-w=json", &url]));
     let json: Value = serde_json::from_str(&json).unwrap();
     let points = json["restorePoints"].as_array().unwrap();
     let revisions: Vec<_> =
@@ -52,21 +52,21 @@ fn check(bucket: &Bucket) {
     let json: Value = serde_json::from_str(&json).unwrap();
     assert_eq!((json["revision"].as_i64(), json["sound"].as_bool()), (Some(2), Some(true)));
 
-    done(&mut archive(bucket, &["verify", "--level=proven", &url]));
+    done(archive(bucket, &["verify", "--level=proven", &url]));
     let copy = bucket.url("copies/one");
-    done(&mut archive(bucket, &["copy", &url, &copy]));
-    done(&mut archive(bucket, &["forget", &url, "a", "--yes"]));
-    done(&mut archive(bucket, &["prune", "--keep-last=1", "--yes", &url]));
+    done(archive(bucket, &["copy", &url, &copy]));
+    done(archive(bucket, &["forget", &url, "a", "--yes"]));
+    done(archive(bucket, &["prune", "--keep-last=1", "--yes", &url]));
     let exported = scratch.path().join("exported.db").display().to_string();
     let get = |place: &str| {
         let export = ["export", "--force", &format!("{place}@3"), &exported];
-        done(&mut archive(bucket, &export));
+        done(archive(bucket, &export));
         let mut get = with_bucket(bucket);
         get.args(["get", &exported, "a"]);
         get
     };
-    assert_eq!(done(&mut get(&copy)).trim(), "2");
-    failed(6, &mut get(&url));
+    assert_eq!(done(get(&copy)).trim(), "2");
+    failed(6, get(&url));
 }
 
 #[test]
@@ -99,14 +99,14 @@ fn probe_reports_its_findings() {
     let minio = Minio::start();
     let bucket = minio.bucket("bucket");
     let url = bucket.url("x");
-    let table = done(&mut archive(&bucket, &["probe", &url]));
+    let table = done(archive(&bucket, &["probe", &url]));
     assert!(table.contains("create if absent"), "{table}");
-    let json = done(&mut archive(&bucket, &["probe", "-w=json", &url]));
+    let json = done(archive(&bucket, &["probe", "-w=json", &url]));
     let json: Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["good"], true);
     assert_eq!(json["findings"].as_array().unwrap().len(), 13);
     // The probe leaves nothing behind, so an archive can still be created there.
-    done(&mut archive(&bucket, &["init", "--unencrypted", &url]));
+    done(archive(&bucket, &["init", "--unencrypted", &url]));
 }
 
 /// Each server has its own address and credentials.
@@ -118,7 +118,7 @@ fn copies_archive_to_another_server_and_back() {
     cluster.etcdctl(["put", "a", "1"]);
     let scratch = tempfile::tempdir().unwrap();
     let (from, to) = (here.url("one"), there.url("two"));
-    done(&mut archive(&here, &["init", "--unencrypted", &from]));
+    done(archive(&here, &["init", "--unencrypted", &from]));
     let mut save = with_bucket(&here);
     save.arg("save").arg(&from).arg("--spool").arg(scratch.path().join("spool"));
     done(save.args([endpoint(&here), endpoints_flag(&cluster)]));
@@ -133,13 +133,13 @@ fn copies_archive_to_another_server_and_back() {
         }
         command
     };
-    let told = failed(1, &mut two(&["copy", &from, &to], Some("canary-wrong")));
+    let told = failed(1, two(&["copy", &from, &to], Some("canary-wrong")));
     assert!(told.contains("s3://there"), "{told}");
-    done(&mut two(&["copy", &from, &to], None));
-    done(&mut archive(&there, &["verify", "--level", "proven", &to]));
+    done(two(&["copy", &from, &to], None));
+    done(archive(&there, &["verify", "--level", "proven", &to]));
 
     let verdict = |bucket: &Bucket, url: &str| {
-        let json = done(&mut archive(bucket, &["verify", "-w=json", url]));
+        let json = done(archive(bucket, &["verify", "-w=json", url]));
         let json: Value = serde_json::from_str(&json).unwrap();
         json["verdict"].as_str().unwrap().to_owned()
     };
@@ -147,7 +147,7 @@ fn copies_archive_to_another_server_and_back() {
     // MinIO keeps an object as a directory of that name.
     let packs = servers.0.folders("here", ".pack");
     std::fs::remove_dir_all(&packs[0]).unwrap();
-    failed(3, &mut archive(&here, &["verify", &from]));
-    done(&mut two(&["repair", &from, "--yes", "--from", &to], None));
+    failed(3, archive(&here, &["verify", &from]));
+    done(two(&["repair", &from, "--yes", "--from", &to], None));
     assert_eq!(verdict(&here, &from), "OK");
 }

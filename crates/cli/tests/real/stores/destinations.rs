@@ -23,8 +23,8 @@ fn a_mistyped_url_is_never_a_local_path() {
         }));
         command
     };
-    done(&mut run("archive init --unencrypted ARCHIVE", ""));
-    done(&mut run("save ARCHIVE CLUSTER SPOOL", ""));
+    done(run("archive init --unencrypted ARCHIVE", ""));
+    done(run("save ARCHIVE CLUSTER SPOOL", ""));
     let commands = [
         "save URL CLUSTER SPOOL",
         "save URL CLUSTER SPOOL --storage-provider=Local --store-container=.",
@@ -46,12 +46,12 @@ fn a_mistyped_url_is_never_a_local_path() {
     ];
     for url in ["s3:/bucket/x.db", "gs:bucket/x.db", "az//container/x.db"] {
         for line in commands {
-            failed(2, &mut run(line, url));
+            failed(2, run(line, url));
             assert_eq!(fs::read_dir(current.path()).unwrap().count(), 0, "{line}: {url}");
         }
     }
-    done(&mut run("save URL CLUSTER SPOOL", "./s3:x.db"));
-    done(&mut run("status URL --verify-hash", "./s3:x.db"));
+    done(run("save URL CLUSTER SPOOL", "./s3:x.db"));
+    done(run("status URL --verify-hash", "./s3:x.db"));
 }
 
 #[test]
@@ -67,10 +67,10 @@ fn an_endpoint_never_redirects_data_to_another_bucket() {
         command
     };
     let server = &bucket.endpoint_url;
-    done(&mut save("other/1.db", "AWS_ENDPOINT", server));
-    done(&mut save("other/2.db", "AWS_ENDPOINT", &format!("{server}/named")));
+    done(save("other/1.db", "AWS_ENDPOINT", server));
+    done(save("other/2.db", "AWS_ENDPOINT", &format!("{server}/named")));
     for variable in ["AWS_ENDPOINT", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"] {
-        failed(2, &mut save("3.db", variable, &format!("{server}/other")));
+        failed(2, save("3.db", variable, &format!("{server}/other")));
     }
     assert_eq!(minio.folders("named", "other/1.db").len(), 1);
     assert_eq!(minio.folders("named", "other/2.db").len(), 1);
@@ -86,7 +86,7 @@ fn the_endpoint_variable_of_a_copy_takes_precedence_over_the_flag_of_its_source(
         command.arg("archive").args(words).arg(endpoint(&source));
         command
     };
-    done(&mut archive(&["init", "--unencrypted", &source.url("one")]));
+    done(archive(&["init", "--unencrypted", &source.url("one")]));
     let mut command = archive(&["copy", &source.url("one"), &copy.url("two")]);
     command
         .envs(copy.variables.iter().map(|(name, value)| (format!("REKINDLE_OTHER_{name}"), value)));

@@ -140,7 +140,7 @@ fn check_recovery_to_a_second(prefix: &str) {
     hosts.etcdctl(&["put", "written", "after the recovery"]);
     assert_eq!(hosts.etcdctl(&["alarm", "list"]).trim(), "");
     drop(agent);
-    done(&mut deployment.command(&["archive", "verify", &deployment.archive(), "--level=proven"]));
+    done(deployment.command(&["archive", "verify", &deployment.archive(), "--level=proven"]));
 }
 
 #[test]

@@ -98,16 +98,16 @@ fn save_works_wherever_etcdctl_does() {
     for mount in Mount::each() {
         cluster.etcdctl(["snapshot", "save", &mount.path("etcdctl.db")]);
         let file = mount.path("new/snapshot.db");
-        done(&mut mount.backup(&cluster, &["save", &file]));
+        done(mount.backup(&cluster, &["save", &file]));
         // The second save replaces a snapshot, and the partial file of a killed save.
         fs::write(format!("{file}.part"), "partial").unwrap();
-        done(&mut mount.backup(&cluster, &["save", &file]));
+        done(mount.backup(&cluster, &["save", &file]));
         let names = fs::read_dir(mount.path("new")).unwrap().map(|it| it.unwrap().file_name());
         assert_eq!(names.collect::<Vec<_>>(), ["snapshot.db"], "{}", mount.kind);
         etcdutl(Version::LATEST, ["snapshot", "restore", &file, "--data-dir", &mount.local("a")]);
 
         let identity = mount.local("identity");
-        done(&mut mount.rekindle(&[
+        done(mount.rekindle(&[
             "archive",
             "init",
             &mount.local("keys"),
@@ -117,7 +117,7 @@ fn save_works_wherever_etcdctl_does() {
         let keys = fs::read_to_string(&identity).unwrap();
         let recipient = keys.split_whitespace().find(|word| word.starts_with("age1")).unwrap();
         let encrypted = mount.path("encrypted.db");
-        done(&mut mount.backup(&cluster, &["save", &encrypted, "--recipient", recipient]));
+        done(mount.backup(&cluster, &["save", &encrypted, "--recipient", recipient]));
         let restore = ["restore", &encrypted, "--identity", &identity];
         done(mount.rekindle(&restore).args(["--data-dir", &mount.local("b")]));
     }
@@ -135,7 +135,7 @@ fn an_archive_works_with_or_without_conditional_writes() {
             init.arg("--single-writer");
         }
         done(&mut init);
-        done(&mut mount.backup(&cluster, &["save", &archive]));
+        done(mount.backup(&cluster, &["save", &archive]));
 
         let mut capture = mount.backup(&cluster, &["capture", "--archive", &archive]);
         capture.arg("--flush-interval=1s").stdout(Stdio::null()).stderr(Stdio::null());
@@ -150,13 +150,13 @@ fn an_archive_works_with_or_without_conditional_writes() {
             }
         }
         drop(capture);
-        done(&mut mount.rekindle(&["archive", "verify", &archive, "--level=proven"]));
-        done(&mut mount.rekindle(&["archive", "prune", &archive, "--pitr-window=7d", "--yes"]));
-        done(&mut mount.rekindle(&["restore", &point, "--data-dir", &mount.local("restored")]));
+        done(mount.rekindle(&["archive", "verify", &archive, "--level=proven"]));
+        done(mount.rekindle(&["archive", "prune", &archive, "--pitr-window=7d", "--yes"]));
+        done(mount.rekindle(&["restore", &point, "--data-dir", &mount.local("restored")]));
         // An export writes its first pages last, which rclone allows only with a cache.
         if mount.kind != "rclone" {
             let export = mount.path("export.db");
-            done(&mut mount.rekindle(&["archive", "export", &point, &export]));
+            done(mount.rekindle(&["archive", "export", &point, &export]));
             etcdutl(
                 Version::LATEST,
                 ["snapshot", "restore", &export, "--data-dir", &mount.local("c")],
@@ -175,12 +175,12 @@ fn a_restore_never_skips_a_backup_that_cannot_be_inspected() {
         std::os::unix::fs::symlink(path, path).unwrap();
     };
     let archive = mount.path("archive");
-    done(&mut mount.rekindle(&["archive", "init", &archive, "--unencrypted"]));
+    done(mount.rekindle(&["archive", "init", &archive, "--unencrypted"]));
     let dated = |day: u8| mount.path(&format!("folder/snapshot_2026-01-0{day}_120000.db"));
     for day in [1, 2] {
         cluster.etcdctl(["put", "key", "value"]);
-        done(&mut mount.backup(&cluster, &["save", &archive]));
-        done(&mut mount.backup(&cluster, &["save", &dated(day)]));
+        done(mount.backup(&cluster, &["save", &archive]));
+        done(mount.backup(&cluster, &["save", &dated(day)]));
     }
     let children = |path: &Path| fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
     let timeline = children(&Path::new(&archive).join("timelines")).next().unwrap();

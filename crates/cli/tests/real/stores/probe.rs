@@ -52,6 +52,6 @@ fn every_kind_of_request_is_probed() {
     }
     // This bucket was created without object lock.
     server.proxy().reject(|_| None);
-    done(&mut archive("probe", "locked"));
+    done(archive("probe", "locked"));
     failed(4, archive("probe", "locked").arg("--object-lock=1d"));
 }

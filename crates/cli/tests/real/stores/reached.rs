@@ -86,8 +86,8 @@ fn connects_with_virtual_hosted_addressing() {
         command.env_remove("NO_PROXY").env("HTTP_PROXY", &url);
         command
     };
-    done(&mut archive(&["init", "--unencrypted"]));
-    done(&mut archive(&["stats"]));
+    done(archive(&["init", "--unencrypted"]));
+    done(archive(&["stats"]));
     let (asked, own) = (asked.try_iter().collect::<Vec<_>>(), format!(" http://bucket.{host}/"));
     assert!(!asked.is_empty() && asked.iter().all(|it| it.contains(&own)), "{asked:?}");
     let created: Vec<_> = asked.iter().filter(|it| it.starts_with("PUT ")).collect();
@@ -110,7 +110,7 @@ fn connects_through_proxy() {
         command.env_remove("NO_PROXY").env("HTTPS_PROXY", &url);
         command
     };
-    done(&mut archive(&["init", "--unencrypted"]));
+    done(archive(&["init", "--unencrypted"]));
     let asked_for: Vec<_> = asked.try_iter().collect();
     assert!(!asked_for.is_empty() && asked_for.iter().all(|it| it == at), "{asked_for:?}");
     // Hosts in `NO_PROXY` are contacted directly.
@@ -139,9 +139,9 @@ fn trusts_a_self_signed_server_certificate() {
         command.arg("--store-cacert").arg(&trusted.cert);
         command
     };
-    let told = failed(1, &mut init(&self_signed(&pki, "minio.other")));
+    let told = failed(1, init(&self_signed(&pki, "minio.other")));
     assert!(told.contains("unknown authority"), "{told}");
-    done(&mut init(&own));
+    done(init(&own));
 }
 
 /// MinIO stands in for the API server: its error response shows that the handshake succeeded.
@@ -235,10 +235,10 @@ fn authenticates_with_web_identity() {
         command
     };
     std::fs::write(&token, "canary-token").unwrap();
-    let told = failed(6, &mut list());
+    let told = failed(6, list());
     assert!(told.contains("no archive found at s3://bucket/x"), "{told}");
     std::fs::write(&token, "canary-old").unwrap();
-    let told = failed(1, &mut list());
+    let told = failed(1, list());
     assert!(told.contains("ExpiredTokenException") && told.contains("what to do: "), "{told}");
 }
 

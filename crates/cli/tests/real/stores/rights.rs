@@ -79,7 +79,7 @@ impl Scene {
 
     fn init(&self, host: &Bucket) {
         let identity = self.path("identity");
-        done(&mut self.command(host, &["archive", "init", ARCHIVE, "--generate-keys", &identity]));
+        done(self.command(host, &["archive", "init", ARCHIVE, "--generate-keys", &identity]));
     }
 
     fn save(&self, host: &Bucket, target: &str) -> Command {
@@ -118,7 +118,7 @@ impl Scene {
         let point = format!("{ARCHIVE}@{}", self.put());
         let hash = || self.with_key(&self.owner, &["hashkv", &point, "-w=json"]);
         wait_until(|| hash().output().unwrap().status.success(), || self.log());
-        let stored: Value = serde_json::from_str(&done(&mut hash())).unwrap();
+        let stored: Value = serde_json::from_str(&done(hash())).unwrap();
         let live = self.cluster.etcdctl_json(["endpoint", "hashkv"]);
         assert_eq!(stored["hash"], live[0]["HashKV"]["hash"]);
     }
@@ -130,8 +130,7 @@ impl Scene {
             done(self.save(host, ARCHIVE).arg("--full"));
         }
         done(
-            &mut self
-                .with_key(administrator, &["archive", "prune", ARCHIVE, "--keep-last=1", "--yes"]),
+            self.with_key(administrator, &["archive", "prune", ARCHIVE, "--keep-last=1", "--yes"]),
         );
         let marks = self.server.signed_request("GET", "/bucket?prefix=one%2Fprune%2F", &[], "");
         assert!(marks.contains("<Key>"), "the prune left no deletion mark");
@@ -145,38 +144,38 @@ impl Scene {
         self.init(&administrator);
         self.save_and_prune(&host, &administrator);
         self.put();
-        done(&mut self.save(&host, ARCHIVE));
+        done(self.save(&host, ARCHIVE));
         // The second run continues the change log of the first.
         for _ in 0..2 {
             let capture = self.capture(&host);
             self.check_captured();
-            done(&mut self.save(&host, ARCHIVE));
+            done(self.save(&host, ARCHIVE));
             self.check_captured();
             let pid = rustix::process::Pid::from_child(&capture.0);
             rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
             assert!({ capture }.0.wait().unwrap().success(), "{}", self.log());
         }
-        done(&mut self.with_key(&administrator, &["archive", "verify", ARCHIVE, "--level=proven"]));
+        done(self.with_key(&administrator, &["archive", "verify", ARCHIVE, "--level=proven"]));
         self.put();
-        done(&mut self.save(&host, ARCHIVE));
+        done(self.save(&host, ARCHIVE));
         let (file, spool) = (self.path("host-file"), self.path("spool"));
         fs::write(&file, "unchanged").unwrap();
         for _ in 0..2 {
-            done(&mut self.command(&host, &["save-files", ARCHIVE, &file, "--spool", &spool]));
+            done(self.command(&host, &["save-files", ARCHIVE, &file, "--spool", &spool]));
         }
         let files = self.server.signed_request("GET", "/bucket?prefix=one%2Fhost%2F", &[], "");
         assert_eq!(files.matches("<Key>").count(), 1, "unchanged files are saved once");
         let data = self.path("restored");
         done(
-            &mut self.with_key(
+            self.with_key(
                 &reader,
                 &["restore", ARCHIVE, "--allow-live-peers", "--data-dir", &data],
             ),
         );
         // The saving host cannot read or delete data, even with a private key.
-        let told = failed(1, &mut self.with_key(&host, &["hashkv", ARCHIVE]));
+        let told = failed(1, self.with_key(&host, &["hashkv", ARCHIVE]));
         assert!(told.contains("AccessDenied"), "{told}");
-        let told = failed(4, &mut self.command(&host, &["archive", "probe", ARCHIVE]));
+        let told = failed(4, self.command(&host, &["archive", "probe", ARCHIVE]));
         assert!(told.contains("remov") || told.contains("delet"), "{told}");
         self.log()
     }
@@ -252,14 +251,14 @@ fn snapshots_need_no_permission_to_list() {
     let object = "s3://bucket/one/etcd.db";
     for target in ["s3://bucket/one/%Y%m%d.db", object, object] {
         scene.put();
-        done(&mut scene.save(&host, target));
+        done(scene.save(&host, target));
     }
     let (data, spool) = (scene.path("restored"), scene.path("spool"));
     let restore = ["restore", object, "--allow-live-peers", "--spool", &spool, "--data-dir", &data];
-    done(&mut scene.command(&host, &restore));
+    done(scene.command(&host, &restore));
     // The snapshot from before a rollback is kept.
     let scene = Scene { cluster: Cluster::start(Version::LATEST, Members(1)), ..scene };
-    done(&mut scene.save(&host, object));
+    done(scene.save(&host, object));
     assert!(scene.server.signed_request("GET", "/bucket", &[], "").contains("etcd.db.kept-"));
 }
 
@@ -267,7 +266,7 @@ fn snapshots_need_no_permission_to_list() {
 fn an_unreadable_snapshot_is_not_overwritten() {
     let scene = Scene::start();
     let object = "s3://bucket/one/etcd.db";
-    done(&mut scene.save(&scene.owner, object));
+    done(scene.save(&scene.owner, object));
     let blind = scene.host(&policy_for("Save and restore").replace("s3:GetObject", "s3:PutObject"));
     let listing = || {
         let response = scene.server.signed_request("GET", "/bucket", &[], "");
@@ -282,7 +281,7 @@ fn an_unreadable_snapshot_is_not_overwritten() {
             put.args(["put", "large"]).stdin(File::open(scene.path("value")).unwrap());
             assert!(put.output().unwrap().status.success());
         }
-        let told = failed(4, &mut scene.save(&blind, object));
+        let told = failed(4, scene.save(&blind, object));
         assert!(told.contains("refusing to overwrite"), "{told}");
         assert_eq!(listing(), before);
     }

@@ -71,12 +71,12 @@ fn check_encryption_and_class(setup: &Setup) {
     let init = || setup.command(&["archive", "init", archive, "--unencrypted"]);
     failed(2, init().arg("--storage-class=GLACIER"));
     done(init().args(SETTINGS));
-    done(&mut setup.save(archive, &SETTINGS));
-    failed(2, &mut setup.save(archive, &["--storage-class=DEEP_ARCHIVE"]));
+    done(setup.save(archive, &SETTINGS));
+    failed(2, setup.save(archive, &["--storage-class=DEEP_ARCHIVE"]));
     let file = setup.scratch.path().join("local.db");
-    failed(2, &mut setup.save(file.to_str().unwrap(), &SETTINGS));
+    failed(2, setup.save(file.to_str().unwrap(), &SETTINGS));
     assert_has_settings(setup, "kms/archive.json");
-    done(&mut setup.command(&["archive", "copy", archive, copy, "--sse=AES256"]));
+    done(setup.command(&["archive", "copy", archive, copy, "--sse=AES256"]));
     assert!(setup.head("copy/archive.json").contains("encryption: aes256"));
     let listing = setup.minio.signed_request("GET", "/bucket?list-type=2&prefix=kms", &[], "");
     assert!(!listing.contains("<StorageClass>STANDARD"), "{listing}");
@@ -107,36 +107,31 @@ fn check_folder_markers(setup: &Setup) {
     for key in ["folder/", "folder/timelines/", "folder/keys_%24folder%24", "folder/a%01b"] {
         setup.minio.signed_request("PUT", &format!("/bucket/{key}"), &[], "");
     }
-    done(&mut setup.command(&["archive", "init", "s3://bucket/folder", "--unencrypted"]));
+    done(setup.command(&["archive", "init", "s3://bucket/folder", "--unencrypted"]));
 }
 
 /// The encoded keys are those that commit 474910f wrote.
 fn check_legacy_archive(setup: &Setup) {
     let (url, encoded) = ("s3://bucket/zürich~1/a[1]* c+d", "z%C3%BCrich%7E1/a%5B1%5D%2A c+d");
-    done(&mut setup.command(&[
-        "archive",
-        "copy",
-        "s3://bucket/kms",
-        &format!("s3://bucket/{encoded}"),
-    ]));
+    done(setup.command(&["archive", "copy", "s3://bucket/kms", &format!("s3://bucket/{encoded}")]));
     let before = setup.keys(encoded).len();
     setup.cluster.etcdctl(["put", "a", "1"]);
-    done(&mut setup.save(url, &[]));
+    done(setup.save(url, &[]));
     assert!(before > 0 && setup.keys(encoded).len() > before);
     assert_eq!(setup.keys("zü"), [""; 0]);
-    done(&mut setup.command(&["archive", "verify", url]));
+    done(setup.command(&["archive", "verify", url]));
 }
 
 fn check_legacy_snapshots(setup: &Setup) {
     for (folder, encoded) in [("bern~1", "bern%7E1"), ("plain", "plain")] {
         let legacy = format!("{encoded}/%C3%A9%7E20200101.db");
-        done(&mut setup.save(&format!("s3://bucket/{}", legacy.replace('%', "%%")), &[]));
+        done(setup.save(&format!("s3://bucket/{}", legacy.replace('%', "%%")), &[]));
         assert_eq!(setup.keys(encoded), [legacy]);
         let mut status = setup.command(&["status", &format!("s3://bucket/{folder}/é~20200101.db")]);
         done(status.arg("--spool").arg(setup.scratch.path().join("spool")));
-        done(&mut setup.save(&format!("s3://bucket/{folder}/é~20210101.db"), &[]));
+        done(setup.save(&format!("s3://bucket/{folder}/é~20210101.db"), &[]));
         let pattern = format!("s3://bucket/{folder}/é~%Y%m%d.db");
-        done(&mut setup.command(&["prune-snapshots", &pattern, "--keep-last=1", "--yes"]));
+        done(setup.command(&["prune-snapshots", &pattern, "--keep-last=1", "--yes"]));
         assert_eq!(setup.keys(&folder[..4]), [format!("{folder}/é~20210101.db")]);
     }
 }

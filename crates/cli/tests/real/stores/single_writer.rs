@@ -74,8 +74,8 @@ fn one_capture_writes_and_can_move_to_another_host() {
     let moved = capture("third");
     let point = archive_a_change();
     drop(moved);
-    done(&mut command(&bucket, &["archive", "verify", &archive, "--level=proven"]));
-    done(&mut command(&bucket, &["restore", &point, "--data-dir", &path("restored")]));
+    done(command(&bucket, &["archive", "verify", &archive, "--level=proven"]));
+    done(command(&bucket, &["restore", &point, "--data-dir", &path("restored")]));
 }
 
 #[test]
@@ -90,11 +90,11 @@ fn rejected_headers_are_avoided_and_copies_have_their_own_mode() {
     check_init(&bucket, &archive);
 
     let local = directory.path().display().to_string();
-    done(&mut command(&bucket, &["archive", "copy", &archive, &local]));
+    done(command(&bucket, &["archive", "copy", &archive, &local]));
     let file = std::fs::read_to_string(directory.path().join("archive.json")).unwrap();
     assert!(!file.contains("single_writer"), "{file}");
     let copy = || command(&bucket, &["archive", "copy", &local, &bucket.url("copy")]);
-    assert!(failed(4, &mut copy()).contains("--single-writer"));
+    assert!(failed(4, copy()).contains("--single-writer"));
     done(copy().arg("--single-writer"));
-    done(&mut copy());
+    done(copy());
 }

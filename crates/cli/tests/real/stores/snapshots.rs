@@ -46,11 +46,11 @@ fn a_snapshot_is_one_object_that_all_commands_read() {
     assert_eq!(fs::read_dir(&spool).unwrap().count(), 0, "nothing stays in the spool");
     assert_eq!(minio.unfinished_uploads(), 0);
 
-    let json = done(&mut reading(&bucket, &["status", "--verify-hash", "-w=json", object], &spool));
+    let json = done(reading(&bucket, &["status", "--verify-hash", "-w=json", object], &spool));
     let json: Value = serde_json::from_str(&json).unwrap();
     assert_eq!((json["sha256"].as_str(), json["sound"].as_bool()), (Some("good"), Some(true)));
     assert_eq!(json["revision"], 21);
-    let hash = done(&mut reading(&bucket, &["hashkv", "-w=json", object], &spool));
+    let hash = done(reading(&bucket, &["hashkv", "-w=json", object], &spool));
     let hash: Value = serde_json::from_str(&hash).unwrap();
     let live = cluster.etcdctl_json(["endpoint", "hashkv"]);
     assert_eq!(hash["hash"], live[0]["HashKV"]["hash"]);
@@ -64,7 +64,7 @@ fn a_snapshot_is_one_object_that_all_commands_read() {
     // A second save replaces the object.
     cluster.etcdctl(["put", "more", "1"]);
     done(save(&bucket, object, &spool).arg(endpoints_flag(&cluster)));
-    let json = done(&mut reading(&bucket, &["status", "-w=json", object], &spool));
+    let json = done(reading(&bucket, &["status", "-w=json", object], &spool));
     assert_eq!(serde_json::from_str::<Value>(&json).unwrap()["revision"], 22);
 }
 
@@ -83,7 +83,7 @@ fn incomplete_upload_leaves_no_object() {
         save.arg("--without-quorum").arg(format!("--endpoints={}", double.url()));
         let output = save.output().unwrap();
         assert!(!output.status.success(), "{ending:?}");
-        let told = failed(6, &mut reading(&bucket, &["status", &url], scratch.path()));
+        let told = failed(6, reading(&bucket, &["status", &url], scratch.path()));
         assert!(told.contains("NoSuchKey"), "{told}");
         assert_eq!(minio.unfinished_uploads(), 0, "{ending:?}");
     }
@@ -94,7 +94,7 @@ fn a_folder_without_an_archive_is_refused_with_both_remedies() {
     let minio = Minio::start();
     let bucket = minio.bucket("bucket");
     let scratch = tempfile::tempdir().unwrap();
-    let told = failed(2, &mut save(&bucket, &bucket.url("folder/"), scratch.path()));
+    let told = failed(2, save(&bucket, &bucket.url("folder/"), scratch.path()));
     assert!(told.contains("add an object name"), "{told}");
     assert!(told.contains("rekindle archive init"), "{told}");
 }
@@ -125,8 +125,8 @@ fn accepts_etcdbrctl_flags() {
     cluster.etcdctl(["put", "a", "1"]);
     done(ecs(&["save", "snapshot.db"]).arg(endpoints_flag(&cluster)));
     let url = bucket.url("a/b/snapshot.db");
-    done(&mut reading(&bucket, &["status", &url], scratch.path()));
-    done(&mut ecs(&["status", "snapshot.db"]));
+    done(reading(&bucket, &["status", &url], scratch.path()));
+    done(ecs(&["status", "snapshot.db"]));
     let told = failed(2, ecs(&["save"]).arg(endpoints_flag(&cluster)));
     assert!(told.contains("rekindle archive init"), "{told}");
 }

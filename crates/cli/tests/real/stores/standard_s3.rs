@@ -41,7 +41,7 @@ pub fn check_encrypted_archive(bucket: &Bucket, signed: bool) {
     done(init.args(signed.then(|| format!("--generate-signing-key={signing_key}"))));
     for value in ["2", "3"] {
         cluster.etcdctl(["put", "a", value]);
-        done(&mut writer(&["save", &url]));
+        done(writer(&["save", &url]));
     }
 
     let mut capture = writer(&["capture", "--archive", &url, "--flush-interval=1s"]);
@@ -66,11 +66,11 @@ pub fn check_encrypted_archive(bucket: &Bucket, signed: bool) {
     };
     check_restore("from-log");
 
-    done(&mut writer(&["save", &url]));
+    done(writer(&["save", &url]));
     let oldest_base =
         || json(&mut command(&["archive", "list", &url]))["restorePoints"][0]["revision"].as_i64();
     assert_eq!(oldest_base(), Some(2));
-    done(&mut reader(&["archive", "prune", &url, "--keep-last=1", "--yes"]));
+    done(reader(&["archive", "prune", &url, "--keep-last=1", "--yes"]));
     assert!(oldest_base() > Some(2));
     check_restore("after-prune");
 }
@@ -101,7 +101,7 @@ pub fn check_plain_snapshot(bucket: &Bucket) {
         command.args([name, &url, &endpoint(bucket), "--spool"]).arg(scratch.path());
         command
     };
-    failed(6, &mut command("status"));
+    failed(6, command("status"));
     for revision in [2, 3] {
         cluster.etcdctl(["put", "a", "1"]);
         done(command("save").arg(endpoints_flag(&cluster)));

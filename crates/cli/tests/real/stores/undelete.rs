@@ -133,21 +133,21 @@ fn deleted_and_overwritten_archive_is_read_and_undeleted() {
         assert_eq!(setup.restore(name, &[&[ARCHIVE, &to_time], flags].concat()), chosen_hash);
     };
     check("from-versions", &["--old-versions"]);
-    done(&mut setup.reader(&["archive", "copy", ARCHIVE, &copy, "--old-versions"]));
+    done(setup.reader(&["archive", "copy", ARCHIVE, &copy, "--old-versions"]));
     assert_eq!(setup.restore("from-copy", &[&copy]), latest_hash);
-    let error = failed(4, &mut setup.reader(&["archive", "copy", &copy, ARCHIVE]));
+    let error = failed(4, setup.reader(&["archive", "copy", &copy, ARCHIVE]));
     assert!(error.contains("holds a deleted archive"), "{error}");
 
     let undelete = |flag| json(&mut setup.command(&["archive", "undelete", ARCHIVE, LOCK, flag]));
     assert!(undelete("--dry-run")["objects"].as_u64().unwrap() >= 4);
-    failed(6, &mut setup.command(&["archive", "list", ARCHIVE]));
+    failed(6, setup.command(&["archive", "list", ARCHIVE]));
     undelete("--yes");
     assert_eq!(undelete("--dry-run")["objects"], 0);
     check("undeleted", &[]);
 
     setup.cluster.etcdctl(["put", "a", "5"]);
-    done(&mut setup.writer(&["save", ARCHIVE]));
-    assert_eq!(done(&mut setup.reader(&["get", ARCHIVE, "a"])).trim(), "5");
+    done(setup.writer(&["save", ARCHIVE]));
+    assert_eq!(done(setup.reader(&["get", ARCHIVE, "a"])).trim(), "5");
     check_deletion_of_newest_backup(&setup);
     check_reuse_of_a_location(&setup, &copy);
 }
@@ -175,7 +175,7 @@ fn check_deletion_of_newest_backup(setup: &Setup) {
     assert!(!warns("complete"));
     let before = setup.keys();
     setup.cluster.etcdctl(["put", "a", "6"]);
-    done(&mut setup.writer(&["save", ARCHIVE]));
+    done(setup.writer(&["save", ARCHIVE]));
     for key in setup.keys().iter().filter(|key| !before.contains(key)) {
         setup.server.signed_request("DELETE", &format!("/locked/{key}"), &[], "");
     }
