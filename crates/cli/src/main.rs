@@ -36,7 +36,7 @@ mod screen;
 mod suggested;
 mod terminal;
 
-use command_line::ParseError;
+use command_line::{AccessFlags, ParseError};
 use commands::{Args, Command};
 use rekindle_ops::completion::complete_failure;
 use rekindle_ops::context::Context;
@@ -59,8 +59,8 @@ fn normalize_args(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString
 }
 
 fn main() -> ExitCode {
-    let args = match command_line::parse(normalize_args(std::env::args_os())) {
-        Ok(args) => args,
+    let (args, access_flags) = match command_line::parse(normalize_args(std::env::args_os())) {
+        Ok(parsed) => parsed,
         Err(ParseError::Failure(failure)) => return report_failure(&failure),
         Err(ParseError::Clap(error)) => {
             // clap returns help and version as errors too.
@@ -85,7 +85,7 @@ fn main() -> ExitCode {
     if let Command::Capture(_) = args.command {
         allocator::release_memory_eagerly();
     }
-    match run(args) {
+    match run(args, access_flags) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => report_failure(&failure),
     }
@@ -103,8 +103,8 @@ fn exit_after_panic() -> ! {
     std::process::exit(101)
 }
 
-fn run(args: Args) -> Result<(), Failure> {
-    let Args { config, config_cluster, config_note, access_flags, log, command } = args;
+fn run(args: Args, access_flags: AccessFlags) -> Result<(), Failure> {
+    let Args { config, config_cluster, config_note, log, command } = args;
     let mode = match command {
         Command::Capture(_) | Command::Unattended(_) => logging::Mode::Foreground,
         Command::OnHost(_) => logging::Mode::HostStep,

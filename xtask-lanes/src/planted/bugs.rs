@@ -292,7 +292,7 @@ pub const BUGS: &[Bug] = &[
     },
     Bug {
         name: "a superseded writer's timestamps hide those of its successor",
-        file: "crates/archive/src/read/log_tail.rs",
+        file: "crates/archive/src/read/times.rs",
         right: "followed.chunk_by(|one, next| one.epoch == next.epoch)",
         wrong: "followed.chunk_by(|_, _| true)",
         tests: LOG,

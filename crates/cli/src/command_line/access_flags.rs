@@ -13,7 +13,7 @@ use std::path::PathBuf;
 
 /// The flags with which the running command reaches a cluster, a store and its keys. Each is one
 /// word, and none holds a secret.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct AccessFlags {
     /// The flags of [`ConnectOptions`]. Some commands use the same names for other purposes.
     connection: Vec<String>,
@@ -115,8 +115,8 @@ mod tests {
     fn inherited(given: &str, suggested: &str) -> String {
         let words = |line| format!("rekindle {line}").split(' ').map(str::to_owned).collect();
         let given: Vec<String> = words(given);
-        let args = parse(given.into_iter().map(Into::into).collect()).unwrap();
-        let flags = args.access_flags.for_command(&words(suggested)).join(" ");
+        let (_, access_flags) = parse(given.into_iter().map(Into::into).collect()).unwrap();
+        let flags = access_flags.for_command(&words(suggested)).join(" ");
         check_syntax(&format!("rekindle {suggested} {flags}")).unwrap();
         flags
     }

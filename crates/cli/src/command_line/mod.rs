@@ -36,8 +36,8 @@ pub(crate) fn definition() -> Command {
     old_versions::hide_in_writers(help::add_to(Args::command()))
 }
 
-/// Parses the program name and its arguments.
-pub(crate) fn parse(arguments: Vec<OsString>) -> Result<Args, ParseError> {
+/// Parses the program name and its arguments. Also returns the flags that suggestions inherit.
+pub(crate) fn parse(arguments: Vec<OsString>) -> Result<(Args, AccessFlags), ParseError> {
     let mut root = ignored::add_to(definition()).disable_help_subcommand(false);
     let mut config_note = None;
     let arguments = match Invocation::scan(&root, &arguments) {
@@ -56,7 +56,7 @@ pub(crate) fn parse(arguments: Vec<OsString>) -> Result<Args, ParseError> {
     let matches = root.try_get_matches_from_mut(arguments).map_err(ParseError::Clap)?;
     let args = Args::from_arg_matches(&matches).map_err(|error| error.format(&mut root));
     let access_flags = AccessFlags::new(&root, &matches);
-    Ok(Args { config_note, access_flags, ..args.map_err(ParseError::Clap)? })
+    Ok((Args { config_note, ..args.map_err(ParseError::Clap)? }, access_flags))
 }
 
 /// Whether the flag or the environment selects JSON output.

@@ -22,7 +22,7 @@ pub(crate) fn check_syntax(line: &str) -> Result<Args, String> {
     if let Some(index) = words.iter().position(|word| word == "--config") {
         words[index + 1] = config.path().into();
     }
-    parse(words).map_err(|rejected| match rejected {
+    parse(words).map(|(args, _)| args).map_err(|rejected| match rejected {
         ParseError::Clap(error) => error.to_string(),
         ParseError::Failure(failure) => failure.to_string(),
     })
@@ -155,4 +155,19 @@ fn help_lists_every_command_and_its_examples_parse() {
         check_syntax("rekindle help archive list").unwrap_err(),
         check_syntax("rekindle archive list --help").unwrap_err()
     );
+}
+
+/// clap checks this only if it is compiled with debug assertions, which dependencies are not.
+#[test]
+fn the_arguments_of_a_command_have_distinct_ids() {
+    let mut root = definition();
+    root.build();
+    let mut commands = vec![&root];
+    while let Some(command) = commands.pop() {
+        let mut ids = std::collections::BTreeSet::new();
+        for argument in command.get_arguments() {
+            assert!(ids.insert(argument.get_id()), "{}: {}", command.get_name(), argument.get_id());
+        }
+        commands.extend(command.get_subcommands());
+    }
 }

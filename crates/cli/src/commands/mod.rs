@@ -80,9 +80,6 @@ pub(crate) struct Args {
     /// A note about the configuration file that was found without `--config`.
     #[arg(skip)]
     pub config_note: Option<String>,
-    /// The flags that suggested commands inherit.
-    #[arg(skip)]
-    pub access_flags: crate::command_line::AccessFlags,
     #[command(flatten)]
     pub log: crate::logging::LogArgs,
     #[command(subcommand)]

@@ -1,6 +1,6 @@
 //! Invalid backup files produce a precise error and leave the data directory unchanged.
 
-use crate::harness::bare;
+use crate::harness::{bare, done, exits, rekindle};
 use rekindle_bolt::{BulkWriter, Layout};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -499,4 +499,22 @@ fn a_bundle_with_several_snapshots_requires_a_choice() {
     let bundle = a_zip(&[("member/snap/db", &longer), ("snapshot.db", &snapshot)]);
     let status = scene.check_exit(0, "status bad.db --verify-hash -w=json", &bundle);
     assert_eq!(serde_json::from_slice::<Value>(&status.stdout).unwrap()["entry"], "snapshot.db");
+}
+
+#[test]
+fn a_failure_in_json_has_a_kind_and_a_suggestion_that_runs() {
+    let directory = tempfile::tempdir().unwrap();
+    let snapshot = directory.path().join("a snapshot.db");
+    fs::write(&snapshot, a_snapshot()).unwrap();
+    let mut get = rekindle(["get", "-w=json"]);
+    get.arg(&snapshot).arg("no-such-key");
+    let printed = exits(6, get);
+    let mut lines = printed.stderr.lines();
+    let failure: Value = lines.find_map(|line| serde_json::from_str(line).ok()).unwrap();
+    assert_eq!((&failure["code"], &failure["kind"]), (&6.into(), &"NotFound".into()), "{failure}");
+    assert!(lines.next().is_some_and(|line| line.starts_with("error: ")), "{}", printed.stderr);
+    let argv: Vec<String> =
+        serde_json::from_value(failure["suggestions"][0]["argv"].clone()).unwrap();
+    assert_eq!(argv, ["rekindle", "keys", snapshot.to_str().unwrap()]);
+    assert_ne!(done(rekindle(&argv[1..])), "");
 }

@@ -43,6 +43,8 @@ pub struct HistoryOptions {
     /// stopped member's data directory.
     pub source: PathBuf,
     /// Key, or a Kubernetes object as RESOURCE/NAME
+    // The flag --key has the ID `key`.
+    #[arg(id = "etcd_key", value_name = "KEY")]
     pub key: OsString,
     /// Summarise the changes to all keys that start with KEY, to find when they were deleted. With
     /// -n, KEY is a resource type, or '' for the whole namespace

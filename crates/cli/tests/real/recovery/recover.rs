@@ -149,6 +149,20 @@ fn failed_resume_does_not_roll_back_serving_cluster() {
     scene.has(6);
 }
 
+/// Each step on this host is a process of its own, but a pipe can be read only once.
+#[test]
+fn a_key_from_a_pipe_reaches_the_local_steps() {
+    let scene = Scene::new(1);
+    let (sealed, identity) = (scene.path("sealed"), scene.path("identity"));
+    done(rekindle(["archive", "init", &sealed, "--generate-keys", &identity]));
+    scene.fill(0, 5);
+    done(rekindle(["save", &sealed, "--endpoints", &scene.hosts.endpoints()]));
+    scene.hosts.host(0).lose();
+    let line = "rekindle recover sealed --config m0.yaml --identity <(cat identity) --yes";
+    done(pasted(line, scene.path("").as_ref()));
+    scene.has(5);
+}
+
 /// A host that cannot read the archive must fail before any etcd is stopped.
 #[test]
 fn unreadable_archive_fails_before_etcd_is_stopped() {
