@@ -338,7 +338,7 @@ fn a_command_without_the_configuration_shares_the_pin_of_the_default_agent() {
         $rekindle archive rekey archive --identity /etc/rekindle/identity.txt --remove $old --yes >rekey.txt
         mv config.yaml /etc/rekindle/
         $rekindle save archive && exit 1
-        $rekindle $(sed -n 's/.*run: rekindle //p' rekey.txt)
+        $rekindle $(sed -n 's/.*run `rekindle \\(.*\\)`.*/\\1/p' rekey.txt)
         $rekindle agent --check --strict";
     run_as_root(&host, &cluster, script);
 }

@@ -66,7 +66,7 @@ fn a_fingerprint_is_confirmed_for_the_agent_whichever_spool_the_command_uses() {
     let flags = ["--config=etc/config.yaml", "--spool=own"];
     host.expect(4, host.command(["save-files", "archive", "etc"]).args(flags));
     let refusal = told(&host.command(["save"]).args(flags).output().unwrap());
-    let advice = refusal.split_once("run: rekindle ").expect(&refusal).1.lines().next().unwrap();
+    let advice = refusal.split_once("run `rekindle ").expect(&refusal).1.split('`').next().unwrap();
     host.expect(0, host.command([]).args(advice.split(' ')).arg("--spool=own"));
     back_up(&host, &cluster, "after");
     agent.stop();

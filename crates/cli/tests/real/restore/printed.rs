@@ -64,7 +64,7 @@ fn advice_about_an_archive_runs_as_printed() {
 
     let missing =
         failed(6, ["status", &format!("{archive}@0123456789abcdef:latest"), "--spool", &spool]);
-    paste(between(&missing, "run ", " to see"), directory.path());
+    paste(between(&missing, "run `", "` to see"), directory.path());
 }
 
 #[test]

@@ -207,7 +207,7 @@ fn save_without_quorum_requires_flag() {
     let url = cluster.member(0).client_url();
     let stderr = failed(5, target.save(url).arg("--command-timeout=1s"));
     assert!(stderr.contains("check that the cluster has a leader"), "{stderr}");
-    assert!(stderr.contains("rekindle save --allow-no-quorum"), "{stderr}");
+    assert!(stderr.contains("rekindle save NEW_FILE --allow-no-quorum"), "{stderr}");
     assert!(target.names().is_empty());
     let command = &mut target.save(url);
     let Printed { stdout, stderr } =
