@@ -70,7 +70,7 @@ fn run(mut args: Parser) -> Result<ExitCode> {
 fn build() -> Result<PathBuf> {
     println!(
         "Building rekindle (unoptimised, as the tests do) and etcd 3.6. The first build takes about \
-         6 minutes on 2 cores."
+         10 minutes on 2 cores."
     );
     let mut tools = std::process::Command::new(std::env::current_exe()?);
     tools.args(["tools", ETCD]);
