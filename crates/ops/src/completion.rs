@@ -17,20 +17,31 @@ pub fn complete_failure(context: &Context, failure: Failure) -> Failure {
     let mut failure = old_versions::explain(context, failure);
     let archive = context.only_archive();
     let backup = source.map(|source| source.path.display().to_string());
-    let complete = |suggestion: Suggestion| {
-        let is_rekindle = suggestion.argv.first() == Some(&Argument::from("rekindle"));
-        if !is_rekindle || suggestion.host.is_some() {
+    let is_own = |suggestion: &Suggestion| {
+        suggestion.argv.first() == Some(&Argument::from("rekindle")) && suggestion.host.is_none()
+    };
+    let inherit = |suggestion: Suggestion| {
+        if !is_own(&suggestion) {
             return suggestion;
         }
-        let mut command = ShellCommand::from(&suggestion);
+        context.suggest(ShellCommand::from(&suggestion)).purpose(suggestion.purpose)
+    };
+    // A described suggestion is complete, unless it names its backup by an input.
+    let supply = |suggestion: Suggestion| {
+        let given = ShellCommand::from(&suggestion);
+        let mut command = given.clone();
         for (input, location) in [(Input::ARCHIVE, &archive), (Input::BACKUP, &backup)] {
             if let Some(location) = location {
                 command = command.supply(input, location);
             }
         }
-        context.suggest(command).purpose(suggestion.purpose)
+        if !is_own(&suggestion) || command == given {
+            return suggestion;
+        }
+        inherit(command.purpose(suggestion.purpose))
     };
-    failure.remedy = failure.remedy.map(|remedy| remedy.map_suggestions(complete));
+    failure.remedy =
+        failure.remedy.map(|remedy| remedy.map_suggestions(supply).map_displayed(inherit));
     failure
 }
 
@@ -88,6 +99,23 @@ mod tests {
             let remedy = complete_failure(&context_with(sources), failure).remedy_text();
             assert_eq!(remedy.ends_with(hint), want, "{path}: {remedy}");
         }
+    }
+
+    #[test]
+    fn a_command_that_the_text_describes_inherits_no_flags() {
+        struct Key;
+        impl crate::context::InheritedFlags for Key {
+            fn for_command(&self, _: &[String]) -> Vec<Argument> {
+                vec!["--identity=k".into()]
+            }
+        }
+        let context = context_with(&[]).with_inherited_flags(std::sync::Arc::new(Key));
+        let check = suggest::check_cluster;
+        let failure = Failure::new(Code::Failed, "").remedy(advice!(check()).describing([check()]));
+        let remedy = complete_failure(&context, failure).remedy.unwrap();
+        let lengths: Vec<_> =
+            remedy.suggestions().map(|suggestion| suggestion.argv.len()).collect();
+        assert_eq!(lengths, [3, 2]);
     }
 
     #[test]

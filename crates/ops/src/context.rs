@@ -8,6 +8,7 @@ use rekindle_archive::Store;
 use rekindle_archive::format::Fingerprint;
 use rekindle_config::{Archive, Cluster, Config};
 use rekindle_os::command::ShellCommand;
+use rekindle_protocol::suggestion::Argument;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fmt::{self, Display};
@@ -40,7 +41,7 @@ pub struct Context {
 /// The flags with which the user reached the cluster, the storage and the keys.
 pub trait InheritedFlags: Send + Sync {
     /// The flags that the `rekindle` command in `words` accepts and does not have yet.
-    fn for_command(&self, words: &[String]) -> Vec<String>;
+    fn for_command(&self, words: &[String]) -> Vec<Argument>;
 }
 
 /// How far a command got with an archive. It tells which failures missing objects can explain.

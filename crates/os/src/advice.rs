@@ -73,6 +73,15 @@ impl Advice {
         Self { parts: parts.collect() }
     }
 
+    /// Replaces each suggestion that people see. The others must keep matching their description.
+    pub fn map_displayed(self, change: impl Fn(Suggestion) -> Suggestion) -> Self {
+        let parts = self.parts.into_iter().map(|part| match part {
+            Part::Command(suggestion) => Part::Command(change(suggestion)),
+            Part::Text(_) | Part::Described(_) => part,
+        });
+        Self { parts: parts.collect() }
+    }
+
     /// Replaces the text around the suggestions.
     pub fn map_text(self, change: impl Fn(&str) -> String) -> Self {
         let parts = self.parts.into_iter().map(|part| match part {

@@ -24,6 +24,9 @@ impl Input {
     pub const BACKUP: Self = Self::new("BACKUP", "the path or URL of an archive or a snapshot");
     /// A snapshot that the command reads or writes.
     pub const FILE: Self = Self::new("FILE", "the path of a snapshot file");
+    /// A private key that the command cannot name.
+    pub const IDENTITY_FILE: Self =
+        Self::new("IDENTITY-FILE", "the path of a private key of the backup");
     /// The only input that stands for several arguments. It is not filled in, because the
     /// arguments can contain secrets.
     pub const COMMAND: Self =
@@ -114,10 +117,10 @@ impl ShellCommand {
     }
 
     /// Adds flags at the end, or before a `--` that ends the flags.
-    pub fn insert_flags(mut self, flags: Vec<String>) -> Self {
+    pub fn insert_flags(mut self, flags: Vec<Argument>) -> Self {
         let separator = self.argv.iter().position(|word| *word == Argument::from("--"));
         let end = separator.unwrap_or(self.argv.len());
-        self.argv.splice(end..end, flags.into_iter().map(Argument::Literal));
+        self.argv.splice(end..end, flags);
         self
     }
 

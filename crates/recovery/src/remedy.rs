@@ -27,8 +27,7 @@ pub(crate) mod input {
     pub(crate) const DATA_DIR: Input = Input::new("DATA-DIR", "the path of etcd's data directory");
     pub(crate) const FILE: Input = Input::new("FILE", "the path of the file");
     pub(crate) const HOST: Input = Input::new("HOST", "the ssh destination of the member's host");
-    pub(crate) const IDENTITY_FILE: Input =
-        Input::new("IDENTITY-FILE", "the path of a private key of the backup");
+    pub(crate) const IDENTITY_FILE: Input = Input::IDENTITY_FILE;
     pub(crate) const INITIAL_CLUSTER: Input =
         Input::new("INITIAL-CLUSTER", "the name and peer URL of each member, as NAME=URL");
     pub(crate) const MEMBER: Input = Input::new("MEMBER", "the name of the member to keep");

@@ -5,10 +5,13 @@ use super::definition;
 use super::old_versions::is_withheld;
 use super::table::{Row, Trait};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use rekindle_ops::access::key_files::is_pipe;
 use rekindle_ops::arguments::{Arguments, Audience, ToArgs};
 use rekindle_ops::browse::open::LIVE_SOURCE;
 use rekindle_ops::context::InheritedFlags;
 use rekindle_ops::options::{ConnectOptions, ReadKeyOptions, StorageOptions};
+use rekindle_os::command::Input;
+use rekindle_protocol::suggestion::Argument;
 use std::path::PathBuf;
 
 /// The flags with which the running command reaches a cluster, a store and its keys. Each is one
@@ -16,9 +19,9 @@ use std::path::PathBuf;
 #[derive(Debug)]
 pub(crate) struct AccessFlags {
     /// The flags of [`ConnectOptions`]. Some commands use the same names for other purposes.
-    connection: Vec<String>,
+    connection: Vec<Argument>,
     /// The flags that have the same meaning in every command.
-    common: Vec<String>,
+    common: Vec<Argument>,
 }
 
 impl AccessFlags {
@@ -39,26 +42,31 @@ impl AccessFlags {
         }
         let path = |id| matches.try_get_one::<PathBuf>(id).ok().flatten();
         let text = |id| matches.try_get_one::<String>(id).ok().flatten();
+        let keys = group::<ReadKeyOptions>(command, matches);
+        let piped_key = keys.identities.iter().any(|path| is_pipe(path));
+        let piped_key = piped_key.then(|| Input::IDENTITY_FILE.between("--identity=", ""));
         let mut common = Arguments::new(Audience::Person);
         common
             .path("--config", path("config"))
             .optional("--config-cluster", text("config_cluster"))
             .group(&storage)
-            .group(&group::<ReadKeyOptions>(command, matches))
+            .group(&keys)
             .path("--signing-key", path("signing_key"));
         let connect = group::<ConnectOptions>(command, matches);
         // `restore` has this flag outside the group.
         let local_etcd = connect.local_etcd.clone().or_else(|| text("local_etcd").cloned());
+        let connection = ConnectOptions { local_etcd, ..connect }.suggested_flags();
         let common = common.into_words();
+        let common = common.iter().map(|word| Argument::from(word.to_string_lossy().into_owned()));
         Self {
-            connection: ConnectOptions { local_etcd, ..connect }.suggested_flags(),
-            common: common.iter().map(|word| word.to_string_lossy().into_owned()).collect(),
+            connection: connection.into_iter().map(Argument::from).collect(),
+            common: common.chain(piped_key).collect(),
         }
     }
 }
 
 impl InheritedFlags for AccessFlags {
-    fn for_command(&self, words: &[String]) -> Vec<String> {
+    fn for_command(&self, words: &[String]) -> Vec<Argument> {
         if self.connection.is_empty() && self.common.is_empty() {
             return Vec::new();
         }
@@ -77,8 +85,8 @@ impl InheritedFlags for AccessFlags {
                 || words.iter().any(|word| word == LIVE_SOURCE));
         let present: Vec<_> = words.iter().filter_map(|word| find_flag(target, word)).collect();
         let excludes = |one: &Arg, other: &Arg| target.get_arg_conflicts_with(one).contains(&other);
-        let is_inherited = |word: &&String| {
-            find_flag(target, word).is_some_and(|flag| {
+        let is_inherited = |word: &&Argument| {
+            find_flag(target, &word.text()).is_some_and(|flag| {
                 let clashes =
                     |own: &&Arg| *own == flag || excludes(own, flag) || excludes(flag, own);
                 !is_withheld(&names, flag.get_long().unwrap_or_default())
@@ -116,7 +124,8 @@ mod tests {
         let words = |line| format!("rekindle {line}").split(' ').map(str::to_owned).collect();
         let given: Vec<String> = words(given);
         let (_, access_flags) = parse(given.into_iter().map(Into::into).collect()).unwrap();
-        let flags = access_flags.for_command(&words(suggested)).join(" ");
+        let flags = access_flags.for_command(&words(suggested));
+        let flags = flags.iter().map(super::Argument::text).collect::<Vec<_>>().join(" ");
         check_syntax(&format!("rekindle {suggested} {flags}")).unwrap();
         flags
     }
@@ -127,6 +136,14 @@ mod tests {
                      --user root:secret --password secret";
         assert_eq!(inherited(given, "archive verify a"), "--store-cacert=/ca --identity=/k");
         assert_eq!(inherited(given, "save a"), "--store-cacert=/ca --endpoints=e:1 --user=root");
+    }
+
+    #[test]
+    fn a_key_from_a_pipe_becomes_an_input() {
+        let (reader, _writer) = std::io::pipe().unwrap();
+        let given =
+            format!("get a k --identity /dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&reader));
+        assert_eq!(inherited(&given, "keys a"), "--identity=IDENTITY-FILE");
     }
 
     #[test]

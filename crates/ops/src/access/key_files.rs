@@ -287,7 +287,7 @@ impl KeyInMemory {
 }
 
 /// Whether a key file is a pipe, which can be read only once.
-pub(crate) fn is_pipe(path: &Path) -> bool {
+pub fn is_pipe(path: &Path) -> bool {
     pipe_id(path).is_some()
 }
 

@@ -4,6 +4,7 @@ use super::list::{LogSummary, summarize_log};
 use crate::access::key_files::unlock;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::FailureKind;
 use crate::error::suggest;
 use crate::options::{ReadKeyOptions, StorageOptions};
 use crate::outcome::Outcome;
@@ -376,13 +377,15 @@ fn ensure_intact(verdict: &Verdict) -> Result<(), Failure> {
                 "{} objects in the archive are missing or corrupt",
                 group_digits(count(FindingKind::Lost))
             );
-            Err(Failure::new(Code::BadData, message).remedy(advice!(
-                "repair the archive from a copy with ",
-                suggest::repair_archive(),
-                ", or run ",
-                suggest::save_base_backup(),
-                " to create a new restore point that does not depend on these objects"
-            )))
+            Err(Failure::new(Code::BadData, message).of_kind(FailureKind::CorruptArchive).remedy(
+                advice!(
+                    "repair the archive from a copy with ",
+                    suggest::repair_archive(),
+                    ", or run ",
+                    suggest::save_base_backup(),
+                    " to create a new restore point that does not depend on these objects"
+                ),
+            ))
         }
         Some(FindingKind::HashMismatch) => {
             let message = "HashKV mismatch: the hash that a member reported differs from the hash of the \

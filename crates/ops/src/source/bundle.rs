@@ -8,6 +8,7 @@ use crate::access::key_files::{load_identities, with_default_identities};
 use crate::access::spool::Spool;
 use crate::context::Context;
 use crate::error::Failure;
+use crate::error::FailureKind;
 use crate::options::ReadKeyOptions;
 use crate::snapshots::configured_identities;
 use crate::text;
@@ -126,7 +127,9 @@ impl Unpacker<'_> {
         let identities = load_identities(&name, keys, configured_identities(self.context))?;
         let plaintext =
             decrypt_stream(&identities, BufReader::new(encrypted)).map_err(|error| {
-                Failure::new(Code::BadData, format!("{name}: {error}")).remedy(
+                // A corrupt header cannot be told from one for other keys.
+                let failure = Failure::new(Code::BadData, format!("{name}: {error}"));
+                failure.of_kind(FailureKind::WrongKey).remedy(
                 "set --identity to the private key that this snapshot was encrypted for, or use \
                  another copy of the snapshot",
             )
