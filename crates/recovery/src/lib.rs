@@ -12,6 +12,7 @@
 #[macro_use]
 mod remedy;
 
+pub(crate) mod acceptance;
 pub(crate) mod advice;
 pub mod check;
 pub(crate) mod deployment;

@@ -32,7 +32,7 @@ impl Invocation {
     /// Returns `None` for a line that is not understood. clap reports the error for such a line.
     pub(super) fn scan(root: &Command, arguments: &[OsString]) -> Option<Self> {
         let (program, arguments) = arguments.split_first()?;
-        let mut invocation = Self::scan_subcommand(root, root, &[], arguments)?;
+        let mut invocation = Self::scan_subcommand(&[], root, &[], arguments)?;
         invocation.program.clone_from(program);
         Some(invocation).filter(|invocation| !invocation.command.is_empty())
     }
@@ -42,7 +42,7 @@ impl Invocation {
     /// Only the final command knows which flags take a value, so each word that names a subcommand
     /// is tried until all words before it are complete flags.
     fn scan_subcommand(
-        root: &Command,
+        parents: &[&Command],
         command: &Command,
         leading: &[OsString],
         arguments: &[OsString],
@@ -57,7 +57,9 @@ impl Invocation {
                 break;
             }
             let leading = [leading, before].concat();
-            if let Some(mut found) = Self::scan_subcommand(root, subcommand, &leading, &after[1..])
+            let parents = [parents, &[command]].concat();
+            if let Some(mut found) =
+                Self::scan_subcommand(&parents, subcommand, &leading, &after[1..])
             {
                 let names = format!("{} {}", subcommand.get_name(), found.command);
                 found.command = names.trim_end().to_owned();
@@ -76,11 +78,11 @@ impl Invocation {
             let unparsed = if arguments.is_empty() { leading } else { arguments }.to_vec();
             return Some(Self { unparsed, ..found });
         }
-        found.read_arguments(root, command, leading)?;
+        found.read_arguments(parents, command, leading)?;
         if !found.positionals.is_empty() {
             return None;
         }
-        let is_valid = found.read_arguments(root, command, arguments).is_some()
+        let is_valid = found.read_arguments(parents, command, arguments).is_some()
             && (!command.has_subcommands() || found.positionals.is_empty());
         if !is_valid {
             // The mistake goes first, so that clap reports it and not a flag before the command.
@@ -92,7 +94,7 @@ impl Invocation {
     /// Adds flags and positional arguments. Returns `None` at an unknown or incomplete flag.
     fn read_arguments(
         &mut self,
-        root: &Command,
+        parents: &[&Command],
         command: &Command,
         arguments: &[OsString],
     ) -> Option<()> {
@@ -103,7 +105,7 @@ impl Invocation {
                 self.positionals.extend(arguments.by_ref().cloned());
             } else if !word.as_bytes().starts_with(b"-") || word == "-" {
                 self.positionals.push(word.clone());
-            } else if let Some((arg, attached)) = find_flag(root, command, word) {
+            } else if let Some((arg, attached)) = find_flag(parents, command, word) {
                 let is_separate = attached.is_none()
                     && arg.get_action().takes_values()
                     && !arg.is_require_equals_set();
@@ -166,11 +168,12 @@ impl Invocation {
 
 /// The definition of the flag in `word`, and the value attached to it (`--flag=VALUE`, `-wVALUE`).
 fn find_flag<'a>(
-    root: &'a Command,
+    parents: &[&'a Command],
     command: &'a Command,
     word: &'a OsStr,
 ) -> Option<(&'a Arg, Option<&'a OsStr>)> {
-    let mut flags = command.get_arguments().chain(root.get_arguments());
+    let inherited = parents.iter().flat_map(|parent| parent.get_arguments());
+    let mut flags = command.get_arguments().chain(inherited.filter(|arg| arg.is_global_set()));
     if let Some(long) = word.as_bytes().strip_prefix(b"--") {
         let mut parts = long.splitn(2, |byte| *byte == b'=');
         let name = str::from_utf8(parts.next()?).ok()?;

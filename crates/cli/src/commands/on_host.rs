@@ -4,13 +4,18 @@ use clap::Args as ClapArgs;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::ConnectOptions;
+use rekindle_recovery::member::framing::{HEARTBEAT, HEARTBEAT_INTERVAL};
 use rekindle_recovery::member::{HostStep, MemberOptions, run_step};
+use std::io::Write;
 
 /// Run one recovery step on this host (used by `rekindle recover`, locally and over ssh)
 #[derive(Debug, ClapArgs)]
 pub(crate) struct OnHostArgs {
     #[command(subcommand)]
     pub step: HostStep,
+    /// Frame the data on standard output, and print heartbeats to standard error
+    #[arg(long, global = true, hide = true)]
+    pub framed: bool,
     #[command(flatten)]
     pub member: MemberOptions,
     #[command(flatten)]
@@ -18,8 +23,19 @@ pub(crate) struct OnHostArgs {
 }
 
 pub(crate) fn run(context: &Context, args: &OnHostArgs) -> Result<(), Failure> {
-    let OnHostArgs { step, member, connect } = args;
-    run_step(context, member, connect, step, std::io::stdin(), std::io::stdout())
+    let OnHostArgs { step, framed, member, connect } = args;
+    if *framed {
+        std::thread::spawn(send_heartbeats);
+    }
+    run_step(context, member, connect, step, *framed, std::io::stdin(), std::io::stdout())
+}
+
+/// Runs until the process exits or the connection is closed.
+fn send_heartbeats() {
+    let line = format!("{HEARTBEAT}\n");
+    while std::io::stderr().write_all(line.as_bytes()).is_ok() {
+        std::thread::sleep(HEARTBEAT_INTERVAL);
+    }
 }
 
 #[cfg(test)]
@@ -95,6 +111,7 @@ mod tests {
             "receive --id r",
             &format!("{stage} {archive} --highest-revision 8 --allow-live-peers"),
             &format!("{stage} - --skip-hash-check --highest-revision 8"),
+            &format!("{stage} - --bump-revision 9 --mark-compacted"),
             "open --id r --initial-cluster m=http://m:2380 --serves-within 120000ms",
             "start --serves-within 1500ms",
             "finish --id r",

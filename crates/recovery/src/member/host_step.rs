@@ -1,8 +1,9 @@
 //! The requests that a coordinating host sends to each host, and their execution.
 
-use super::MemberOptions;
+use super::framing::FrameWriter;
 use super::report::{InspectOptions, inspect_host, query_availability};
 use super::steps::{self, StateAfterUndo, existing_cluster_settings};
+use super::{MemberOptions, step_lock};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Subcommand, value_parser};
 use rekindle_config::parse_duration;
 use rekindle_etcd::Revision;
@@ -194,8 +195,8 @@ impl ToArgs for StepRestore {
             highest_revision,
             compact,
             compact_revision,
-            bump_revision: _,
-            mark_compacted: _,
+            bump_revision,
+            mark_compacted,
         } = revisions;
         let SafetyCheckOptions { quota_backend_bytes, allow_live_peers, skip_space_check: _ } =
             checks;
@@ -209,6 +210,8 @@ impl ToArgs for StepRestore {
             .switch("--compact", *compact)
             .optional("--quota-backend-bytes", *quota_backend_bytes)
             .optional("--compact-revision", *compact_revision)
+            .optional("--bump-revision", *bump_revision)
+            .switch("--mark-compacted", *mark_compacted)
             .optional("--highest-revision", *highest_revision)
             .switch("--allow-live-peers", *allow_live_peers);
     }
@@ -262,10 +265,14 @@ pub fn run_step(
     member: &MemberOptions,
     connect: &ConnectOptions,
     step: &HostStep,
+    is_framed: bool,
     input: impl Read,
-    output: impl Write,
+    mut output: impl Write,
 ) -> Result<(), Failure> {
     let local = member.resolve(context, connect, "recover")?;
+    // A transfer changes no member, and blocks for good if its coordinator loses power.
+    let is_transfer = matches!(step, HostStep::Send { .. } | HostStep::Receive { .. });
+    let _lock = (!is_transfer).then(|| step_lock::acquire(context, &local)).transpose()?;
     match step {
         HostStep::Look { id, since, allow_running } => {
             let (since, allow_running) = (since.and_then(Revision::new), *allow_running);
@@ -291,7 +298,16 @@ pub fn run_step(
             check_source(context, &steps::with_host_defaults(&local, &restore.0))
         }
         HostStep::Send { id, etcd, ready_timeout } => {
-            steps::send(context, &local, id, etcd.as_deref(), *ready_timeout, output)
+            let send = |output: &mut dyn Write| {
+                steps::send(context, &local, id, etcd.as_deref(), *ready_timeout, output)
+            };
+            if !is_framed {
+                return send(&mut output);
+            }
+            let failed = |error| Failure::io("sending", &local.paths.data_dir, &error);
+            let mut frames = FrameWriter::start(output).map_err(failed)?;
+            send(&mut frames)?;
+            frames.finish().map_err(failed)
         }
         HostStep::Receive { id } => steps::receive(&local, id, input),
         HostStep::Stage { id, from, initial_cluster, restore } => {

@@ -1,12 +1,14 @@
 //! This host's etcd member: its data directory, and how to start and stop it.
 
 pub mod data_dir;
+pub mod framing;
 mod host_step;
 mod obstacles;
 mod report;
 mod resolve;
 pub mod restore_source;
 mod started;
+mod step_lock;
 pub mod steps;
 mod voters;
 pub mod wal_replay;

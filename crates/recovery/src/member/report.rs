@@ -73,6 +73,12 @@ pub struct HostReport {
     /// Whether the host's `restore` accepts `--compact` and `--compact-revision`. The first release does not.
     #[serde(default)]
     pub compacts: bool,
+    /// Whether the host accepts `on-host --framed`.
+    #[serde(default)]
+    pub frames: bool,
+    /// Whether the member's data lists it at outdated addresses. The coordinator sets this.
+    #[serde(skip)]
+    pub has_moved: bool,
     /// Conditions that may keep etcd from starting again. The first release reports none.
     #[serde(default)]
     pub obstacles: Vec<Obstacle>,
@@ -175,6 +181,8 @@ pub(super) fn inspect_host(
             ServiceManager::Command { .. } | ServiceManager::StaticPod { .. } => None,
         },
         compacts: true,
+        frames: true,
+        has_moved: false,
         unit_state: local.host.unit_state(),
         obstacles: unstartable.into_iter().chain(local.obstacles(&StartSettings::new())).collect(),
     })

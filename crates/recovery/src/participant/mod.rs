@@ -22,8 +22,8 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use overrides::adopt_or_warn;
 pub use overrides::{adopt, declare_dead};
+pub(crate) use overrides::{adopt_or_warn, is_superseded};
 pub(crate) use start_gate::{
     ensure_may_start, ensure_no_auto_recovery, ensure_no_prior_cluster, record_join,
     suspend_auto_recovery,

@@ -143,6 +143,26 @@ fn ensure_no_agent_replies(
     Ok(())
 }
 
+/// Whether automatic recovery has registered a successor of `cluster`, so that the agents fence its
+/// members. An unreadable ledger is only a warning, because the storage may be part of the outage.
+pub(crate) fn is_superseded(context: &Context, cluster: u64) -> bool {
+    if auto_recovery(context).is_none() {
+        return false;
+    }
+    match open_ledger(context) {
+        Ok((_, _, contents, _)) => {
+            contents.successions().next().is_some_and(|(_, last)| last.replaces.contains(&cluster))
+        }
+        Err(failure) => {
+            context.warn(format!(
+                "cannot check whether automatic recovery will accept cluster {cluster:x}: {}",
+                failure.message
+            ));
+            false
+        }
+    }
+}
+
 /// Registers a manually recovered cluster for automatic recovery. A failure is only a warning.
 pub(crate) fn adopt_or_warn(context: &Context, options: &ConnectOptions) {
     if auto_recovery(context).is_none() {

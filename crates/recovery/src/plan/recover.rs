@@ -14,6 +14,8 @@ pub(crate) struct HostFacts {
     pub is_running: bool,
     /// The member's peer URLs.
     pub peer_urls: Vec<String>,
+    /// Whether the member's data lists it at other addresses than these peer URLs.
+    pub has_moved: bool,
 }
 
 /// A voting member in the last known cluster configuration.
@@ -45,16 +47,27 @@ impl Voter {
             || self.peer_urls.iter().any(|url| url == word)
     }
 
-    fn is_on(&self, host: &HostFacts) -> bool {
-        let urls = &self.peer_urls;
-        host.name == self.name || host.peer_urls.iter().any(|url| urls.contains(url))
+    /// Whether `host` is this voter's machine. A name proves nothing, because a standby host may
+    /// have the same one. The voter's data on a stopped host may be a copy, so it counts only if
+    /// nothing listens at the voter's address.
+    fn is_on(&self, host: &HostFacts, is_listening: &impl Fn(&Self) -> bool) -> bool {
+        let has_data = host.data.as_ref().is_some_and(|data| data.member == self.id);
+        host.peer_urls.iter().any(|url| self.peer_urls.contains(url))
+            || has_data && (host.is_running || !is_listening(self))
     }
 }
 
 /// The voters that are on none of `hosts`, and that a recovery therefore cannot stop.
 #[must_use]
-pub(crate) fn omitted_voters<'a>(hosts: &[HostFacts], voters: &'a [Voter]) -> Vec<&'a Voter> {
-    voters.iter().filter(|voter| !hosts.iter().any(|host| voter.is_on(host))).collect()
+pub(crate) fn omitted_voters<'a>(
+    hosts: &[HostFacts],
+    voters: &'a [Voter],
+    is_listening: impl Fn(&Voter) -> bool,
+) -> Vec<&'a Voter> {
+    voters
+        .iter()
+        .filter(|voter| !hosts.iter().any(|host| voter.is_on(host, &is_listening)))
+        .collect()
 }
 
 /// Whether `left_out` members are a quorum of a cluster with `voters` voting members. If so, they
@@ -157,6 +170,9 @@ pub(crate) enum NoSource {
     /// The backup is newer than the database of the host at this index, but that host's unapplied
     /// WAL may be newer still.
     WalMayBeNewer(usize),
+    /// A quorum has intact data, but its members would look for each other at outdated addresses.
+    /// The host at this index has the newest data.
+    AddressesChanged(usize),
 }
 
 /// Chooses the source that loses the least data, unless the user selected a restore point.
@@ -178,12 +194,17 @@ pub(crate) fn choose_source(
     let good = || fit.iter().filter_map(|at| Some((*at, intact_data(hosts.get(*at)?)?)));
     // The most advanced member decides how many voters there were.
     let best = good().max_by_key(|(_, data)| (data.last_entry, data.revision));
-    let is_quorum = best.is_some_and(|(_, best)| {
+    if let Some((newest, best)) = best.filter(|_| !is_older_than_backup(hosts, backup)) {
         let voters = (best.voters.len() + best.pending_conf_changes).max(hosts.len());
-        good().filter(|(_, data)| best.may_be_voter(data.member)).count() > voters / 2
-    });
-    if is_quorum && !is_older_than_backup(hosts, backup) {
-        return Ok(RecoverySource::Restart);
+        let voting = || good().filter(|(_, data)| best.may_be_voter(data.member));
+        // The only member of a cluster does not use its peer URL.
+        let reachable = voting().filter(|(at, _)| voters == 1 || !hosts[*at].has_moved);
+        if reachable.count() > voters / 2 {
+            return Ok(RecoverySource::Restart);
+        }
+        if voting().count() > voters / 2 {
+            return Err(NoSource::AddressesChanged(newest));
+        }
     }
     // Without a quorum, the correct cluster is unknown. The other one may have restarted empty, or
     // may be a successor.
@@ -271,7 +292,13 @@ mod tests {
 
     fn host(number: usize) -> HostFacts {
         let peer_urls = vec![format!("http://h{number}:2380")];
-        HostFacts { name: format!("m{number}"), data: None, is_running: false, peer_urls }
+        HostFacts {
+            name: format!("m{number}"),
+            data: None,
+            is_running: false,
+            peer_urls,
+            has_moved: false,
+        }
     }
 
     fn voter(number: usize) -> Voter {
@@ -282,14 +309,25 @@ mod tests {
     #[test]
     fn voters_without_a_host_are_omitted() {
         let voters: Vec<_> = (0..5).map(voter).collect();
-        let left = |hosts: &[HostFacts]| omitted_voters(hosts, &voters).len();
+        let left = |hosts: &[HostFacts]| omitted_voters(hosts, &voters, |_| false).len();
         assert_eq!(left(&[host(0), host(3)]), 3);
-        // A host with a new name or new URLs still matches its voter.
+        // A host is its voter's machine by address or by data, but never by name.
         let renamed = HostFacts { name: "other".to_owned(), ..host(1) };
-        let moved = HostFacts { peer_urls: vec!["http://h9:2380".to_owned()], ..host(2) };
-        assert_eq!(left(&[host(0), renamed, moved]), 2);
+        let standby = HostFacts { peer_urls: vec!["http://h9:2380".to_owned()], ..host(0) };
+        let moved = [HostFacts { data: Some(data()), ..standby.clone() }];
+        assert_eq!((left(&[renamed]), left(&[standby]), left(&moved)), (4, 5, 4));
+        // The data is a copy if the original member still listens.
+        assert_eq!(omitted_voters(&moved, &voters, |_| true).len(), 5);
         assert_eq!(left(&[]), 5);
-        assert!(omitted_voters(&[host(0)], &[]).is_empty());
+    }
+
+    #[test]
+    fn members_at_new_addresses_are_not_only_started() {
+        let mut hosts = hosts([Some(data()), Some(data()), Some(data())]);
+        hosts[0].has_moved = true;
+        assert_eq!(choose_source(&hosts, None), Ok(RecoverySource::Restart));
+        hosts[1].has_moved = true;
+        assert!(matches!(choose_source(&hosts, None), Err(NoSource::AddressesChanged(_))));
     }
 
     #[test]

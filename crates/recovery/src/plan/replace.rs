@@ -6,6 +6,7 @@
 //! Invariants: a member is removed only if the other members have a quorum. A member ID that has
 //! already started is never started again on an empty directory.
 
+use rekindle_etcd::Version;
 use std::collections::BTreeSet;
 
 /// An entry of the cluster's member list.
@@ -50,6 +51,15 @@ pub(crate) struct ReplaceInputs {
     pub data_dir: DataDirState,
     /// Whether etcd is running on the host of the member to replace.
     pub is_running: bool,
+    /// Whether etcd adds a member only while all voters are available; see [`needs_all_voters`].
+    pub needs_all_voters: bool,
+}
+
+/// Whether this version of etcd rejects a new member, even a learner, while any voter is down.
+/// Later versions need only a quorum (etcd issue 21640).
+pub(crate) fn needs_all_voters(version: Version) -> bool {
+    version < Version::new(3, 5, 30)
+        || (Version::new(3, 6, 0)..Version::new(3, 6, 11)).contains(&version)
 }
 
 /// One step of a replacement. The number is a member ID.
@@ -81,6 +91,8 @@ pub(crate) enum Refusal {
         /// Number of voting members that form a quorum.
         quorum: usize,
     },
+    /// etcd would not add the new member, because the voter with this ID is down too.
+    OtherVoterDown(u64),
 }
 
 impl ReplaceInputs {
@@ -100,7 +112,7 @@ impl ReplaceInputs {
         let fenced = self.data_dir == DataDirState::Fenced;
         let aside_or = |step| if fenced { step } else { ReplaceStep::Fence };
         let Some(listed) = self.listed_member() else {
-            self.check_quorum(None)?;
+            self.check_membership_changes(None)?;
             return Ok(aside_or(ReplaceStep::AddLearner));
         };
         let id = listed.id;
@@ -108,7 +120,7 @@ impl ReplaceInputs {
             if self.serving.contains(&id) {
                 return Err(Refusal::Healthy);
             }
-            self.check_quorum(Some(id))?;
+            self.check_membership_changes(Some(id))?;
             return Ok(aside_or(ReplaceStep::Remove(id)));
         }
         match self.data_dir {
@@ -122,15 +134,19 @@ impl ReplaceInputs {
         }
     }
 
-    /// Checks for a quorum of the current voters, which both removing and adding a member need.
-    fn check_quorum(&self, without: Option<u64>) -> Result<(), Refusal> {
+    /// Checks that etcd will accept both the removal and the addition of the member.
+    fn check_membership_changes(&self, without: Option<u64>) -> Result<(), Refusal> {
         let voters = self.members.iter().filter(|member| member.is_voter);
         let quorum = voters.clone().count() / 2 + 1;
         let others = voters.filter(|member| Some(member.id) != without);
-        let serving = others.filter(|member| self.serving.contains(&member.id)).count();
-        match serving >= quorum {
-            true => Ok(()),
-            false => Err(Refusal::NoQuorum { serving, quorum }),
+        let (serving, down): (Vec<&ListedMember>, Vec<_>) =
+            others.partition(|member| self.serving.contains(&member.id));
+        if serving.len() < quorum {
+            return Err(Refusal::NoQuorum { serving: serving.len(), quorum });
+        }
+        match down.first() {
+            Some(down) if self.needs_all_voters => Err(Refusal::OtherVoterDown(down.id)),
+            _ => Ok(()),
         }
     }
 
@@ -197,11 +213,36 @@ mod tests {
     fn situation(local: DataDirState) -> ReplaceInputs {
         let members = [1, 2, OWN_ID].map(listed).to_vec();
         let (serving, peer_urls) = (BTreeSet::from([1, 2]), listed(OWN_ID).peer_urls);
-        ReplaceInputs { members, serving, peer_urls, data_dir: local, is_running: false }
+        ReplaceInputs {
+            members,
+            serving,
+            peer_urls,
+            data_dir: local,
+            is_running: false,
+            needs_all_voters: false,
+        }
     }
 
     fn learner(started: bool) -> ListedMember {
         ListedMember { id: 9, has_started: started, is_voter: false, ..listed(OWN_ID) }
+    }
+
+    #[test]
+    fn a_member_is_not_removed_if_etcd_would_not_add_it_again() {
+        let mut inputs = situation(DataDirState::Empty);
+        inputs.members.extend([listed(4), listed(5)]);
+        inputs.serving.insert(4);
+        for (version, is_refused) in [
+            ("3.4.23", true),
+            ("3.5.16", true),
+            ("3.5.30", false),
+            ("3.6.10", true),
+            ("3.6.11", false),
+        ] {
+            inputs.needs_all_voters = needs_all_voters(Version::parse(version).unwrap());
+            let expected = is_refused.then_some(Refusal::OtherVoterDown(5));
+            assert_eq!(inputs.plan().err(), expected, "{version}");
+        }
     }
 
     #[test]

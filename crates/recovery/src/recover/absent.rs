@@ -1,5 +1,6 @@
 //! Refuses a restore while members on other hosts could form a quorum and keep accepting writes.
 
+use super::addresses::is_listening;
 use super::source::RecoveryBackup;
 use super::{Recovery, host_facts};
 use crate::member::{HostReport, MemberDataReport, VoterSets, VotersAt};
@@ -63,7 +64,7 @@ impl Recovery<'_> {
         let is_excluded =
             |voter: &Voter| self.options.lost.excluded.iter().any(|name| voter.matches_name(name));
         for voters in sets {
-            let mut running = omitted_voters(&hosts, voters);
+            let mut running = omitted_voters(&hosts, voters, is_listening);
             labels.extend(running.iter().map(|voter| voter.label()));
             running.retain(|voter| !is_excluded(voter));
             if can_form_quorum(running.len(), voters.len()) {

@@ -12,6 +12,8 @@ use rekindle_os::command::quote_for_display;
 pub(super) fn restore_options(options: &RecoverOptions, backup: &RecoveryBackup) -> RestoreOptions {
     let mut restore = backup.restore.clone();
     restore.revisions.compact = options.compact;
+    restore.revisions.bump_revision = options.bump_revision;
+    restore.revisions.mark_compacted = options.mark_compacted;
     restore.checks.quota_backend_bytes = options.quota_backend_bytes;
     restore
 }

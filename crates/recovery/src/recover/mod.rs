@@ -1,6 +1,7 @@
 //! `rekindle recover`: recovers a whole cluster from the source that loses the least data.
 
 mod absent;
+mod addresses;
 mod compaction;
 mod identities;
 mod offline;
@@ -17,6 +18,7 @@ mod undo;
 mod verify;
 mod wal_only;
 
+use crate::acceptance::Acceptance;
 use crate::health::{Health, ObservedCluster, evaluate, observe};
 use crate::host::log_advice;
 use crate::member::{
@@ -66,6 +68,11 @@ pub fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failur
             "cannot recover from standard input: an interrupted recovery must read its source again",
         )
         .remedy("write the snapshot to a file, and specify that file"));
+    }
+    if options.bump_revision.is_some_and(|amount| amount > 0) != options.mark_compacted {
+        return Err(Failure::usage(
+            "--mark-compacted and a --bump-revision above 0 require each other",
+        ));
     }
     if let Some(directory) = &options.offline.members {
         return offline::write_member_dirs(context, options, directory);
@@ -130,11 +137,7 @@ pub fn recover(context: &Context, options: &RecoverOptions) -> Result<(), Failur
     let reports = recovery.stop_and_reinspect(reports, backup);
     reports
         .and_then(|reports| recovery.execute(&reports, backup))
-        .map_err(|failure| recovery.with_resume_advice(failure))?;
-    if !options.dry_run {
-        participant::adopt_or_warn(context, &options.connect);
-    }
-    Ok(())
+        .map_err(|failure| recovery.with_resume_advice(failure))
 }
 
 /// If this host has a member, prints where its settings were found, and connects with them.
@@ -241,6 +244,8 @@ impl Recovery<'_> {
         let step = HostStep::Look { id: self.id.clone(), since, allow_running };
         let reports: Vec<HostReport> = self.run_on_all(|_, host| {
             let mut report: HostReport = host.run_json(&step)?;
+            host.negotiate(&report);
+            report.has_moved = addresses::has_moved(&report);
             for suggestion in
                 report.obstacles.iter_mut().flat_map(|obstacle| &mut obstacle.suggestions)
             {
@@ -377,7 +382,6 @@ impl Recovery<'_> {
             |staged| self.finish(RecoverySource::BackupFacts, &reports, Some(&staged), began),
         );
         ended.map_err(|failure| self.with_resume_advice(failure))?;
-        participant::adopt_or_warn(self.context, &self.options.connect);
         Ok(true)
     }
 
@@ -400,9 +404,20 @@ impl Recovery<'_> {
         let took = began.elapsed().as_secs_f64();
         let verification =
             staged.map(|staged| self.verify_hashes(staged, &observed)).transpose()?;
-        let findings = self.report_findings(&observed, &health);
-        self.context
-            .print(&report::format_result(&observed, &health, &findings, took, &self.id))?;
+        let acceptance = Acceptance {
+            calls: &self.calls,
+            client: &self.client,
+            observed: &observed,
+            discarded_member: None,
+            timeout: self.options.ready_timeout,
+            advise: &|remedy| self.advise(remedy),
+        };
+        let accepted = acceptance.check();
+        if let Ok(accepted) = &accepted {
+            let findings = self.report_findings(&observed, &health);
+            let result = report::format_result(&observed, &health, &findings, took, &self.id);
+            self.context.print(&format!("{result}{accepted}\n"))?;
+        }
         if let Some((staged, verification)) = staged.zip(verification) {
             self.context.print(&report::format_restored(staged, &verification))?;
         }
@@ -414,10 +429,13 @@ impl Recovery<'_> {
                 false => host.run(&HostStep::Finish { id: self.id.clone() }, None).map(drop),
             }
         })?;
-        match staged.is_some_and(|staged| staged.kinds.keys().any(|kind| !kind.is_empty())) {
-            true => self.context.print(&format!("Next, {RESTART_ADVICE}.\n")),
-            false => Ok(()),
+        if staged.is_some_and(|staged| staged.kinds.keys().any(|kind| !kind.is_empty())) {
+            self.context.print(&format!("Next, {RESTART_ADVICE}.\n"))?;
         }
+        participant::adopt_or_warn(self.context, &self.options.connect);
+        // Every step is done, so a failed acceptance leaves nothing to resume.
+        self.has_begun.store(false, Ordering::Relaxed);
+        accepted.map(drop)
     }
 
     /// Chooses the source, and returns it with the text of the plan.
@@ -437,6 +455,7 @@ impl Recovery<'_> {
         let plan = report::RecoveryPlanText {
             id: &self.id,
             omitted_voters: &omitted,
+            has_bump: self.options.bump_revision.is_some(),
             reports,
             startable: &startable_hosts(&facts),
             changes: &changes,
@@ -482,7 +501,9 @@ impl Recovery<'_> {
             None => choose_source(&host_facts(reports), backup.map(RecoveryBackup::facts))
                 .map_err(|reason| self.no_source_failure(reason, reports)),
             Some("start") => match choose_source(&host_facts(reports), None) {
-                Ok(RecoverySource::Restart) => Ok(RecoverySource::Restart),
+                Ok(RecoverySource::Restart) | Err(NoSource::AddressesChanged(_)) => {
+                    Ok(RecoverySource::Restart)
+                }
                 Err(several @ NoSource::SeveralClusters) => {
                     Err(self.no_source_failure(several, reports))
                 }
@@ -628,6 +649,7 @@ fn host_facts(reports: &[HostReport]) -> Vec<HostFacts> {
         data: it.data.as_ref().map(MemberDataReport::to_facts),
         is_running: it.runs,
         peer_urls: it.peer_urls.clone(),
+        has_moved: it.has_moved,
     };
     reports.iter().map(facts).collect()
 }

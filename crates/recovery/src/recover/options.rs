@@ -35,6 +35,14 @@ pub struct RecoverOptions {
     /// restored this way. Use it if the database would exceed the quota (NOSPACE).
     #[arg(long)]
     pub compact: bool,
+    /// Increase the revision of restored data by this amount; use with --mark-compacted [default:
+    /// 0; for Kubernetes data, a multiple of 1000000000]
+    #[arg(long, value_name = "AMOUNT")]
+    pub bump_revision: Option<u64>,
+    /// Mark all revisions before the bumped revision as compacted, so that watchers reload their
+    /// data
+    #[arg(long, requires = "bump_revision")]
+    pub mark_compacted: bool,
     /// Database size limit that etcd will run with, in bytes. The recovery is refused if the
     /// database is larger. Defaults to the quota in each host's manifest or systemd unit. On a host
     /// that uses a start command, the default is 2 GiB, unless the backup is already larger

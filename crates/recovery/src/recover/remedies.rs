@@ -82,6 +82,7 @@ impl Recovery<'_> {
             ("--skip-hash-check", options.data.skip_hash_check),
             ("--allow-healthy-cluster", options.allow_healthy_cluster),
             ("--compact", options.compact),
+            ("--mark-compacted", options.mark_compacted),
             ("--dry-run", options.dry_run),
         ];
         let sources = options.source.iter().map(|source| source.display());
@@ -89,6 +90,7 @@ impl Recovery<'_> {
             .fold(self.same_hosts(), ShellCommand::location)
             .args(options.point.suggested_flags())
             .args(options.accept_auth_from.suggested_flags())
+            .optional_flag("--bump-revision", options.bump_revision)
             .optional_flag("--quota-backend-bytes", options.quota_backend_bytes)
             .flag("--ready-timeout", format!("{}s", options.ready_timeout.as_secs()))
             .args(options.lost.excluded.iter().map(|member| flag("exclude-member", member)))
@@ -176,6 +178,23 @@ impl Recovery<'_> {
                 ))
                 .remedy(Advice::from(text).describing(choices))
             }
+            NoSource::AddressesChanged(at) => {
+                let moved = reports.iter().filter(|report| report.has_moved);
+                let moved: Vec<_> = moved.map(|report| &*report.name).collect();
+                let from = |source| self.same_command().arg(flag("from", source));
+                let name = reports.get(at).map_or("", |report| &report.name);
+                Failure::refused(format!(
+                    "the peer URLs of {} differ from those in the members' data, so the members \
+                     would not find each other",
+                    moved.join(", ")
+                ))
+                .remedy(advice!(
+                    "restore the newest data at the new addresses with ",
+                    from(name).purpose(Action::RecoverMember.purpose()),
+                    ". If the old addresses still reach these hosts, run ",
+                    from("start").purpose("start the members with their data")
+                ))
+            }
             NoSource::NoData => Failure::refused(
                 "nothing to recover from: no host has intact data, and no backup was given",
             )
@@ -209,6 +228,24 @@ impl Recovery<'_> {
             );
         }
         remedy
+    }
+
+    /// The refusal to roll back to data that the agents would stop again.
+    pub(super) fn superseded_failure(&self) -> Failure {
+        const OLD_DATA: Input = Input::new(
+            "OLD-DATA-DIR",
+            "the path of a member's old data directory (*.fenced-ID) on this host",
+        );
+        let recover = self.same_hosts().input(OLD_DATA).arg("--allow-healthy-cluster");
+        Failure::refused(format!(
+            "cannot roll back {}: automatic recovery has registered the recovered cluster, so the \
+             agents would stop the old one",
+            self.id
+        ))
+        .remedy(advice!(
+            format!("restore the old data (*.fenced-{}) as a new cluster with ", self.id),
+            recover.purpose("recover the cluster from its old data")
+        ))
     }
 
     pub(super) fn no_backup_failure(&self) -> Failure {

@@ -54,6 +54,8 @@ pub(super) struct RecoveryPlanText<'a> {
     pub is_older_than_backup: bool,
     /// Voting members that are not on the given hosts.
     pub omitted_voters: &'a [String],
+    /// Whether the user chose a revision bump, which may be 0.
+    pub has_bump: bool,
 }
 
 impl RecoveryPlanText<'_> {
@@ -79,6 +81,11 @@ impl RecoveryPlanText<'_> {
             RecoverySource::Restart => return text + &self.start_section(),
             RecoverySource::Host(at) => text += &self.host_section(at),
             RecoverySource::BackupFacts => text += &self.data_loss(),
+        }
+        if !self.has_bump {
+            text += "  unless the data is that of Kubernetes, its revision is not bumped, and \
+                     clients that watch keys (such as APISIX or Patroni) can miss changes. Restart \
+                     them afterwards, or add --bump-revision 1000000000 --mark-compacted\n";
         }
         if !self.omitted_voters.is_empty() {
             let _ = writeln!(

@@ -4,6 +4,7 @@ use super::source::RecoveryBackup;
 use super::transport::Transport;
 use super::wal_only::UnappliedWal;
 use super::{Recovery, compaction, report};
+use crate::member::framing::parse_reply;
 use crate::member::{HostReport, HostStep, ReplayedCopy, StagedSummary, StepRestore, wal_replay};
 use rekindle_etcd::restore::DEFAULT_BUMP;
 use rekindle_ops::error::Failure;
@@ -92,8 +93,7 @@ impl Recovery<'_> {
         let step = HostStep::Open { id: self.id.clone(), initial_cluster, ready_timeout };
         let open = |_: usize, host: &Transport| {
             let printed = host.run(&step, None)?;
-            let last = printed.trim_ascii_end().rsplit(|byte| *byte == b'\n').next();
-            self.record_started(last.and_then(|line| serde_json::from_slice(line).ok()));
+            self.record_started(parse_reply(&printed).ok());
             Ok(())
         };
         self.roll_back_on_error(

@@ -84,6 +84,13 @@ pub(super) fn selects_point(context: &Context, options: &RecoverOptions) -> Resu
     Ok(point.is_some_and(|point| point != Selector::default()))
 }
 
+/// Whether the user named a restore point, which may be the latest.
+fn names_point(context: &Context, options: &RecoverOptions) -> Result<bool, Failure> {
+    let source = options.source.as_ref().filter(|source| !source.exists());
+    let names_latest = source.is_some_and(|source| source.to_string_lossy().ends_with("@latest"));
+    Ok(names_latest || options.point.moment.latest || selects_point(context, options)?)
+}
+
 /// The options that restore the same point of the archive at `location` on every host.
 fn archive_restore_options(
     options: &RecoverOptions,
@@ -162,7 +169,7 @@ impl RecoveryBackup {
                 name: format!("{location}@{revision} of {}", format_time(time)),
                 revision,
                 highest_revision: base.archive.highest_revision()?.get(),
-                is_explicit: selects_point(context, options)?,
+                is_explicit: names_point(context, options)?,
                 time: Some(time),
                 // The later changes are informative only, so an error is ignored.
                 later_changes: base.changed_since().ok().flatten(),
@@ -186,7 +193,16 @@ impl RecoveryBackup {
             let fd = opened.as_ref().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()));
             let (file, _file_guard) =
                 (fd.map(PathBuf::from), opened.map(|it| Arc::new(FileGuard::Opened(it))));
-            return Ok(Self { restore, voters, file, _file_guard, ..Self::new(name, revision) });
+            // Nobody stops a healthy cluster only to start it again.
+            let is_explicit = options.allow_healthy_cluster;
+            return Ok(Self {
+                is_explicit,
+                restore,
+                voters,
+                file,
+                _file_guard,
+                ..Self::new(name, revision)
+            });
         };
         if log.segments == 0 {
             let message =

@@ -2,7 +2,8 @@
 //! ssh.
 
 use super::RecoverOptions;
-use crate::member::HostStep;
+use crate::member::framing::{HEARTBEAT, copy_frames, parse_reply};
+use crate::member::{HostReport, HostStep};
 use rekindle_ops::access::key_files::{KeyInMemory, copy_piped_key};
 use rekindle_ops::arguments::{Audience, ToArgs};
 use rekindle_ops::context::Context;
@@ -15,17 +16,27 @@ use rekindle_os::hosts::LOCAL_HOST;
 use rekindle_protocol::diagnostics::{Decoder, Diagnostic};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::suggestion::Suggestion;
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde::de::DeserializeOwned;
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
+
+/// How long a host that has sent a heartbeat may be silent before it counts as unreachable.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 60 });
 
 /// Runs steps on one host.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Transport {
     context: Context,
     route: Route,
+    /// Whether the host has offered [framing](crate::member::framing).
+    is_framed: AtomicBool,
 }
 
 #[derive(Clone, Debug)]
@@ -75,7 +86,17 @@ impl Transport {
             true => vec![local],
             false => options.hosts.targets.iter().map(route_to).collect(),
         };
-        Ok(routes.into_iter().map(|route| Self { context: context.clone(), route }).collect())
+        Ok(routes.into_iter().map(|route| Self::new(context, route)).collect())
+    }
+
+    fn new(context: &Context, route: Route) -> Self {
+        Self { context: context.clone(), route, is_framed: AtomicBool::new(false) }
+    }
+
+    /// Uses the features that the host's report offers. A local step needs none.
+    pub(super) fn negotiate(&self, report: &HostReport) {
+        let is_remote = matches!(self.route, Route::Ssh { .. });
+        self.is_framed.store(is_remote && report.frames, Ordering::Relaxed);
     }
 
     pub(super) fn name(&self) -> &str {
@@ -129,12 +150,6 @@ impl Transport {
     /// Runs a step and returns its standard output. Its standard error is forwarded, prefixed with
     /// the host's name.
     pub(super) fn run(&self, step: &HostStep, input: Option<&Path>) -> Result<Vec<u8>, Failure> {
-        let mut step = step.clone();
-        let _keys = self.share_piped_keys(&mut step)?;
-        let args = step.to_args(Audience::OtherHost);
-        let name = args.first().map(|name| name.to_string_lossy()).unwrap_or_default();
-        tracing::debug!("running step {name} on {}", self.name());
-        let mut command = self.command(&args);
         let stdin = match input {
             Some(path) => {
                 let file = std::fs::File::open(path);
@@ -142,16 +157,55 @@ impl Transport {
             }
             None => Stdio::null(),
         };
+        self.execute(step, stdin, |mut stdout| {
+            let mut bytes = Vec::new();
+            stdout.read_to_end(&mut bytes).map(|_| bytes)
+        })
+    }
+
+    /// Runs a step, and passes its standard output to `read`.
+    fn execute<T: Send + 'static>(
+        &self,
+        step: &HostStep,
+        stdin: Stdio,
+        read: impl FnOnce(ChildStdout) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let mut step = step.clone();
+        let _keys = self.share_piped_keys(&mut step)?;
+        let mut args = step.to_args(Audience::OtherHost);
+        let name = args.first().map(|name| name.to_string_lossy()).unwrap_or_default();
+        tracing::debug!("running step {name} on {}", self.name());
+        if self.is_framed.load(Ordering::Relaxed) {
+            args.insert(1, "--framed".into());
+        }
+        let mut command = self.command(&args);
         command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped());
         // A separate process group lets a running step finish when the user presses Ctrl-C.
-        std::os::unix::process::CommandExt::process_group(&mut command, 0);
-        let child = command.spawn().map_err(|error| {
-            Failure::new(
-                Code::Failed,
-                format!("{}: cannot run {:?}: {error}", self.name(), command.get_program()),
-            )
+        let mut child = command.process_group(0).spawn().map_err(|error| {
+            self.failure(format!("cannot run {:?}: {error}", command.get_program()))
         })?;
-        self.collect_output(child)
+        let stdout = child.stdout.take().ok_or(std::io::ErrorKind::BrokenPipe);
+        let reader = std::thread::spawn(move || read(stdout?));
+        let ended = self.wait(child);
+        if ended.is_err() && !reader.is_finished() {
+            // A process that the step started may keep the pipe open.
+            ended.clone()?;
+        }
+        let output = reader.join().map_err(|_| {
+            self.failure("internal error: the thread that reads the command's output panicked")
+        })?;
+        match (ended, output) {
+            // The step failed only because its output could not be stored.
+            (Err(_), Err(error)) if error.kind() == std::io::ErrorKind::StorageFull => {
+                Err(self.failure(format!("cannot store its output on this host: {error}")))
+            }
+            (Err(failure), _) => Err(failure),
+            (Ok(()), output) => output.map_err(|error| self.failure(error)),
+        }
+    }
+
+    fn failure(&self, why: impl std::fmt::Display) -> Failure {
+        Failure::new(Code::Failed, format!("{}: {why}", self.name()))
     }
 
     /// Replaces the piped keys of a local step with copies, which exist until they are dropped.
@@ -170,30 +224,42 @@ impl Transport {
         Ok(copies)
     }
 
-    fn collect_output(&self, mut child: Child) -> Result<Vec<u8>, Failure> {
-        let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-        let reader = std::thread::spawn(move || {
-            let mut bytes = Vec::new();
-            let read = stdout.map_or(Ok(0), |mut stdout| stdout.read_to_end(&mut bytes));
-            read.map(|_| bytes)
+    /// Forwards a step's standard error until the step ends or its host falls silent.
+    fn wait(&self, mut child: Child) -> Result<(), Failure> {
+        let (sender, lines) = channel();
+        let stderr = child.stderr.take().map(BufReader::new);
+        std::thread::spawn(move || {
+            let mut lines = stderr.into_iter().flat_map(|it| it.split(b'\n')).map_while(Result::ok);
+            lines.try_for_each(|line| sender.send(String::from_utf8_lossy(&line).into_owned()))
         });
-        let (mut decoder, mut last_line) = (Decoder::default(), None);
-        for line in
-            stderr.into_iter().flat_map(|it| BufReader::new(it).lines()).map_while(Result::ok)
-        {
-            decoder.push(&line);
-            if Diagnostic::parse(&line).is_none() {
+        let mut decoder = Decoder::default();
+        let mut last_line = None;
+        // A released binary sends no heartbeats, and a wrapper may hold them back.
+        let mut timeout = Duration::MAX;
+        loop {
+            let line = match lines.recv_timeout(timeout) {
+                Ok(line) => line,
+                Err(RecvTimeoutError::Disconnected) => break,
+                Err(RecvTimeoutError::Timeout) => {
+                    let _ = kill_process_group(Pid::from_child(&child), Signal::KILL);
+                    let _ = child.wait();
+                    return Err(self.unreachable(&format!("no reply for {} s", timeout.as_secs())));
+                }
+            };
+            let line = line.trim_end_matches('\r');
+            if line.ends_with(HEARTBEAT) {
+                timeout = SILENCE_TIMEOUT;
+                continue;
+            }
+            decoder.push(line);
+            if Diagnostic::parse(line).is_none() {
                 self.context.info(format!("{}: {line}", self.name()));
-                last_line = Some(line);
+                last_line = Some(line.to_owned());
             }
         }
-        let failed = |why: String| Failure::new(Code::Failed, format!("{}: {why}", self.name()));
-        let status = child.wait().map_err(|error| failed(error.to_string()))?;
-        let bytes = reader.join().map_err(|_| {
-            failed("internal error: the thread that reads the command's output panicked".to_owned())
-        })?;
+        let status = child.wait().map_err(|error| self.failure(error))?;
         if status.success() {
-            return bytes.map_err(|error| failed(error.to_string()));
+            return Ok(());
         }
         if let Some(failure) = decoder.finish() {
             let failure = Failure::of_child(Code::from_exit_code(status.code()), failure);
@@ -208,29 +274,27 @@ impl Transport {
         let why = last_line.unwrap_or_else(|| status.to_string());
         match (&self.route, status.code()) {
             // Exit code 255 means that ssh itself failed.
-            (Route::Ssh { ssh, target, .. }, Some(255)) => {
-                let connect = ShellCommand::new(&ssh[0]).args(&ssh[1..]).arg(target).arg("true");
-                let remedy = advice!(
-                    format!("check that ssh can connect to {target} without a password: "),
-                    connect.purpose("test the connection to the host")
-                );
-                let failure = Failure::new(Code::Transient, format!("{target}: {why}"));
-                Err(failure.of_kind(FailureKind::HostUnreachable).remedy(remedy))
-            }
-            _ => Err(failed(why)),
+            (Route::Ssh { .. }, Some(255)) => Err(self.unreachable(&why)),
+            _ => Err(self.failure(why)),
         }
     }
 
-    /// Runs a step and parses the last line of its output as JSON.
+    fn unreachable(&self, why: &str) -> Failure {
+        let Route::Ssh { ssh, target, .. } = &self.route else { return self.failure(why) };
+        let connect = ShellCommand::new(&ssh[0]).args(&ssh[1..]).arg(target).arg("true");
+        let remedy = advice!(
+            format!("check that ssh can connect to {target} without a password: "),
+            connect.purpose("test the connection to the host")
+        );
+        let failure = Failure::new(Code::Transient, format!("{target}: {why}"));
+        failure.of_kind(FailureKind::HostUnreachable).remedy(remedy)
+    }
+
+    /// Runs a step and parses its reply.
     pub(super) fn run_json<T: DeserializeOwned>(&self, step: &HostStep) -> Result<T, Failure> {
-        let printed = self.run(step, None)?;
-        let last = printed.trim_ascii_end().rsplit(|byte| *byte == b'\n').next();
-        serde_json::from_slice(last.unwrap_or_default()).map_err(|error| {
-            Failure::new(
-                Code::Failed,
-                format!("{}: invalid reply from `rekindle on-host`: {error}", self.name()),
-            )
-            .remedy("install the same version of rekindle on that host")
+        parse_reply(&self.run(step, None)?).map_err(|error| {
+            self.failure(format!("invalid reply from `rekindle on-host`: {error}"))
+                .remedy("install the same version of rekindle on that host")
         })
     }
 
@@ -239,16 +303,15 @@ impl Transport {
         let failed = |error| Failure::io("writing", to, &error);
         let mut options = std::fs::OpenOptions::new();
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let file = options.write(true).create(true).truncate(true).open(to).map_err(failed)?;
-        let mut command = self.command(&step.to_args(Audience::OtherHost));
-        command.stdin(Stdio::null()).stdout(file).stderr(Stdio::piped());
-        let child = command.spawn().map_err(|error| {
-            Failure::new(
-                Code::Failed,
-                format!("{}: cannot run `rekindle on-host`: {error}", self.name()),
-            )
-        })?;
-        self.collect_output(child).map(drop)
+        let mut file = options.write(true).create(true).truncate(true).open(to).map_err(failed)?;
+        let is_framed = self.is_framed.load(Ordering::Relaxed);
+        self.execute(step, Stdio::null(), move |mut stdout| {
+            if is_framed {
+                copy_frames(BufReader::with_capacity(1 << 20, stdout), &mut file)
+            } else {
+                std::io::copy(&mut stdout, &mut file).map(drop)
+            }
+        })
     }
 }
 
@@ -278,7 +341,7 @@ mod tests {
             command: command.to_owned(),
             args: Vec::new(),
         };
-        Transport { context: RecordingUi::with_context(Answer::No).1, route }
+        Transport::new(&RecordingUi::with_context(Answer::No).1, route)
     }
 
     #[test]
@@ -288,6 +351,14 @@ mod tests {
             let printed = transport.run(&HostStep::Fence { id: id.to_owned() }, None).unwrap();
             assert_eq!(String::from_utf8(printed).unwrap(), format!("on-host\nfence\n--id={id}\n"));
         }
+    }
+
+    #[test]
+    fn a_host_that_falls_silent_is_unreachable() {
+        let script = "echo \"$0\" >&2; exec tail -f /dev/null";
+        let transport = over_ssh(&["/bin/sh", "-c", script, HEARTBEAT], "");
+        let failure = transport.run(&HostStep::Fence { id: "r".to_owned() }, None).unwrap_err();
+        assert_eq!(failure.kind, FailureKind::HostUnreachable, "{failure:?}");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use super::Recovery;
 use crate::member::{HostReport, HostStep, StateAfterUndo};
+use crate::participant;
 use rekindle_ops::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::fmt::Write;
@@ -17,6 +18,13 @@ impl Recovery<'_> {
                 "check the ID. It is in the output of the recovery, and in the names of the old \
                  data directories (*.fenced-ID)",
             ));
+        }
+        let mut old_data = reports.iter().filter_map(|report| report.data.as_ref());
+        if reports.iter().any(|report| report.opened)
+            && old_data
+                .any(|data| participant::is_superseded(self.context, data.to_facts().cluster))
+        {
+            return Err(self.superseded_failure());
         }
         self.context.print(&self.rollback_plan_text(&reports))?;
         if !self.options.allow_healthy_cluster

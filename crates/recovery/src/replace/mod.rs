@@ -6,18 +6,21 @@ mod recorded_peers;
 #[cfg(test)]
 mod tests;
 
+use crate::acceptance::Acceptance;
+use crate::advice::flags::{etcdctl, flag, local_access};
 use crate::advice::{Topic, advise_unobserved};
 use crate::health::{ObservedCluster, ObservedMember, observe};
 use crate::host::{ServiceManager, StartSettings, is_plain_value};
 use crate::member::steps::{clear_excluded_marker, create_missing_dir};
 use crate::member::{LocalMember, MemberIdentity, MemberOptions, Obstacle, data_dir};
 use crate::participant;
-use crate::plan::replace::{ListedMember, Refusal, ReplaceInputs, ReplaceStep};
+use crate::plan::replace::{ListedMember, Refusal, ReplaceInputs, ReplaceStep, needs_all_voters};
 use crate::remedy::{Action, Host, Remedy};
 use clap::Args;
 use rekindle_client::{Client, Error, EtcdFault, MemberInfo, Role, Status};
 use rekindle_config::parse_duration;
 use rekindle_datadir::{Fence, RealDisk, fence_at};
+use rekindle_etcd::Version;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::access::discovery::single_cluster_client;
 use rekindle_ops::access::topology::without_proxies;
@@ -26,7 +29,9 @@ use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
 use rekindle_ops::options::ConnectOptions;
 use rekindle_ops::time;
+use rekindle_os::advice;
 use rekindle_os::advice::Advice;
+use rekindle_os::command::ShellCommand;
 use rekindle_protocol::exit::Code;
 use std::cell::{OnceCell, RefCell};
 use std::fmt::Write;
@@ -183,6 +188,10 @@ impl Replacement<'_> {
         })?;
         let observed = self.observe(OBSERVE_TIMEOUT)?;
         let serving = observed.members.iter().filter(|member| self.is_serving(member));
+        let mut versions = serving.clone().filter_map(|it| Version::parse(&it.status()?.version));
+        // A member that cannot be queried from this host may be connected to the others.
+        let needs_all_voters = versions.any(needs_all_voters)
+            && !observed.members.iter().any(|member| member.is_unchecked);
         let members = list.into_iter().map(|it| ListedMember {
             id: it.id,
             has_started: !it.client_urls.is_empty(),
@@ -196,6 +205,7 @@ impl Replacement<'_> {
             peer_urls: self.local.peer_urls.clone(),
             data_dir: data_dir::classify(&self.local.paths)?,
             is_running: data_dir::is_running(&self.local.paths)?,
+            needs_all_voters,
         })
     }
 
@@ -206,6 +216,7 @@ impl Replacement<'_> {
 
     fn execute(&self) -> Result<(), Failure> {
         let mut done = 0;
+        let mut discarded_member = None;
         loop {
             let inputs = self.inspect()?;
             let step = match inputs.next_step() {
@@ -214,10 +225,25 @@ impl Replacement<'_> {
             };
             self.announce_and_run(step, &inputs)?;
             done += 1;
+            if let ReplaceStep::Remove(id) = step {
+                discarded_member = Some(id);
+            }
         }
         let LocalMember { name, host, .. } = &self.local;
         host.finish()?;
-        self.context.print(&format!("Replaced {name}. It is a healthy voting member again.\n"))
+        let acceptance = Acceptance {
+            calls: &self.calls,
+            client: &self.client,
+            observed: &self.observe(OBSERVE_TIMEOUT)?,
+            discarded_member,
+            timeout: self.options.ready_timeout,
+            advise: &|remedy| self.advise(remedy),
+        };
+        let accepted = acceptance.check();
+        let accepted =
+            accepted.map_err(|failure| failure.with_progress(&format!("{name} was replaced")))?;
+        self.context
+            .print(&format!("Replaced {name}. It is a healthy voting member again.\n{accepted}\n"))
     }
 
     /// Prints a step and executes it.
@@ -440,6 +466,18 @@ impl Replacement<'_> {
                 "member {name} is healthy and does not need to be replaced"
             ))
             .remedy("stop etcd on this host first if you want to replace the member anyway"),
+            Refusal::OtherVoterDown(id) => {
+                let remove = self.remove_command(id).purpose(Action::MemberRemove.purpose());
+                Failure::refused(format!(
+                    "cannot replace {name}: member {id:x} is down too, and etcd before 3.5.30 and \
+                     3.6.11 adds no member while a voting member is down"
+                ))
+                .remedy(advice!(
+                    "start that member. If its data is lost, remove it with ",
+                    remove,
+                    ", then replace both members, one after the other"
+                ))
+            }
             Refusal::NoQuorum { serving, quorum } => {
                 let remedy = remedy![
                     "restart the crashed members that have intact data first. If that is not \
@@ -462,6 +500,14 @@ impl Replacement<'_> {
                 ))
             }
         }
+    }
+
+    /// The etcdctl command that removes a member.
+    fn remove_command(&self, id: u64) -> ShellCommand {
+        let endpoints = self.client.members().iter().map(|member| member.endpoint().to_string());
+        let endpoints = flag("endpoints", endpoints.collect::<Vec<_>>().join(","));
+        let access = local_access(self.context, &self.options.connect, self.local.etcd.as_ref());
+        etcdctl(Some(endpoints), &access).args(["member", "remove", &format!("{id:x}")])
     }
 
     /// Rolls back the replacement. This is impossible after the member was removed, because the

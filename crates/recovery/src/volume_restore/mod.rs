@@ -9,7 +9,7 @@ mod verify;
 mod volume;
 
 use crate::remedy::input;
-use rekindle_client::{Client, Error, EtcdFault};
+use rekindle_client::Client;
 use rekindle_etcd::restore::DEFAULT_QUOTA;
 use rekindle_ops::access::cluster::connect;
 use rekindle_ops::context::Context;
@@ -111,12 +111,6 @@ fn restore_options(request: &Request, source: &str, bump: Option<u64>) -> Restor
         yes: true,
         ..RestoreOptions::default()
     }
-}
-
-/// Whether etcd rejected the user or the client certificate's identity.
-fn is_denied(error: &Error) -> bool {
-    use EtcdFault::{AuthFailed, PermissionDenied, UserEmpty};
-    matches!(error.etcd_fault(), Some(AuthFailed | PermissionDenied | UserEmpty))
 }
 
 /// A client for the one member at `url`, with the configuration's TLS files and user.

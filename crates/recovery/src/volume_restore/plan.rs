@@ -1,6 +1,7 @@
 //! Resolves the restore point, and describes what a restore would replace.
 
-use super::{USER_REMEDY, client_at, is_denied, restore_options};
+use super::{USER_REMEDY, client_at, restore_options};
+use crate::acceptance::is_denied;
 use jiff::Timestamp;
 use rekindle_client::Member;
 use rekindle_etcd::{Boots, Revision, Version};

@@ -1,7 +1,8 @@
 //! Verifies that every member serves the restored data.
 
-use super::{USER_REMEDY, client_at, is_denied};
-use rekindle_client::{Client, Compare, CompareIs, Error, EtcdFault, HashKv, Member, Op, Put, Txn};
+use super::{USER_REMEDY, client_at};
+use crate::acceptance::{is_denied, test_write};
+use rekindle_client::{Client, Error, EtcdFault, HashKv, Member};
 use rekindle_etcd::ClusterId;
 use rekindle_ops::context::Context;
 use rekindle_ops::error::Failure;
@@ -11,8 +12,6 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The key of the test write. It is never created.
-const TEST_KEY: &str = "rekindle-restore";
 
 /// A restored member. Its client has no other endpoint.
 struct Target<'a> {
@@ -171,13 +170,10 @@ fn mismatch(name: &str, found: &HashKv, other: &str, hash: u32) -> Failure {
         .remedy("create a new EtcdRestore with another restore point")
 }
 
-/// Sends each member a put whose condition never holds. It is committed through raft, and rejected
-/// during an alarm, like any write, but it changes neither a key nor the revision.
+/// Sends each member a test write.
 async fn write(targets: &[Target<'_>]) -> Result<(), Failure> {
     for target in targets {
-        let never = Compare::version(TEST_KEY, CompareIs::Less, 0);
-        let txn = Txn::new().when(never).then(Op::Put(Put::new(TEST_KEY, "")));
-        target.client.txn(txn).await.map_err(|error| target.failure(&error))?;
+        test_write(&target.client).await.map_err(|error| target.failure(&error))?;
     }
     Ok(())
 }

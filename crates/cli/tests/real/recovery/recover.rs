@@ -149,6 +149,36 @@ fn failed_resume_does_not_roll_back_serving_cluster() {
     scene.has(6);
 }
 
+#[test]
+fn a_named_backup_is_restored_on_a_healthy_cluster() {
+    let scene = Scene::new(1);
+    scene.fill(0, 5);
+    scene.save();
+    let snapshot = scene.path("s.db");
+    done(rekindle(["save", &snapshot, "--endpoints", &scene.hosts.endpoints()]));
+    scene.fill(5, 6);
+    let latest = format!("{}@latest", scene.path("archive"));
+    let text = done(scene.recover(&[&latest, "--allow-healthy-cluster"]));
+    assert!(text.contains("can miss changes") && text.contains("accepted a test write"), "{text}");
+    scene.has(5);
+    scene.fill(5, 6);
+    let bumped =
+        [&*snapshot, "--allow-healthy-cluster", "--bump-revision=1000", "--mark-compacted"];
+    done(scene.recover(&bumped));
+    scene.has(5);
+    assert!(scene.hosts.etcdctl_json(&["get", "/0"])["header"]["revision"].as_i64() > Some(1000));
+}
+
+#[test]
+fn text_from_a_login_script_does_not_corrupt_the_data() {
+    let scene = Scene::new(1);
+    scene.fill(0, 5);
+    scene.hosts.host(0).end();
+    scene.script("lie", "printf 'Welcome\\n[m0] '; /bin/sh -c \"$1\" && echo Goodbye");
+    done(scene.recover(&["--from=m0", "--etcd", Version::LATEST.binary("etcd").to_str().unwrap()]));
+    scene.has(5);
+}
+
 /// Each step on this host is a process of its own, but a pipe can be read only once.
 #[test]
 fn a_key_from_a_pipe_reaches_the_local_steps() {

@@ -1,0 +1,128 @@
+//! Lets a step's output survive ssh. A login script may print text around it, and a host that loses
+//! power closes no connection.
+//!
+//! A coordinator asks for framing with `on-host --framed`, if the host's report offers it. The host
+//! then prints [`HEARTBEAT`] to standard error, and sends a database as [`MAGIC`] followed by frames.
+//! A frame is a big-endian 32-bit length and that many bytes. An empty frame ends the data.
+
+use serde::de::DeserializeOwned;
+use std::io::{self, BufRead, Read, Write};
+use std::time::Duration;
+
+/// The line that shows that a step is still running.
+pub const HEARTBEAT: &str = r#"{"rekindle":"heartbeat"}"#;
+/// Interval between two heartbeats.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
+/// Precedes the first frame.
+const MAGIC: &[u8] = b"\0rekindle frames 1\n";
+/// Maximum number of bytes that may precede [`MAGIC`].
+const GREETING_BYTES_MAX: u64 = 1 << 20;
+
+/// Writes each buffer as one frame.
+pub(super) struct FrameWriter<W>(W);
+
+impl<W: Write> FrameWriter<W> {
+    pub(super) fn start(mut output: W) -> io::Result<Self> {
+        output.write_all(MAGIC)?;
+        Ok(Self(output))
+    }
+
+    /// Marks the data as complete.
+    pub(super) fn finish(mut self) -> io::Result<()> {
+        self.0.write_all(&0_u32.to_be_bytes())?;
+        self.0.flush()
+    }
+}
+
+impl<W: Write> Write for FrameWriter<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
+        if length > 0 {
+            self.0.write_all(&length.to_be_bytes())?;
+            self.0.write_all(bytes)?;
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+/// Copies the framed data, and discards the text around it.
+pub(crate) fn copy_frames(mut input: impl BufRead, output: &mut impl Write) -> io::Result<()> {
+    let incomplete = || io::Error::new(io::ErrorKind::UnexpectedEof, "the data is incomplete");
+    let mut greeting = Vec::new();
+    let mut start = input.by_ref().take(GREETING_BYTES_MAX);
+    while !greeting.ends_with(MAGIC) {
+        if start.read_until(b'\n', &mut greeting)? == 0 {
+            return Err(incomplete());
+        }
+    }
+    loop {
+        let mut length = [0; 4];
+        input.read_exact(&mut length)?;
+        let length = u64::from(u32::from_be_bytes(length));
+        if length == 0 {
+            return io::copy(&mut input, &mut io::sink()).map(drop);
+        }
+        if io::copy(&mut input.by_ref().take(length), output)? < length {
+            return Err(incomplete());
+        }
+    }
+}
+
+/// Parses a step's reply, which is the last JSON object or array of its type that ends a line.
+pub(crate) fn parse_reply<T: DeserializeOwned>(printed: &[u8]) -> serde_json::Result<T> {
+    let mut lines = printed.trim_ascii_end().rsplit(|byte| *byte == b'\n');
+    let parse_line = |line: &[u8]| {
+        let mut starts = (0..line.len()).filter(|at| matches!(line[*at], b'{' | b'['));
+        starts.find_map(|at| serde_json::from_slice(&line[at..]).ok())
+    };
+    match lines.clone().find_map(parse_line) {
+        Some(reply) => Ok(reply),
+        None => serde_json::from_slice(lines.next().unwrap_or_default()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn framed(parts: &[&[u8]]) -> Vec<u8> {
+        let mut stream = Vec::new();
+        let mut writer = FrameWriter::start(&mut stream).unwrap();
+        for part in parts {
+            writer.write_all(part).unwrap();
+        }
+        writer.finish().unwrap();
+        stream
+    }
+
+    #[test]
+    fn text_around_the_data_is_discarded() {
+        let parts = [b"one\n", MAGIC, b"", &[0; 5]];
+        for greeting in ["", "Welcome\n", "Welcome\nno line break"] {
+            let stream = [greeting.as_bytes(), &framed(&parts), b"Goodbye\n"].concat();
+            let mut copied = Vec::new();
+            copy_frames(&stream[..], &mut copied).unwrap();
+            assert_eq!(copied, parts.concat());
+        }
+    }
+
+    #[test]
+    fn a_cut_stream_is_an_error() {
+        let stream = framed(&[b"one", b"two"]);
+        for length in 0..stream.len() {
+            assert!(copy_frames(&stream[..length], &mut Vec::new()).is_err(), "{length}");
+        }
+    }
+
+    #[test]
+    fn text_around_a_reply_is_ignored() {
+        for printed in ["[1]\n", "Welcome\n[1]\n", "[m2] {motd}[1]\nGoodbye [root]\n"] {
+            assert_eq!(parse_reply::<Vec<u8>>(printed.as_bytes()).unwrap(), [1], "{printed}");
+        }
+        assert!(parse_reply::<Vec<u8>>(b"Welcome\n").is_err());
+    }
+}

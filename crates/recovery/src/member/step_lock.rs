@@ -1,0 +1,35 @@
+//! Lets a member's host run one step at a time. A step outlives a cut connection, and a rollback
+//! must not overtake it.
+
+use super::LocalMember;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_os::host_lock::HostLock;
+use rekindle_protocol::exit::Code;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a step waits for an earlier one, which may be restoring a large database.
+const TIMEOUT: Duration = Duration::from_mins(10);
+
+/// Waits until no other step runs for this member, and excludes others until the lock is dropped.
+pub(super) fn acquire(context: &Context, local: &LocalMember) -> Result<HostLock, Failure> {
+    let mut hasher = DefaultHasher::new();
+    (&local.paths.data_dir, &local.peer_urls).hash(&mut hasher);
+    let name = format!("step-{:016x}", hasher.finish());
+    if let Some(lock) = HostLock::try_exclusive(&name) {
+        return Ok(lock);
+    }
+    context.info("waiting for an earlier step that is still running");
+    let deadline = Instant::now() + TIMEOUT;
+    while Instant::now() < deadline {
+        std::thread::sleep(POLL_INTERVAL);
+        if let Some(lock) = HostLock::try_exclusive(&name) {
+            return Ok(lock);
+        }
+    }
+    let message = format!("an earlier recovery step is still running for {}", local.name);
+    Err(Failure::new(Code::Transient, message)
+        .remedy("wait for the `rekindle on-host` process on that host, or end it. Then try again"))
+}
