@@ -72,12 +72,13 @@ fn a_reload_resolves_the_alerts_of_a_removed_webhook() {
     agent.notifier.configure(&webhook(format!("url: '{old_url}', headers: {{key: b}}"))).unwrap();
     agent.notifier.notify(&found, &agent.shared, at(1));
     agent.notifier.configure(&webhook(format!("url: '{new_url}'"))).unwrap();
-    let request = agent.request(&found, 2, &old);
+    // Only one evaluation, because a repetition would replace an alert that is still queued.
+    agent.notifier.notify(&found, &agent.shared, at(2));
+    let request = old.recv_timeout(DEADLINE).unwrap();
     assert!(request.contains("resolved") && request.contains("key: b"), "{request}");
+    assert!(new.recv_timeout(DEADLINE).unwrap().contains("firing"));
     // The alert is repeated after the resolution, in case both URLs lead to the same server.
-    for _ in 0..2 {
-        assert!(agent.request(&found, 2, &new).contains("firing"));
-    }
+    assert!(agent.request(&found, 2, &new).contains("firing"));
 }
 
 #[test]
