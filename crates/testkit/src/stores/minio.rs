@@ -63,7 +63,8 @@ impl Minio {
 
     /// Starts MinIO over TLS with this certificate.
     pub fn start_tls(files: &CertFiles) -> Self {
-        let server = Server::start(Ready::Connects, |port, dir| {
+        // A connection can succeed before MinIO serves. Once it does, it answers plain HTTP with 400.
+        let server = Server::start(Ready::Answers("/"), |port, dir| {
             let certs = dir.join("certs");
             fs::create_dir_all(&certs).expect("a directory");
             fs::copy(&files.cert, certs.join("public.crt")).expect("a certificate of ours");
