@@ -1,6 +1,6 @@
 //! The last step of a command that starts members: the cluster has no alarm, and accepts a write.
 //!
-//! A failed acceptance is only reported. The cluster serves, so nothing may be rolled back.
+//! A failed acceptance is only reported. The cluster is available, so nothing may be rolled back.
 
 use crate::health::{ObservedCluster, ObservedMember};
 use crate::remedy::{Action, Remedy};
@@ -66,7 +66,7 @@ impl Acceptance<'_> {
         }
     }
 
-    /// A client with one endpoint for each voter that serves.
+    /// A client with one endpoint for each available voting member.
     fn serving_members(&self) -> Result<Client, Failure> {
         let serving = self.voters().filter(|member| member.is_serving());
         let endpoints: Vec<_> =

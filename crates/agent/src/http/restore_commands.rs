@@ -104,7 +104,7 @@ impl<'a> ClusterCommands<'a> {
                  prints its plan and asks for confirmation.",
             ),
         };
-        // `@latest` alone would keep the data of a running cluster.
+        // With `@latest` alone, an older release would keep the data of a running cluster.
         let from = (!is_down && at.is_none()).then_some("backup");
         let recover = self.recover(Some(source)).optional_flag("--from", from);
         let preview = "Preview the recovery and the data that would be lost. This changes nothing.";

@@ -193,7 +193,7 @@ impl RecoveryBackup {
             let fd = opened.as_ref().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()));
             let (file, _file_guard) =
                 (fd.map(PathBuf::from), opened.map(|it| Arc::new(FileGuard::Opened(it))));
-            // Nobody stops a healthy cluster only to start it again.
+            // With this flag, the user wants the snapshot instead of the data of the cluster.
             let is_explicit = options.allow_healthy_cluster;
             return Ok(Self {
                 is_explicit,
