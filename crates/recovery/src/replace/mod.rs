@@ -2,7 +2,6 @@
 
 pub(crate) mod peers;
 mod promote;
-mod recorded_peers;
 #[cfg(test)]
 mod tests;
 

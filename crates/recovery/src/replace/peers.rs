@@ -4,9 +4,8 @@
 //! cluster ID is the one in this member's data. Only the resumption of a replacement that has no old
 //! data lacks both, and accepts a list with a peer URL from etcd's own settings.
 
-use super::recorded_peers;
 use crate::host::{ServiceManager, current_manifest_path};
-use crate::member::{LocalMember, data_dir};
+use crate::member::{LocalMember, data_dir, recorded_peers};
 use rekindle_client::{Client, Endpoint, MemberList, Timeouts, members_at_peer_url};
 use rekindle_datadir::{RealDisk, fence_at};
 use rekindle_ops::context::Context;

@@ -1,7 +1,7 @@
 //! Collects peer URLs from a member's data. A member is replaced because some of its files are
 //! damaged, so the database, the raft snapshots and the WAL are each read alone.
 
-use crate::member::VotersAt;
+use super::VotersAt;
 use rekindle_etcd::wal::{Chain, Record, SegmentName, SegmentReader};
 use rekindle_etcd::{snap, v2};
 use rekindle_ops::source::Source;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 const SNAPSHOT_BYTES_MAX: u64 = 64 << 20;
 
 /// The peer URLs of present and former members. `data` is a data directory or its `member` directory.
-pub(super) fn read(data: &Path, wal: &Path) -> Vec<String> {
+pub(crate) fn read(data: &Path, wal: &Path) -> Vec<String> {
     let member = data.join("member");
     let snap = if member.is_dir() { member.join("snap") } else { data.join("snap") };
     let mut urls = BTreeSet::from_iter(in_database(&snap.join("db")).unwrap_or_default());
