@@ -8,6 +8,8 @@ mod emptied;
 mod harness;
 mod learners;
 mod lies;
+mod outcomes;
+mod preconditions;
 mod reconfigure;
 mod recover;
 mod replace;
