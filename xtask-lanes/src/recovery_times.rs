@@ -15,8 +15,9 @@ Usage: cargo xtask recovery-times
 
 Builds rekindle in release mode, starts real etcd clusters of 3 and 5 members on this machine, and
 writes 1 GB to one of them. Prints how long it takes to check the clusters, to replace a member
-(alternating with the manual etcdctl procedure), and to recover all three members from an archive.
-Takes about ten minutes and 10 GB. Run it on an otherwise idle machine.",
+(alternating with the manual etcdctl procedure), and to recover all three members from an archive
+(alternating with the manual etcdutl procedure).
+Takes about fifteen minutes and 15 GB. Run it on an otherwise idle machine.",
     run,
 };
 
