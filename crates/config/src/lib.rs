@@ -26,7 +26,7 @@ mod validate;
 
 pub use alerts::{Alarms, Heartbeat, Webhook, WebhookFormat};
 pub use cluster::unattended::{Unattended, UnattendedHost};
-pub use cluster::{Capture, Check, Cluster, Defragment, LocalMember};
+pub use cluster::{Capture, Check, Cluster, Defragment, LocalMember, Recover};
 pub use destination::{Archive, Drill, HostFiles, Prune, Snapshots, Verify, VerifyLevel};
 pub use error::ConfigError;
 pub use http::{Access, Http, Role, ServerTls};

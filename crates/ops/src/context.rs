@@ -168,6 +168,12 @@ impl Context {
         Ok(Self { selection: Some(Arc::new(selection)), ..self.clone() })
     }
 
+    /// The same user interface without a configuration.
+    #[must_use]
+    pub fn without_config(&self) -> Self {
+        Self { selection: None, ..self.clone() }
+    }
+
     /// The selected cluster.
     pub fn cluster(&self) -> Option<&Cluster> {
         let selection = self.selection.as_ref()?;

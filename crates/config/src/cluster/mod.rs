@@ -59,6 +59,9 @@ pub struct Cluster {
     /// Scheduled snapshot files. etcdutl can restore them (after `age -d` if they are encrypted).
     #[serde(default)]
     pub snapshots: Vec<Snapshots>,
+    /// Defaults for `rekindle recover`.
+    #[serde(default)]
+    pub recover: Recover,
     /// Automatic recovery of the cluster after quorum loss. If omitted, recovery is manual.
     #[serde(rename = "autoRecovery", alias = "unattended")]
     pub unattended: Option<Unattended>,
@@ -139,6 +142,19 @@ impl Cluster {
         };
         of_archive.or_else(|| self.snapshots.iter().find(goes_there).map(|job| &job.store))
     }
+}
+
+/// Defaults for `rekindle recover`. Its flags take precedence.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Recover {
+    /// Amount by which the revision of restored data is increased, as with `--bump-revision`. Set
+    /// it if clients watch keys. Kubernetes data is bumped by default.
+    pub bump_revision: Option<u64>,
+    /// Marks all revisions before the bumped revision as compacted, so that watchers reload their
+    /// data. Required if `bumpRevision` is above 0.
+    #[serde(default)]
+    pub mark_compacted: bool,
 }
 
 /// Health checks of a cluster's members.

@@ -51,6 +51,15 @@ impl Spool {
 
     /// Refuses if a snapshot of `snapshot` bytes does not fit in the staging directory.
     pub(crate) fn check_space(&self, snapshot: u64) -> Result<(), Failure> {
+        // For the agent's jobs, `init` and the start of continuous backup have warned already.
+        if !(is_agent_job() && self.context.cluster().is_some_and(Cluster::has_capture)) {
+            self.warn_if_on_etcd_disk();
+        }
+        self.ensure_space(snapshot)
+    }
+
+    /// Like [`Self::check_space`], without the warning about etcd's disk.
+    pub(crate) fn ensure_space(&self, snapshot: u64) -> Result<(), Failure> {
         let existing_dir = self.directory().ancestors().find(|path| path.exists());
         let existing_dir = existing_dir.unwrap_or(Path::new("/"));
         // A partial file from an interrupted run will be overwritten, so it counts as free space.
@@ -58,10 +67,6 @@ impl Spool {
         let leftover = std::fs::metadata(leftover).map_or(0, |found| found.len());
         let free = free_space(existing_dir)?.saturating_add(leftover);
         let need = snapshot.saturating_add(SPACE_MARGIN);
-        // For the agent's jobs, `init` and the start of continuous backup have warned already.
-        if !(is_agent_job() && self.context.cluster().is_some_and(Cluster::has_capture)) {
-            self.warn_if_on_etcd_disk();
-        }
         if free >= need {
             return Ok(());
         }

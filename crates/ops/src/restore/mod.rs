@@ -15,6 +15,7 @@ mod separate_hosts;
 mod target;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod v2_keys;
 
 use crate::access::spool::Spool;
@@ -43,6 +44,7 @@ pub use rosters::{distinct_voters, rosters};
 use std::path::Path;
 use target::{RestoreSettings, TargetDirectories};
 pub use target::{is_same_path, parse_bump, real_path, resolve_directories};
+pub use transfer::{check_transfer, write_for_transfer};
 
 /// Maximum number of attempts if the restore point is pruned or replaced during the restore.
 const MAX_ATTEMPTS: usize = 3;
@@ -99,14 +101,15 @@ fn open_source(context: &Context, options: &RestoreOptions) -> Result<Source, Fa
 /// The source is unusable, the options conflict, or the database would exceed the quota.
 pub fn check_source(context: &Context, options: &RestoreOptions) -> Result<(), Failure> {
     let source = open_source(context, options)?;
-    check_quota(context, &source, &RestoreSettings::new(context, options, None)?)
+    planned_history(context, &source, &RestoreSettings::new(context, options, None)?).map(drop)
 }
 
-fn check_quota(
+/// The history that a restore would keep. It is expected to fit the quota.
+fn planned_history<'a>(
     context: &Context,
-    source: &Source,
+    source: &'a Source,
     settings: &RestoreSettings,
-) -> Result<(), Failure> {
+) -> Result<CompactedSource<'a>, Failure> {
     let backend = source.backend()?;
     let facts = backend.facts()?;
     let (highest, kubernetes) = (facts.revision(), is_kubernetes(source, &backend)?);
@@ -117,7 +120,8 @@ fn check_quota(
         settings.keep_history
     };
     let history = CompactedSource::new(context, source, keep.compact_revision(source, &facts)?);
-    Quota::for_source(settings.quota, source, &facts).check_estimate(&history)
+    Quota::for_source(settings.quota, source, &facts).check_estimate(&history)?;
+    Ok(history)
 }
 
 fn restore_from(

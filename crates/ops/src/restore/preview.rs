@@ -3,7 +3,7 @@
 use super::kubernetes::is_kubernetes;
 use super::options::RestoreOptions;
 use super::target::RestoreSettings;
-use super::{check_quota, open_source};
+use super::{open_source, planned_history};
 use crate::context::Context;
 use crate::error::Failure;
 use crate::source::SourceKind;
@@ -53,7 +53,7 @@ pub fn preview(context: &Context, options: &RestoreOptions) -> Result<Preview, F
             return Err(Failure::usage(format!("{path} is neither an archive nor a snapshot")));
         }
     };
-    check_quota(context, &source, &settings)?;
+    planned_history(context, &source, &settings)?;
     let backend = source.backend()?;
     let (facts, kubernetes) = (backend.facts()?, is_kubernetes(&source, &backend)?);
     let archive_revision = point.map(|point| point.archive.highest_revision()).transpose()?;

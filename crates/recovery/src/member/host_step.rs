@@ -3,7 +3,7 @@
 use super::framing::FrameWriter;
 use super::report::{InspectOptions, inspect_host, query_availability};
 use super::steps::{self, StateAfterUndo, existing_cluster_settings};
-use super::{MemberOptions, step_lock};
+use super::{LocalMember, MemberOptions, salvage, step_lock};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Subcommand, value_parser};
 use rekindle_config::parse_duration;
 use rekindle_etcd::Revision;
@@ -49,6 +49,8 @@ pub enum HostStep {
         #[arg(long)]
         initial_cluster: String,
     },
+    /// Write the changes that only this host's journal has to the configured archives
+    Deliver,
     /// Stop etcd and fence its data directory, so that etcd cannot start on it
     Fence {
         #[arg(long)]
@@ -69,6 +71,14 @@ pub enum HostStep {
         /// Timeout for applying the write-ahead log (WAL) entries to the database
         #[arg(long, alias = "serves-within", value_name = "DURATION", value_parser = parse_duration, default_value = DEFAULT_START_TIMEOUT)]
         ready_timeout: Duration,
+    },
+    /// Salvage the member's corrupt data, and write the result to standard output, as a snapshot
+    Salvage {
+        #[arg(long)]
+        id: String,
+        /// Write the snapshot even if data is lost or uncertain
+        #[arg(long)]
+        accept_loss: bool,
     },
     /// Read a database from standard input, and keep it for the `stage` step
     Receive {
@@ -131,6 +141,7 @@ impl ToArgs for HostStep {
             Self::Compare { initial_cluster } => {
                 args.arg("compare").flag("--initial-cluster", initial_cluster)
             }
+            Self::Deliver => args.arg("deliver"),
             Self::Fence { id } => args.arg("fence").flag("--id", id),
             Self::Read { restore } => args.arg("read").group(restore),
             Self::Send { id, etcd, ready_timeout } => args
@@ -138,6 +149,9 @@ impl ToArgs for HostStep {
                 .flag("--id", id)
                 .path("--etcd", etcd.as_ref())
                 .duration("--serves-within", etcd.as_ref().map(|_| *ready_timeout)),
+            Self::Salvage { id, accept_loss } => {
+                args.arg("salvage").flag("--id", id).switch("--accept-loss", *accept_loss)
+            }
             Self::Receive { id } => args.arg("receive").flag("--id", id),
             Self::Stage { id, from, initial_cluster, restore } => args
                 .arg("stage")
@@ -256,7 +270,7 @@ impl FromArgMatches for StepRestore {
 }
 
 /// Executes a step on this host, and prints its reply as one line of JSON. `input` and `output`
-/// carry only the database of [`HostStep::Receive`] and [`HostStep::Send`].
+/// carry only a database.
 ///
 /// # Errors
 /// The member cannot be determined, or the step fails. Every step is safe to repeat.
@@ -267,11 +281,12 @@ pub fn run_step(
     step: &HostStep,
     is_framed: bool,
     input: impl Read,
-    mut output: impl Write,
+    output: impl Write,
 ) -> Result<(), Failure> {
     let local = member.resolve(context, connect, "recover")?;
     // A transfer changes no member, and blocks for good if its coordinator loses power.
-    let is_transfer = matches!(step, HostStep::Send { .. } | HostStep::Receive { .. });
+    let is_transfer =
+        matches!(step, HostStep::Send { .. } | HostStep::Salvage { .. } | HostStep::Receive { .. });
     let _lock = (!is_transfer).then(|| step_lock::acquire(context, &local)).transpose()?;
     match step {
         HostStep::Look { id, since, allow_running } => {
@@ -286,11 +301,12 @@ pub fn run_step(
             let changes = local.ensure_can_start(&existing_cluster_settings(initial_cluster))?;
             print_reply(context, &changes)
         }
+        HostStep::Deliver => Ok(()),
         HostStep::Fence { id } => {
             let why = format!(
-                "A recovery of the cluster is in progress. If it was interrupted, run the same \
-                 `rekindle recover` command with `--resume {id}` to continue, or with `--resume \
-                 {id} --rollback` to roll it back."
+                "A recovery of the cluster is in progress. If it was interrupted, run `rekindle \
+                 recover --resume {id}` on the host that started it. To roll it back, add \
+                 --rollback."
             );
             steps::fence(&local, id, &why)
         }
@@ -298,17 +314,13 @@ pub fn run_step(
             check_source(context, &steps::with_host_defaults(&local, &restore.0))
         }
         HostStep::Send { id, etcd, ready_timeout } => {
-            let send = |output: &mut dyn Write| {
+            write_data(&local, is_framed, output, |output| {
                 steps::send(context, &local, id, etcd.as_deref(), *ready_timeout, output)
-            };
-            if !is_framed {
-                return send(&mut output);
-            }
-            let failed = |error| Failure::io("sending", &local.paths.data_dir, &error);
-            let mut frames = FrameWriter::start(output).map_err(failed)?;
-            send(&mut frames)?;
-            frames.finish().map_err(failed)
+            })
         }
+        HostStep::Salvage { id, accept_loss } => write_data(&local, is_framed, output, |output| {
+            salvage::send(context, &local, id, *accept_loss, output)
+        }),
         HostStep::Receive { id } => steps::receive(&local, id, input),
         HostStep::Stage { id, from, initial_cluster, restore } => {
             let summary = steps::stage(context, &local, id, from, initial_cluster, &restore.0)?;
@@ -322,6 +334,22 @@ pub fn run_step(
         HostStep::Finish { id } => steps::finish(&local, id),
         HostStep::Undo { id, then } => steps::undo(context, &local, id, *then),
     }
+}
+
+/// Lets `write` write a database to `output`, in frames if the coordinator asked for them.
+fn write_data(
+    local: &LocalMember,
+    is_framed: bool,
+    mut output: impl Write,
+    write: impl FnOnce(&mut dyn Write) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    if !is_framed {
+        return write(&mut output);
+    }
+    let failed = |error| Failure::io("sending", &local.paths.data_dir, &error);
+    let mut frames = FrameWriter::start(output).map_err(failed)?;
+    write(&mut frames)?;
+    frames.finish().map_err(failed)
 }
 
 fn print_reply(context: &Context, reply: &impl Serialize) -> Result<(), Failure> {

@@ -8,6 +8,7 @@ pub(crate) mod recorded_peers;
 mod report;
 mod resolve;
 pub mod restore_source;
+mod salvage;
 mod started;
 mod step_lock;
 pub mod steps;

@@ -37,7 +37,7 @@ pub struct Obstacle {
     pub message: String,
     /// The action that removes the condition.
     pub remedy: String,
-    /// Whether etcd certainly could not be restarted. Only a dry run then continues.
+    /// Whether etcd certainly could not be restarted.
     pub is_blocking: bool,
     /// The commands of `remedy`. Older releases report none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -73,9 +73,13 @@ pub struct HostReport {
     /// Whether the host's `restore` accepts `--compact` and `--compact-revision`. The first release does not.
     #[serde(default)]
     pub compacts: bool,
-    /// Whether the host accepts `on-host --framed`.
+    /// Whether the host accepts `on-host --framed` and `on-host salvage`.
     #[serde(default)]
     pub frames: bool,
+    /// Whether the host's journal has writes that an archive lacks, or that cannot be compared with
+    /// an unreachable archive. Such a host accepts `on-host deliver`.
+    #[serde(default)]
+    pub has_journal: bool,
     /// Whether the member's data lists it at outdated addresses. The coordinator sets this.
     #[serde(skip)]
     pub has_moved: bool,
@@ -182,6 +186,7 @@ pub(super) fn inspect_host(
         },
         compacts: true,
         frames: true,
+        has_journal: false,
         has_moved: false,
         unit_state: local.host.unit_state(),
         obstacles: unstartable.into_iter().chain(local.obstacles(&StartSettings::new())).collect(),

@@ -212,7 +212,8 @@ pub(super) fn send(
     output.write_all(&digest.of_all().0).and_then(|()| output.flush()).map_err(failed)
 }
 
-/// Stores the database from `input` for [`stage`].
+/// Stores the database from `input` for [`stage`]. It is not synced, because a resumed recovery
+/// sends it again.
 pub(super) fn receive(local: &LocalMember, id: &str, input: impl Read) -> Result<(), Failure> {
     let path = received_db_path(&Fence::locate(&RealDisk, &local.paths, id)?);
     let failed = |error| Failure::io("writing", &path, &error);
@@ -220,8 +221,8 @@ pub(super) fn receive(local: &LocalMember, id: &str, input: impl Read) -> Result
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     let mut file = options.write(true).create(true).truncate(true).open(&path).map_err(failed)?;
     std::io::copy(&mut BufReader::with_capacity(TRANSFER_BYTES, input), &mut file)
-        .map_err(failed)?;
-    file.sync_all().map_err(failed)
+        .map(drop)
+        .map_err(failed)
 }
 
 /// The summary of the staged data, if it was restored from the source labelled `from`.

@@ -47,13 +47,17 @@ impl Voter {
             || self.peer_urls.iter().any(|url| url == word)
     }
 
+    /// Whether one of `urls` is a peer URL of this voter.
+    pub(crate) fn has_any_url(&self, urls: &[String]) -> bool {
+        urls.iter().any(|url| self.peer_urls.contains(url))
+    }
+
     /// Whether `host` is this voter's machine. A name proves nothing, because a standby host may
     /// have the same one. The voter's data on a stopped host may be a copy, so it counts only if
     /// nothing listens at the voter's address.
     fn is_on(&self, host: &HostFacts, is_listening: &impl Fn(&Self) -> bool) -> bool {
         let has_data = host.data.as_ref().is_some_and(|data| data.member == self.id);
-        host.peer_urls.iter().any(|url| self.peer_urls.contains(url))
-            || has_data && (host.is_running || !is_listening(self))
+        self.has_any_url(&host.peer_urls) || has_data && (host.is_running || !is_listening(self))
     }
 }
 
@@ -257,6 +261,37 @@ pub(crate) fn is_older_than_backup(hosts: &[HostFacts], backup: Option<BackupFac
     most.zip(backup).is_some_and(|(most, backup)| most < backup.revision)
 }
 
+/// What brings a member back into a cluster that is serving requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemberRepair {
+    /// The member is stopped, and can start with its data.
+    Start,
+    /// The member is running with usable data. New data would not help it.
+    Wait,
+    /// The member's data is missing, corrupt, or not the cluster's.
+    Replace,
+}
+
+/// Chooses the repair of a member that does not serve. `listed` has the IDs of the cluster's
+/// members, and `serving` the data of those that serve.
+#[must_use]
+pub(crate) fn choose_repair(
+    data: Option<&MemberData>,
+    is_running: bool,
+    listed: &[u64],
+    serving: &[MemberData],
+) -> MemberRepair {
+    let is_usable = data.is_some_and(|data| {
+        let has_history = serving.is_empty() || serving.iter().any(|it| data.shares_history(it));
+        data.is_intact && listed.contains(&data.member) && has_history
+    });
+    match (is_usable, is_running) {
+        (false, _) => MemberRepair::Replace,
+        (true, false) => MemberRepair::Start,
+        (true, true) => MemberRepair::Wait,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -328,6 +363,19 @@ mod tests {
         assert_eq!(choose_source(&hosts, None), Ok(RecoverySource::Restart));
         hosts[1].has_moved = true;
         assert!(matches!(choose_source(&hosts, None), Err(NoSource::AddressesChanged(_))));
+    }
+
+    #[test]
+    fn only_a_member_with_the_data_of_the_cluster_is_started() {
+        let repair = |own: Option<MemberData>| choose_repair(own.as_ref(), false, &[0], &[data()]);
+        assert_eq!(repair(Some(data())), MemberRepair::Start);
+        assert_eq!(choose_repair(Some(&data()), true, &[0], &[]), MemberRepair::Wait);
+        let corrupt = MemberData { is_intact: false, ..data() };
+        let removed = MemberData { member: 7, ..data() };
+        let emptied = MemberData { fingerprints: BTreeMap::from([(5, 9)]), ..data() };
+        for own in [None, Some(corrupt), Some(removed), Some(emptied)] {
+            assert_eq!(repair(own), MemberRepair::Replace);
+        }
     }
 
     #[test]

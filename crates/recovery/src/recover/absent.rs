@@ -3,6 +3,7 @@
 use super::addresses::is_listening;
 use super::source::RecoveryBackup;
 use super::{Recovery, host_facts};
+use crate::health::{ObservedCluster, ObservedMember};
 use crate::member::{HostReport, MemberDataReport, VoterSets, VotersAt};
 use crate::plan::recover::{Voter, can_form_quorum, omitted_voters, startable_hosts};
 use rekindle_ops::error::Failure;
@@ -13,23 +14,35 @@ impl Recovery<'_> {
     /// Checks the running cluster's member list, before any etcd is stopped.
     pub(super) fn check_listed_voters(&self, reports: &[HostReport]) -> Result<(), Failure> {
         let (observed, _) = self.observe()?;
-        let listed = observed.members.into_iter().filter(|member| !member.peer_urls.is_empty());
-        let voters = listed.filter(|member| member.is_voter);
-        let voters = voters.map(|it| Voter {
-            id: it.id.unwrap_or_default(),
-            name: it.name,
-            peer_urls: it.peer_urls,
-        });
-        let voters = self.listed_voters.get_or_init(|| voters.collect());
-        self.check_voters(reports, std::slice::from_ref(voters)).map(drop)
+        let voters = self.listed_voters.get_or_init(|| voters_of_cluster(&observed));
+        self.check_voters(reports, std::slice::from_ref(voters))
     }
 
-    /// Checks every set of voters that the hosts' data and the backup allow. Returns the labels of the voters that are left out.
+    /// Checks every set of voters that the hosts' data and the backup allow.
     pub(super) fn check_omitted_voters(
         &self,
         reports: &[HostReport],
         backup: Option<&RecoveryBackup>,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<(), Failure> {
+        self.check_voters(reports, &self.voter_sets(reports, backup))
+    }
+
+    /// The labels of the voters that a restore leaves out.
+    pub(super) fn omitted_voters(
+        &self,
+        reports: &[HostReport],
+        backup: Option<&RecoveryBackup>,
+    ) -> Vec<String> {
+        let (hosts, sets) = (host_facts(reports), self.voter_sets(reports, backup));
+        let omitted = sets.iter().flat_map(|voters| omitted_voters(&hosts, voters, is_listening));
+        omitted.map(Voter::label).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    fn voter_sets(
+        &self,
+        reports: &[HostReport],
+        backup: Option<&RecoveryBackup>,
+    ) -> Vec<Vec<Voter>> {
         let startable = startable_hosts(&host_facts(reports));
         let good = startable.iter().filter_map(|at| reports.get(*at)?.data.as_ref());
         let last =
@@ -41,8 +54,11 @@ impl Recovery<'_> {
         let newer = of_hosts.chain(of_backup).filter(|at| Some(at.revision) > overrules_until);
         let evidence: Vec<_> = last.map(voters_of).into_iter().chain(newer).collect();
         let sets = evidence.iter().flat_map(|at| at.voters.sets());
-        let sets: Vec<_> = sets.map(|voters| self.with_listed_names(voters)).collect();
-        self.check_voters(reports, &sets)
+        sets.map(|voters| self.with_listed_names(voters)).collect()
+    }
+
+    pub(super) fn is_excluded(&self, voter: &Voter) -> bool {
+        self.options.lost.excluded.iter().any(|name| voter.matches_name(name))
     }
 
     /// Fills in the names that a database lacks and the running cluster has listed.
@@ -55,25 +71,18 @@ impl Recovery<'_> {
         voters.iter().map(named).collect()
     }
 
-    fn check_voters(
-        &self,
-        reports: &[HostReport],
-        sets: &[Vec<Voter>],
-    ) -> Result<Vec<String>, Failure> {
-        let (hosts, mut labels) = (host_facts(reports), BTreeSet::new());
-        let is_excluded =
-            |voter: &Voter| self.options.lost.excluded.iter().any(|name| voter.matches_name(name));
+    fn check_voters(&self, reports: &[HostReport], sets: &[Vec<Voter>]) -> Result<(), Failure> {
+        let hosts = host_facts(reports);
         for voters in sets {
             let mut running = omitted_voters(&hosts, voters, is_listening);
-            labels.extend(running.iter().map(|voter| voter.label()));
-            running.retain(|voter| !is_excluded(voter));
+            running.retain(|voter| !self.is_excluded(voter));
             if can_form_quorum(running.len(), voters.len()) {
                 let ids = |set: &[Voter]| set.iter().map(|it| it.id).collect::<BTreeSet<_>>();
                 let conflicts = sets.iter().any(|other| ids(other) != ids(voters));
                 return Err(self.split_brain_failure(&running, voters.len(), conflicts));
             }
         }
-        Ok(labels.into_iter().collect())
+        Ok(())
     }
 
     fn split_brain_failure(&self, running: &[&Voter], voters: usize, conflicts: bool) -> Failure {
@@ -109,6 +118,17 @@ impl Recovery<'_> {
             flags.join(" ")
         ))
     }
+}
+
+/// The voters in the member list of the running cluster.
+pub(super) fn voters_of_cluster(observed: &ObservedCluster) -> Vec<Voter> {
+    let voters = observed.members.iter().filter(|member| member.is_listed() && member.is_voter);
+    let voter = |member: &ObservedMember| Voter {
+        id: member.id.unwrap_or_default(),
+        name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
+    };
+    voters.map(voter).collect()
 }
 
 fn voters_of(data: &MemberDataReport) -> VotersAt {

@@ -4,11 +4,19 @@ use crate::member::MemberOptions;
 use clap::Args;
 use rekindle_archive::UsersSource;
 use rekindle_config::parse_duration;
+use rekindle_ops::arguments::{Arguments, Audience};
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
 use rekindle_ops::options::{
     ConnectOptions, PointOptions, ReadKeyOptions, SpoolOptions, StorageOptions, users_source_parser,
 };
 use std::path::PathBuf;
 use std::time::Duration;
+
+const DEFAULT_SSH: &str = "ssh -o BatchMode=yes";
+pub(super) const DEFAULT_REMOTE_COMMAND: &str = "rekindle --config /etc/rekindle/config.yaml";
+/// The default of `--ready-timeout`.
+const DEFAULT_READY_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The inputs of [`recover`](super::recover).
 #[derive(Clone, Debug, Args)]
@@ -86,31 +94,46 @@ pub struct RecoverOptions {
 }
 
 /// The hosts of the members, and how to reach them.
-#[derive(Clone, Debug, Default, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct HostOptions {
+    /// Recover every member: find the hosts that --host does not name, consider the configuration's
+    /// archives, and replace members whose data is lost. Without --host and --exclude-member, this
+    /// is the default if the other members could form a quorum
+    #[arg(long, help_heading = "Hosts")]
+    pub all_members: bool,
     /// ssh destination of a member's host, or `here` for this host. Repeat it for each host
-    /// [default: only this host]
     #[arg(long = "host", value_name = "TARGET", help_heading = "Hosts")]
     pub targets: Vec<String>,
     /// Command that connects to the other hosts
     #[arg(
         long,
         value_name = "COMMAND",
-        default_value = "ssh -o BatchMode=yes",
+        default_value = DEFAULT_SSH,
         help_heading = "Hosts"
     )]
     pub ssh: String,
-    /// Rekindle command to run on the other hosts. Its configuration must describe that host's
-    /// member
+    /// Rekindle command to run on the other hosts. By default, a host without that configuration
+    /// finds its etcd by itself
     #[arg(
         long,
         value_name = "COMMAND",
-        default_value = "rekindle --config /etc/rekindle/config.yaml",
+        default_value = DEFAULT_REMOTE_COMMAND,
         // The runbook sets this flag, and a later one corrects it.
         overrides_with = "remote_command",
         help_heading = "Hosts"
     )]
     pub remote_command: String,
+}
+
+impl Default for HostOptions {
+    fn default() -> Self {
+        Self {
+            all_members: false,
+            targets: Vec::new(),
+            ssh: DEFAULT_SSH.to_owned(),
+            remote_command: DEFAULT_REMOTE_COMMAND.to_owned(),
+        }
+    }
 }
 
 /// Which data is recovered, and how it is read.
@@ -129,6 +152,10 @@ pub struct DataOptions {
     /// entries are lost, and may include acknowledged writes
     #[arg(long, alias = "allow-lost-log")]
     pub allow_wal_loss: bool,
+    /// If only corrupt data is left, restore what can be salvaged, even if keys are lost or
+    /// uncertain
+    #[arg(long)]
+    pub accept_loss: bool,
     /// Restore from a file that has no SHA-256, such as a db file copied from a data directory.
     #[arg(long)]
     pub skip_hash_check: bool,
@@ -143,7 +170,7 @@ pub struct OfflineOptions {
     /// Do not contact any host. Create a data directory DIR/NAME for each member to copy manually,
     /// and DIR/NAME.txt with the commands to run on its host. Requires --initial-cluster
     #[arg(long, value_name = "DIR", requires = "initial_cluster",
-          conflicts_with_all = ["targets", "from", "id"], help_heading = "Hosts")]
+          conflicts_with_all = ["targets", "all_members", "from", "id"], help_heading = "Hosts")]
     pub members: Option<PathBuf>,
     /// All members as NAME=PEER-URL,... (with --members)
     #[arg(long, value_name = "MEMBERS", requires = "members", help_heading = "Hosts")]
@@ -164,7 +191,7 @@ pub struct LostMemberOptions {
     /// Declare that the hosts of these members are permanently switched off, so that automatic
     /// recovery continues without them. This command then does not run a recovery itself
     #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "reason",
-          conflicts_with_all = ["source", "targets", "id", "members"], help_heading = "Hosts")]
+          conflicts_with_all = ["source", "targets", "all_members", "id", "members"], help_heading = "Hosts")]
     pub declare_dead: Vec<String>,
     /// Reason to record for --declare-dead
     #[arg(long, value_name = "TEXT", requires = "declare_dead", help_heading = "Hosts")]
@@ -174,10 +201,91 @@ pub struct LostMemberOptions {
 /// The interrupted recovery to resume or roll back.
 #[derive(Clone, Debug, Default, Args)]
 pub struct InterruptedOptions {
-    /// Resume the interrupted recovery with this ID
+    /// Resume the interrupted recovery with this ID. On the host that started it, no other flag is
+    /// needed
     #[arg(long = "resume", alias = "id", value_name = "ID")]
     pub id: Option<String>,
     /// Roll back an interrupted or failed recovery. Give its ID with --resume
     #[arg(long, alias = "undo", requires = "id")]
     pub rollback: bool,
+    /// The label of the backup, if an earlier run has chosen it.
+    #[arg(skip)]
+    pub source_label: Option<String>,
+}
+
+impl RecoverOptions {
+    /// Takes the revision bump from the configuration, unless a flag sets it.
+    pub(super) fn with_configured_bump(mut self, context: &Context) -> Result<Self, Failure> {
+        let configured = context.cluster().map(|cluster| &cluster.recover);
+        let mut names = "--mark-compacted and a --bump-revision";
+        if let Some(configured) = configured.filter(|_| self.bump_revision.is_none()) {
+            self.bump_revision = configured.bump_revision;
+            self.mark_compacted = configured.mark_compacted;
+            names = "recover.markCompacted and a recover.bumpRevision";
+        }
+        if self.bump_revision.is_some_and(|amount| amount > 0) != self.mark_compacted {
+            return Err(Failure::usage(format!("{names} above 0 require each other")));
+        }
+        Ok(self)
+    }
+
+    /// The flags that select and reach the hosts.
+    pub(super) fn host_flags(&self) -> Vec<String> {
+        let HostOptions { all_members, targets, ssh, remote_command } = &self.hosts;
+        let mut args = Arguments::new(Audience::Person);
+        args.switch("--all-members", *all_members);
+        for target in targets {
+            args.flag("--host", target);
+        }
+        for member in &self.lost.excluded {
+            args.flag("--exclude-member", member);
+        }
+        args.optional("--ssh", Some(ssh).filter(|it| *it != DEFAULT_SSH))
+            .optional(
+                "--remote-command",
+                Some(remote_command).filter(|it| *it != DEFAULT_REMOTE_COMMAND),
+            )
+            .group(&self.member);
+        to_text(args)
+    }
+
+    /// The flags that reach the cluster, the storage and the keys.
+    pub(super) fn access_flags(&self) -> Vec<String> {
+        let mut args = Arguments::new(Audience::Person);
+        args.group(&self.connect).group(&self.store).group(&self.keys);
+        to_text(args)
+    }
+
+    /// The flags that say how data is restored, and what may be lost.
+    pub(super) fn policy_flags(&self) -> Vec<String> {
+        let DataOptions {
+            from: _,
+            etcd,
+            allow_wal_loss,
+            accept_loss,
+            skip_hash_check,
+            source_wal_dir,
+        } = &self.data;
+        let timeout = Some(self.ready_timeout).filter(|it| *it != DEFAULT_READY_TIMEOUT);
+        let mut args = Arguments::new(Audience::Person);
+        args.group(&self.accept_auth_from)
+            .optional("--bump-revision", self.bump_revision)
+            .optional("--quota-backend-bytes", self.quota_backend_bytes)
+            .duration("--ready-timeout", timeout)
+            .path("--etcd", etcd.as_ref())
+            .path("--source-wal-dir", source_wal_dir.as_ref())
+            .path("--spool", self.spool.directory())
+            .switch("--allow-wal-loss", *allow_wal_loss)
+            .switch("--accept-loss", *accept_loss)
+            .switch("--skip-hash-check", *skip_hash_check)
+            .switch("--allow-healthy-cluster", self.allow_healthy_cluster)
+            .switch("--compact", self.compact)
+            .switch("--mark-compacted", self.mark_compacted)
+            .switch("--dry-run", self.dry_run);
+        to_text(args)
+    }
+}
+
+fn to_text(args: Arguments) -> Vec<String> {
+    args.into_words().iter().map(|word| word.to_string_lossy().into_owned()).collect()
 }

@@ -4,10 +4,9 @@
 //! Invariant: a cluster never counts as unavailable only because this host cannot reach it.
 
 use super::Recovery;
-use super::source::RecoveryBackup;
 use crate::health::{ObservedCluster, ObservedMember};
 use crate::member::{Availability, HostReport};
-use crate::remedy::{Action, Host};
+use crate::remedy::Action;
 use rekindle_ops::error::Failure;
 use rekindle_os::advice;
 
@@ -29,35 +28,6 @@ impl Recovery<'_> {
             .remedy("add --user and the correct password, or set both in the configuration")),
             None => self.ensure_queries_allowed(reports, &observed).map(|()| None),
         }
-    }
-
-    pub(super) fn ensure_not_serving(
-        &self,
-        reports: &[HostReport],
-        backup: Option<&RecoveryBackup>,
-    ) -> Result<(), Failure> {
-        let begun = reports.iter().any(|report| report.restored_from.is_some());
-        if begun || self.options.allow_healthy_cluster {
-            return Ok(());
-        }
-        let Some(revision) = self.serving_revision(reports)? else { return Ok(()) };
-        Err(match backup.filter(|backup| backup.revision > revision) {
-            Some(backup) => Failure::refused(format!(
-                "the cluster is serving requests at revision {revision}, but the backup has \
-                 revision {}. The cluster was started empty or from older data",
-                backup.revision
-            ))
-            .remedy("add --allow-healthy-cluster to restore the cluster from the backup"),
-            None => {
-                Failure::refused(format!("the cluster is serving requests (revision {revision})"))
-                    .remedy(self.advise(&remedy![
-                        "run ",
-                        Action::ReplaceOther.on(Host::OfMember),
-                        " if only one member is lost. A replacement loses no data. To restore \
-                         from a backup anyway, add --allow-healthy-cluster"
-                    ]))
-            }
-        })
     }
 
     /// Refuses if a running member rejects our queries, because it may still serve other clients.

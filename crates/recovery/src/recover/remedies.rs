@@ -1,13 +1,14 @@
 //! The failures of a recovery that suggest another command.
 
-use super::{HostOptions, RecoverOptions, Recovery};
-use crate::advice::flags::{flag, path_flag};
+use super::hosts::UnaskedHost;
+use super::{RecoverOptions, Recovery};
+use crate::advice::flags::flag;
 use crate::advice::{Advisor, Topic, UnknownIdentity, advise_unobserved};
 use crate::doctor::REPLACE_FENCE_PREFIX;
 use crate::health::{Health, ObservedCluster};
 use crate::member::HostReport;
 use crate::participant;
-use crate::plan::recover::NoSource;
+use crate::plan::recover::{NoSource, Voter};
 use crate::remedy::{Action, Remedy, do_not_intervene, input};
 use rekindle_ops::arguments::ToArgs;
 use rekindle_ops::context::Context;
@@ -16,7 +17,6 @@ use rekindle_ops::source::salvage_command;
 use rekindle_os::advice;
 use rekindle_os::advice::Advice;
 use rekindle_os::command::{Input, ShellCommand, quote_for_display};
-use rekindle_os::hosts::LOCAL_HOST;
 use rekindle_protocol::health::Finding;
 use rekindle_protocol::suggestion::Suggestion;
 
@@ -34,7 +34,7 @@ pub(super) fn advise(context: &Context, options: &RecoverOptions, remedy: &Remed
 
 impl Recovery<'_> {
     pub(super) fn advise(&self, remedy: &Remedy) -> Advice {
-        advise(self.context, self.options, remedy)
+        advise(self.context, &self.options, remedy)
     }
 
     /// The findings about the recovered cluster, with complete remedies.
@@ -43,7 +43,7 @@ impl Recovery<'_> {
         observed: &ObservedCluster,
         health: &Health,
     ) -> Vec<Finding> {
-        let RecoverOptions { connect, member, keys, .. } = self.options;
+        let RecoverOptions { connect, member, keys, .. } = &self.options;
         let advisor = Advisor {
             context: self.context,
             connect,
@@ -58,44 +58,17 @@ impl Recovery<'_> {
     }
 
     /// A `recover` command for the same hosts, without a source.
-    fn same_hosts(&self) -> ShellCommand {
-        let HostOptions { targets, ssh, remote_command } = &self.options.hosts;
-        let uses_ssh = targets.iter().any(|host| host != LOCAL_HOST);
-        self.context
-            .suggest(ShellCommand::rekindle("recover"))
-            .args(targets.iter().map(|host| flag("host", host)))
-            .args(uses_ssh.then(|| flag("ssh", ssh)))
-            .args(uses_ssh.then(|| flag("remote-command", remote_command)))
-            .args(self.options.member.suggested_flags())
+    pub(super) fn same_hosts(&self) -> ShellCommand {
+        self.context.suggest(ShellCommand::rekindle("recover").args(self.options.host_flags()))
     }
 
     /// The current command, without `--from`, `--resume` and `--yes`.
     fn same_command(&self) -> ShellCommand {
-        let options = self.options;
-        let paths = [
-            ("etcd", &options.data.etcd),
-            ("source-wal-dir", &options.data.source_wal_dir),
-            ("spool", &options.spool.spool),
-        ];
-        let switches = [
-            ("--allow-wal-loss", options.data.allow_wal_loss),
-            ("--skip-hash-check", options.data.skip_hash_check),
-            ("--allow-healthy-cluster", options.allow_healthy_cluster),
-            ("--compact", options.compact),
-            ("--mark-compacted", options.mark_compacted),
-            ("--dry-run", options.dry_run),
-        ];
-        let sources = options.source.iter().map(|source| source.display());
+        let sources = self.options.source.iter().map(|source| source.display());
         sources
             .fold(self.same_hosts(), ShellCommand::location)
-            .args(options.point.suggested_flags())
-            .args(options.accept_auth_from.suggested_flags())
-            .optional_flag("--bump-revision", options.bump_revision)
-            .optional_flag("--quota-backend-bytes", options.quota_backend_bytes)
-            .flag("--ready-timeout", format!("{}s", options.ready_timeout.as_secs()))
-            .args(options.lost.excluded.iter().map(|member| flag("exclude-member", member)))
-            .args(paths.iter().filter_map(|(name, path)| Some(path_flag(name, path.as_ref()?))))
-            .args(switches.iter().filter_map(|(name, is_set)| is_set.then_some(name)))
+            .args(self.options.point.suggested_flags())
+            .args(self.options.policy_flags())
     }
 
     fn recover_from_backup(&self) -> Suggestion {
@@ -245,6 +218,57 @@ impl Recovery<'_> {
         .remedy(advice!(
             format!("restore the old data (*.fenced-{}) as a new cluster with ", self.id),
             recover.purpose("recover the cluster from its old data")
+        ))
+    }
+
+    /// The refusal to continue without the hosts that could not be asked.
+    pub(super) fn unasked_failure(&self) -> Failure {
+        let reasons: Vec<_> = self.unasked.iter().map(UnaskedHost::describe).collect();
+        let members = self.unasked.iter().filter_map(|host| host.member.as_ref());
+        let mut names: Vec<_> = members.map(Voter::label).collect();
+        names.sort_unstable();
+        let flags =
+            names.iter().map(|name| format!("--exclude-member {}", quote_for_display(name)));
+        let without = self.same_command().args(names.iter().map(|it| flag("exclude-member", it)));
+        let text = format!(
+            "make these hosts reachable with ssh, or give their destinations with --host. If they \
+             are permanently switched off, add --all-members {}",
+            flags.collect::<Vec<_>>().join(" ")
+        );
+        Failure::refused(format!(
+            "risk of two clusters: members that are not stopped may keep accepting writes, or have \
+             newer data\n{}",
+            reasons.join("\n")
+        ))
+        .remedy(Advice::from(text).describing([without.purpose("recover without these members")]))
+    }
+
+    /// The refusal to restore the data of `member` while the backup cannot be opened.
+    pub(super) fn unopened_backup_failure(&self, failure: &Failure, member: &str) -> Failure {
+        let from = self.same_hosts().args(self.options.policy_flags()).arg(flag("from", member));
+        let fix = failure.remedy.clone().unwrap_or_else(|| "make the backup readable".into());
+        Failure::refused(format!(
+            "cannot determine the newest source, because the backup cannot be opened: {}",
+            failure.message
+        ))
+        .remedy(advice!(
+            fix,
+            format!(". To restore the data of {member} without a comparison, run "),
+            from.purpose(Action::RecoverMember.purpose())
+        ))
+    }
+
+    pub(super) fn salvage_loss_failure(&self, member: &str) -> Failure {
+        let accept = self.same_command().arg("--accept-loss");
+        Failure::refused(format!(
+            "no host has intact data, and a salvage of the data of {member} loses keys or leaves \
+             them uncertain (see the report above)"
+        ))
+        .remedy(advice!(
+            "if there is a backup, run ",
+            self.recover_from_backup(),
+            ". To restore what can be salvaged, run ",
+            accept.purpose("recover the cluster from the salvaged data")
         ))
     }
 

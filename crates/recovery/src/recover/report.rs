@@ -4,17 +4,15 @@ use super::source::RecoveryBackup;
 use super::transport::Transport;
 use super::verify::HashVerification;
 use super::wal_only::UnappliedWal;
-use crate::health::{Health, ObservedCluster};
-use crate::health_report::health_text;
 use crate::member::{HostReport, NewerKeyCounts, Obstacle, StagedSummary};
 use crate::plan::recover::RecoverySource;
+use rekindle_ops::error::Failure;
 use rekindle_ops::restore::format_key_sample;
 use rekindle_ops::text;
 use rekindle_ops::text::group_digits;
 use rekindle_ops::time::now;
 use rekindle_os::text::escape_controls;
-use rekindle_protocol::health::Finding;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 /// Prefix of the source label for a member's data. Hosts store the label, and a resumed recovery
@@ -25,6 +23,15 @@ const KINDS_SHOWN: usize = 6;
 
 pub(super) fn member_source_label(name: &str) -> String {
     format!("{MEMBER_LABEL_PREFIX}{name}")
+}
+
+pub(super) fn ensure_distinct(reports: &[HostReport]) -> Result<(), Failure> {
+    let names: BTreeSet<_> = reports.iter().map(|report| &report.name).collect();
+    if names.len() == reports.len() {
+        return Ok(());
+    }
+    Err(Failure::usage("duplicate member: two hosts report the same member name")
+        .remedy("check member.name and member.peerUrls in the configuration of each host"))
 }
 
 /// All members in the format of etcd's `--initial-cluster`.
@@ -56,6 +63,10 @@ pub(super) struct RecoveryPlanText<'a> {
     pub omitted_voters: &'a [String],
     /// Whether the user chose a revision bump, which may be 0.
     pub has_bump: bool,
+    /// Whether members that cannot be started will be replaced.
+    pub replaces: bool,
+    /// What the survey could not find out.
+    pub warnings: Vec<String>,
 }
 
 impl RecoveryPlanText<'_> {
@@ -77,6 +88,9 @@ impl RecoveryPlanText<'_> {
             let _ = writeln!(text, "  warning: --{flag} differs between the hosts: {values}");
         }
         text.extend(self.reports.iter().flat_map(|it| &it.obstacles).map(Obstacle::warning));
+        for warning in &self.warnings {
+            let _ = writeln!(text, "  warning: {warning}");
+        }
         match self.source {
             RecoverySource::Restart => return text + &self.start_section(),
             RecoverySource::Host(at) => text += &self.host_section(at),
@@ -123,7 +137,8 @@ impl RecoveryPlanText<'_> {
     }
 
     fn backup_section(&self) -> String {
-        let Some(RecoveryBackup { name, revision, time, .. }) = self.backup else {
+        let Some(RecoveryBackup { name, revision, time, is_salvaged: false, .. }) = self.backup
+        else {
             return String::new();
         };
         let age = time.map(|time| format_age(now().0.saturating_sub(time.0)));
@@ -146,11 +161,12 @@ impl RecoveryPlanText<'_> {
                     report.name
                 );
             }
-            let _ = writeln!(
-                text,
-                "  afterwards, run `rekindle replace` on the host of {}",
-                report.name
-            );
+            let name = &report.name;
+            let _ = if self.replaces {
+                writeln!(text, "  {name} will then be replaced, and copy the data from the others")
+            } else {
+                writeln!(text, "  afterwards, run `rekindle replace` on the host of {name}")
+            };
         }
         text
     }
@@ -175,8 +191,15 @@ impl RecoveryPlanText<'_> {
 
     /// Describes the known data loss of restoring the backup.
     fn data_loss(&self) -> String {
+        let Some(backup) = self.backup else { return String::new() };
+        if backup.is_salvaged {
+            return format!(
+                "All members will be restored from {}.\n  the report above lists what is lost or \
+                 uncertain\n",
+                backup.name
+            );
+        }
         let mut text = "All members will be restored from the backup.\n".to_owned();
-        let Some(backup) = self.backup else { return text };
         text += &self.unapplied_wal.as_ref().map(UnappliedWal::text).unwrap_or_default();
         if self.is_older_than_backup {
             text += "  the hosts' data is older than the backup, so they were started empty or \
@@ -284,8 +307,7 @@ fn format_age(milliseconds: i64) -> String {
 fn differing_flags(reports: &[HostReport]) -> Vec<(&str, String)> {
     let known: Vec<_> =
         reports.iter().filter_map(|it| Some((it.flags.as_ref()?, &it.name))).collect();
-    let flags: std::collections::BTreeSet<_> =
-        known.iter().flat_map(|(flags, _)| flags.keys()).collect();
+    let flags: BTreeSet<_> = known.iter().flat_map(|(flags, _)| flags.keys()).collect();
     let mut found = Vec::new();
     for flag in flags {
         let values: Vec<_> = known.iter().map(|(flags, name)| (flags.get(flag), *name)).collect();
@@ -314,21 +336,6 @@ fn format_host_state(report: &HostReport) -> String {
         (false, Some(data)) => format!("data up to revision {}, but {fault}", data.revision),
         (false, None) => fault,
     }
-}
-
-pub(super) fn format_result(
-    observed: &ObservedCluster,
-    health: &Health,
-    findings: &[Finding],
-    took: f64,
-    id: &str,
-) -> String {
-    let Health { serving, voters, .. } = health;
-    let text = health_text(observed, health, findings, None);
-    format!(
-        "{text}Recovered in {took:.1} s: {serving} of {voters} members are available. Any \
-             replaced data was moved to *.fenced-{id}\n"
-    )
 }
 
 /// Describes the restored data and how many members verified it.

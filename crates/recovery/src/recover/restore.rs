@@ -6,12 +6,15 @@ use super::wal_only::UnappliedWal;
 use super::{Recovery, compaction, report};
 use crate::member::framing::parse_reply;
 use crate::member::{HostReport, HostStep, ReplayedCopy, StagedSummary, StepRestore, wal_replay};
-use rekindle_etcd::restore::DEFAULT_BUMP;
+use rekindle_datadir::NewSnapshot;
+use rekindle_etcd::restore::{DEFAULT_BUMP, DEFAULT_QUOTA};
 use rekindle_ops::error::Failure;
-use rekindle_ops::restore::RestoreOptions;
+use rekindle_ops::restore::quota::parse_setting;
+use rekindle_ops::restore::{RestoreOptions, check_transfer, write_for_transfer};
 use rekindle_protocol::exit::Code;
 use std::path::Path;
 use std::sync::atomic::Ordering;
+use tempfile::TempPath;
 
 impl Recovery<'_> {
     /// Fetches the database of the host at index `at` into a local temporary file.
@@ -24,13 +27,7 @@ impl Recovery<'_> {
         let data = reports[at].data.as_ref();
         self.fence()?;
         let name = report::member_source_label(&reports[at].name);
-        let directory =
-            self.options.spool.directory().map_or_else(std::env::temp_dir, Path::to_owned);
-        // The directory may be shared, so the file has an unpredictable name and is private.
-        let file =
-            tempfile::Builder::new().prefix("recover-").suffix(".db").tempfile_in(&directory);
-        let file = file.map_err(|error| Failure::io("creating a file in", &directory, &error));
-        let file = self.roll_back_on_error(file)?.into_temp_path();
+        let file = self.roll_back_on_error(self.temporary_file())?;
         let send = HostStep::Send {
             id: self.id.clone(),
             etcd: unapplied.and_then(|unapplied| unapplied.etcd.clone()),
@@ -41,6 +38,16 @@ impl Recovery<'_> {
         Ok(RecoveryBackup::from_host(name, data.map_or(0, |data| data.revision), file))
     }
 
+    /// A private file with an unpredictable name, because its directory may be shared.
+    pub(super) fn temporary_file(&self) -> Result<TempPath, Failure> {
+        let directory =
+            self.options.spool.directory().map_or_else(std::env::temp_dir, Path::to_owned);
+        let file =
+            tempfile::Builder::new().prefix("recover-").suffix(".db").tempfile_in(&directory);
+        let file = file.map_err(|error| Failure::io("creating a file in", &directory, &error))?;
+        Ok(file.into_temp_path())
+    }
+
     /// Restores `backup` on all hosts and starts the members. `unapplied` applies if the backup is a data
     /// directory.
     pub(super) fn restore(
@@ -49,18 +56,31 @@ impl Recovery<'_> {
         backup: &RecoveryBackup,
         unapplied: Option<&UnappliedWal>,
     ) -> Result<StagedSummary, Failure> {
+        // The archive is read before anything is stopped, so a corrupt object costs no downtime.
+        let exported = self
+            .sends_archive(reports, backup)
+            .then(|| write_for_transfer(self.context, &self.transfer_options(reports, backup)));
+        let exported = exported.transpose().map_err(|it| self.restart_stopped(reports, it))?;
         self.fence()?;
         self.roll_back_on_error(self.calls.check_interrupted())?;
         let replayed = self.roll_back_on_error(self.replay_source_wal(backup, unapplied))?;
-        let database = replayed.as_ref().map(|replayed| &replayed.database);
-        if let Some(file) = database.or(backup.file.as_ref()) {
+        let database = replayed.as_ref().map(|replayed| &*replayed.database);
+        let file = exported.as_ref().map(NewSnapshot::part).or(database).or(backup.file.as_deref());
+        if file.is_some() {
             let step = HostStep::Receive { id: self.id.clone() };
-            let receive = |_: usize, host: &Transport| host.run(&step, Some(file));
+            let receive = |_: usize, host: &Transport| host.run(&step, file);
             self.roll_back_on_error(
                 self.report_on_all("received the database to restore", receive),
             )?;
         }
-        let mut restore = compaction::host_restore_options(self.options, reports, backup);
+        let mut restore = compaction::host_restore_options(&self.options, reports, backup);
+        if exported.is_some() {
+            // The hosts get nothing that names the archive or its keys.
+            let RestoreOptions { mut revisions, checks, .. } = restore;
+            revisions.compact_revision = None;
+            restore = RestoreOptions { revisions, checks, ..RestoreOptions::default() };
+        }
+        drop(exported);
         restore.revisions.highest_revision = Some(highest_known_revision(reports, backup));
         // A member that answers at a peer URL now was started by this recovery before it was
         // interrupted.
@@ -102,18 +122,37 @@ impl Recovery<'_> {
         Ok(staged)
     }
 
-    /// Checks that every host can read the backup before anything is fenced. For example, a host
-    /// may lack the private key.
-    pub(super) fn ensure_all_can_read(
+    /// Whether this host reads the archive and sends the data. Hosts that all have a released
+    /// binary read it themselves, as does this host if it is the only one.
+    fn sends_archive(&self, reports: &[HostReport], backup: &RecoveryBackup) -> bool {
+        let mut hosts = self.hosts.iter().zip(reports);
+        backup.is_archive() && hosts.any(|(host, report)| !host.is_local() && report.frames)
+    }
+
+    /// The options that read the archive for all hosts, within the smallest of their quotas.
+    fn transfer_options(&self, reports: &[HostReport], backup: &RecoveryBackup) -> RestoreOptions {
+        let mut restore = compaction::restore_options(&self.options, backup);
+        let given = restore.checks.quota_backend_bytes;
+        let quota = |report: &HostReport| {
+            let Some(flags) = &report.flags else { return given };
+            let own = flags.get("quota-backend-bytes").and_then(|text| parse_setting(text));
+            own.or(given).or(Some(DEFAULT_QUOTA))
+        };
+        restore.checks.quota_backend_bytes = reports.iter().filter_map(quota).min();
+        restore.spool = self.options.spool.clone();
+        restore
+    }
+
+    /// Checks that the archive can be read where it will be read, and that it fits the quota.
+    pub(super) fn check_archive(
         &self,
         reports: &[HostReport],
         backup: &RecoveryBackup,
     ) -> Result<(), Failure> {
-        if backup.file.is_some() {
-            // The file is sent to the hosts.
-            return Ok(());
+        if self.sends_archive(reports, backup) {
+            return check_transfer(self.context, &self.transfer_options(reports, backup));
         }
-        let restore = compaction::host_restore_options(self.options, reports, backup);
+        let restore = compaction::host_restore_options(&self.options, reports, backup);
         let step = HostStep::Read { restore: StepRestore(Box::new(restore)) };
         self.run_on_all(|_, host| host.run(&step, None)).map(drop)
     }

@@ -1,8 +1,8 @@
 //! The backup that a cluster can be recovered from.
 
 use super::RecoverOptions;
+use crate::member::VotersAt;
 use crate::member::restore_source::{exact_point, storage_for_restore};
-use crate::member::{HostReport, VotersAt};
 use crate::plan::recover;
 use rekindle_archive::format::header::Moment;
 use rekindle_archive::points::Selector;
@@ -32,6 +32,8 @@ pub(super) struct RecoveryBackup {
     /// Whether the user selected this exact source, so that it takes precedence over the hosts'
     /// data.
     pub is_explicit: bool,
+    /// Whether the backup was made from a member's corrupt data.
+    pub is_salvaged: bool,
     /// Time of the restore point. Only an archive has one.
     pub time: Option<Moment>,
     /// Later changes in the archive. `None` if there are too many to scan, or if the source is not
@@ -115,34 +117,22 @@ fn archive_restore_options(
     }
 }
 
-impl super::Recovery<'_> {
-    /// Opens the backup and inspects the hosts. Without a named backup, the configuration's only
-    /// archive is used if no host has data.
-    pub(super) fn find_sources(
-        &self,
-        source: Option<PathBuf>,
-    ) -> Result<(Option<RecoveryBackup>, Vec<HostReport>), Failure> {
-        let backup = source
-            .map(|path| RecoveryBackup::open(self.context, self.options, path))
-            .transpose()?;
-        let reports = self.inspect_hosts(backup.as_ref())?;
-        self.is_activated
-            .fetch_or(reports.iter().any(|it| it.opened), std::sync::atomic::Ordering::Relaxed);
-        let has_nothing =
-            backup.is_none() && reports.iter().all(|it| !it.runs && it.data.is_none());
-        match self.context.cluster().map(|cluster| &cluster.archives[..]) {
-            Some([archive]) if has_nothing && self.options.data.from.is_none() => {
-                self.find_sources(Some(archive.place.clone().into()))
-            }
-            _ => Ok((backup, reports)),
-        }
-    }
-}
-
 impl RecoveryBackup {
     /// Opens the backup at `path`. Its `name` is stored on the hosts and compared
     /// when a recovery resumes, so that format must not change.
     pub(super) fn open(
+        context: &Context,
+        options: &RecoverOptions,
+        path: PathBuf,
+    ) -> Result<Self, Failure> {
+        let mut backup = Self::open_path(context, options, path)?;
+        if let Some(label) = &options.interrupted.source_label {
+            backup.name.clone_from(label);
+        }
+        Ok(backup)
+    }
+
+    fn open_path(
         context: &Context,
         options: &RecoverOptions,
         path: PathBuf,
@@ -170,6 +160,7 @@ impl RecoveryBackup {
                 revision,
                 highest_revision: base.archive.highest_revision()?.get(),
                 is_explicit: names_point(context, options)?,
+                is_salvaged: false,
                 time: Some(time),
                 // The later changes are informative only, so an error is ignored.
                 later_changes: base.changed_since().ok().flatten(),
@@ -233,12 +224,40 @@ impl RecoveryBackup {
         Self { file: Some(path), _file_guard, ..Self::new(name, revision) }
     }
 
+    /// A backup made of a host's salvaged data, which was fetched into `file`.
+    pub(super) fn from_salvage(name: String, file: TempPath) -> Result<Self, Failure> {
+        let source = Source::open(&file, None)?;
+        let revision = source.backend()?.facts()?.revision().get();
+        let voters = VotersAt::from_source(&source)?;
+        Ok(Self {
+            is_explicit: true,
+            is_salvaged: true,
+            voters,
+            ..Self::from_host(name, revision, file)
+        })
+    }
+
+    pub(super) fn is_archive(&self) -> bool {
+        self.file.is_none()
+    }
+
+    /// Makes `options` select exactly this backup, whatever reaches its archive later.
+    pub(super) fn pin(&self, options: &mut RecoverOptions) {
+        options.data.from = Some("backup".to_owned());
+        if self.is_archive() {
+            options.source.clone_from(&self.restore.source);
+            options.point = self.restore.point.clone();
+            options.store = self.restore.store.clone();
+        }
+    }
+
     fn new(name: String, revision: i64) -> Self {
         Self {
             name,
             revision,
             highest_revision: revision,
             is_explicit: false,
+            is_salvaged: false,
             time: None,
             later_changes: None,
             compact_revision: None,

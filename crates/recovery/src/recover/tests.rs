@@ -32,6 +32,7 @@ fn remote_options(host: &TestHost) -> RecoverOptions {
             targets: vec!["h0".to_owned()],
             ssh: format!("/bin/sh {}", host.path("ssh").display()),
             remote_command: "rekindle".to_owned(),
+            all_members: false,
         },
         data: DataOptions { from: Some("m0".to_owned()), ..DataOptions::default() },
         spool: SpoolOptions::at(host.path("")),

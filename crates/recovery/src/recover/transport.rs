@@ -1,18 +1,16 @@
 //! Runs recovery steps on hosts, each as a `rekindle on-host` process, locally or over the user's
 //! ssh.
 
-use super::RecoverOptions;
+use super::addresses;
 use crate::member::framing::{HEARTBEAT, copy_frames, parse_reply};
 use crate::member::{HostReport, HostStep};
 use rekindle_ops::access::key_files::{KeyInMemory, copy_piped_key};
 use rekindle_ops::arguments::{Audience, ToArgs};
 use rekindle_ops::context::Context;
 use rekindle_ops::error::{Failure, FailureKind};
-use rekindle_ops::options::ConnectOptions;
 use rekindle_os::advice;
 use rekindle_os::command::ShellCommand;
 use rekindle_os::exec::shell_quote;
-use rekindle_os::hosts::LOCAL_HOST;
 use rekindle_protocol::diagnostics::{Decoder, Diagnostic};
 use rekindle_protocol::exit::Code;
 use rekindle_protocol::suggestion::Suggestion;
@@ -39,8 +37,9 @@ pub(super) struct Transport {
     is_framed: AtomicBool,
 }
 
+/// How the steps of one host are started.
 #[derive(Clone, Debug)]
-enum Route {
+pub(super) enum Route {
     /// The local host, with extra arguments and environment variables for the program.
     Local { program: PathBuf, args: Vec<OsString>, env: Vec<(&'static str, String)> },
     /// A remote host, reached through ssh.
@@ -48,55 +47,23 @@ enum Route {
 }
 
 impl Transport {
-    /// One transport for each host of the recovery. Other hosts get `local_etcd` as `--local-etcd`.
-    pub(super) fn for_hosts(
-        context: &Context,
-        options: &RecoverOptions,
-        local_etcd: Option<&str>,
-    ) -> Result<Vec<Self>, Failure> {
-        let program = std::env::current_exe();
-        let program = program.map_err(|error| Failure::new(Code::Failed, error.to_string()))?;
-        // Credentials go through the environment, which the process list does not show.
-        let ConnectOptions { user, password, .. } = &options.connect;
-        let env = [("ETCDCTL_USER", user), ("ETCDCTL_PASSWORD", password)];
-        let env =
-            env.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect();
-        let mut args = context.child_args();
-        // Other hosts take these settings from their own configuration.
-        args.extend(options.member.to_args(Audience::Child));
-        args.extend(options.connect.to_args(Audience::Child));
-        let local = Route::Local { program, args, env };
-        let ssh: Vec<_> = options.hosts.ssh.split_whitespace().map(str::to_owned).collect();
-        if ssh.is_empty() {
-            return Err(Failure::usage("--ssh must not be empty"));
-        }
-        let route_to = |target: &String| match &**target {
-            LOCAL_HOST => local.clone(),
-            _ => Route::Ssh {
-                ssh: ssh.clone(),
-                target: target.clone(),
-                command: options.hosts.remote_command.clone(),
-                args: local_etcd
-                    .iter()
-                    .map(|which| format!("--local-etcd={which}").into())
-                    .collect(),
-            },
-        };
-        let routes = match options.hosts.targets.is_empty() {
-            true => vec![local],
-            false => options.hosts.targets.iter().map(route_to).collect(),
-        };
-        Ok(routes.into_iter().map(|route| Self::new(context, route)).collect())
-    }
-
-    fn new(context: &Context, route: Route) -> Self {
+    pub(super) fn new(context: &Context, route: Route) -> Self {
         Self { context: context.clone(), route, is_framed: AtomicBool::new(false) }
     }
 
-    /// Uses the features that the host's report offers. A local step needs none.
-    pub(super) fn negotiate(&self, report: &HostReport) {
-        let is_remote = matches!(self.route, Route::Ssh { .. });
-        self.is_framed.store(is_remote && report.frames, Ordering::Relaxed);
+    /// Runs a `look` step, and afterwards uses the features that the host offers.
+    pub(super) fn look(&self, step: &HostStep) -> Result<HostReport, Failure> {
+        let mut report: HostReport = self.run_json(step)?;
+        self.is_framed.store(!self.is_local() && report.frames, Ordering::Relaxed);
+        report.has_moved = addresses::has_moved(&report);
+        for suggestion in report.obstacles.iter_mut().flat_map(|it| &mut it.suggestions) {
+            *suggestion = self.locate(suggestion.clone());
+        }
+        Ok(report)
+    }
+
+    pub(super) fn is_local(&self) -> bool {
+        matches!(self.route, Route::Local { .. })
     }
 
     pub(super) fn name(&self) -> &str {
@@ -124,13 +91,13 @@ impl Transport {
         self.locate(command.purpose(purpose))
     }
 
-    /// Builds the `on-host` command with the arguments of a step.
-    fn command(&self, step: &[OsString]) -> Command {
+    /// Builds the command that runs `subcommand` for this host's member.
+    fn command(&self, subcommand: &str, step: &[OsString]) -> Command {
         match &self.route {
             Route::Local { program, args, env } => {
                 let mut command = Command::new(program);
                 command.envs(env.iter().cloned());
-                command.arg("on-host").args(args).args(step);
+                command.arg(subcommand).args(args).args(step);
                 command
             }
             Route::Ssh { ssh, target, command: remote, args } => {
@@ -141,7 +108,7 @@ impl Transport {
                     .chain(step)
                     .map(|arg| shell_quote(&arg.to_string_lossy()))
                     .collect();
-                command.arg(format!("{remote} on-host {}", quoted.join(" ")));
+                command.arg(format!("{remote} {subcommand} {}", quoted.join(" ")));
                 command
             }
         }
@@ -157,10 +124,17 @@ impl Transport {
             }
             None => Stdio::null(),
         };
-        self.execute(step, stdin, |mut stdout| {
-            let mut bytes = Vec::new();
-            stdout.read_to_end(&mut bytes).map(|_| bytes)
-        })
+        self.execute(step, stdin, read_all)
+    }
+
+    /// Runs another command than `on-host`, and returns its standard output.
+    pub(super) fn run_command(
+        &self,
+        subcommand: &str,
+        args: &[String],
+    ) -> Result<Vec<u8>, Failure> {
+        let args: Vec<_> = args.iter().map(OsString::from).collect();
+        self.spawn(self.command(subcommand, &args), Stdio::null(), true, read_all)
     }
 
     /// Runs a step, and passes its standard output to `read`.
@@ -178,7 +152,19 @@ impl Transport {
         if self.is_framed.load(Ordering::Relaxed) {
             args.insert(1, "--framed".into());
         }
-        let mut command = self.command(&args);
+        // What a host prints during a look is ssh's banner, or repeats its failure.
+        let is_shown = !matches!(step, HostStep::Look { .. });
+        self.spawn(self.command("on-host", &args), stdin, is_shown, read)
+    }
+
+    /// Runs a command to its end. If `is_shown`, its standard error is forwarded.
+    fn spawn<T: Send + 'static>(
+        &self,
+        mut command: Command,
+        stdin: Stdio,
+        is_shown: bool,
+        read: impl FnOnce(ChildStdout) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
         command.stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped());
         // A separate process group lets a running step finish when the user presses Ctrl-C.
         let mut child = command.process_group(0).spawn().map_err(|error| {
@@ -186,7 +172,7 @@ impl Transport {
         })?;
         let stdout = child.stdout.take().ok_or(std::io::ErrorKind::BrokenPipe);
         let reader = std::thread::spawn(move || read(stdout?));
-        let ended = self.wait(child);
+        let ended = self.wait(child, is_shown);
         if ended.is_err() && !reader.is_finished() {
             // A process that the step started may keep the pipe open.
             ended.clone()?;
@@ -225,7 +211,7 @@ impl Transport {
     }
 
     /// Forwards a step's standard error until the step ends or its host falls silent.
-    fn wait(&self, mut child: Child) -> Result<(), Failure> {
+    fn wait(&self, mut child: Child, is_shown: bool) -> Result<(), Failure> {
         let (sender, lines) = channel();
         let stderr = child.stderr.take().map(BufReader::new);
         std::thread::spawn(move || {
@@ -253,7 +239,9 @@ impl Transport {
             }
             decoder.push(line);
             if Diagnostic::parse(line).is_none() {
-                self.context.info(format!("{}: {line}", self.name()));
+                if is_shown {
+                    self.context.info(format!("{}: {line}", self.name()));
+                }
                 last_line = Some(line.to_owned());
             }
         }
@@ -275,6 +263,9 @@ impl Transport {
         match (&self.route, status.code()) {
             // Exit code 255 means that ssh itself failed.
             (Route::Ssh { .. }, Some(255)) => Err(self.unreachable(&why)),
+            (Route::Ssh { .. }, Some(127)) => Err(self.failure(why).remedy(
+                "install rekindle in that host's PATH, or give its path with --remote-command",
+            )),
             _ => Err(self.failure(why)),
         }
     }
@@ -313,6 +304,11 @@ impl Transport {
             }
         })
     }
+}
+
+fn read_all(mut stdout: ChildStdout) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    stdout.read_to_end(&mut bytes).map(|_| bytes)
 }
 
 /// The start of a command line that runs `--remote-command`, which is text for a shell.

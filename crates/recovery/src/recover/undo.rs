@@ -1,17 +1,29 @@
 //! Rolls back a recovery after a failure, a declined plan or `--rollback`.
 
-use super::Recovery;
-use crate::member::{HostReport, HostStep, StateAfterUndo};
+use super::{POLL_INTERVAL, Recovery};
+use crate::member::{Availability, HostReport, HostStep, StateAfterUndo};
 use crate::participant;
+use crate::plan::recover::can_form_quorum;
+use crate::remedy::Action;
 use rekindle_ops::error::Failure;
 use rekindle_protocol::exit::Code;
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 impl Recovery<'_> {
     /// Implements `--rollback`: prints the plan, asks for confirmation, and rolls back.
-    pub(super) fn undo(&self) -> Result<(), Failure> {
-        let (id, reports) = (&self.id, self.inspect_hosts(None)?);
+    pub(super) fn undo(&self, reports: &[HostReport]) -> Result<(), Failure> {
+        let id = &self.id;
+        // The hosts that the user named took part, and may run the recovered cluster.
+        let named = || self.unasked.iter().filter(|host| host.member.is_none());
+        let unreachable = named().next().map(|host| host.failure.clone());
+        let left = named().count();
+        if let Some(failure) =
+            unreachable.as_ref().filter(|_| can_form_quorum(left, left + reports.len()))
+        {
+            return Err(failure.clone());
+        }
         if reports.iter().all(|report| report.ran.is_none()) {
             let message = format!("recovery {id} was not found on these hosts");
             return Err(Failure::new(Code::NotFound, message).remedy(
@@ -26,9 +38,9 @@ impl Recovery<'_> {
         {
             return Err(self.superseded_failure());
         }
-        self.context.print(&self.rollback_plan_text(&reports))?;
+        self.context.print(&self.rollback_plan_text(reports))?;
         if !self.options.allow_healthy_cluster
-            && let Some(revision) = self.serving_revision(&reports)?
+            && let Some(revision) = self.serving_revision(reports)?
         {
             return Err(Failure::refused(format!(
                 "the cluster is serving requests (revision {revision}): a rollback would remove \
@@ -41,7 +53,14 @@ impl Recovery<'_> {
             return Ok(());
         }
         self.confirm("The recovery will be rolled back as shown above.")?;
-        self.roll_back()
+        let state = self.roll_back()?;
+        match unreachable {
+            Some(failure) => Err(failure.with_progress(&format!(
+                "the other hosts were rolled back. {state} Run this command again when the host \
+                 is back"
+            ))),
+            None => self.context.print(&format!("Rolled back {id}. {state}\n")),
+        }
     }
 
     fn rollback_plan_text(&self, reports: &[HostReport]) -> String {
@@ -65,15 +84,45 @@ impl Recovery<'_> {
             let _ =
                 writeln!(text, "  {} ({}): {first}{then}", report.name, report.data_dir.display());
         }
+        for host in &self.unasked {
+            let _ = writeln!(text, "  warning: {}", host.describe());
+        }
         text
     }
 
-    /// Puts the old data back on all hosts, and restarts the members that were running.
-    pub(super) fn roll_back(&self) -> Result<(), Failure> {
+    /// Puts the old data back on all hosts, and restarts the members that were running. If the
+    /// cluster served requests before, it must do so again. Returns a sentence about its state.
+    fn roll_back(&self) -> Result<&'static str, Failure> {
         let undo = HostStep::Undo { id: self.id.clone(), then: StateAfterUndo::AsBefore };
         self.report_on_all("rolled back", |_, host| host.run(&undo, None))?;
         self.has_begun.store(false, Ordering::Relaxed);
-        Ok(())
+        let was_serving = self.was_serving.load(Ordering::Relaxed);
+        if self.unasked.iter().all(|host| host.member.is_some()) {
+            self.remove_record();
+        }
+        if !was_serving || self.calls.check_interrupted().is_err() {
+            return Ok("The members have their previous data.");
+        }
+        let deadline = Instant::now() + self.options.ready_timeout;
+        while !self.is_serving()? {
+            if Instant::now() >= deadline {
+                let message = "the members have their previous data, but the cluster is not \
+                               serving requests again";
+                let remedy = self.advise(&remedy!["run ", Action::Doctor]);
+                return Err(Failure::new(Code::Failed, message).remedy(remedy));
+            }
+            self.calls.sleep(POLL_INTERVAL)?;
+        }
+        Ok("The previous cluster is serving requests again.")
+    }
+
+    /// Whether this host, or a member's host, sees the cluster serve requests.
+    fn is_serving(&self) -> Result<bool, Failure> {
+        if self.observe()?.1.serving > 0 {
+            return Ok(true);
+        }
+        let reports = self.inspect_hosts(None, false)?;
+        Ok(reports.iter().any(|report| matches!(report.asked, Some(Availability::Serves(_)))))
     }
 
     /// Rolls back if `done` is a failure. Once restored data is in place, it does so only if the
@@ -87,7 +136,10 @@ impl Recovery<'_> {
             if failure.code == Code::Interrupted {
                 return Err(failure);
             }
-            match self.inspect_hosts(None).and_then(|reports| self.serving_revision(&reports)) {
+            match self
+                .inspect_hosts(None, false)
+                .and_then(|reports| self.serving_revision(&reports))
+            {
                 Ok(None) => {}
                 Ok(Some(_)) => return Err(failure),
                 Err(unknown) => {
@@ -103,7 +155,7 @@ impl Recovery<'_> {
         self.context.info(&failure.message);
         self.context.info("rolling back all hosts");
         match self.roll_back() {
-            Ok(()) => Err(failure.with_progress("all hosts were rolled back")),
+            Ok(_) => Err(failure.with_progress("all hosts were rolled back")),
             Err(undo) => {
                 Err(failure.with_progress(&format!("the rollback also failed: {}", undo.message)))
             }
@@ -118,7 +170,7 @@ impl Recovery<'_> {
             return failure;
         }
         match self.roll_back() {
-            Ok(()) => failure
+            Ok(_) => failure
                 .with_progress("the members that were stopped for inspection are running again"),
             Err(undo) => failure.with_progress(&format!(
                 "restarting the members that were stopped for inspection failed: {}",
@@ -136,12 +188,14 @@ impl Recovery<'_> {
         let done = done.map(|done| format!("last step completed on all hosts: {done}\n"));
         let done = done.unwrap_or_default();
         let id = &self.id;
+        let command =
+            if self.has_record() { "`rekindle recover` with" } else { "the same command with" };
         let commands = [self.resume_command(id), self.rollback_command(id)];
         let remedy =
             failure.remedy.clone().unwrap_or_else(|| "resume the recovery, or roll it back".into());
         failure.remedy(remedy.describing(commands)).with_progress(&format!(
-            "{done}To continue, run the same command with `--resume {id}`. To roll back, use \
-             `--resume {id} --rollback`."
+            "{done}To continue, run {command} `--resume {id}`. To roll back, use `--resume {id} \
+             --rollback`."
         ))
     }
 }

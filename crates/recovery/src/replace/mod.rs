@@ -139,6 +139,12 @@ pub fn replace(context: &Context, options: &ReplaceOptions) -> Result<(), Failur
     })
 }
 
+/// Whether a replacement may continue behind the fence with this ID. Automatic recovery fences a
+/// member that missed the recovery, and a replacement adds it again.
+pub(crate) fn can_take_over(fence: &str) -> bool {
+    fence.starts_with(FENCE_PREFIX) || fence.starts_with(participant::FENCE_PREFIX)
+}
+
 struct Replacement<'a> {
     context: &'a Context,
     local: LocalMember,
@@ -333,13 +339,7 @@ impl Replacement<'_> {
     /// The ID of an existing fence that a replacement may take over, or else a new ID.
     fn fence_id(&self) -> Result<String, Failure> {
         match fence_at(&RealDisk, &self.local.paths)? {
-            // Automatic recovery fences a member that missed the recovery. A replacement adds it
-            // again.
-            Some(id)
-                if id.starts_with(FENCE_PREFIX) || id.starts_with(participant::FENCE_PREFIX) =>
-            {
-                Ok(id)
-            }
+            Some(id) if can_take_over(&id) => Ok(id),
             Some(id) => Err(Failure::refused(format!(
                 "{} is fenced by another operation ({id}), which is not a member replacement",
                 self.local.paths.data_dir.display()
@@ -557,8 +557,14 @@ impl Replacement<'_> {
         host.start(&StartSettings::new())?;
         self.wait_until_running(own.unwrap_or_default())?;
         host.finish()?;
-        self.context
-            .print(&format!("Rolled back the replacement: {name} is running with its old data.\n"))
+        // The member was not healthy before the replacement, so it need not be healthy now.
+        let observed = self.observe(OBSERVE_TIMEOUT)?;
+        let is_serving = observed.members.iter().any(|it| it.id == own && self.is_serving(it));
+        let state = if is_serving { "and is" } else { "but is not yet" };
+        self.context.print(&format!(
+            "Rolled back the replacement: {name} is running with its old data, {state} serving \
+             requests.\n"
+        ))
     }
 
     fn plan_text(&self, inputs: &ReplaceInputs, plan: &[ReplaceStep]) -> Result<String, Failure> {
@@ -582,9 +588,7 @@ impl Replacement<'_> {
                 let _ = writeln!(text, "       {line}");
             }
         }
-        if !self.options.dry_run {
-            Obstacle::ensure_none_blocks(&obstacles)?;
-        }
+        Obstacle::ensure_none_blocks(&obstacles)?;
         text.extend(obstacles.iter().map(Obstacle::warning));
         Ok(text)
     }

@@ -1,5 +1,6 @@
 //! Tests of health checks, diagnosis and recovery against real clusters.
 
+mod all_members;
 mod check;
 mod compaction;
 mod deployments;

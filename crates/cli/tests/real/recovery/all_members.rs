@@ -1,0 +1,161 @@
+//! Tests of `rekindle recover` that name no host: it finds the hosts, and plans what loses least.
+
+use crate::harness::{done, exits, rekindle, told};
+use crate::recovery::harness::pasted;
+use crate::recovery::scene::Scene;
+use rekindle_testkit::etcd::Host;
+use std::fs;
+use std::process::Command;
+
+/// `recover` on the host of m0. The members share an address, so their names are the destinations.
+fn recover(scene: &Scene, more: &[&str]) -> Command {
+    let mut command = rekindle(["recover", "--yes", "--config", &scene.path("m0.yaml")]);
+    command.args(scene.hosts_reached_by()).args(more).env("HOME", scene.path(""));
+    command
+}
+
+/// The command in the advice of a failure that contains this text.
+fn advised(text: &str, containing: &str) -> String {
+    let advice = &text[text.rfind("what to do").unwrap_or_else(|| panic!("{text}"))..];
+    let command = advice.split('`').skip(1).step_by(2).find(|it| it.contains(containing));
+    command.unwrap_or_else(|| panic!("{text}")).to_owned()
+}
+
+fn make_unreachable(scene: &Scene, name: &str) {
+    let script = format!("[ $NAME != {name} ] || {{ echo 'no route' >&2; exit 255; }}");
+    scene.script("lie", &format!("{script}\nexec /bin/sh -c \"$1\""));
+}
+
+#[test]
+fn other_hosts_need_neither_the_archive_nor_its_key() {
+    let scene = Scene::new(3);
+    let (sealed, identity) = (scene.path("sealed"), scene.path("identity"));
+    done(rekindle(["archive", "init", &sealed, "--generate-keys", &identity]));
+    scene.fill(0, 5);
+    done(rekindle(["save", &sealed, "--endpoints", &scene.hosts.endpoints()]));
+    scene.hosts.iter().for_each(Host::lose);
+    let log = scene.path("sent");
+    scene.script("lie", &format!("echo \"$1\" >> {log}; exec /bin/sh -c \"$1\""));
+    let text = done(recover(&scene, &[&sealed, "--identity", &identity]));
+    assert!(text.contains("3 of 3 members report this HashKV"), "{text}");
+    let sent = fs::read_to_string(log).unwrap();
+    assert!(sent.contains("on-host receive") && !sent.contains(&identity), "{sent}");
+    assert!(!sent.contains("on-host read") && !sent.contains(&format!("-- {sealed}")), "{sent}");
+    scene.has(5);
+}
+
+#[test]
+fn starts_and_replaces_members_without_a_restore() {
+    let scene = Scene::new(3);
+    scene.fill(0, 5);
+    scene.save();
+    scene.fill(5, 8);
+    exits(4, recover(&scene, &[]));
+
+    scene.hosts.take_down(1, Host::end);
+    let text = done(recover(&scene, &[]));
+    assert!(text.contains("will be started with its data"), "{text}");
+
+    scene.hosts.take_down(2, Host::lose);
+    let text = done(recover(&scene, &["--dry-run"]));
+    assert!(text.contains("will be replaced") && !scene.hosts.host(2).runs(), "{text}");
+    let text = done(recover(&scene, &[]));
+    assert!(text.contains("3 of 3 members are available"), "{text}");
+    scene.has(8);
+
+    // After a power cut, one disk is gone. It is on the host that runs the command.
+    scene.hosts.iter().for_each(Host::end);
+    scene.hosts.host(0).lose();
+    let text = done(recover(&scene, &[]));
+    assert!(text.contains("m0 will then be replaced"), "{text}");
+    assert!(text.contains("3 of 3 members are available"), "{text}");
+    scene.has(8);
+}
+
+#[test]
+fn a_host_that_cannot_be_asked_does_not_count_as_lost() {
+    let scene = Scene::new(3);
+    scene.fill(0, 5);
+    scene.save();
+    scene.hosts.iter().for_each(Host::end);
+    make_unreachable(&scene, "m2");
+    let text = exits(1, recover(&scene, &[])).all();
+    assert!(text.contains("2 of 3 members") && text.contains("a member is still down"), "{text}");
+
+    // The only intact data is on the unreachable host.
+    scene.hosts.iter().take(2).for_each(Host::lose);
+    for flags in [&["--dry-run"][..], &[]] {
+        let text = exits(4, recover(&scene, flags)).all();
+        assert!(text.contains("the host of m2 could not be asked"), "{text}");
+        assert!(text.contains("--all-members --exclude-member m2"), "{text}");
+    }
+    let text = done(recover(&scene, &["--all-members", "--exclude-member=m2"]));
+    assert!(text.contains("2 of 2 members are available"), "{text}");
+}
+
+#[test]
+fn the_id_alone_resumes_the_chosen_point_and_rolls_back() {
+    let scene = Scene::new(3);
+    scene.fill(0, 5);
+    scene.save();
+    scene.fill(5, 7);
+    let by_id = |more: &[&str]| {
+        let mut command = rekindle(["recover", "--yes", "--resume=r1"]);
+        command.args(more).env("HOME", scene.path(""));
+        command
+    };
+    // The host loses its connection after the others have been fenced, and stays away.
+    let away = scene.path("away");
+    let script = format!(
+        "case \"$NAME $1\" in m2*' on-host stage '*) touch {away};; esac\n\
+         [ $NAME != m2 ] || [ ! -e {away} ] || exit 255\nexec /bin/sh -c \"$1\""
+    );
+    scene.script("lie", &script);
+    let latest = format!("{}@latest", scene.path("archive"));
+    let words = [&*latest, "--allow-healthy-cluster", "--id=r1"];
+    let text = exits(5, recover(&scene, &words)).all();
+    assert!(text.contains("run `rekindle recover` with `--resume r1`"), "{text}");
+    // The other two serve again, and a newer backup reaches the archive.
+    scene.hosts.wait_until_serving(&["m0", "m1"]);
+    scene.save();
+    fs::remove_file(scene.path("lie")).unwrap();
+    done(by_id(&[]));
+    scene.has(5);
+
+    exits(4, by_id(&["--rollback"]));
+    let text = done(by_id(&["--rollback", "--allow-healthy-cluster"]));
+    assert!(text.contains("The previous cluster is serving requests again"), "{text}");
+    scene.has(7);
+}
+
+#[test]
+fn salvages_only_corrupt_data_and_asks_before_a_loss() {
+    let scene = Scene::new(1);
+    scene.fill(0, 5);
+    let host = scene.hosts.host(0);
+    host.end();
+    // Without its WAL, nothing proves that the database has the last writes.
+    for segment in fs::read_dir(host.data_dir.join("member/wal")).unwrap() {
+        fs::write(segment.unwrap().path(), [0xff; 4096]).unwrap();
+    }
+    let refused = recover(&scene, &[]).output().unwrap();
+    assert_eq!(refused.status.code(), Some(4), "{}", told(&refused));
+    let command = advised(&told(&refused), "--accept-loss");
+    let text = done(pasted(&format!("{command} --yes"), scene.path("").as_ref()));
+    assert!(text.contains("restored from the salvaged data of m0"), "{text}");
+    scene.has(5);
+}
+
+#[test]
+fn the_configuration_sets_the_revision_bump() {
+    let scene = Scene::new(1);
+    scene.fill(0, 5);
+    scene.save();
+    let host = scene.hosts.host(0);
+    host.lose();
+    scene.configure(host, &host.stop, "  recover: {bumpRevision: 1000}\n");
+    exits(2, recover(&scene, &[]));
+    scene.configure(host, &host.stop, "  recover: {bumpRevision: 1000, markCompacted: true}\n");
+    done(recover(&scene, &[]));
+    assert_eq!(scene.hosts.etcdctl_json(&["get", "/0"])["header"]["revision"], 1006);
+}

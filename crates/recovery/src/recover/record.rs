@@ -1,0 +1,180 @@
+//! Stores the command line of a recovery, so that its ID alone resumes it or rolls it back.
+//!
+//! A record names commands to run, so only its owner uses it. It contains no secrets.
+
+use super::source::RecoveryBackup;
+use super::{RecoverOptions, Recovery};
+use clap::{Args, Command, FromArgMatches};
+use rekindle_ops::arguments::ToArgs;
+use rekindle_ops::context::Context;
+use rekindle_ops::error::Failure;
+use rekindle_ops::init::DEFAULT_CONFIG_PATH;
+use rekindle_os::directory::Owner;
+use rekindle_os::fs::{Durability, read_bounded, write_atomic_as};
+use rekindle_os::hosts::LOCAL_HOST;
+use rekindle_protocol::exit::Code;
+use serde::{Deserialize, Serialize};
+use std::fs::File;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+/// What a later run needs to know about a recovery.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Record {
+    /// The configuration file, and the name of the cluster in it.
+    config: Option<(PathBuf, String)>,
+    /// The arguments of `recover`. They select the restore point exactly, once it is chosen.
+    args: Vec<String>,
+    /// The source and the restore point as the user gave them.
+    given_source: Vec<String>,
+    /// The label of the backup, once it is chosen.
+    source_label: Option<String>,
+    /// Whether the cluster served requests before the recovery.
+    was_serving: bool,
+}
+
+/// Completes a command that has only the ID of a recovery. Returns `None` if the command describes
+/// the hosts itself, or if the recovery was not started by this user on this host.
+pub(super) fn recall(
+    context: &Context,
+    given: &RecoverOptions,
+) -> Result<Option<(Context, RecoverOptions)>, Failure> {
+    let Some(record) = given.interrupted.id.as_deref().and_then(|id| read(context, id)) else {
+        return Ok(None);
+    };
+    let config = absolute_config(context);
+    let is_default = config.as_ref().is_none_or(|(path, _)| path == Path::new(DEFAULT_CONFIG_PATH));
+    let source = given_source(given);
+    if !given.hosts.targets.is_empty()
+        || !given.member.suggested_flags().is_empty()
+        || !(is_default || config == record.config)
+        || !(source.is_empty() || source == record.given_source)
+    {
+        return Ok(None);
+    }
+    let words = [given.access_flags(), given.host_flags(), given.policy_flags()].concat();
+    let command = Command::new("recover").no_binary_name(true).args_override_self(true);
+    let mut options = RecoverOptions::augment_args(command)
+        .try_get_matches_from(record.args.iter().chain(&words))
+        .and_then(|matches| RecoverOptions::from_arg_matches(&matches))
+        .map_err(|error| {
+            let message =
+                format!("cannot use the stored options of this recovery: {}", error.kind());
+            Failure::new(Code::Usage, message).remedy("run the original command with --resume")
+        })?;
+    options.interrupted = given.interrupted.clone();
+    options.interrupted.source_label = record.source_label;
+    options.yes = given.yes;
+    options.data.from = given.data.from.clone().or(options.data.from);
+    if given.interrupted.rollback {
+        // The user agreed to replace the old cluster, but not yet the recovered one.
+        options.allow_healthy_cluster = given.allow_healthy_cluster;
+    }
+    // Secrets and pipes have no flags to pass on.
+    options.connect.user = given.connect.user.clone().or(options.connect.user);
+    options.connect.password.clone_from(&given.connect.password);
+    if !given.keys.identities.is_empty() {
+        options.keys = given.keys.clone();
+    }
+    let context = match &record.config {
+        Some((path, cluster)) => context.with_config(path, Some(cluster))?,
+        None => context.without_config(),
+    };
+    Ok(Some((context, options)))
+}
+
+impl Recovery<'_> {
+    /// Stores the record. `chosen` is the backup that will be restored. A failure is only a
+    /// warning, because the original command with `--resume` still works.
+    pub(super) fn store_record(&self, chosen: Option<&RecoveryBackup>) {
+        let Some(path) = path(self.context, &self.id) else { return };
+        let earlier = read(self.context, &self.id).filter(|_| self.is_recalled);
+        let mut options = self.options.clone();
+        let targets =
+            self.hosts.iter().map(|host| if host.is_local() { LOCAL_HOST } else { host.name() });
+        options.hosts.targets = targets.map(str::to_owned).collect();
+        options.dry_run = false;
+        if let Some(backup) = chosen {
+            backup.pin(&mut options);
+        }
+        let mut args =
+            [options.access_flags(), options.host_flags(), options.policy_flags()].concat();
+        args.extend(options.point.suggested_flags());
+        args.extend(options.data.from.iter().map(|from| format!("--from={from}")));
+        args.extend(options.source.as_deref().map(absolute_location));
+        let record = Record {
+            config: absolute_config(self.context),
+            args,
+            source_label: chosen.map(|backup| backup.name.clone()),
+            was_serving: self.was_serving.load(Ordering::Relaxed),
+            given_source: earlier.map_or_else(|| given_source(&self.options), |it| it.given_source),
+        };
+        if let Err(error) = write(&path, &record) {
+            self.context.warn(format!(
+                "cannot store the options of this recovery ({error}). To resume it or roll it \
+                 back, repeat all flags"
+            ));
+        }
+    }
+
+    /// Whether the cluster is known to have served requests before this recovery.
+    pub(super) fn was_recorded_as_serving(&self) -> bool {
+        read(self.context, &self.id).is_some_and(|record| record.was_serving)
+    }
+
+    pub(super) fn has_record(&self) -> bool {
+        read(self.context, &self.id).is_some()
+    }
+
+    /// Removes the record of a recovery that left nothing to resume or roll back.
+    pub(super) fn remove_record(&self) {
+        if let Some(path) = path(self.context, &self.id) {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+fn given_source(options: &RecoverOptions) -> Vec<String> {
+    let source = options.source.as_deref().map(absolute_location);
+    source.into_iter().chain(options.point.suggested_flags()).collect()
+}
+
+fn absolute_location(location: &Path) -> String {
+    let text = location.to_string_lossy();
+    if text.contains("://") { text.into_owned() } else { crate::advice::flags::absolute(location) }
+}
+
+fn absolute_config(context: &Context) -> Option<(PathBuf, String)> {
+    let path = std::path::absolute(context.config()?.1).ok()?;
+    Some((path, context.cluster()?.name.clone()))
+}
+
+fn path(context: &Context, id: &str) -> Option<PathBuf> {
+    let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|it| it.is_absolute());
+    let own = variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local/state")));
+    let state = own.map(|state| state.join("rekindle")).or_else(|| context.state_dir());
+    // Unit tests share one home directory.
+    let state = state.filter(|_| !id.contains('/') && !cfg!(test))?;
+    Some(state.join(format!("recoveries/{id}.json")))
+}
+
+fn read(context: &Context, id: &str) -> Option<Record> {
+    let file = File::open(path(context, id)?).ok()?;
+    let is_own = file.metadata().ok()?.uid() == rustix::process::geteuid().as_raw();
+    let bytes = read_bounded(file).ok().filter(|_| is_own)?;
+    serde_json::from_slice(&bytes).ok()
+}
+
+fn write(path: &Path, record: &Record) -> std::io::Result<()> {
+    let directory = path.parent().unwrap_or(path);
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    write_atomic_as(
+        Owner::Creator,
+        path,
+        &serde_json::to_vec_pretty(record)?,
+        0o600,
+        Durability::Synced,
+    )
+}

@@ -1,0 +1,200 @@
+//! Collects what a recovery knows before it plans: the hosts, their data, the backup, and whether
+//! the cluster is serving requests.
+
+use super::source::{RecoveryBackup, selects_point};
+use super::{Recovery, report};
+use crate::member::{HostReport, HostStep};
+use rekindle_ops::error::{Failure, FailureKind};
+use rekindle_protocol::exit::Code;
+use std::sync::atomic::Ordering;
+
+/// The state from which a recovery is planned. What could not be asked is a failure in its field,
+/// and never counts as absent.
+pub(super) struct Survey {
+    /// The report of each host in [`Recovery::hosts`].
+    pub reports: Vec<HostReport>,
+    /// The backup, if one was given or configured.
+    pub backup: Result<Option<RecoveryBackup>, Failure>,
+    /// Whether the hosts' journals have reached the archive.
+    pub delivery: Result<(), Failure>,
+    /// The revision at which the cluster serves requests, if it does.
+    pub serving: Result<Option<i64>, Failure>,
+}
+
+impl Survey {
+    /// The backup, if it could be opened.
+    pub(super) fn backup(&self) -> Option<&RecoveryBackup> {
+        self.backup.as_ref().ok()?.as_ref()
+    }
+
+    /// The failure to open a backup that may have data. An archive without a base backup has none.
+    pub(super) fn unopened_backup(&self) -> Option<&Failure> {
+        let is_empty = |it: &Failure| it.kind == FailureKind::NotFound && it.path.is_none();
+        self.backup.as_ref().err().filter(|failure| !is_empty(failure))
+    }
+
+    /// The label of the source that an interrupted run has already restored on some host.
+    pub(super) fn restored_from(&self) -> Option<&str> {
+        self.reports.iter().find_map(|report| report.restored_from.as_deref())
+    }
+}
+
+impl Recovery<'_> {
+    /// Adds the other hosts of a recovery that has begun, without opening the backup.
+    pub(super) fn complete_hosts_of_earlier_run(
+        &mut self,
+        reports: &mut Vec<HostReport>,
+    ) -> Result<(), Failure> {
+        self.options.hosts.all_members |= self.implies_all_members(reports, None)?;
+        if self.options.hosts.all_members && !self.is_recalled {
+            match self.connect_to_other_members(reports, None) {
+                // A resumed recovery searches again, with the backup.
+                Err(failure)
+                    if failure.code == Code::Refused && !self.options.interrupted.rollback => {}
+                found => found?,
+            }
+        }
+        report::ensure_distinct(reports)
+    }
+
+    /// Completes the `reports` of the hosts that are known so far.
+    pub(super) fn survey(&mut self, mut reports: Vec<HostReport>) -> Result<Survey, Failure> {
+        report::ensure_distinct(&reports)?;
+        let has_nothing = reports.iter().all(|report| !report.runs && report.data.is_none());
+        let mut backup = self.find_backup(has_nothing)?;
+        if !self.options.hosts.all_members && self.implies_all_members(&reports, opened(&backup))? {
+            self.options.hosts.all_members = true;
+            if matches!(backup, Ok(None)) {
+                backup = self.find_backup(has_nothing)?;
+            }
+        }
+        // Once data is restored, the hosts in the record are final.
+        let is_final = self.is_recalled && reports.iter().any(|it| it.restored_from.is_some());
+        if self.options.hosts.all_members && !is_final {
+            self.connect_to_other_members(&mut reports, opened(&backup))
+                .map_err(|failure| backup.as_ref().err().cloned().unwrap_or(failure))?;
+            report::ensure_distinct(&reports)?;
+        }
+        self.is_activated.fetch_or(reports.iter().any(|report| report.opened), Ordering::Relaxed);
+        let mut delivery = Ok(());
+        if self.needs_delivery(&reports, opened(&backup)) {
+            delivery = self.deliver_journals(&reports);
+            backup = self.find_backup(has_nothing)?;
+        }
+        let is_newer = |backup: &&RecoveryBackup| {
+            let mut data = reports.iter().filter_map(|report| report.data.as_ref());
+            data.any(|data| data.revision > backup.revision)
+        };
+        if let Some(older) = opened(&backup).filter(is_newer) {
+            // The plan counts the keys that the backup lacks.
+            reports = self.inspect_hosts(Some(older), false)?;
+        }
+        let serving = self.serving_revision(&reports);
+        if let Err(failure @ Failure { code: Code::Interrupted, .. }) = serving {
+            return Err(failure);
+        }
+        Ok(Survey { reports, backup, delivery, serving })
+    }
+
+    /// Opens the backup. The inner failure is kept in the survey, because members can be started,
+    /// replaced and salvaged without a backup.
+    fn find_backup(
+        &self,
+        has_nothing: bool,
+    ) -> Result<Result<Option<RecoveryBackup>, Failure>, Failure> {
+        let options = &self.options;
+        let is_named = options.source.is_some() || options.store.storage_provider.is_some();
+        let found = if is_named {
+            let path = options.store.source_path(options.source.as_deref())?;
+            RecoveryBackup::open(self.context, options, path).map(Some)
+        } else if options.data.from.is_none() && (has_nothing || options.hosts.all_members) {
+            self.open_configured_archives()
+        } else {
+            Ok(None)
+        };
+        let Err(failure) = &found else { return Ok(found) };
+        // An ambiguous archive can mean that the members were started empty.
+        let is_fatal = failure.code == Code::Interrupted
+            || failure.kind == FailureKind::Ambiguous
+            || (is_named && !options.hosts.all_members)
+            || (is_named && matches!(failure.code, Code::Usage | Code::NotFound))
+            || selects_point(self.context, options)?;
+        if is_fatal { found.map(Ok) } else { Ok(found) }
+    }
+
+    /// The newest restore point in the configuration's archives.
+    fn open_configured_archives(&self) -> Result<Option<RecoveryBackup>, Failure> {
+        let archives = self.context.cluster().map_or(&[][..], |cluster| &cluster.archives);
+        if archives.len() > 1 && !self.options.hosts.all_members {
+            return Ok(None);
+        }
+        let (mut newest, mut failures) = (None::<RecoveryBackup>, Vec::new());
+        for archive in archives {
+            match RecoveryBackup::open(self.context, &self.options, archive.place.clone().into()) {
+                Ok(backup) if newest.as_ref().is_none_or(|it| it.revision < backup.revision) => {
+                    newest = Some(backup);
+                }
+                Ok(_) => {}
+                Err(failure) => failures.push(failure),
+            }
+        }
+        match failures.into_iter().next() {
+            Some(failure) if newest.is_none() => Err(failure),
+            Some(failure) => {
+                self.context.warn(format!("another archive may be newer: {}", failure.message));
+                Ok(newest)
+            }
+            None => Ok(newest),
+        }
+    }
+
+    /// Whether a host's journal has writes that the choice of a restore point must see.
+    fn needs_delivery(&self, reports: &[HostReport], backup: Option<&RecoveryBackup>) -> bool {
+        backup.is_some_and(RecoveryBackup::is_archive)
+            && self.options.interrupted.source_label.is_none()
+            && reports.iter().all(|report| report.restored_from.is_none())
+            && reports.iter().any(|report| report.has_journal)
+    }
+
+    fn deliver_journals(&self, reports: &[HostReport]) -> Result<(), Failure> {
+        self.run_on_all(|at, host| {
+            if !reports[at].has_journal {
+                return Ok(());
+            }
+            let name = host.name();
+            if self.options.dry_run {
+                self.context.info(format!(
+                    "{name}: the journal has writes that the archive lacks. A recovery uploads \
+                     them first, so it loses less than this plan shows"
+                ));
+                return Ok(());
+            }
+            self.context.info(format!("{name}: uploading the journal to the archive"));
+            host.run(&HostStep::Deliver, None).map(drop)
+        })
+        .map(drop)
+    }
+
+    pub(super) fn look_step(
+        &self,
+        backup: Option<&RecoveryBackup>,
+        allow_running: bool,
+    ) -> HostStep {
+        let since = backup.map(|backup| backup.revision);
+        HostStep::Look { id: self.id.clone(), since, allow_running }
+    }
+
+    /// Asks the hosts again. The data of a running etcd is read only with `allow_running`.
+    pub(super) fn inspect_hosts(
+        &self,
+        backup: Option<&RecoveryBackup>,
+        allow_running: bool,
+    ) -> Result<Vec<HostReport>, Failure> {
+        let step = self.look_step(backup, allow_running);
+        self.run_on_all(|_, host| host.look(&step))
+    }
+}
+
+fn opened(backup: &Result<Option<RecoveryBackup>, Failure>) -> Option<&RecoveryBackup> {
+    backup.as_ref().ok()?.as_ref()
+}
